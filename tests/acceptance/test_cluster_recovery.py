@@ -2,12 +2,14 @@
 
 import os
 import shutil
+import time
 from contextlib import ExitStack, contextmanager
 
 import pytest
 
 from callfs.backends.labels import ShardLabel
 from callfs.backends.localfs.labels import read_label
+from callfs.ids import blob_created_at
 from tests.acceptance.test_backup import command
 from tests.support.cluster import Cluster, instance_of, metadata_server
 from tests.support.daemon import Daemon, callfs, callfs_begun
@@ -101,6 +103,10 @@ def test_all_metadata_lost(tmp_path, kind):
     with running(tmp_path, kind) as site:
         first, *others = site.nodes
         eventually(lambda: all(len(shard_labels(node)) == len(CODED) for node in site.nodes), what="labels")
+        moved_at = time.time_ns() // 1000
+        assert first.client().patch("/plain/0", instance="node-3").status == 200
+        moved = others[1].blob_of(PLAIN["/plain/0"])
+        assert (read_label(str(moved)).written_at or blob_created_at(moved.name)) < moved_at
         site.lose_metadata()
         rebuild = ["fsck", "--rebuild-metadata", *(f"--node={node.origin}" for node in others)]
         assert "--serve-disk" in command(first, *rebuild).stderr
@@ -118,6 +124,16 @@ def test_all_metadata_lost(tmp_path, kind):
         site.check(CODED | PLAIN)
         first.kill()
         site.check(CODED)
+
+
+def test_a_frozen_node(tmp_path):
+    with running(tmp_path, "postgres") as site:
+        first, second, _ = site.nodes
+        second.client().delete("/plain/1")
+        first.write_config({"server": {"file_op_timeout": "1s"}})
+        second.stop()
+        succeeds(first, "backup", "--cluster", site.backups)
+        assert callfs("backup", "--verify", site.backups).returncode == 0
 
 
 def test_one_disk_lost(tmp_path):
@@ -156,6 +172,9 @@ def test_single_node_with_tls(tmp_path):
         node.kill()
         with callfs_begun("fsck", "--serve-disk", "-c", str(node.config_path)):
             eventually(node.health, what="a listening server")
+            peer = Client(node.address, node.internal_secret, tls=node.trust())
+            assert peer.request("POST", "/v1/internal/rebuild", b'{"method": "instance"}').json()["id"] == "node-1"
+            assert peer.request("POST", "/v1/internal/rebuild", b'{"method": "adopt"}').status == 400
         shutil.rmtree(node.root)
         node.database.unlink()
         done = command(node, "restore", backups)

@@ -45,7 +45,8 @@ class Label(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
 
 
 _encode = msgspec.msgpack.encode
-_DECODERS = {_SHARD_ATTRIBUTE: msgspec.msgpack.Decoder(ShardLabel), _ATTRIBUTE: msgspec.msgpack.Decoder(Label)}
+_decode = msgspec.msgpack.Decoder(Label).decode
+_decode_shard = msgspec.msgpack.Decoder(ShardLabel).decode
 
 
 def write_label(fd: int, file: WrittenFile, sha256: bytes, is_small: bool = False) -> None:
@@ -84,9 +85,9 @@ def read_label(path: str) -> Label | ShardLabel | None:
 
     :raises OSError: the file cannot be read.
     """
-    for attribute, decoder in _DECODERS.items():
-        with suppress(msgspec.DecodeError, UnicodeDecodeError, OSError):
-            label: Label | ShardLabel = decoder.decode(os.getxattr(path, attribute, follow_symlinks=False))
-            return label
+    with suppress(msgspec.DecodeError, UnicodeDecodeError, OSError):
+        return _decode_shard(os.getxattr(path, _SHARD_ATTRIBUTE, follow_symlinks=False))
+    with suppress(msgspec.DecodeError, UnicodeDecodeError, OSError):
+        return _decode(os.getxattr(path, _ATTRIBUTE, follow_symlinks=False))
     os.lstat(path)
     return None

@@ -13,9 +13,11 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, closing, suppress
 from itertools import islice
 from pathlib import Path
+from typing import Any
 
 from twisted.internet.defer import Deferred, DeferredList, DeferredLock
 from twisted.internet.task import LoopingCall
+from twisted.python.failure import Failure
 
 from callfs.backends.interfaces import BlobMissing
 from callfs.cli.backups.blob_tree import by_digest, is_intact
@@ -136,9 +138,10 @@ class ClusterBackup(UnfinishedBackup):
                 if not await self._add_file(inode):
                     self.lost.append(inode.path)
 
-        workers = [Deferred.fromCoroutine(work()) for _ in range(_CONCURRENT_FILES)]
-        for succeeded, outcome in await DeferredList(workers, consumeErrors=True):
-            if not succeeded:
+        workers: list[Deferred[Any]] = [Deferred.fromCoroutine(work()) for _ in range(_CONCURRENT_FILES)]
+        # Wait for all workers before failing, so that none writes after the directory is unlocked.
+        for _, outcome in await DeferredList(workers, consumeErrors=True):
+            if isinstance(outcome, Failure):
                 outcome.raiseException()
 
     async def _add_file(self, inode: Inode) -> bool:

@@ -13,7 +13,7 @@ from callfs.cli.backups.blob_tree import BlobTree, by_digest, is_intact
 from callfs.cli.backups.generation import BLOBS, CLUSTER
 from callfs.cli.backups.inventory import Inventory, blobs_needed
 from callfs.fs.erasure.labels import label_of
-from callfs.fs.erasure.offline import all_chunks
+from callfs.fs.erasure.offline import ReadNext, all_chunks
 from callfs.fs.erasure.stripes import Stripes
 from callfs.metadata.storage.stored import written_at
 from callfs.model import BlobRef, ErasurePlacement, Inode, LocalPlacement, Shard
@@ -75,7 +75,7 @@ class ClusterContent:
     def _compute(self, content: BlobRef, shard: Shard, file: BinaryIO) -> bool:
         assert isinstance(content.placement, ErasurePlacement)
         with ExitStack() as stack:
-            sources = {}
+            sources: dict[int, ReadNext] = {}
             for each in content.shards:
                 path = self._blobs.path(each.sha256.hex())
                 if len(sources) < blobs_needed(content) and is_intact(path, by_digest(each)):

@@ -84,8 +84,8 @@ class LocalDisk:
                 sha256 = hashlib.file_digest(file, "sha256").digest()
         except OSError as failure:
             sha256, error = bytes(32), str(failure.strerror)
-        labels = (None, label) if isinstance(label, ShardLabel) else (label, None)
-        return FoundBlob(blob_id, status.st_size, status.st_mtime_ns // 1000, sha256, *labels, error)
+        whole, shard = (None, label) if isinstance(label, ShardLabel) else (label, None)
+        return FoundBlob(blob_id, status.st_size, status.st_mtime_ns // 1000, sha256, whole, shard, error)
 
     def read(self, blob_id: str, offset: int, length: int) -> bytes:
         with open(self._blobs.path(blob_id), "rb") as file:

@@ -14,6 +14,8 @@ from callfs.ids import UploadCount
 from callfs.metadata.commands import Relocate, Remove
 from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore
+from callfs.metadata.storage.commands import MarkDamaged
+from callfs.metadata.storage.stored import recorded
 from callfs.model import (
     ROOT_USER,
     BlobRef,
@@ -123,6 +125,9 @@ class Repair:
             without_blob(inode.blob, finding.blob_id),
         )
         if others is not None:
+            if recorded(inode) is not None:
+                # Without the mark, the store would refuse to lower the file's tolerance.
+                await self._metadata.apply(MarkDamaged(at=at, inode_id=inode.id, damaged=(finding.blob_id,)))
             forget = Relocate(
                 at=at,
                 principal=root,

@@ -6,6 +6,7 @@ import secrets
 
 from callfs.backends.labels import ShardLabel
 from callfs.backends.localfs.labels import read_label
+from callfs.cli.backups import cluster
 from callfs.cli.backups.blob_tree import BlobTree
 from callfs.cli.backups.cluster import ClusterBackup
 from callfs.cli.backups.cluster_content import ClusterContent
@@ -19,6 +20,7 @@ from callfs.fs.maintenance.fsck_repair import Removed, Repair
 from callfs.fs.maintenance.garbage import GarbageQueue
 from callfs.fs.placement.rules import with_copies
 from callfs.ids import new_blob_id
+from callfs.metadata.commands import RegisterInstance
 from callfs.model import BlobRef, ErasurePlacement, LocalPlacement, Shard
 from callfs.runtime.deferreds import returns_deferred
 from tests.support.commands import Commands
@@ -86,6 +88,7 @@ class BackupTests(ClusterCase):
         return GarbageQueue(name="localfs", instance_id=node, metrics=self.metrics, stopping=lambda: False, **parts)
 
     async def test_any_node_may_be_down(self):
+        self.patch(cluster, "_PAGE_SIZE", 1)
         for node in (SECOND, THIRD):
             self.network.down, self.backups = {node}, self.folder / node
             backup = await self.back_up()
@@ -173,6 +176,15 @@ class BackupTests(ClusterCase):
         await collector.drain()
         assert self.replicated.id not in await self.ids_at(self.disks[SECOND])
 
+    async def test_a_write_error_fails_it_and_releases_the_lease(self):
+        def full(*_arguments):
+            raise OSError("full")
+
+        self.patch(BlobTree, "creating", full)
+        await self.refused(OSError, self.back_up())
+        assert os.listdir(self.backups) == ["unfinished"]
+        assert await BACKUP_LEASES.read_page(self.store) == []
+
     async def test_a_view_without_the_lease_is_refused(self):
         @returns_deferred
         async def elsewhere(_name, _is_held):
@@ -182,6 +194,14 @@ class BackupTests(ClusterCase):
 
 
 class FsckTests(ClusterCase):
+    async def put_copies(self, path, data, *nodes):
+        """Give the store its topology and default policy before the first file."""
+        for node in NODES:
+            await self.store.apply(
+                RegisterInstance(at=0, instance_id=node, root_id=node, api_endpoint="", zone=node)
+            )
+        return await super().put_copies(path, data, *nodes)
+
     async def findings(self, node):
         backends = {"localfs": self.disks[node]}
         check = ConsistencyCheck(metadata=self.store, backends=backends, instance_id=node, now=self.now)
