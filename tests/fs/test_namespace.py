@@ -10,6 +10,7 @@ from twisted.internet.defer import CancelledError, gatherResults
 
 from callfs.errors import (
     BadRequest,
+    ContentLost,
     DirectoryNotEmpty,
     FileAlreadyExists,
     FileNotFound,
@@ -96,7 +97,7 @@ class TestCopy(EngineCase):
         staged = await self.backend.inner.stage(original)
         await staged.write(b"?" * len(self.data))
         await staged.commit()
-        await self.refused(PeerUnavailable, self.filesystem.copy_file(ALICE, "/source", "/copy"))
+        await self.refused(ContentLost, self.filesystem.copy_file(ALICE, "/source", "/copy"))
         assert self.metrics.of["error", "engine", "blob_checksum_mismatch"] == 1
         await self.nothing_left()
 

@@ -15,9 +15,11 @@ from callfs.backends.interfaces import (
     Hasher,
     IBlobBackend,
     IBlobReader,
+    ISidecarBackend,
     IStagedBlob,
 )
 from callfs.backends.localfs.disk import no_space_error
+from callfs.backends.sidecars import BlobHasher
 from callfs.backends.whole_blobs import store_in_steps
 from callfs.runtime.deferreds import returns_deferred
 
@@ -25,9 +27,10 @@ from callfs.runtime.deferreds import returns_deferred
 class _Content:
     """A committed blob."""
 
-    def __init__(self, data: bytes, at: int) -> None:
+    def __init__(self, data: bytes, at: int, sidecar: bytes | None) -> None:
         self.data = data
         self.at = at
+        self.sidecar = sidecar
 
 
 @implementer(IStagedBlob)
@@ -96,7 +99,7 @@ class _MemoryBlobReader:
         self._data = None
 
 
-@implementer(IBlobBackend)
+@implementer(IBlobBackend, ISidecarBackend)
 class MemoryBackend:
     """
     Keeps what the port promises but durability.
@@ -133,6 +136,15 @@ class MemoryBackend:
         return _MemoryBlobReader(self._find(blob_id).data)
 
     @returns_deferred
+    async def read_sidecar(self, blob_id: str) -> bytes | None:
+        return self._blobs[blob_id].sidecar if blob_id in self._blobs else None
+
+    @returns_deferred
+    async def write_sidecar(self, blob_id: str, sidecar: bytes) -> None:
+        if blob_id in self._blobs:
+            self._blobs[blob_id].sidecar = sidecar
+
+    @returns_deferred
     async def delete(self, blob_id: str) -> None:
         self._blobs.pop(blob_id, None)
 
@@ -141,7 +153,7 @@ class MemoryBackend:
         """See :meth:`IBlobBackend.set_aside`; a blob that isn't there is no error."""
         content = self._blobs.pop(blob_id, None)
         if content is not None:
-            self._aside[blob_id] = _Content(content.data, self.now())
+            self._aside[blob_id] = _Content(content.data, self.now(), content.sidecar)
 
     @returns_deferred
     async def list_set_aside(self, after: str = "", limit: int = 1000) -> list[BlobStat]:
@@ -185,7 +197,9 @@ class MemoryBackend:
     def publish(self, blob_id: str, data: bytes) -> None:
         """For a staged blob: it is complete."""
         self.forget(blob_id)
-        self._blobs[blob_id] = _Content(data, self.now())
+        hasher = BlobHasher()
+        hasher.update(data)
+        self._blobs[blob_id] = _Content(data, self.now(), hasher.sidecar())
 
     def forget(self, blob_id: str) -> None:
         """For a staged blob: it is over."""

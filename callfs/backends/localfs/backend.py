@@ -36,7 +36,7 @@ from callfs.backends.localfs.fsync import DirectoryFsync
 from callfs.backends.localfs.labels import write_shard_label
 from callfs.backends.localfs.layout import BlobLayout
 from callfs.backends.localfs.partial_uploads import LocalPartialUploadStore
-from callfs.backends.localfs.reader import INLINE_BYTES, LocalBlobReader
+from callfs.backends.localfs.reader import LocalBlobReader
 from callfs.backends.localfs.sidecar_files import delete_sidecar, read_sidecar, write_sidecar
 from callfs.backends.localfs.staged_file import Disk, StagedFile
 from callfs.backends.localfs.syncfs import SyncfsFlusher
@@ -156,7 +156,7 @@ class LocalBackend:
             if (fd := self._opener.open(path)) is not None:
                 reader = LocalBlobReader(path, fd, os.fstat(fd).st_size, self._jobs, self._linux_calls)
                 with contextlib.closing(reader):
-                    if reader.size <= INLINE_BYTES and (sidecar := reader.cached()) is not None:
+                    if (sidecar := reader.cached()) is not None:
                         return succeed(sidecar)
         return self._jobs.run(read_sidecar, self._layout, blob_id)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import mmap
 import os
 
 from twisted.internet.defer import Deferred, fail, succeed
@@ -13,6 +14,9 @@ from callfs.runtime.deferreds import returns_deferred, shielded
 from callfs.runtime.threads import ThreadRunner
 
 INLINE_BYTES = 256 * 1024
+
+_buffer = memoryview(mmap.mmap(-1, INLINE_BYTES, mmap.MAP_PRIVATE))
+"""The buffer for reads on the reactor thread. It is page-aligned, which speeds up the kernel's copy."""
 
 
 @implementer(IBlobReader)
@@ -45,7 +49,7 @@ class LocalBlobReader:
 
     def cached(self) -> bytes | None:
         """Return the whole content of a small blob if it is in the page cache, or ``None`` otherwise."""
-        content = self._read_cached(0, self.size) if self._inline else b""
+        content = self._read_cached(0, self.size) if self._inline and self.size <= INLINE_BYTES else b""
         return content if len(content) == self.size else None
 
     def fileno(self) -> int | None:
@@ -65,15 +69,14 @@ class LocalBlobReader:
 
     def _read_cached(self, offset: int, length: int) -> bytes:
         """Return the prefix of the range that is in the page cache."""
-        buffer = bytearray(length)
         try:
-            count = os.preadv(self._fd, [buffer], offset, os.RWF_NOWAIT)
+            count = os.preadv(self._fd, [_buffer[:length]], offset, os.RWF_NOWAIT)
         except BlockingIOError:
             return b""
         except OSError:
             self._inline = False  # unsupported file system or disk error; the threaded read will tell which
             return b""
-        return bytes(memoryview(buffer)[:count])
+        return bytes(_buffer[:count])
 
     @returns_deferred
     async def _read(self, offset: int, length: int, head: bytes) -> bytes:

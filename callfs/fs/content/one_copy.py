@@ -2,20 +2,28 @@
 
 from __future__ import annotations
 
+import hashlib
 from functools import partial
 
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
-from callfs.backends.interfaces import BlobDamaged, BlobMissing, IBlobBackend, IBlobReader, IVerifyingBackend
+from callfs.backends.interfaces import (
+    BlobDamaged,
+    BlobMissing,
+    ContentReader,
+    IBlobBackend,
+    IBlobReader,
+    IVerifyingBackend,
+)
 from callfs.backends.sidecars import CHUNK_BYTES, Checksums
 from callfs.errors import PeerUnavailable
 from callfs.fs.content.inline import open_inline_content
-from callfs.fs.content.verified import CopyReader, local_checksums, matches_digest, read_whole, stored_checksums
+from callfs.fs.content.verified import CopyReader, local_checksums, read_whole, stored_checksums
 from callfs.fs.context import StorageContext
 from callfs.fs.erasure.content import open_coded
 from callfs.fs.redundancy.marks import report_damaged
-from callfs.model import BlobRef, ErasurePlacement, InlinePlacement, LocalPlacement
+from callfs.model import BlobRef, ErasurePlacement, InlinePlacement, LocalPlacement, S3Placement
 from callfs.runtime.deferreds import is_settled, release_if_cancelled, returns_deferred, with_timeout
 
 _log = Logger()
@@ -33,7 +41,11 @@ def open_copy(context: StorageContext, path: str, copy: BlobRef, timeout_seconds
     :raises callfs.backends.interfaces.BlobDamaged: the copy has the wrong size or digest.
     :raises callfs.errors.PeerUnavailable: the backend did not respond in time.
     """
-    opening = _open(context, path, copy)
+    own = context.own_backend(copy.placement) if copy.size <= CHUNK_BYTES and _is_stored(copy) else None
+    started = None if own is None else own.open(copy.id)
+    if started is not None and is_settled(started) and _is_intact(context, started.result, copy):
+        return started  # the hot path of small files, where a coroutine would cost more than the verification
+    opening = _open(context, path, copy, started)
     if is_settled(opening):
         return opening
     claim = release_if_cancelled(opening, lambda reader: reader.close())
@@ -43,7 +55,10 @@ def open_copy(context: StorageContext, path: str, copy: BlobRef, timeout_seconds
 
 
 @returns_deferred
-async def _open(context: StorageContext, path: str, copy: BlobRef) -> IBlobReader:
+async def _open(
+    context: StorageContext, path: str, copy: BlobRef, started: Deferred[IBlobReader] | None
+) -> IBlobReader:
+    """Open and verify a copy. ``started`` is the backend's open call, if it has already been made."""
     if isinstance(copy.placement, ErasurePlacement):
         return await open_coded(context, path, copy)
     if isinstance(copy.placement, InlinePlacement):
@@ -53,18 +68,31 @@ async def _open(context: StorageContext, path: str, copy: BlobRef) -> IBlobReade
         try:
             if copy.size > CHUNK_BYTES:
                 return await _open_chunked(context, path, copy, backend)
-            reader = await backend.open(copy.id)
+            reader = await (started or backend.open(copy.id))
         except BlobMissing:
             report_damaged(context, [copy.id])
             raise
     _check_size(context, path, copy, reader)
-    whole = await read_whole(reader)
-    if len(whole.content) != copy.size or (
-        context.settings.verify_reads and not matches_digest(whole.content, copy)
-    ):
+    whole = reader if isinstance(reader, ContentReader) else await read_whole(reader)
+    if not _is_intact(context, whole, copy):
         report_corrupt(context, path, copy)
         raise BlobDamaged
     return whole
+
+
+def _is_stored(copy: BlobRef) -> bool:
+    return isinstance(copy.placement, (LocalPlacement, S3Placement))
+
+
+def _is_intact(context: StorageContext, opened: object, copy: BlobRef) -> bool:
+    return isinstance(opened, ContentReader) and is_intact_content(context, opened.content, copy)
+
+
+def is_intact_content(context: StorageContext, content: bytes, blob: BlobRef) -> bool:
+    """Return whether ``content`` matches a blob's digest, or only its size if verification is off."""
+    if context.settings.verify_reads:
+        return hashlib.sha256(content).digest() == blob.sha256
+    return len(content) == blob.size
 
 
 async def _open_chunked(context: StorageContext, path: str, copy: BlobRef, backend: IBlobBackend) -> CopyReader:

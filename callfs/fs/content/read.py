@@ -10,8 +10,8 @@ from callfs.backends.interfaces import BlobDamaged, BlobMissing, ContentReader, 
 from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.errors import ContentLost, FileNotFound, NotADirectory, NotAFile, PeerUnavailable, PermissionDenied
 from callfs.fs.content.failover import FailoverReader, NoCopy, first_success, peer_of
+from callfs.fs.content.one_copy import is_intact_content
 from callfs.fs.content.one_copy import open_copy as open_copy
-from callfs.fs.content.verified import matches_digest
 from callfs.fs.context import FileContext, StorageContext
 from callfs.fs.placement.rules import backend_type, read_sources
 from callfs.fs.types import OpenFile
@@ -149,7 +149,7 @@ async def open_with_retry(context: FileContext, find: Callable[[], Awaitable[Sto
     found = await find()
     for _ in range(MAX_LOOKUP_ATTEMPTS):
         inode, blob = found.inode, require_blob(found.inode)
-        if found.content is not None and _is_intact(context, found.content, blob):
+        if found.content is not None and is_intact_content(context, found.content, blob):
             return OpenFile(inode, ContentReader(found.content))
         try:
             return OpenFile(inode, await open_blob(context, inode.path, blob, damaged_ids(inode)))
@@ -162,10 +162,6 @@ async def open_with_retry(context: FileContext, find: Callable[[], Awaitable[Sto
                 raise ContentLost(f"the content of {found.inode.path} is lost")
             raise PeerUnavailable(f"the content of {found.inode.path} is temporarily unavailable")
     raise PeerUnavailable(f"{found.inode.path} is being replaced faster than it can be opened")
-
-
-def _is_intact(context: StorageContext, content: bytes, blob: BlobRef) -> bool:
-    return matches_digest(content, blob) if context.settings.verify_reads else len(content) == blob.size
 
 
 def require_blob(inode: Inode) -> BlobRef:

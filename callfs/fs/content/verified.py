@@ -7,7 +7,6 @@ A blob of a single chunk is checked against its SHA-256, and a larger one agains
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Awaitable, Callable
 from contextlib import closing
 
@@ -123,15 +122,8 @@ class CopyReader:
         self._reader.close()
 
 
-def matches_digest(content: bytes, blob: BlobRef) -> bool:
-    """Return whether ``content`` is the content of a blob."""
-    return hashlib.sha256(content).digest() == blob.sha256
-
-
 async def read_whole(reader: IBlobReader) -> ContentReader:
     """Read a small blob into memory, and close its reader."""
-    if isinstance(reader, ContentReader):
-        return reader
     with closing(reader):
         return ContentReader(await reader.read(0, reader.size))
 

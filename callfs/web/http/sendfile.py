@@ -12,6 +12,7 @@ supplies the data: a file in this module, or a socket in :mod:`callfs.web.http.s
 from __future__ import annotations
 
 import enum
+import mmap
 import os
 import select
 import socket
@@ -382,5 +383,6 @@ _buffer = _ThreadBuffer()
 def _read_into_buffer(descriptor: int, start: int, length: int) -> memoryview:
     """Read a range of a file into this thread's buffer. Reusing the buffer saves an allocation per read."""
     if len(_buffer.view) < length:
-        _buffer.view = memoryview(bytearray(length))
+        # A bytearray starts a few bytes into a page, which made this copy five times slower on an AMD EPYC.
+        _buffer.view = memoryview(mmap.mmap(-1, length, mmap.MAP_PRIVATE))
     return _buffer.view[: os.preadv(descriptor, [_buffer.view[:length]], start)]

@@ -9,6 +9,7 @@ import select
 import socket
 import struct
 
+from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.errors import PeerUnavailable
 from callfs.runtime.tcp import underlying_socket
 from callfs.web.websocket.connection import ConnectionLimits
@@ -164,7 +165,7 @@ class TestDownload(DownloadCase):
         """The client's close frame is answered, and ends the transfer."""
         self.backend.steps.hold("read")
         arrival = self.backend.steps.arrival("read")
-        await self.put("/f")
+        await self.put("/f", bytes(2 * CHUNK_BYTES))
         client = await self.open("/f")
         await arrival
         client.close(1001)
