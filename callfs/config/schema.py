@@ -215,11 +215,12 @@ class HaConfig:
 
 @dataclass(frozen=True, kw_only=True)
 class InstanceDiscoveryConfig:
-    """The ``instance_discovery`` section: this node's ID and URL, and the URLs of its peers."""
+    """The ``instance_discovery`` section: this node's ID, URL and zone, and the URLs of its peers."""
 
     instance_id: Annotated[str, INSTANCE_ID] = "callfs-instance-1"
     peer_endpoints: Annotated[Mapping[str, str], MapOf(INSTANCE_ID, BaseUrl())] = field(default_factory=dict)
     advertise_url: Annotated[str | None, Optional(BaseUrl(scheme_needed=False))] = None
+    zone: Annotated[str | None, Optional(INSTANCE_ID)] = None
 
 
 @dataclass(frozen=True, kw_only=True)

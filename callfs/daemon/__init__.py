@@ -8,7 +8,6 @@ The server process, which builds a node from the configuration, starts it and st
 ``node.py``               The composition root, which builds a node from its components
 ``settings.py``           Derives the file system's settings from the configuration
 ``storage.py``            Builds the storage backends and the clients for other nodes
-``shards.py``             Builds the services that detect lost shards and damaged blobs
 ``links.py``              Builds the resources for share links
 ``uploads.py``            Builds the resources for resumable uploads
 ``changes.py``            Builds the change feed, the webhooks and their jobs

@@ -5,7 +5,7 @@ from __future__ import annotations
 import secrets
 import time
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
@@ -18,8 +18,7 @@ from callfs.daemon.http3 import alternative_service
 from callfs.daemon.links import link_resources
 from callfs.daemon.metadata import Locks, build_locks, build_store, inline_space_check
 from callfs.daemon.process import random_source, wall_clock
-from callfs.daemon.settings import configured_users, encode_secrets, engine_settings, load_keys
-from callfs.daemon.shards import ShardServices, build_shard_services
+from callfs.daemon.settings import configured_users, encode_secrets, engine_settings, load_keys, scrub_settings
 from callfs.daemon.storage import (
     LocalDisk,
     PeerClients,
@@ -32,12 +31,13 @@ from callfs.daemon.tls.certificates import Certificates
 from callfs.daemon.tls.server_tls import ServerTLS
 from callfs.daemon.uploads import upload_resources
 from callfs.daemon.workers.processes import ProcessModel
-from callfs.fs.context import MAX_S3_CODED_UPLOADS, StorageContext
+from callfs.fs.context import MAX_S3_CODED_UPLOADS, StorageContext, disk_is_present
 from callfs.fs.erasure.interfaces import JobRunner
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.maintenance.janitor import Janitor
-from callfs.fs.maintenance.replication import Replicator
 from callfs.fs.placement.rules import LOCAL_BACKEND, S3_BACKEND
+from callfs.fs.redundancy.reconciler import Reconciler
+from callfs.fs.redundancy.scrubber import Scrubber
 from callfs.fs.settings import JanitorSettings
 from callfs.metadata.instrumented import instrumented_store
 from callfs.metadata.interfaces import IMetadataStore
@@ -156,8 +156,8 @@ class Node:
     store: IMetadataStore
     locks: Locks
     janitor: Janitor
-    replicator: Replicator
-    shard_services: ShardServices
+    reconciler: Reconciler
+    scrubber: Scrubber
     changes: ChangeServices
     filesystem: Filesystem
     keys: ApiKeys
@@ -194,7 +194,7 @@ def build(
         cluster=ResilientThreadPool(_CLUSTER_THREADS, "callfs-cluster"),
     )
     disk = build_local_disk(config, reactor, pools.disk, pools.queries, metrics, wall_clock, failpoint)
-    on_bucket_recovered = processes.notifier("bucket_back", lambda: replicator.retry_now())
+    on_bucket_recovered = processes.notifier("bucket_back", lambda: reconciler.retry_now())
     bucket = build_shared_bucket(config, reactor, pools.disk, metrics, wall_clock, on_bucket_recovered)
     backends = {
         name: backend.blobs
@@ -247,8 +247,10 @@ def build(
         metrics=metrics,
         failpoint=failpoint,
         jobs=ThreadRunner(reactor, pools.disk),
+        on_replication_queued=lambda: reconciler.kick(),
+        has_disk=disk_is_present if disk is None else disk.presence.check,
     )
-    replicator = Replicator(storage)
+    reconciler: Reconciler = Reconciler(storage, config.erasure.repair_delay)
     filesystem = Filesystem(
         metadata=store,
         backends=backends,
@@ -262,7 +264,8 @@ def build(
         users=configured_users(config),
         peers=peer_clients.peers,
         on_garbage_queued=processes.notifier("garbage", janitor.kick),
-        on_replication_queued=processes.notifier("replication", replicator.kick),
+        on_replication_queued=processes.notifier("replication", reconciler.kick),
+        has_disk=storage.has_disk,
         has_inline_space=inline_space_check(config, raw_store, reactor.seconds),
         failpoint=failpoint,
         jobs=ThreadRunner(reactor, pools.disk),
@@ -302,7 +305,7 @@ def build(
     resources = _resources(
         config,
         filesystem,
-        replicator,
+        reconciler,
         store,
         disk,
         peer_clients,
@@ -357,8 +360,8 @@ def build(
         store=store,
         locks=locks,
         janitor=janitor,
-        replicator=replicator,
-        shard_services=build_shard_services(config, replace(storage, on_replication_queued=replicator.kick)),
+        reconciler=reconciler,
+        scrubber=Scrubber(storage, scrub_settings(config)),
         changes=changes,
         filesystem=filesystem,
         keys=keys,
@@ -372,7 +375,7 @@ def build(
 def _resources(
     config: Config,
     filesystem: Filesystem,
-    replicator: Replicator,
+    reconciler: Reconciler,
     store: IMetadataStore,
     disk: LocalDisk | None,
     peer_clients: PeerClients,
@@ -412,7 +415,7 @@ def _resources(
             filesystem,
             store,
             config.ha.replica_backend if config.ha.replication_enabled else None,
-            replicator.failing,
+            reconciler.failing,
         ),
     ]
     # The web UI is not an API and WebDAV has its own specification, so the OpenAPI description omits both.

@@ -188,9 +188,8 @@ class NodeService(Service):
         if self._node.disk is not None:
             self._node.disk.watch.startService()
         self._node.janitor.startService()
-        self._node.replicator.startService()
-        for service in self._node.shard_services:
-            service.startService()
+        self._node.reconciler.startService()
+        self._node.scrubber.startService()
         self._node.changes.start()
         if not self._is_stopping:
             await self._node.processes.start_workers(self._node, self._config)
@@ -286,7 +285,8 @@ class NodeService(Service):
             if self._node.site.ready:
                 self._report_ready()
             self._node.janitor.on_backend_available()
-            self._node.replicator.retry_now()
+            self._node.reconciler.retry_now()
+            self._node.scrubber.on_bucket_available()
         except _Interrupted:
             pass
         except (StartupError, CallFSError) as error:
@@ -304,7 +304,12 @@ class NodeService(Service):
         """Register this node and start its heartbeat."""
         identity = self._checks.identity
         self._heartbeat = await register(
-            self._node, self._config.advertise_url, identity, self._reactor, displaced=self._fail_running_node
+            self._node,
+            self._config.advertise_url,
+            self._config.instance_discovery.zone,
+            identity,
+            self._reactor,
+            displaced=self._fail_running_node,
         )
 
     async def _remove_staged_blobs(self) -> None:

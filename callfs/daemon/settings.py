@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from callfs.config.schema import Config
 from callfs.config.secret import Secret
+from callfs.fs.redundancy.scrubber import ScrubSettings
 from callfs.fs.settings import EngineSettings, ErasureSettings
 from callfs.model import ROOT_USER, Principal
 from callfs.web.access.auth import INTERNAL, ApiKeys
@@ -38,6 +39,16 @@ def _erasure_settings(config: Config) -> ErasureSettings:
         write_parity=erasure.write_parity,
         automatic=erasure.automatic,
         min_file_size=erasure.min_file_size,
+    )
+
+
+def scrub_settings(config: Config) -> ScrubSettings:
+    """Return the settings of the scrubber."""
+    root = config.backend.localfs_root_path
+    return ScrubSettings(
+        rate_bytes=config.erasure.scrub_rate,
+        interval_seconds=config.erasure.scrub_interval,
+        position=None if root is None else root / "scrubbed",
     )
 
 

@@ -62,9 +62,8 @@ class Shutdown:
         await self._run_step("upload maintenance", node.filesystem.uploads.stop)
         if heartbeat is not None:
             await self._run_step("the heartbeat", heartbeat.stopService)
-        for service in node.shard_services:
-            await self._run_step("shard maintenance", service.stopService)
-        await self._run_step("replication", node.replicator.stopService)
+        await self._run_step("the scrubber", node.scrubber.stopService)
+        await self._run_step("the reconciler", node.reconciler.stopService)
         await self._run_step("the janitor", node.janitor.stopService)
         if node.disk is not None:
             node.disk.watch.stopService()

@@ -16,7 +16,8 @@ from callfs.backends.instrumented import instrumented_backend
 from callfs.backends.interfaces import IBlobBackend, IPartialUploadStore
 from callfs.backends.localfs.backend import LocalBackend
 from callfs.backends.localfs.disk_watch import DiskWatch
-from callfs.backends.localfs.root import DataDirectory
+from callfs.backends.localfs.identity import Identity
+from callfs.backends.localfs.root import DataDirectory, RootUnusable
 from callfs.backends.peer.client import PeerClient
 from callfs.backends.peer.metrics import PeerMetrics
 from callfs.backends.peer.registry import Peers
@@ -26,12 +27,35 @@ from callfs.backends.peer.tls import VerifiedPeers, policy_for
 from callfs.backends.s3.startup_gate import StartupGate
 from callfs.config.schema import Config
 from callfs.model import Instance
+from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.failpoints import Failpoint
 from callfs.runtime.threads import ThreadRunner
 from callfs.telemetry.metrics import Metrics
 
 if TYPE_CHECKING:
     from callfs.backends.s3.backend import S3Backend
+
+
+@dataclass
+class DiskPresence:
+    """
+    The check that the data directory is still there. An unmounted disk would otherwise look empty.
+
+    :param expected: the identity that the directory had when the node registered.
+    """
+
+    root: DataDirectory
+    jobs: ThreadRunner
+    expected: Identity | None = None
+
+    @returns_deferred
+    async def check(self) -> bool:
+        """Return whether the directory has an identity, and the expected one if that is known."""
+        try:
+            found = await self.jobs.run(self.root.identity)
+        except RootUnusable:
+            return False
+        return found is not None and self.expected in (None, found)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -50,6 +74,7 @@ class LocalDisk:
     blobs: IBlobBackend
     growing: IPartialUploadStore
     watch: DiskWatch
+    presence: DiskPresence
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -110,8 +135,10 @@ def build_local_disk(
         min_free_bytes=config.server.min_free_bytes,
         failpoint=failpoint,
     )
+    root = DataDirectory(path, secrets.token_bytes)
     return LocalDisk(
-        root=DataDirectory(path, secrets.token_bytes),
+        root=root,
+        presence=DiskPresence(root, ThreadRunner(reactor, queries)),
         raw_backend=blobs,
         blobs=instrumented_backend(blobs, metrics.backend_operation, time.monotonic),
         growing=blobs.partial_uploads,

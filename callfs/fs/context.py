@@ -23,7 +23,8 @@ from callfs.fs.users import Users
 from callfs.ids import TokenBytes, new_inode_id, new_inode_ids
 from callfs.locks.interfaces import ILease, ILockService
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.model import LocalPlacement, Placement
+from callfs.metadata.storage.topology import NodeReport
+from callfs.model import Inode, Instance, LocalPlacement, Placement
 from callfs.paths import depth
 from callfs.runtime.deferreds import BackgroundTasks, is_settled, release_if_cancelled
 from callfs.runtime.failpoints import Failpoint, no_failpoint
@@ -66,17 +67,19 @@ MAX_S3_CODED_UPLOADS = 2
 
 
 @dataclass
-class WriteTarget:
-    """
-    The cached choice of the node whose disk receives this node's new blobs.
+class ClusterCache:
+    """The state that writes last read, and when. See :mod:`callfs.fs.placement.cluster_state`."""
 
-    See :mod:`callfs.fs.placement.drain_state`.
+    root: Inode | None = None
+    root_seconds: float = -math.inf
+    instances: tuple[Instance, ...] = ()
+    reports: dict[str, NodeReport] = field(default_factory=dict)
+    nodes_seconds: float = -math.inf
 
-    :param refreshed_seconds: the clock's time when the choice was made.
-    """
 
-    instance_id: str | None = None
-    refreshed_seconds: float = -math.inf
+def disk_is_present() -> Deferred[bool]:
+    """Return ``True``. This is the default for the check of the data directory."""
+    return succeed(True)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -90,10 +93,10 @@ class StorageContext:
     :param failpoint: a hook called at named points, where a test can terminate the process.
     :param background: the runner for work that must complete even if its caller is cancelled.
     :param jobs: the runner for erasure encoding and decoding.
-    :param damage_reports: the shards that readers have recently found damaged.
+    :param damage_reports: the copies and shards that readers have recently found damaged.
     :param s3_upload_slots: the semaphore that limits erasure-coded uploads to S3 to :data:`MAX_S3_CODED_UPLOADS`.
-    :param on_replication_queued: called when a command may have queued a replica or a shard repair.
-    :param write_target: the node whose disk receives new local blobs.
+    :param on_replication_queued: called when a command may have given the reconciler work.
+    :param has_disk: a function that returns whether the data directory is still the one that the node started with.
     """
 
     metadata: IMetadataStore
@@ -110,12 +113,8 @@ class StorageContext:
     s3_upload_slots: Semaphore = field(default_factory=lambda: DeferredSemaphore(MAX_S3_CODED_UPLOADS))
     damage_reports: DamageReports = field(default_factory=DamageReports)
     on_replication_queued: Callable[[], None] = do_nothing
-    write_target: WriteTarget = field(default_factory=WriteTarget)
-
-    @property
-    def write_target_id(self) -> str:
-        """The ID of the node whose disk receives new blobs. This is normally this node."""
-        return self.write_target.instance_id or self.settings.instance_id
+    has_disk: Callable[[], Deferred[bool]] = disk_is_present
+    cache: ClusterCache = field(default_factory=ClusterCache)
 
     def own_backend(self, placement: Placement) -> IBlobBackend | None:
         """Return this node's backend for a placement, or ``None`` if it has none."""

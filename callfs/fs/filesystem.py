@@ -13,7 +13,7 @@ from callfs.errors import PeerUnavailable
 from callfs.fs import namespace, write_locks
 from callfs.fs.content import read, write
 from callfs.fs.content.shard import open_shard
-from callfs.fs.context import MAX_S3_CODED_UPLOADS, FileContext, Semaphore, always_true, do_nothing
+from callfs.fs.context import MAX_S3_CODED_UPLOADS, FileContext, Semaphore, always_true, disk_is_present, do_nothing
 from callfs.fs.copies import copy_file
 from callfs.fs.copies.copy_tree import Copy
 from callfs.fs.erasure.interfaces import JobRunner
@@ -21,11 +21,10 @@ from callfs.fs.links import links
 from callfs.fs.links.shared import SharedLinks
 from callfs.fs.links.tokens import LinkTokens
 from callfs.fs.listing import Listing, open_listing
-from callfs.fs.maintenance import drain, replication, shard_scan
-from callfs.fs.maintenance.drain import DrainProgress
-from callfs.fs.maintenance.replication import ReplicaScan
-from callfs.fs.maintenance.shard_scan import ShardScan
-from callfs.fs.placement import drain_state
+from callfs.fs.placement.cluster_state import read_root
+from callfs.fs.redundancy import drain, scans
+from callfs.fs.redundancy.drain import DrainProgress
+from callfs.fs.redundancy.scans import ReplicaScan, ShardScan
 from callfs.fs.replace import Replacements
 from callfs.fs.search import Criteria, search
 from callfs.fs.settings import EngineSettings
@@ -36,6 +35,7 @@ from callfs.fs.users import Users
 from callfs.ids import TokenBytes
 from callfs.locks.interfaces import ILockService
 from callfs.metadata.commands import AttributeChanges, Locked, WriteLock, Written
+from callfs.metadata.decisions.instances import draining_in
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import NO_PRECONDITIONS, BlobPlacement, Inode, Preconditions, Principal, Shard
 from callfs.runtime.failpoints import Failpoint, no_failpoint
@@ -108,8 +108,8 @@ class Filesystem:
     :param users: the configured users. Only their links work and only their unfinished uploads are kept.
     :param peers: the other nodes, or ``None`` for a standalone node.
     :param on_garbage_queued: called when a command may have queued garbage. Normally the janitor's ``kick``.
-    :param on_replication_queued: called when a command may have queued a replica. Normally the replicator's
-        ``kick``.
+    :param on_replication_queued: called when a command may have given the reconciler work. Normally its ``kick``.
+    :param has_disk: see :class:`callfs.fs.context.StorageContext`.
     :param has_inline_space: a function that returns whether the metadata store's disk has space for inline content.
         If it does not, small files are stored as blobs.
     :param failpoint: a hook called at named points of a write, where a test can terminate the process.
@@ -138,6 +138,7 @@ class Filesystem:
         peers: IPeers | None = None,
         on_garbage_queued: Callable[[], None] = do_nothing,
         on_replication_queued: Callable[[], None] = do_nothing,
+        has_disk: Callable[[], Deferred[bool]] = disk_is_present,
         has_inline_space: Callable[[], bool] = always_true,
         failpoint: Failpoint = no_failpoint,
         jobs: JobRunner | None = None,
@@ -159,6 +160,7 @@ class Filesystem:
             metrics=metrics,
             on_garbage_queued=on_garbage_queued,
             on_replication_queued=on_replication_queued,
+            has_disk=has_disk,
             has_inline_space=has_inline_space,
             failpoint=failpoint,
             jobs=jobs or SynchronousRunner(),
@@ -418,7 +420,7 @@ class Filesystem:
         return await links.redeem(self._context, self._tokens, token)
 
     async def drain_batch(
-        self, instance_id: str, target: BlobPlacement | None, after: str = "", limit: int = 64
+        self, instance_id: str, target: BlobPlacement | None, after: str = "", limit: int = 64, force: bool = False
     ) -> DrainProgress:
         """
         Relocate one batch of the primary copies and replicas on a node's disk. For administrators only.
@@ -429,19 +431,20 @@ class Filesystem:
         :param instance_id: the node to drain. It may be down if its content is readable elsewhere.
         :param target: the destination, or ``None`` to spread the content evenly over all other known nodes.
         :param after: the cursor returned by the previous batch.
+        :param force: whether to move a file even if its tolerance falls below its target.
         :raises callfs.errors.BadRequest: the target is neither another known node nor a backend of this node, or
             the node to drain is unknown and holds nothing.
         :raises callfs.errors.MetadataUnavailable: the metadata store is unavailable.
         """
-        return await drain.drain_batch(self._context, instance_id, target, after, limit)
+        return await drain.drain_batch(self._context, instance_id, target, after, limit, force)
 
     async def draining_nodes(self) -> frozenset[str]:
         """Return the nodes that are draining and therefore receive no new content."""
-        return await drain_state.draining_nodes(self._context)
+        return draining_in(await read_root(self._context))
 
     async def undrain(self, instance_id: str) -> bool:
         """Let a node receive new content again, and return whether it was draining."""
-        return await drain_state.mark_draining(self._context, instance_id, False)
+        return await drain.mark_draining(self._context, instance_id, False)
 
     async def forget_instance(self, instance_id: str, force: bool = False) -> int:
         """
@@ -460,10 +463,10 @@ class Filesystem:
         Scan one page of all files for missing replicas. For administrators only.
 
         :param after: the cursor returned by the previous page.
-        :param queue: whether to queue the missing replicas. Those already queued are retried immediately.
+        :param queue: whether to add the replica to the goals of the files that lack it.
         :raises callfs.errors.MetadataUnavailable: the metadata store is unavailable.
         """
-        return await replication.scan_replicas(self._context, after, limit, queue)
+        return await scans.scan_replicas(self._context, after, limit, queue)
 
     async def scan_shards(self, after: str = "", limit: int = 200, queue: bool = False) -> ShardScan:
         """
@@ -473,4 +476,4 @@ class Filesystem:
         :param queue: whether to queue repairs of the missing shards.
         :raises callfs.errors.MetadataUnavailable: the metadata store is unavailable.
         """
-        return await shard_scan.scan_shards(self._context, after, limit, queue)
+        return await scans.scan_shards(self._context, after, limit, queue)

@@ -16,8 +16,8 @@ from msgspec.structs import replace
 from callfs.errors import FileNotFound, NotADirectory, PermissionDenied
 from callfs.fs.content.read import stat
 from callfs.fs.context import FileContext, locked
-from callfs.fs.placement.relocate import Relocation, check_target
 from callfs.fs.placement.rules import METADATA_ONLY, backend_type
+from callfs.fs.redundancy.relocation import Relocation, check_target
 from callfs.fs.types import MoveRequest, Page
 from callfs.metadata.commands import (
     AttributeChanges,
@@ -313,11 +313,11 @@ async def _relocate(context: FileContext, principal: Principal, request: MoveReq
     :return: the source inode after the relocation, or ``None`` if all content was already in the requested
         location.
     """
-    await check_target(context, request)
+    cluster = await check_target(context, request)
     source = await context.metadata.get(request.source, principal)
     if source is None:
         raise FileNotFound(f"{request.source} does not exist")
-    relocation = Relocation(context, principal, source, request)
+    relocation = Relocation(context, principal, source, request, cluster)
     if not await relocation.is_needed():
         return None
     await check_move(context, _move_command(context, principal, request))

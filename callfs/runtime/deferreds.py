@@ -11,7 +11,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from contextvars import copy_context
 from typing import Any, Generic, ParamSpec, TypeVar
 
-from twisted.internet.defer import CancelledError, Deferred, gatherResults, succeed
+from twisted.internet.defer import CancelledError, Deferred, DeferredList, gatherResults, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -274,6 +274,15 @@ class TaskGroup:
         self._stopped = True
         for running in list(self._running):
             running.cancel()
+
+
+async def gather_all(work: Sequence[Deferred[T]]) -> list[T]:
+    """Wait for all Deferreds, even if some fail, and then return their results or raise the first error."""
+    outcomes: list[Any] = [outcome for _, outcome in await DeferredList(work, consumeErrors=True)]
+    for outcome in outcomes:
+        if isinstance(outcome, Failure):
+            outcome.raiseException()
+    return outcomes
 
 
 MAX_CONCURRENT = 4

@@ -173,6 +173,8 @@ instance_discovery:
   #peer_endpoints: {}
   # URL at which other nodes reach this one; defaults to server.external_url
   #advertise_url: null
+  # Nodes that can fail together, such as those of one rack or host, share a zone; by default each is its own
+  #zone: null
 
 # Erasure coding: files are split into data and parity shards, and any data_shards of them can restore a file
 erasure:
@@ -188,7 +190,7 @@ erasure:
   # Parity shards that must be durable before an upload succeeds; defaults to half of them, rounded up
   #write_parity: null
   #chunk_size: 256KiB
-  # How long a node must be unavailable before its shards are rebuilt on other nodes
+  # How long a node must be unavailable before its copies and shards are rebuilt on other nodes
   #repair_delay: 15m
   # Periodic verification of all data on disk: bytes per second, and the interval between the starts of two passes
   #scrub_rate: 32MiB

@@ -28,9 +28,9 @@ class TestTogether(NodesCase):
         """One game: actors beside each other, faults now and then; then all comes to rest and is looked through."""
         self.random = Random(seed)
         self.contents: dict[str, set[bytes]] = {}
-        replicators = [self.make_replicator(name) for name in NODES]
+        reconcilers = [self.make_reconciler(name) for name in NODES]
         janitors = [self.make_janitor(name) for name in NODES]
-        for service in (*replicators, *janitors):
+        for service in (*reconcilers, *janitors):
             service.startService()
         for number in range(FILES):
             await self.write(f"/d/{number}", b"first")
@@ -39,7 +39,7 @@ class TestTogether(NodesCase):
         for name in NODES:
             await self.nodes[name].wait_for_background_tasks()
         await self.come_to_rest()
-        for service in (*replicators, *janitors):
+        for service in (*reconcilers, *janitors):
             await service.stopService()
         await self.look_through()
 

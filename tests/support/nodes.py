@@ -22,8 +22,13 @@ from callfs.backends.whole_blobs import store_in_steps
 from callfs.errors import PeerUnavailable
 from callfs.fs.context import StorageContext
 from callfs.fs.filesystem import Filesystem, MoveRequest
-from callfs.fs.maintenance.replication import Replicator
+from callfs.fs.redundancy.reconciler import Reconciler
+from callfs.fs.redundancy.scrubber import Scrubber, ScrubSettings
 from callfs.fs.settings import EngineSettings
+from callfs.metadata.commands import RegisterInstance
+from callfs.metadata.storage.commands import SetDirectory
+from callfs.metadata.storage.policy import StoragePolicy
+from callfs.metadata.storage.topology import NodeReport
 from callfs.model import BlobRef, Inode, LocalPlacement, Placement, Principal, S3Placement
 from callfs.runtime.deferreds import returns_deferred
 from tests.support.engine import ALICE, NODE, USERS, Counts, EngineCase, SteppedBackend, read_all, upload
@@ -33,6 +38,7 @@ SECOND = "node-2"
 THIRD = "node-3"
 NODES = (NODE, SECOND, THIRD)
 S3 = S3Placement()
+FAST_SCRUB = ScrubSettings(rate_bytes=1 << 40, interval_seconds=86400.0, position=None)
 
 
 class Network:
@@ -195,9 +201,13 @@ class NodesCase(EngineCase):
     A test with three nodes and S3. ``filesystem`` and ``backend`` are the first node's.
 
     :cvar options: settings of the engine on all nodes.
+    :cvar zones: the zones of the nodes that are not their own.
+    :cvar is_new_store: whether the root keeps the policy of a new store. An upgraded store has none.
     """
 
     options: Mapping[str, Any] = {}
+    zones: Mapping[str, str] = {}
+    is_new_store = False
 
     async def setUp(self) -> None:
         self.network = Network()
@@ -212,6 +222,9 @@ class NodesCase(EngineCase):
                 self.disks[name] = self._stepped(self.clock.watch(await self.make_backend()), "localfs")
                 self.nodes[name] = self.make_node(name)
         self.network.disks.update(self.disks)
+        await self.heartbeat()
+        if not self.is_new_store:
+            await self.set_policy(unset=("survive",))
 
     def _stepped(self, inner: IBlobBackend, name: str) -> SteppedBackend:
         stepped = SteppedBackend(inner)
@@ -237,12 +250,41 @@ class NodesCase(EngineCase):
         }
         return Filesystem(**{**arguments, **changes})
 
-    def make_replicator(self, name: str = NODE, **changes: Any) -> Replicator:
-        """A worker of a node."""
-        parts = {**self.parts_of(name), "metrics": self.counts[name], **changes}
-        replicator = Replicator(StorageContext(**parts))
-        self.addCleanup(lambda: replicator.stopService())
-        return replicator
+    def context_of(self, name: str = NODE, **changes: Any) -> StorageContext:
+        """The context of a node's background jobs."""
+        return StorageContext(**{**self.parts_of(name), "metrics": self.counts[name], **changes})
+
+    def make_reconciler(self, name: str = NODE, repair_delay_seconds: float = 900.0, **changes: Any) -> Reconciler:
+        """A node's reconciler, not yet started."""
+        reconciler = Reconciler(self.context_of(name, **changes), repair_delay_seconds)
+        self.addCleanup(lambda: reconciler.stopService())
+        return reconciler
+
+    def make_scrubber(self, name: str = NODE, settings: ScrubSettings = FAST_SCRUB, **changes: Any) -> Scrubber:
+        """A node's scrubber, not yet started."""
+        scrubber = Scrubber(self.context_of(name, **changes), settings)
+        self.addCleanup(lambda: scrubber.stopService())
+        return scrubber
+
+    async def heartbeat(self, *names: str, report: NodeReport | None = None) -> None:
+        """Register nodes, by default all, as their heartbeats do."""
+        for name in names or self.nodes:
+            command = RegisterInstance(
+                at=self.now(),
+                instance_id=name,
+                root_id=f"root of {name}",
+                api_endpoint=f"https://{name}.example",
+                zone=self.zones.get(name, name),
+                report=report or NodeReport(),
+            )
+            await self.store.apply(command)
+
+    async def set_policy(self, path: str = "/", unset: tuple[str, ...] = (), **fields: Any) -> None:
+        """Change the storage policy of a directory."""
+        admin = Principal("root", is_admin=True)
+        await self.store.apply(
+            SetDirectory(at=self.now(), principal=admin, path=path, storage=StoragePolicy(**fields), unset=unset)
+        )
 
     def parts_of(self, name: str) -> dict[str, Any]:
         """What everything on a node is made of."""

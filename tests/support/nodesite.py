@@ -33,9 +33,9 @@ class NodeSiteCase(NodesCase):
         for number, name in enumerate(NODES):
             await self.register(name, f"{number}" * 32)
         metadata: Any = self.store
-        self.replicator = self.make_replicator()
+        self.reconciler = self.make_reconciler()
         replica_backend = self.options.get("replica_backend")
-        await self.serve(NodeResource(self.filesystem, metadata, replica_backend, self.replicator.failing))
+        await self.serve(NodeResource(self.filesystem, metadata, replica_backend, self.reconciler.failing))
 
     async def register(self, name: str, root_id: str, silent_seconds: float = 3600.0) -> None:
         """A node announced itself so long ago."""

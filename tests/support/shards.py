@@ -13,7 +13,6 @@ from zope.interface import implementer
 from callfs.backends.interfaces import CommittedBlob, IBlobReader, IStagedBlob
 from callfs.errors import InsufficientStorage, PeerUnavailable
 from callfs.fs.erasure.interfaces import CodedBlob
-from callfs.fs.erasure.placement import node_order
 from callfs.fs.erasure.reader import CodedContent, CodedReader, ShardAccess
 from callfs.fs.erasure.staged_shards import StagedShards
 from callfs.fs.erasure.upload import CodedUpload, EnsureMinShards
@@ -58,7 +57,7 @@ class MemoryShards:
     @property
     def places(self) -> list[BlobPlacement]:
         """All nodes, the first one first."""
-        return [LocalPlacement(node) for node in node_order("content", self.nodes[0], self.nodes)]
+        return [LocalPlacement(node) for node in self.nodes]
 
     def new_ids(self, count: int) -> list[str]:
         return [f"shard-{next(self._ids)}" for _ in range(count)]

@@ -10,7 +10,7 @@ from callfs.backends.labels import ShardLabel
 from callfs.cli.fsck.remote_disk import MAX_READ_BYTES
 from callfs.cli.fsck.survey import NodeDisk
 from callfs.fs.erasure.offline import ReadNext, all_chunks
-from callfs.fs.erasure.stripes import Stripes, checksums, max_content_size
+from callfs.fs.erasure.stripes import Stripes, checksums
 from callfs.ids import is_blob_id
 from callfs.model import MAX_SHARDS
 
@@ -35,7 +35,7 @@ def is_plausible(label: ShardLabel) -> bool:
         and min(layout.data_shards, layout.parity_shards, layout.chunk_size) > 0
         and 0 <= label.index < layout.total_shards <= MAX_SHARDS
         and layout.chunk_size <= MAX_READ_BYTES
-        and 0 <= label.size <= max_content_size(layout)
+        and 0 <= label.size <= layout.max_size
     )
 
 

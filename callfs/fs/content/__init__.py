@@ -7,6 +7,7 @@ Reading and writing of file content: access checks, staging, commit and publicat
 - ``verified``: verifies a copy against its checksums, and builds missing ones
 - ``shard``: reads a single shard of an erasure-coded file
 - ``write``: stores a body and publishes it with one command
+- ``writers``: stores a body in several locations at once
 - ``mtime``: sets the mtime of an upload during a rolling upgrade
 - ``write_checks``: the checks that run before the body is read
 - ``commit``: commits new content to one or two locations, and publishes it

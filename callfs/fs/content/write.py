@@ -10,12 +10,13 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import closing
 
 import msgspec
 from msgspec.structs import replace
 from twisted.internet.defer import CancelledError
 
-from callfs.backends.interfaces import Hasher, IBlobBackend
+from callfs.backends.interfaces import Hasher
 from callfs.errors import (
     BadRequest,
     ChecksumMismatch,
@@ -24,34 +25,34 @@ from callfs.errors import (
     InternalError,
     MetadataUnavailable,
     OutcomeUnknown,
+    PeerUnavailable,
 )
 from callfs.fs.content import checksums
-from callfs.fs.content.commit import (
-    PublishCommand,
-    StagedContent,
-    publish_content,
-    publish_unlocked,
-    stage_content,
-    write_placements,
-)
+from callfs.fs.content.commit import PublishCommand, publish_content, publish_unlocked
 from callfs.fs.content.mtime import with_mtime
-from callfs.fs.content.write_checks import check_create, check_put, check_upload, too_large
+from callfs.fs.content.read import Unreadable, open_blob
+from callfs.fs.content.write_checks import CheckedWrite, check_create, check_put, check_upload, too_large
+from callfs.fs.content.writers import CopyWriter, ShardWriter
 from callfs.fs.context import FileContext
-from callfs.fs.placement.copy_blob import NewContent, discard_all
-from callfs.fs.placement.drain_state import refresh_write_target
-from callfs.fs.placement.new_content import (
-    blob_placement,
-    is_coded,
-    may_be_inline,
-    new_file_placement,
-    placement_of_content,
-)
-from callfs.fs.placement.rules import LOCAL_BACKEND, placement_for, task_for_new_content
-from callfs.fs.types import Upload
+from callfs.fs.erasure.content import open_coded
+from callfs.fs.placement.cluster_state import recent_root
+from callfs.fs.placement.copy_blob import NewContent, read_source
+from callfs.fs.placement.discard import discard_all
+from callfs.fs.placement.new_content import BlobPlan, CopiesPlan, ShardsPlan, may_be_inline, may_guess, plan_blob
+from callfs.fs.placement.rules import LOCAL_BACKEND, legacy_task
+from callfs.fs.types import ExpectedDigest, Upload
 from callfs.ids import new_blob_id, new_content_id, new_small_blob_id
 from callfs.metadata.commands import CreateFile, PutFile, Written
 from callfs.metadata.features import Feature, require_for_headers
-from callfs.model import INLINE, NO_PRECONDITIONS, BlobRef, ErasurePlacement, Placement, Principal, ReplicationTask
+from callfs.metadata.storage.stored import Goal
+from callfs.model import (
+    INLINE,
+    NO_PRECONDITIONS,
+    BlobRef,
+    Inode,
+    LocalPlacement,
+    Principal,
+)
 from callfs.runtime.written_file import set_written_path
 
 
@@ -63,12 +64,7 @@ def create_file(
 
     :param content_id: the entity tag, or ``None`` to generate one for new content.
     """
-
-    async def decide() -> tuple[Placement, Upload]:
-        confined = await check_create(context, principal, path, upload)
-        return new_file_placement(context, upload), confined
-
-    writing = _write(context, principal, path, upload, decide, create_command_factory, content_id)
+    writing = _write(context, principal, path, upload, check_create, create_command_factory, content_id)
     return writing if upload.mtime is None else with_mtime(context, principal, upload, writing)
 
 
@@ -95,7 +91,6 @@ def create_command_factory(
             preconditions=upload.preconditions,
             mtime=upload.mtime,
             succeeds=upload.succeeds,
-            replicate=_replication_task(context, blob),
             mode=upload.mode
             if upload.mode is not None and context.metadata.supports(Feature.COPY_TRACKING)
             else None,
@@ -113,13 +108,18 @@ def _supported(context: FileContext, upload: Upload) -> Upload:
     return replace(upload, mtime=None, succeeds=None, preconditions=replace(upload.preconditions, inside=None))
 
 
-def _replication_task(context: FileContext, blob: BlobRef) -> ReplicationTask | None:
-    """Return the replication task to queue with new content, if any."""
-    if context.settings.replica_backend is None and not blob.shards:
-        return None
-    task = task_for_new_content(blob, context.settings.replica_backend, context.write_target_id)
-    can_be_queued = context.metadata.supports(Feature.SHARDS) or not blob.shards
-    return task if can_be_queued else None
+def with_goal(
+    context: FileContext, command: Callable[[BlobRef], PublishCommand], goal: Goal, is_guess: bool = False
+) -> Callable[[BlobRef], PublishCommand]:
+    """Return a command factory that adds the goal, or during a rolling upgrade format 2's replication task."""
+
+    def complete(blob: BlobRef) -> PublishCommand:
+        if context.metadata.supports(Feature.FORMAT_3):
+            return replace(command(blob), goal=goal, is_guess=is_guess)
+        task = legacy_task(blob, context.settings.replica_backend, context.settings.instance_id)
+        return replace(command(blob), replicate=task)
+
+    return complete
 
 
 def put_file(
@@ -130,12 +130,7 @@ def put_file(
 
     :param content_id: as for :func:`create_file`.
     """
-
-    async def decide() -> tuple[Placement, Upload]:
-        existing, confined = await check_put(context, principal, path, upload)
-        return placement_of_content(context, existing, upload), confined
-
-    writing = _write(context, principal, path, upload, decide, put_command_factory, content_id)
+    writing = _write(context, principal, path, upload, check_put, put_command_factory, content_id)
     return writing if upload.mtime is None else with_mtime(context, principal, upload, writing)
 
 
@@ -164,7 +159,6 @@ def put_command_factory(
             preconditions=upload.preconditions,
             mtime=upload.mtime,
             succeeds=upload.succeeds,
-            replicate=_replication_task(context, blob),
             mode=upload.mode
             if upload.mode is not None and context.metadata.supports(Feature.COPY_TRACKING)
             else None,
@@ -178,74 +172,67 @@ async def _write(
     principal: Principal,
     path: str,
     upload: Upload,
-    decide: Callable[[], Awaitable[tuple[Placement, Upload]]],
+    check: Callable[[FileContext, Principal, str, Upload], Awaitable[CheckedWrite]],
     factory: Callable[[FileContext, Principal, str, Upload, str | None], Callable[[BlobRef], PublishCommand]],
     content_id: str | None,
 ) -> Written:
     """
     Validate a write and store its content.
 
-    If the body is already in memory, the placement is guessed and only the command validates the write, which saves
-    a query to the store. If that attempt fails, the write is validated again in the usual order, for two reasons:
-    request errors take precedence over storage errors, and the content may belong in another location. A conflict
-    after a guess is never final, because the file may since have been relocated to the guessed location.
+    If the body is already in memory and needs only one location, the placement is guessed and only the command
+    validates the write, which saves a query to the store. If that attempt fails, the write is validated again in
+    the usual order, for two reasons: request errors take precedence over storage errors, and the content may belong
+    in other locations.
 
-    :param decide: the check that precedes the body. It returns the placement, and the upload to write.
+    :param check: the check that precedes the body.
     """
     if upload.headers is not None:
         require_for_headers(context.metadata, upload.headers)
-    is_inline = may_be_inline(context, upload)
-    if not isinstance(upload.body, bytes) or not (is_inline or _is_guess_cheap(context, upload)):
-        placement, confined = await decide()
-        command = factory(context, principal, path, confined, content_id)
-        return await _Write(context, path, confined, command).store(placement)
-    command = factory(context, principal, path, upload, content_id)
-    guessed: Placement | None = None
-    command_built = False
+    failed: Exception | None = None
+    body, is_inline = upload.body, may_be_inline(context, upload)
+    # Writes with preconditions are checked first, because they are often rejected and each would waste a blob.
+    if isinstance(body, bytes) and (
+        is_inline
+        or (upload.preconditions == NO_PRECONDITIONS and may_guess(context, upload, await recent_root(context)))
+    ):
+        command, command_built = factory(context, principal, path, upload, content_id), False
 
-    def guess(blob: BlobRef) -> PublishCommand:
-        nonlocal command_built
-        command_built = True
-        return command(blob)
+        def guess(blob: BlobRef) -> PublishCommand:
+            nonlocal command_built
+            command_built = True
+            return command(blob)
 
-    try:
-        check_upload(context, upload)
-        if is_inline:
-            guessed = INLINE
-        else:
-            await refresh_write_target(context)
-            guessed = placement_for(LOCAL_BACKEND, context.write_target_id)
-        return await _Write(context, path, upload, guess, follow_relocation=False).store(guessed)
-    except (CancelledError, OutcomeUnknown, MetadataUnavailable):
-        raise
-    except Exception as error:
-        if command_built and isinstance(error, InternalError):
+        try:
+            check_upload(context, upload)
+            write = _Write(context, path, upload, guess)
+            return await context.background.run(write.put_inline(body) if is_inline else write.put_guess(body))
+        except (CancelledError, OutcomeUnknown, MetadataUnavailable):
             raise
-        failed = error
-    placement, confined = await decide()
-    if placement == guessed and not isinstance(failed, Conflict):
+        except Exception as error:
+            if command_built and isinstance(error, InternalError):
+                raise
+            failed = error
+    upload, chain, existing = await check(context, principal, path, upload)
+    write = _Write(context, path, upload, factory(context, principal, path, upload, content_id))
+    # A conflict is never final, because the file may since have been relocated to the guessed location.
+    is_final = failed is not None and not isinstance(failed, Conflict)
+    if is_inline and may_be_inline(context, upload, existing):
+        if failed is not None and is_final:
+            raise failed
+        return await write.buffer_and_store(chain)
+    plan = await plan_blob(context, path, chain, upload)
+    if failed is not None and is_final and not is_inline and _is_only_here(context, plan):
         raise failed
-    command = factory(context, principal, path, confined, content_id)
-    return await _Write(context, path, confined, command).store(placement)
+    return await write.store(plan)
 
 
-def _is_guess_cheap(context: FileContext, upload: Upload) -> bool:
-    """
-    Return whether it is worth storing the blob before any checks, at the risk that the command is rejected.
-
-    Writes with preconditions are checked first, because they are often rejected and each rejection would waste a
-    blob. Writes to remote storage are also checked first. For them a query is cheap compared with the blob, and a
-    wrong guess would wait needlessly for storage that the file may not even use.
-    """
-    return upload.preconditions == NO_PRECONDITIONS and not _uses_remote_storage(context, upload)
+def _is_only_here(context: FileContext, plan: BlobPlan) -> bool:
+    """Return whether a plan has no location other than this node's disk."""
+    return isinstance(plan, CopiesPlan) and not plan.needs_bucket and plan.nodes == [context.settings.instance_id]
 
 
-def _uses_remote_storage(context: FileContext, upload: Upload) -> bool:
-    """Return whether a new file or its synchronous replica goes anywhere other than this node's disk."""
-    settings = context.settings
-    if settings.require_replica_success and settings.replica_backend is not None:
-        return True
-    return is_coded(context, upload) or (upload.backend or settings.default_backend) != LOCAL_BACKEND
+_MAX_REWRITES = 4
+"""Maximum number of times that the policy or the cluster may change while the same content is being stored."""
 
 
 class _Write(msgspec.Struct, frozen=True):
@@ -253,39 +240,35 @@ class _Write(msgspec.Struct, frozen=True):
     One write, which stores a body and publishes it. It cannot be interrupted once the body is complete.
 
     :param command: a function that builds the publishing command for a blob.
-    :param follow_relocation: see :func:`callfs.fs.content.commit.publish_content`.
+    :param rewrites: the number of times that the content has already been stored and rejected.
     """
 
     context: FileContext
     path: str
     upload: Upload
     command: Callable[[BlobRef], PublishCommand]
-    follow_relocation: bool = True
+    rewrites: int = 0
 
-    def store(self, placement: Placement) -> Awaitable[Written]:
-        """Store the content in a location, and also in the replica's location if replication is synchronous."""
-        set_written_path(None if isinstance(placement, ErasurePlacement) else self.path)
+    def store(self, plan: BlobPlan) -> Awaitable[Written]:
+        """Store the content as one or more blobs."""
         context, body = self.context, self.upload.body
-        if placement == INLINE:
-            return (
-                context.background.run(self._put_inline(body))
-                if isinstance(body, bytes)
-                else self._buffer_and_store()
-            )
-        backend = context.own_backend(placement)
-        placements = write_placements(context, placement)
-        if isinstance(body, bytes) and backend is not None and len(placements) == 1:
-            return context.background.run(self._put_small(placement, backend, body))
-        return self._stream(placements)
+        set_written_path(None if isinstance(plan, ShardsPlan) else self.path)
+        if isinstance(plan, ShardsPlan):
+            return self._stream(ShardWriter(context, plan), plan.goal)
+        writer = CopyWriter(context, self.path, plan)
+        if isinstance(body, bytes):
+            return context.background.run(self._put_small(writer, plan.goal, body))
+        return self._stream(writer, plan.goal)
 
-    async def _buffer_and_store(self) -> Written:
-        """Buffer a streamed body and store it inline, or as a blob if it turns out to be too large."""
+    async def buffer_and_store(self, chain: Sequence[Inode]) -> Written:
+        """Buffer a body and store it inline, or as a blob if it turns out to be too large."""
         context, upload = self.context, self.upload
         chunks = upload.chunks()
         prefix = await self._read_prefix(chunks, context.settings.inline_max_size)
         if len(prefix) <= context.settings.inline_max_size:
-            return await context.background.run(self._put_inline(prefix))
-        return await self._with_body(_prepend(prefix, chunks)).store(blob_placement(context, upload))
+            return await context.background.run(self._put_inline_or_blob(prefix))
+        plan = await plan_blob(context, self.path, chain, upload)
+        return await self._with_body(_prepend(prefix, chunks)).store(plan)
 
     async def _read_prefix(self, chunks: AsyncIterator[bytes], limit_bytes: int) -> bytes:
         """Read until the body ends or exceeds the limit, and return what was read."""
@@ -303,70 +286,108 @@ class _Write(msgspec.Struct, frozen=True):
     def _with_body(self, body: bytes | AsyncIterator[bytes]) -> _Write:
         return replace(self, upload=replace(self.upload, body=body))
 
-    async def _put_inline(self, data: bytes) -> Written:
+    async def put_inline(self, data: bytes) -> Written:
         """Store content inline, as part of the command that publishes it."""
         context = self.context
         hashers = self._hash_body(data)
         blob_id = new_blob_id(context.now(), context.token_bytes)
         blob = BlobRef(blob_id, len(data), hashlib.sha256(data).digest(), INLINE)
         self._verify(blob, len(data), hashers)
-        try:
-            return await publish_unlocked(context, replace(self._command(hashers)(blob), content=data))
-        except ContentMoved:
-            if not self.follow_relocation:
-                raise
-        # The file has become a blob in the meantime, and must remain one.
-        placement = placement_of_content(context, await context.metadata.get(self.path), self.upload)
-        if placement == INLINE:
-            placement = blob_placement(context, self.upload)
-        return await self._with_body(data).store(placement)
+        return await publish_unlocked(context, replace(self._command(hashers)(blob), content=data))
 
-    async def _put_small(self, placement: Placement, backend: IBlobBackend, data: bytes) -> Written:
-        """Store an in-memory body with one backend job and one command."""
+    async def _put_inline_or_blob(self, data: bytes) -> Written:
+        try:
+            return await self.put_inline(data)
+        except ContentMoved:
+            # The file has become a blob in the meantime, and must remain one.
+            return await self._store_again(data)
+
+    async def put_guess(self, data: bytes) -> Written:
+        """Store an in-memory body on this node's disk, with one backend job and one command."""
+        context, settings = self.context, self.context.settings
+        hashers = self._hash_body(data)
+        set_written_path(self.path)
+        blob_id = new_small_blob_id(context.now(), context.token_bytes)
+        stored = await context.backends[LOCAL_BACKEND].store(blob_id, data)
+        blob = BlobRef(blob_id, stored.size, stored.sha256, LocalPlacement(settings.instance_id))
+        await self._verify_or_discard(blob, len(data), hashers)
+        command = with_goal(context, self._command(hashers), Goal(replica=settings.replica_backend), is_guess=True)
+        if settings.has_one_writer:
+            return await publish_unlocked(context, command(blob))
+        return await publish_content(context, self.path, NewContent(blob), command)
+
+    async def _put_small(self, writer: CopyWriter, goal: Goal, data: bytes) -> Written:
+        """Store an in-memory body with one request per copy."""
         context = self.context
         hashers = self._hash_body(data)
-        blob_id = new_small_blob_id(context.now(), context.token_bytes)
-        stored = await backend.store(blob_id, data)
-        blob = BlobRef(blob_id, stored.size, stored.sha256, placement)
+        blob = await writer.store(data)
         await self._verify_or_discard(blob, len(data), hashers)
-        command = self._command(hashers)
-        if context.settings.has_one_writer and not self.follow_relocation:
-            return await publish_unlocked(context, command(blob))
-        return await publish_content(context, self.path, NewContent(blob), command, self.follow_relocation)
+        command = with_goal(context, self._command(hashers), goal)
+        try:
+            if context.settings.has_one_writer and blob.replicas:
+                return await publish_unlocked(context, command(blob))
+            return await publish_content(context, self.path, NewContent(blob), command)
+        except ContentMoved:
+            return await self._store_again(data)
 
-    async def _stream(self, placements: Sequence[Placement]) -> Written:
+    async def _stream(self, writer: CopyWriter | ShardWriter, goal: Goal) -> Written:
         """Stream the body into a staged blob in each location."""
         context, upload = self.context, self.upload
         hashers = self._hashers()
-        instances = upload.coding.instances if upload.coding else ()
-        staged = await stage_content(context, placements, upload.declared_size, tuple(hashers.values()), instances)
         context.metrics.upload_started()
         try:
+            await writer.stage(upload.declared_size, tuple(hashers.values()))
             size = 0
             async for chunk in upload.chunks():
                 size += len(chunk)
                 if size > upload.max_size:
                     raise too_large(upload)
-                await staged.write(chunk)
+                await writer.write(chunk)
             self._check_size(size)
         except Exception:
-            await context.background.shield(staged.abort())
+            await context.background.shield(writer.abort())
             raise
         finally:
             context.metrics.upload_ended()
-        return await context.background.run(self._commit(staged, size, hashers))
+        return await context.background.run(self._commit(writer, goal, size, hashers))
 
-    async def _commit(self, staged: StagedContent, size: int, hashers: Mapping[str, Hasher]) -> Written:
+    async def _commit(
+        self, writer: CopyWriter | ShardWriter, goal: Goal, size: int, hashers: Mapping[str, Hasher]
+    ) -> Written:
         try:
             self.context.failpoint("write.body_complete")
-            content = await staged.commit()
+            content = await writer.commit()
         except Exception:
-            await staged.abort()
+            await writer.abort()
             raise
         await self._verify_or_discard(content.blob, size, hashers)
-        return await publish_content(
-            self.context, self.path, content, self._command(hashers), self.follow_relocation
+        command = with_goal(self.context, self._command(hashers), goal)
+        return await publish_content(self.context, self.path, content, command, self._rewrite)
+
+    async def _rewrite(self, content: NewContent) -> Written:
+        """Store committed content again, because a node dropped out, or the policy or the file has changed."""
+        context, blob = self.context, content.blob
+        opening = (
+            open_coded(context, self.path, blob, content.checksums)
+            if blob.shards
+            else open_blob(context, self.path, blob)
         )
+        try:
+            with closing(await opening) as reader:
+                digests = (*self.upload.digests, ExpectedDigest("sha256", blob.sha256))
+                upload = replace(self.upload, declared_size=blob.size, digests=digests)
+                return await replace(self, upload=upload)._store_again(
+                    read_source(reader), may_code=not blob.shards
+                )
+        except (Unreadable, ChecksumMismatch):
+            raise PeerUnavailable(f"the new content of {self.path} cannot be read back at the moment") from None
+
+    async def _store_again(self, body: bytes | AsyncIterator[bytes], may_code: bool = True) -> Written:
+        if self.rewrites == _MAX_REWRITES:
+            raise Conflict(f"{self.path} is being relocated too frequently to be written; retry later")
+        write = replace(self._with_body(body), rewrites=self.rewrites + 1)
+        chain = await self.context.metadata.get_chain(self.path)
+        return await write.store(await plan_blob(self.context, self.path, chain, write.upload, may_code))
 
     def _command(self, hashers: Mapping[str, Hasher]) -> Callable[[BlobRef], PublishCommand]:
         """Return the command factory for a body that has been hashed."""

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from callfs.errors import BadRequest, NotAFile, ParentNotADirectory, PayloadTooLarge, PermissionDenied
 from callfs.fs.context import FileContext
-from callfs.fs.placement.drain_state import refresh_write_target
 from callfs.fs.types import Upload
 from callfs.metadata.decisions.tree.lookup import already_exists_error
 from callfs.metadata.decisions.tree.preconditions import check_inside, check_preconditions
@@ -19,11 +19,24 @@ DIGEST_ALGORITHMS = frozenset({"md5", "sha1", "sha256", "sha512"})
 """The digest algorithms that a client may declare, by ``hashlib`` name."""
 
 
-async def check_create(context: FileContext, principal: Principal, path: str, upload: Upload) -> Upload:
+class CheckedWrite(NamedTuple):
+    """
+    A write that has passed the checks.
+
+    :param upload: the upload to write; see :func:`_confined`.
+    :param chain: the existing inodes along the path.
+    :param existing: the file that would be replaced.
+    """
+
+    upload: Upload
+    chain: Sequence[Inode]
+    existing: Inode | None
+
+
+async def check_create(context: FileContext, principal: Principal, path: str, upload: Upload) -> CheckedWrite:
     """
     Check that a file may be created, before reading the body.
 
-    :return: the upload to write; see :func:`_confined`.
     :raises callfs.errors.CallFSError: :class:`callfs.metadata.commands.CreateFile` would be rejected, or the upload
         violates its limits.
     """
@@ -33,16 +46,13 @@ async def check_create(context: FileContext, principal: Principal, path: str, up
     _check_parent(context, principal, deepest)
     check_preconditions(None, upload.preconditions)
     check_upload(context, upload)
-    return _confined(upload, chain)
+    return CheckedWrite(_confined(upload, chain), chain, None)
 
 
-async def check_put(
-    context: FileContext, principal: Principal, path: str, upload: Upload
-) -> tuple[Inode | None, Upload]:
+async def check_put(context: FileContext, principal: Principal, path: str, upload: Upload) -> CheckedWrite:
     """
     Check that a file may be created or replaced, before reading the body.
 
-    :return: the file that would be replaced, if any, and the upload to write; see :func:`_confined`.
     :raises callfs.errors.CallFSError: :class:`callfs.metadata.commands.PutFile` would be rejected, or the upload
         violates its limits.
     """
@@ -55,7 +65,7 @@ async def check_put(
         raise PermissionDenied(f"{principal.user} is not allowed to write {path}")
     check_preconditions(existing, upload.preconditions)
     check_upload(context, upload)
-    return existing, _confined(upload, chain)
+    return CheckedWrite(_confined(upload, chain), chain, existing)
 
 
 def _confined(upload: Upload, chain: Sequence[Inode]) -> Upload:
@@ -99,7 +109,6 @@ async def _resolve(
     """Return the inode at ``path``, if any, the deepest one that the principal can see, and the whole chain."""
     chain = await context.metadata.get_chain(path)
     check_inside(chain, path, upload.preconditions)
-    await refresh_write_target(context, chain[0])
     deepest = (visible(principal, chain) if context.metadata.enforces_mode else chain)[-1]
     return (deepest if deepest.path == path else None), deepest, chain
 

@@ -5,20 +5,22 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 
-from callfs.backends.interfaces import BlobMissing, ICopyingBackend, prepare_read
-from callfs.errors import ChecksumMismatch, PeerUnavailable
-from callfs.fs.content.commit import publish_content, write_placements
+from callfs.backends.interfaces import BlobMissing, ContentReader, ICopyingBackend, prepare_read
+from callfs.errors import ChecksumMismatch, ContentMoved, PeerUnavailable
+from callfs.fs.content.commit import publish_content
 from callfs.fs.content.read import open_file, require_blob, stat
-from callfs.fs.content.write import create_command_factory, create_file, put_command_factory, put_file
+from callfs.fs.content.write import create_command_factory, create_file, put_command_factory, put_file, with_goal
 from callfs.fs.content.write_checks import check_create, check_put
+from callfs.fs.content.writers import CopyWriter
 from callfs.fs.context import FileContext
-from callfs.fs.placement.copy_blob import NewContent, discard, iter_chunks, report_damage
-from callfs.fs.placement.drain_state import refresh_write_target
-from callfs.fs.placement.new_content import new_file_placement, placement_of_content
-from callfs.fs.placement.rules import backend_type, copy_at
+from callfs.fs.placement.copy_blob import NewContent, iter_chunks, report_damage
+from callfs.fs.placement.discard import discard
+from callfs.fs.placement.new_content import CopiesPlan, may_be_inline, plan_blob
+from callfs.fs.placement.rules import backend_type
 from callfs.fs.types import Coding, ExpectedDigest, OpenFile, Upload
 from callfs.ids import new_blob_id
 from callfs.metadata.commands import Written
+from callfs.metadata.storage.layout import location_of
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import FILE_MODE, BlobRef, Inode, Preconditions, Principal
 from callfs.paths import is_within
@@ -69,24 +71,21 @@ async def _copy_natively(
     if damaged_ids(inode):
         return None  # the backend would copy the damage
     mode = await _mode_of_copy(context, inode, path)
-    upload = _make_upload(inode, b"", mode, preconditions, backend, coding)
-    if replace:
-        # A replaced file keeps its placement.
-        existing, upload = await check_put(context, principal, path, upload)
-        placement = placement_of_content(context, existing, upload)
-    else:
-        await refresh_write_target(context)
-        placement = new_file_placement(context, upload)
-    placements = write_placements(context, placement)
-    own, source_copy = context.own_backend(placements[0]), copy_at(blob, placements[0])
-    copying = None if own is None else ICopyingBackend(own, None)
-    if copying is None or source_copy is None or len(placements) > 1:
+    upload = _make_upload(inode, iter_chunks(ContentReader(b"")), mode, preconditions, backend, coding)
+    upload, chain, existing = await (check_put if replace else check_create)(context, principal, path, upload)
+    plan = None if may_be_inline(context, upload, existing) else await plan_blob(context, path, chain, upload)
+    if not isinstance(plan, CopiesPlan):
         return None
-    if not replace:
-        upload = await check_create(context, principal, path, upload)
-    command = (put_command_factory if replace else create_command_factory)(
-        context, principal, path, upload, inode.content_id
-    )
+    writer = CopyWriter(context, path, plan)
+    locations, marked = writer.next_locations(), damaged_ids(inode)
+    for source_copy in blob.copies() if blob.stored_blobs() else ():
+        own = context.own_backend(source_copy.placement) if location_of(source_copy) in locations else None
+        if own is not None and source_copy.id not in marked and (copying := ICopyingBackend(own, None)) is not None:
+            break
+    else:
+        return None
+    factory = put_command_factory if replace else create_command_factory
+    command = with_goal(context, factory(context, principal, path, upload, inode.content_id), plan.goal)
     copy = BlobRef(new_blob_id(context.now(), context.token_bytes), blob.size, blob.sha256, source_copy.placement)
 
     @returns_deferred
@@ -98,7 +97,10 @@ async def _copy_natively(
         if result.size != copy.size:
             await discard(context, copy)
             return None
-        return await publish_content(context, path, NewContent(copy), command)
+        try:
+            return await publish_content(context, path, NewContent(await writer.complete(copy)), command)
+        except (ContentMoved, PeerUnavailable):
+            return None  # streaming can use the source's other copies, and reports what remains wrong
 
     written = await context.background.shield(finish())
     if written is not None:

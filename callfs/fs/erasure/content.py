@@ -2,16 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Collection, Mapping, Sequence
+from functools import partial
 
 import msgspec
 from twisted.logger import Logger
 
 from callfs.backends.interfaces import BlobMissing, Hasher, IBlobReader, IStagedBlob
-from callfs.errors import CallFSError, InsufficientShards, PayloadTooLarge, ServiceUnavailable
+from callfs.errors import (
+    CallFSError,
+    Conflict,
+    InsufficientShards,
+    InsufficientStorage,
+    PayloadTooLarge,
+    ServiceUnavailable,
+)
 from callfs.fs.context import StorageContext, do_nothing
 from callfs.fs.erasure.interfaces import CodedBlob
+from callfs.fs.erasure.placement import spread
 from callfs.fs.erasure.reader import (
     HEDGE_DELAY_SECONDS,
     S3_HEDGE_DELAY_SECONDS,
@@ -20,12 +28,14 @@ from callfs.fs.erasure.reader import (
     ShardAccess,
 )
 from callfs.fs.erasure.rebuild import rebuild
-from callfs.fs.erasure.repair_queue import queue_repair
-from callfs.fs.erasure.shard_storage import BackendShardStorage, shard_placements
+from callfs.fs.erasure.shard_storage import BackendShardStorage
 from callfs.fs.erasure.staged_shards import StagedShards
-from callfs.fs.erasure.stripes import Stripes, max_content_size
+from callfs.fs.erasure.stripes import Stripes
 from callfs.fs.erasure.upload import CodedUpload
-from callfs.model import BlobRef, ErasurePlacement, S3Placement, Shard
+from callfs.fs.placement.cluster import ShardTargets
+from callfs.fs.redundancy.marks import report_damaged
+from callfs.metadata.storage.layout import location_of, placement_at
+from callfs.model import BlobPlacement, BlobRef, ErasurePlacement, Inode, S3Placement, Shard
 from callfs.runtime.deferreds import returns_deferred, with_timeout
 
 _log = Logger()
@@ -37,23 +47,21 @@ async def begin_coded(
     blob_id: str,
     placement: ErasurePlacement,
     declared_size: int | None,
+    targets: ShardTargets,
     hashers: Sequence[Hasher] = (),
-    instances: Sequence[str] = (),
 ) -> IStagedBlob:
     """
     Stage erasure-coded content. Committing it returns a :class:`callfs.fs.erasure.interfaces.CodedBlob`.
 
-    :param instances: the nodes that may hold shards. If empty, any node may.
     :raises callfs.errors.PayloadTooLarge: the declared size exceeds the maximum for this shard layout.
-    :raises callfs.errors.CallFSError: as for :func:`callfs.fs.erasure.shard_storage.shard_placements` and
-        :meth:`callfs.fs.erasure.staged_shards.StagedShards.stage`.
+    :raises callfs.errors.CallFSError: as for :meth:`callfs.fs.erasure.staged_shards.StagedShards.stage`.
     """
-    if declared_size is not None and declared_size > max_content_size(placement):
-        raise PayloadTooLarge(f"the maximum file size for this shard layout is {max_content_size(placement)} bytes")
-    placements = await shard_placements(context, blob_id, instances)
+    if declared_size is not None and declared_size > placement.max_size:
+        raise PayloadTooLarge(f"the maximum file size for this shard layout is {placement.max_size} bytes")
+    placements = [placement_at(location) for location in targets.locations]
     release_slot = await _acquire_s3_slot(context) if S3Placement() in placements else do_nothing
     shard_size = None if declared_size is None else Stripes(placement, declared_size).shard_size
-    staged = StagedShards(BackendShardStorage(context), placement.data_shards)
+    staged = StagedShards(BackendShardStorage(context), placement.data_shards, context, targets.topology)
     try:
         await staged.stage(range(placement.total_shards), placements, declared_size=shard_size)
     except BaseException:
@@ -62,7 +70,7 @@ async def begin_coded(
 
     @returns_deferred
     async def ensure_min_shards(coded: CodedBlob) -> CodedBlob:
-        return await _ensure_min_shards(context, blob_id, placement, coded, instances)
+        return await _ensure_min_shards(context, placement, coded, targets, set(staged.failed_placements))
 
     return CodedUpload(placement, staged, context.jobs, hashers, ensure_min_shards, release_slot)
 
@@ -84,10 +92,10 @@ async def _acquire_s3_slot(context: StorageContext) -> Callable[[], None]:
 
 async def _ensure_min_shards(
     context: StorageContext,
-    blob_id: str,
     placement: ErasurePlacement,
     coded: CodedBlob,
-    instances: Sequence[str],
+    targets: ShardTargets,
+    failed: set[BlobPlacement],
 ) -> CodedBlob:
     """
     Rebuild the shards lost during an upload if too few are durable. If that fails, delete all shards.
@@ -98,23 +106,76 @@ async def _ensure_min_shards(
     min_shards = context.settings.erasure.min_shards(placement)
     if len(coded.shards) >= min_shards:
         return coded
-    present = {shard.index for shard in coded.shards}
-    missing = [index for index in range(placement.total_shards) if index not in present]
     storage = BackendShardStorage(context)
     access = ShardAccess(storage=storage, jobs=context.jobs, clock=context.clock)
     content = CodedContent(placement=placement, size=coded.size, shards=coded.shards, checksums=coded.checksums)
     shards = coded.shards
     try:
-        placements = await shard_placements(context, blob_id, instances)
-        rebuilt = await rebuild(access, content, missing, placements)
-        shards = tuple(sorted((*coded.shards, *rebuilt), key=lambda shard: shard.index))
-        if len(shards) < min_shards:
-            raise InsufficientShards("too few nodes are currently available to store the file's shards")
+        while len(shards) < min_shards:
+            usable = [location for location in targets.locations if placement_at(location) not in failed]
+            if not usable:
+                raise InsufficientShards("too few nodes are currently available to store the file's shards")
+            missing = sorted({*range(placement.total_shards)} - {shard.index for shard in shards})
+            chosen = spread(len(missing), usable, map(location_of, shards), targets.topology.zone_of)
+            staged = StagedShards(storage, 1, context)
+            try:
+                shards += await rebuild(
+                    access, content, dict(zip(missing, map(placement_at, chosen), strict=True)), staged
+                )
+            except (InsufficientShards, InsufficientStorage):
+                if len(staged.failed_placements) in (0, len(usable)):
+                    raise
+            failed.update(staged.failed_placements)
     except Exception:
         for shard in shards:
             await storage.delete(shard)
         raise
-    return msgspec.structs.replace(coded, shards=shards)
+    return msgspec.structs.replace(coded, shards=tuple(sorted(shards, key=lambda shard: shard.index)))
+
+
+async def rebuild_shards(
+    context: StorageContext, inode: Inode, targets: Mapping[int, str], failures: dict[str, CallFSError]
+) -> tuple[Shard, ...]:
+    """
+    Rebuild shards of a file in the given locations. See :func:`callfs.fs.erasure.rebuild.rebuild`.
+
+    :param failures: receives the error of each location that failed.
+    :raises callfs.errors.Conflict: the file's content has been replaced.
+    """
+    blob = inode.blob
+    assert blob is not None
+    assert isinstance(blob.placement, ErasurePlacement)
+    checksums = await context.metadata.get_content(blob.id) if blob.size else b""
+    if checksums is None:
+        raise Conflict(f"{inode.path} was overwritten during its repair")
+    storage = BackendShardStorage(context)
+    access = ShardAccess(
+        storage=storage,
+        jobs=context.jobs,
+        clock=context.clock,
+        on_damaged=partial(_report_damaged, context, inode.path),
+    )
+    content = CodedContent(placement=blob.placement, size=blob.size, shards=blob.shards, checksums=checksums)
+    staged = StagedShards(storage, 1, context)
+    try:
+        return await rebuild(
+            access, content, {index: placement_at(each) for index, each in targets.items()}, staged
+        )
+    finally:
+        for location in set(targets.values()):
+            if isinstance(error := staged.failed_placements.get(placement_at(location)), CallFSError):
+                failures[location] = error
+
+
+def _report_damaged(context: StorageContext, path: str, shards: Collection[Shard]) -> None:
+    if shard_ids := report_damaged(context, [shard.id for shard in shards]):
+        context.metrics.error("engine", "shard_damaged")
+        _log.warn(
+            "shards of {path} are missing or damaged: {blob_ids}; reading from the remaining shards",
+            event="shard_damaged",
+            path=path,
+            blob_ids=shard_ids,
+        )
 
 
 @returns_deferred
@@ -143,26 +204,6 @@ async def open_coded(
         inode = await context.metadata.get_by_blob(blob.id)
         return None if inode is None or inode.blob is None else inode.blob.shards
 
-    @returns_deferred
-    async def request_repair(shard_ids: Sequence[str]) -> None:
-        # Failures can be ignored: a minute later, a reader reports the same damage again.
-        with suppress(CallFSError):
-            if (inode := await context.metadata.get_by_blob(blob.id)) is not None:
-                await queue_repair(context, inode, shard_ids)
-
-    def on_damaged(shards: Collection[Shard]) -> None:
-        shard_ids = context.damage_reports.take_unreported([shard.id for shard in shards], context.clock.seconds())
-        if not shard_ids:
-            return
-        context.metrics.error("engine", "shard_damaged")
-        _log.warn(
-            "shards of {path} are missing or damaged: {blob_ids}; reading from the remaining shards",
-            event="shard_damaged",
-            path=path,
-            blob_ids=shard_ids,
-        )
-        context.background.shield(request_repair(shard_ids))
-
     def on_lost() -> None:
         context.metrics.error("engine", "blob_missing")
         _log.critical(
@@ -177,7 +218,7 @@ async def open_coded(
         storage=BackendShardStorage(context),
         jobs=context.jobs,
         clock=context.clock,
-        on_damaged=on_damaged,
+        on_damaged=partial(_report_damaged, context, path),
         on_lost=on_lost,
         look_up=look_up,
         hedge_delay_seconds=S3_HEDGE_DELAY_SECONDS

@@ -2,63 +2,36 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterable, Sequence
+from typing import TypeVar
 
-from callfs.model import BlobPlacement, LocalPlacement, Shard
+from callfs.model import LocalPlacement, Shard
 
-
-def node_order(content_id: str, own_id: str, nodes: Iterable[str]) -> tuple[str, ...]:
-    """
-    Return the nodes in the order in which they receive shards, starting with ``own_id`` if it is among them.
-
-    The order of the other nodes is derived from the content ID. If the shards do not divide evenly, each node thus
-    gets an extra shard equally often.
-    """
-
-    def rank(node: str) -> tuple[bool, bytes]:
-        return node != own_id, hashlib.sha256(f"{content_id}/{node}".encode()).digest()
-
-    return tuple(sorted(set(nodes), key=rank))
+T = TypeVar("T", bound=Hashable)
 
 
 def spread(
-    indexes: Iterable[int], placements: Sequence[BlobPlacement], taken: Iterable[BlobPlacement] = ()
-) -> Mapping[int, BlobPlacement]:
+    count: int,
+    candidates: Sequence[T],
+    taken: Iterable[T] = (),
+    zone_of: Callable[[T], Hashable] = lambda each: each,
+) -> list[T]:
     """
-    Assign each shard to the location with the fewest shards, preferring earlier locations in a tie.
+    Return a location for each of ``count`` shards. Zones are filled evenly, and then the locations in each zone.
 
-    :param placements: the candidate locations, at least one.
-    :param taken: the locations of the content's existing shards.
+    :param candidates: at least one location, in order of preference.
+    :param taken: the location of each existing shard.
     """
-    counts = Counter(dict.fromkeys(placements, 0))
-    counts.update(placement for placement in taken if placement in counts)
-    chosen: dict[int, BlobPlacement] = {}
-    for index in indexes:
-        placement = min(placements, key=counts.__getitem__)
-        counts[placement] += 1
-        chosen[index] = placement
+    by_location = Counter(taken)
+    by_zone = Counter(map(zone_of, by_location.elements()))
+    chosen = []
+    for _ in range(count):
+        location = min(candidates, key=lambda each: (by_zone[zone_of(each)], by_location[each]))
+        by_location[location] += 1
+        by_zone[zone_of(location)] += 1
+        chosen.append(location)
     return chosen
-
-
-def surplus(
-    placement: BlobPlacement, shards: Sequence[Shard], placements: Sequence[BlobPlacement]
-) -> Sequence[Shard]:
-    """
-    Return the shards that should leave a location because another location has at least two fewer.
-
-    :param placements: the locations that can receive shards, at least one.
-    """
-    counts = Counter(dict.fromkeys(placements, 0))
-    counts.update(shard.placement for shard in shards if shard.placement in counts)
-    held = [shard for shard in shards if shard.placement == placement]
-    staying = len(held)
-    while staying - counts[fewest := min(placements, key=counts.__getitem__)] >= 2:
-        staying -= 1
-        counts[placement] = staying
-        counts[fewest] += 1
-    return held[staying:]
 
 
 def tolerance(shards: Sequence[Shard], data_shards: int) -> int | None:

@@ -3,73 +3,49 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from functools import partial
 
-from callfs.errors import CallFSError, InsufficientShards, InsufficientStorage, PeerUnavailable
+from callfs.errors import PeerUnavailable
 from callfs.fs.erasure.codec import encode
 from callfs.fs.erasure.reader import CodedContent, ShardAccess, StripeReader
 from callfs.fs.erasure.staged_shards import StagedShards
 from callfs.fs.erasure.stripes import ChunkChecksums
 from callfs.model import BlobPlacement, Shard
+from callfs.runtime.deferreds import returns_deferred, shielded
 
 
 async def rebuild(
-    access: ShardAccess, content: CodedContent, indexes: Sequence[int], placements: Sequence[BlobPlacement]
+    access: ShardAccess, content: CodedContent, targets: Mapping[int, BlobPlacement], staged: StagedShards
 ) -> tuple[Shard, ...]:
     """
-    Rebuild shards. If a location fails, its shards go to the remaining locations.
+    Rebuild shards.
 
     :param content: the content, with its existing shards.
-    :param indexes: the indexes of the shards to rebuild.
-    :param placements: the candidate locations, in order of preference. Each shard goes to the location with the
-        fewest shards of this content.
-    :return: the new shards, durable but unpublished. Some requested shards may be absent. A failure leaves no new
+    :param targets: the location for each index to rebuild.
+    :param staged: unused staged shards, which afterwards tell the locations that failed.
+    :return: the new shards, durable but unpublished. Those of a failed location are absent. An error leaves no new
         shards behind.
     :raises callfs.errors.ContentLost: too many shards are lost.
-    :raises callfs.errors.InsufficientShards: too few shards are currently readable, or no location accepts a new
-        one.
-    :raises callfs.errors.InsufficientStorage: no location has enough free space.
+    :raises callfs.errors.InsufficientShards: too few shards are currently readable, or too few locations accept a
+        new one.
+    :raises callfs.errors.InsufficientStorage: too few locations have enough free space.
     """
-    rebuilt: list[Shard] = []
-    usable = list(placements)
-    try:
-        while missing := [index for index in indexes if index not in {shard.index for shard in rebuilt}]:
-            taken = [shard.placement for shard in (*content.shards, *rebuilt) if shard.index not in missing]
-            staged = StagedShards(access.storage, needed=1)
-            failure: CallFSError | None = None
-            try:
-                rebuilt += await _attempt(access, content, missing, usable, taken, staged)
-            except (InsufficientShards, InsufficientStorage) as error:
-                failure = error
-            usable = [placement for placement in usable if placement not in staged.failed_placements]
-            if not staged.failed_placements or not usable:
-                if failure is not None and not rebuilt:
-                    raise failure
-                break
-    except BaseException:
-        for shard in rebuilt:
-            await access.storage.delete(shard)
-        raise
-    return tuple(sorted(rebuilt, key=lambda shard: shard.index))
-
-
-async def _attempt(
-    access: ShardAccess,
-    content: CodedContent,
-    indexes: Sequence[int],
-    placements: Sequence[BlobPlacement],
-    taken: Sequence[BlobPlacement],
-    staged: StagedShards,
-) -> tuple[Shard, ...]:
     reader = StripeReader(access, content)
     try:
-        await staged.stage(indexes, placements, taken, reader.stripes.shard_size)
+        await staged.stage_at(targets, reader.stripes.shard_size)
         for stripe in range(reader.stripes.count):
             data = await reader.read_chunks(stripe, range(content.placement.data_shards))
-            await staged.write(await access.jobs.run(_rebuild_chunks, content, stripe, data, indexes))
-        return await staged.commit()
+            await staged.write(await access.jobs.run(_rebuild_chunks, content, stripe, data, list(targets)))
+        return await shielded(staged.commit(), on_late_result=partial(_delete, access))
     finally:
         reader.close()
         await staged.abort()
+
+
+@returns_deferred
+async def _delete(access: ShardAccess, shards: Sequence[Shard]) -> None:
+    for shard in shards:
+        await access.storage.delete(shard)
 
 
 def _rebuild_chunks(

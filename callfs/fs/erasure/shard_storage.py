@@ -1,65 +1,20 @@
-"""Selection of locations for shards, and access to shards on this node and on its peers."""
+"""Access to shards on this node and on its peers."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import TypeVar
 
 from twisted.internet.defer import Deferred
-from twisted.logger import Logger
 
 from callfs.backends.interfaces import IBlobReader, ISeekingBackend, IStagedBlob
-from callfs.errors import BadRequest, PeerUnavailable
-from callfs.fs.context import StorageContext, microseconds
-from callfs.fs.erasure.placement import node_order
-from callfs.fs.maintenance.heartbeat import ALIVE_SECONDS
-from callfs.fs.placement.drain_state import draining_nodes
-from callfs.fs.placement.rules import LOCAL_BACKEND, S3_BACKEND
+from callfs.errors import PeerUnavailable
+from callfs.fs.context import StorageContext
+from callfs.fs.placement.discard import discard
 from callfs.ids import new_shard_ids
-from callfs.model import BlobPlacement, LocalPlacement, S3Placement, Shard
+from callfs.model import BlobPlacement, BlobRef, Shard
 from callfs.runtime.deferreds import release_if_cancelled, returns_deferred, with_timeout
-from callfs.runtime.failure_log import log_failed
-
-_log = Logger()
 
 T = TypeVar("T")
-
-
-async def shard_placements(
-    context: StorageContext, content_id: str, instances: Sequence[str] = ()
-) -> list[BlobPlacement]:
-    """
-    Return the locations that can receive shards, in order of preference.
-
-    Draining nodes are included only if no other node is available.
-
-    :param content_id: the ID that determines the order of the other nodes.
-    :param instances: if not empty, the only nodes to consider.
-    :raises callfs.errors.BadRequest: one of ``instances`` is unknown or has no disk, or shards are stored in S3.
-    :raises callfs.errors.PeerUnavailable: none of the nodes has a recent heartbeat.
-    """
-    if context.settings.erasure.shard_backend == S3_BACKEND:
-        if instances:
-            raise BadRequest("this server stores shards in S3, not on nodes; omit the instances")
-        return [S3Placement()]
-    own_id = context.settings.instance_id
-    registered = {node.id: node.last_seen_at for node in await context.metadata.instances() if node.root_id}
-    if LOCAL_BACKEND in context.backends:
-        registered[own_id] = context.now()
-    for instance in instances:
-        if instance not in registered:
-            raise BadRequest(f"instance {instance!r} is unknown or has no disk for shards")
-    heartbeat_cutoff = context.now() - microseconds(ALIVE_SECONDS)
-    alive = [
-        node
-        for node, seen_at in registered.items()
-        if seen_at >= heartbeat_cutoff and (not instances or node in instances)
-    ]
-    if not alive:
-        raise PeerUnavailable("none of the nodes for the shards has sent a recent heartbeat")
-    draining = await draining_nodes(context)
-    not_draining = [node for node in alive if node not in draining]
-    return [LocalPlacement(node) for node in node_order(content_id, own_id, not_draining or alive)]
 
 
 class BackendShardStorage:
@@ -80,12 +35,7 @@ class BackendShardStorage:
 
     @returns_deferred
     async def delete(self, shard: Shard) -> None:
-        try:
-            await (await self._context.backend_at(shard.placement)).delete(shard.id)
-        except Exception as error:
-            self._context.metrics.error("engine", "discard_failed")
-            text = "unpublished shard {blob_id} could not be deleted; the orphan sweep will remove it"
-            log_failed(_log, text, error, event="discard_failed", blob_id=shard.id)
+        await discard(self._context, BlobRef(shard.id, shard.size, shard.sha256, shard.placement))
 
     @returns_deferred
     async def _stage(self, shard_id: str, placement: BlobPlacement, declared_size: int | None) -> IStagedBlob:

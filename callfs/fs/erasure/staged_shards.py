@@ -5,15 +5,19 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-from twisted.internet.defer import Deferred, DeferredList
+from twisted.internet.defer import CancelledError, DeferredList
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from callfs.backends.interfaces import CommittedBlob, IStagedBlob
-from callfs.errors import CallFSError, InsufficientShards, InsufficientStorage
+from callfs.errors import CallFSError, InsufficientShards, InsufficientStorage, PeerUnavailable
+from callfs.fs.context import StorageContext
 from callfs.fs.erasure.interfaces import ShardStorage
 from callfs.fs.erasure.placement import spread
-from callfs.model import BlobPlacement, Shard
+from callfs.fs.placement.discard import abandon
+from callfs.fs.placement.stalls import gather_outcomes, raise_if_cancelled
+from callfs.metadata.storage.topology import NO_TOPOLOGY, Topology
+from callfs.model import BlobPlacement, LocalPlacement, Shard
 from callfs.runtime.deferreds import returns_deferred
 
 _log = Logger()
@@ -26,15 +30,24 @@ class StagedShards:
     Calls must not overlap, and the last call must be :meth:`commit` or :meth:`abort`.
 
     :param needed: the minimum number of shards. The write fails if fewer remain.
-    :ivar failed_placements: the locations in which a shard could not be staged, written or committed.
+    :param context: lets the write drop a node that has frozen. Without it, the write waits for the timeout.
+    :param topology: the zones over which the shards are spread.
+    :ivar failed_placements: the error of each location in which a shard could not be staged, written or committed.
     """
 
-    def __init__(self, storage: ShardStorage, needed: int) -> None:
-        self.failed_placements: set[BlobPlacement] = set()
+    def __init__(
+        self,
+        storage: ShardStorage,
+        needed: int,
+        context: StorageContext | None = None,
+        topology: Topology = NO_TOPOLOGY,
+    ) -> None:
+        self.failed_placements: dict[BlobPlacement, object] = {}
+        self._context = context
+        self._topology = topology
         self._storage = storage
         self._needed = needed
         self._staged: dict[int, tuple[str, BlobPlacement, IStagedBlob]] = {}
-        self._failures: list[object] = []
 
     @returns_deferred
     async def stage(
@@ -56,20 +69,33 @@ class StagedShards:
         missing, usable = list(indexes), list(placements)
         while missing and usable:
             occupied = [*taken, *(placement for _, placement, _ in self._staged.values())]
-            chosen = spread(missing, usable, occupied)
-            ids = dict(zip(missing, self._storage.new_ids(len(missing)), strict=True))
-            outcomes = await _gather_outcomes(
-                [self._storage.stage(ids[index], place, declared_size) for index, place in chosen.items()]
-            )
-            missing = []
-            for (index, place), outcome in zip(chosen.items(), outcomes, strict=True):
-                if isinstance(outcome, Failure):
-                    self._record_failure(index, place, outcome)
-                    missing.append(index)
-                    usable = [other for other in usable if other != place]
-                else:
-                    self._staged[index] = (ids[index], place, outcome)
+            chosen = spread(len(missing), usable, occupied, self._zone_of)
+            await self._stage(dict(zip(missing, chosen, strict=True)), declared_size, needed=1)
+            missing = [index for index in missing if index not in self._staged]
+            usable = [place for place in usable if place not in self.failed_placements]
         await self._require_enough()
+
+    @returns_deferred
+    async def stage_at(self, targets: Mapping[int, BlobPlacement], declared_size: int) -> None:
+        """Stage each shard in its given location. Raises the errors of :meth:`stage`."""
+        await self._stage(targets, declared_size, self._needed)
+        await self._require_enough()
+
+    async def _stage(self, targets: Mapping[int, BlobPlacement], declared_size: int | None, needed: int) -> None:
+        ids = dict(zip(targets, self._storage.new_ids(len(targets)), strict=True))
+        work = [(place, self._storage.stage(ids[index], place, declared_size)) for index, place in targets.items()]
+        outcomes = await gather_outcomes(self._context, work, needed)
+        for (index, place), outcome in zip(targets.items(), outcomes, strict=True):
+            if isinstance(outcome, Failure):
+                self._record_failure(index, place, outcome)
+            else:
+                self._staged[index] = (ids[index], place, outcome)
+        if any(isinstance(error, CancelledError) for error in self.failed_placements.values()):
+            await self.abort()
+            raise CancelledError
+
+    def _zone_of(self, placement: BlobPlacement) -> str | None:
+        return self._topology.zone_of(placement.instance_id) if isinstance(placement, LocalPlacement) else None
 
     @returns_deferred
     async def write(self, chunks: Mapping[int, bytes]) -> None:
@@ -80,7 +106,9 @@ class StagedShards:
         :raises callfs.errors.InsufficientShards: too few shards remain.
         """
         indexes = list(self._staged)
-        outcomes = await _gather_outcomes([self._staged[index][2].write(chunks[index]) for index in indexes])
+        work = [(place, staged.write(chunks[index])) for index, (_, place, staged) in self._staged.items()]
+        outcomes = await gather_outcomes(self._context, work, self._needed)
+        raise_if_cancelled(outcomes)
         await self._drop_failed(dict(zip(indexes, outcomes, strict=True)))
         await self._require_enough()
 
@@ -94,12 +122,15 @@ class StagedShards:
         :raises callfs.errors.InsufficientShards: too few shards are durable.
         """
         indexes = sorted(self._staged)
-        outcomes = await _gather_outcomes([self._staged[index][2].commit() for index in indexes])
+        work = [(self._staged[index][1], self._staged[index][2].commit()) for index in indexes]
+        outcomes = await gather_outcomes(self._context, work, self._needed)
         committed = []
         for index, outcome in zip(indexes, outcomes, strict=True):
             if isinstance(outcome, CommittedBlob):
                 shard_id, place, _ = self._staged.pop(index)
                 committed.append(Shard(index, shard_id, outcome.size, outcome.sha256, place))
+            elif self._context is not None and outcome.check(PeerUnavailable) and index in self._staged:
+                abandon(self._context, *self._staged[index][:2])
         await self._drop_failed(dict(zip(indexes, outcomes, strict=True)))
         if len(committed) < self._needed:
             for shard in committed:
@@ -111,10 +142,10 @@ class StagedShards:
     async def abort(self) -> None:
         """Discard everything that is not committed. This never fails."""
         staged, self._staged = self._staged, {}
-        await _gather_outcomes([each.abort() for _, _, each in staged.values()])
+        await DeferredList([each.abort() for _, _, each in staged.values()], consumeErrors=True)
 
     def _insufficient_error(self) -> CallFSError:
-        if any(isinstance(failure, InsufficientStorage) for failure in self._failures):
+        if any(isinstance(failure, InsufficientStorage) for failure in self.failed_placements.values()):
             return InsufficientStorage("there is not enough free space for the file's shards")
         return InsufficientShards("too few nodes are currently available to store the file's shards")
 
@@ -127,6 +158,9 @@ class StagedShards:
 
     def _record_failure(self, index: int, place: BlobPlacement, failure: Failure) -> None:
         error = failure.value
+        self.failed_placements.setdefault(place, error)
+        if isinstance(error, CancelledError):
+            return
         if not isinstance(error, CallFSError):
             _log.failure("a shard could not be written", failure, event="shard_failed")
         else:
@@ -134,18 +168,11 @@ class StagedShards:
                 "shard {index} of an upload can't be written to {place}: {reason}",
                 event="shard_given_up",
                 index=index,
-                place=place,
+                place=f"node {place.instance_id}" if isinstance(place, LocalPlacement) else "S3",
                 reason=error.message,
             )
-        self._failures.append(error)
-        self.failed_placements.add(place)
 
     async def _require_enough(self) -> None:
         if len(self._staged) < self._needed:
             await self.abort()
             raise self._insufficient_error()
-
-
-async def _gather_outcomes(work: Sequence[Deferred[Any]]) -> list[Any]:
-    """Wait for all Deferreds and return the result or failure of each."""
-    return [outcome for _, outcome in await DeferredList(work, consumeErrors=True)]

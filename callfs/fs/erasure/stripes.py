@@ -12,22 +12,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from callfs.model import CHECKSUM_BYTES, MAX_CHECKSUM_BYTES, ErasurePlacement
-
-MAX_STRIPE_BYTES = 4 * 1024 * 1024
-_CHUNK_STEP_BYTES = 4096
-
-
-def fitting_chunk_size(data_shards: int, wanted_bytes: int) -> int:
-    """Return the chunk size for new content: the configured size, reduced if a stripe would be too large."""
-    fitting = min(wanted_bytes, MAX_STRIPE_BYTES // data_shards)
-    return max(fitting // _CHUNK_STEP_BYTES, 1) * _CHUNK_STEP_BYTES
-
-
-def max_content_size(placement: ErasurePlacement) -> int:
-    """Return the maximum content size in bytes for a shard layout."""
-    stripes = MAX_CHECKSUM_BYTES // (CHECKSUM_BYTES * placement.total_shards)
-    return stripes * placement.data_shards * placement.chunk_size
+from callfs.model import CHECKSUM_BYTES, ErasurePlacement
 
 
 class Stripes(msgspec.Struct, frozen=True):

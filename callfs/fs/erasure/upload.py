@@ -13,7 +13,7 @@ from callfs.errors import PayloadTooLarge
 from callfs.fs.erasure.codec import encode
 from callfs.fs.erasure.interfaces import CodedBlob, JobRunner
 from callfs.fs.erasure.staged_shards import StagedShards
-from callfs.fs.erasure.stripes import StripeSplitter, checksums, max_content_size
+from callfs.fs.erasure.stripes import StripeSplitter, checksums
 from callfs.model import ErasurePlacement, Shard
 from callfs.runtime.deferreds import returns_deferred, shielded
 
@@ -86,7 +86,7 @@ class CodedUpload:
     ) -> None:
         stripe_bytes = placement.data_shards * placement.chunk_size
         self._batch_bytes = max(_BATCH_BYTES // stripe_bytes, 1) * stripe_bytes
-        self._max_bytes = max_content_size(placement)
+        self._max_bytes = placement.max_size
         self._encoder = StripeEncoder(placement, hashers)
         self._staged = staged
         self._jobs = jobs

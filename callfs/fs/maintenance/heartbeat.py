@@ -4,13 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 
+from msgspec.structs import replace
 from twisted.application.service import Service
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
 from callfs.errors import CallFSError, Conflict, ServiceUnavailable
 from callfs.metadata.commands import RegisterInstance
+from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore
+from callfs.metadata.storage.topology import NodeReport
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.failure_log import log_failed
 from callfs.runtime.periodic_job import PeriodicJob
@@ -38,6 +41,8 @@ class Heartbeat(Service):
     :param clock: the clock that schedules the heartbeats.
     :param has_data_directory: a function that returns whether the data directory still exists. Without the
         directory the node sends no heartbeats, so its peers eventually treat its content as lost.
+    :param zone: the node's zone, or ``None`` if it is its own.
+    :param report: a function that returns the state to publish.
     :param on_displaced: called with a message for the operator if another data directory has taken this node's ID.
     """
 
@@ -53,8 +58,12 @@ class Heartbeat(Service):
         metrics: Metrics,
         on_displaced: Callable[[str], None],
         has_data_directory: Callable[[], Awaitable[bool]] | None = None,
+        zone: str | None = None,
+        report: Callable[[], NodeReport] = NodeReport,
         interval_seconds: float = HEARTBEAT_SECONDS,
     ) -> None:
+        self._zone = zone or instance_id
+        self._report = report
         self._metadata = metadata
         self._instance_id = instance_id
         self._root_id = root_id
@@ -82,14 +91,16 @@ class Heartbeat(Service):
             store is unfinished.
         :raises callfs.errors.MetadataUnavailable: the store is unavailable.
         """
-        await self._metadata.apply(
-            RegisterInstance(
-                at=self._now(),
-                instance_id=self._instance_id,
-                root_id=self._root_id,
-                api_endpoint=self._api_endpoint,
-            )
+        command = RegisterInstance(
+            at=self._now(), instance_id=self._instance_id, root_id=self._root_id, api_endpoint=self._api_endpoint
         )
+        if self._metadata.supports(Feature.FORMAT_3):
+            command = replace(command, zone=self._zone, report=self._report())
+        await self._metadata.apply(command)
+
+    def beat_soon(self) -> None:
+        """Send a heartbeat ahead of schedule, because the report has changed."""
+        self._job.trigger()
 
     def startService(self) -> None:
         """Start the service. The node is already registered, so the first heartbeat is sent after one interval."""

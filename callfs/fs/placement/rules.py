@@ -140,111 +140,26 @@ def without_blob(blob: BlobRef, blob_id: str) -> BlobRef | None:
             assert_never(blob.placement)
 
 
-def with_replica(blob: BlobRef, copy: BlobRef) -> BlobRef:
-    """Return the blob with an additional replica, which replaces any replica in the same location."""
-    others = [other for other in blob.replicas if other.placement != copy.placement]
-    return with_copies([blob, *others, copy])
-
-
-def with_new_primary(blob: BlobRef, copy: BlobRef, replica_backend: str | None) -> BlobRef:
+def lacks_replica(blob: BlobRef, replica_backend: str, damaged: Container[str] = ()) -> bool:
     """
-    Return the blob with ``copy`` as its new primary. Replicas in other locations are kept.
+    Return whether a blob has no intact copy on the replica backend.
 
-    :param replica_backend: the backend for replicas. A primary that leaves this backend is kept as the replica,
-        which would otherwise have to be recreated.
+    Inline content is stored with the metadata and shards take the place of replicas, so neither lacks one.
     """
-    if isinstance(copy.placement, ErasurePlacement):
-        return copy
-    replicas = [other for other in blob.replicas if other.placement != copy.placement]
-    old = backend_of(blob.placement)
-    has_replica = any(backend_of(other.placement) == replica_backend for other in replicas)
-    if old == replica_backend != backend_of(copy.placement) and not has_replica:
-        replicas.append(blob)
-    return with_copies([copy, *replicas])
+    if not isinstance(blob.placement, LocalPlacement | S3Placement):
+        return False
+    return all(backend_of(copy.placement) != replica_backend or copy.id in damaged for copy in blob.copies())
 
 
-def replace_copy_at(blob: BlobRef, copy: BlobRef, leaving: Placement) -> BlobRef:
+def legacy_task(blob: BlobRef, replica_backend: str | None, instance_id: str) -> ReplicationTask | None:
     """
-    Return the blob with ``copy`` replacing the copy at ``leaving``, as the primary if that was the primary.
-
-    :param copy: a new copy, or one that the file already has in another location. It is listed only once.
-    """
-    remaining = [other for other in blob.copies() if other.placement not in (leaving, copy.placement)]
-    is_primary = blob.placement in (leaving, copy.placement)
-    return with_copies([copy, *remaining] if is_primary else [*remaining, copy])
-
-
-def replica_task(blob: BlobRef, replica_backend: str | None, instance_id: str) -> ReplicationTask | None:
-    """
-    Return the task that creates a blob's missing replica, or ``None`` if no replica is missing.
-
-    The task is assigned to the node that holds the primary copy, because it has the content. If the primary is on
-    shared storage, the task is assigned to the node that receives the replica.
-
-    :param instance_id: the node whose disk receives the replica if the replica backend is local.
-    """
-    if replica_backend is None or not _lacks_replica(blob, replica_backend):
-        return None
-    return ReplicationTask(placement_for(replica_backend, instance_id), owner_instance(blob.placement, instance_id))
-
-
-def task_for_new_content(blob: BlobRef, replica_backend: str | None, instance_id: str) -> ReplicationTask | None:
-    """
-    Return the task that completes new content with its replica or unwritten shards, or ``None`` if it is complete.
+    Return the task that completes content under the rules of format 2, which apply during a rolling upgrade.
 
     :param instance_id: the node that wrote the content.
     """
     if isinstance(blob.placement, ErasurePlacement):
         is_complete = len(blob.shards) == blob.placement.total_shards
         return None if is_complete else ReplicationTask(DamagedShards(), instance_id)
-    return replica_task(blob, replica_backend, instance_id)
-
-
-def _lacks_replica(blob: BlobRef, replica_backend: str) -> bool:
-    """Return whether a blob needs a replica. It needs none if its primary copy is on the replica backend."""
-    match blob.placement:
-        case LocalPlacement() | S3Placement():
-            return all(backend_of(copy.placement) != replica_backend for copy in blob.copies())
-        case InlinePlacement() | ErasurePlacement():
-            # Inline content is stored with the metadata, and shards take the place of replicas.
-            return False
-        case _:
-            assert_never(blob.placement)
-
-
-def move_target(blob: BlobRef, backend: str | None, instance: str | None, instance_id: str) -> Placement | None:
-    """
-    Return the new location of the primary copy for a move, or ``None`` if it need not be relocated.
-
-    Shared storage is available on every node, so the instance is ignored for a shared backend. An instance without
-    a backend means that instance's local disk.
-
-    :param backend: the requested backend, or ``None`` for any.
-    :param instance: the requested node, or ``None`` for any.
-    :param instance_id: the node to use if any node's disk is acceptable.
-    """
-    if backend is None and instance is None:
+    if replica_backend is None or not lacks_replica(blob, replica_backend):
         return None
-    if backend is None and isinstance(blob.placement, ErasurePlacement):
-        return None  # shards span nodes; moving them to one node requires an explicit backend
-    if backend in (None, LOCAL_BACKEND):
-        if instance is None and backend_of(blob.placement) == LOCAL_BACKEND:
-            return None
-        target: Placement = LocalPlacement(instance or instance_id)
-    else:
-        assert backend is not None
-        target = placement_for(backend, instance_id)
-    return None if blob.placement == target else target
-
-
-def recode_target(blob: BlobRef, wanted: ErasurePlacement) -> ErasurePlacement | None:
-    """
-    Return ``wanted`` if the content has different shard counts or is not erasure-coded, and ``None`` otherwise.
-    """
-    current = blob.placement
-    if isinstance(current, ErasurePlacement) and (current.data_shards, current.parity_shards) == (
-        wanted.data_shards,
-        wanted.parity_shards,
-    ):
-        return None
-    return wanted
+    return ReplicationTask(placement_for(replica_backend, instance_id), owner_instance(blob.placement, instance_id))

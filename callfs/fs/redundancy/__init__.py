@@ -1,5 +1,17 @@
 """
-Redundancy: assessing it, detecting damage, and restoring it.
+Redundancy: detecting damage, and moving content until each file meets its goal.
 
+- ``planner``: the pure function that returns a better layout
+- ``executor``: changes a file's layout
+- ``reconciler``: the background job that plans and executes
+- ``backoff``: its memory of failures
+- ``lost_nodes``: decides when a node's pieces are replaced
+- ``rebalancing``: moves pieces off an overfull disk
+- ``walker``: brings goals up to date after a policy change, and for tiering
+- ``scrubber``: the background job that detects damage
+- ``inventory``: finds the blobs that are missing from a disk or the bucket
 - ``marks``: records which copies and shards are damaged
+- ``relocation``: moves a file or tree to the backend or node that a client chooses
+- ``drain``: empties a node before it is decommissioned
+- ``scans``: checks all files for missing replicas and shards at an administrator's request
 """

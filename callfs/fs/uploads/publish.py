@@ -3,26 +3,28 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from contextlib import suppress
 
 from msgspec.structs import replace
 from twisted.internet.defer import succeed
 
 from callfs.backends.interfaces import IPartialUpload
-from callfs.errors import ChecksumMismatch, ResourceLocked
-from callfs.fs.content.commit import publish_content, write_placements
+from callfs.errors import ChecksumMismatch, ContentMoved, ResourceLocked
+from callfs.fs.content.commit import publish_content
 from callfs.fs.content.mtime import with_mtime
-from callfs.fs.content.write import put_command_factory, put_file
+from callfs.fs.content.write import put_command_factory, put_file, with_goal
 from callfs.fs.content.write_checks import check_put
+from callfs.fs.content.writers import CopyWriter
 from callfs.fs.context import FileContext
 from callfs.fs.placement.copy_blob import NewContent, iter_chunks
-from callfs.fs.placement.new_content import placement_of_content
+from callfs.fs.placement.new_content import CopiesPlan, may_be_inline, plan_blob
 from callfs.fs.types import ExpectedDigest, Upload
 from callfs.fs.uploads.plan import UploadPlan
 from callfs.fs.write_locks import locks_at
 from callfs.ids import new_blob_id
 from callfs.metadata.commands import Written
 from callfs.metadata.features import require_for_headers
-from callfs.model import INLINE, LocalPlacement, Placement, Principal
+from callfs.model import LocalPlacement, Principal
 from callfs.runtime.written_file import set_written_path
 
 
@@ -57,8 +59,9 @@ async def check_upload(context: FileContext, principal: Principal, plan: UploadP
     """
     upload = upload_of(plan)
     require_for_headers(context.metadata, upload.headers)
-    existing, upload = await check_put(context, principal, plan.path, upload)
-    placement_of_content(context, existing, upload)
+    upload, chain, existing = await check_put(context, principal, plan.path, upload)
+    if not may_be_inline(context, upload, existing):
+        await plan_blob(context, plan.path, chain, upload)
     locks = await locks_at(context, plan.path)
     tokens = plan.preconditions.lock_tokens
     held_paths = {lock.path for lock in locks if lock.token in tokens and lock.user == principal.user}
@@ -74,7 +77,7 @@ async def publish_upload(
     """
     Publish an upload's content. This must not be cancelled, and may be repeated if its outcome is unknown.
 
-    If the file belongs on this node's disk, the data is already in place. Small content is stored inline, and other
+    If a copy belongs on this node's disk, its data is already in place. Small content is stored inline, and other
     content is copied to its location.
 
     :raises callfs.errors.CallFSError: :class:`callfs.metadata.commands.PutFile` was rejected, or the content could
@@ -83,30 +86,35 @@ async def publish_upload(
     existing = await context.metadata.get(plan.path)
     if existing is not None and existing.content_id == plan.content_id:
         return await with_mtime(context, principal, upload_of(plan), succeed(Written(existing, True)))
-    existing, upload = await check_put(context, principal, plan.path, upload_of(plan))
-    placement = placement_of_content(context, existing, upload)
-    set_written_path(plan.path)
-    if placement == INLINE:
+    upload, chain, existing = await check_put(context, principal, plan.path, upload_of(plan))
+    if may_be_inline(context, upload, existing):
         upload = replace(upload, body=await content.read(0, plan.length))
-    elif (linked := await _link_as_blob(context, plan, content, placement)) is not None:
-        command = put_command_factory(context, principal, plan.path, upload, plan.content_id)
-        return await with_mtime(context, principal, upload, publish_content(context, plan.path, linked, command))
-    else:
-        digest = ExpectedDigest("sha256", await content.sha256())
-        upload = replace(upload, body=iter_chunks(content), digests=(*plan.digests, digest))
+        return await put_file(context, principal, plan.path, upload, plan.content_id)
+    placement = await plan_blob(context, plan.path, chain, upload)
+    set_written_path(plan.path)
+    if isinstance(placement, CopiesPlan) and (linked := await _link_as_blob(context, plan, content, placement)):
+        command = with_goal(
+            context, put_command_factory(context, principal, plan.path, upload, plan.content_id), placement.goal
+        )
+        with suppress(ContentMoved):
+            return await with_mtime(
+                context, principal, upload, publish_content(context, plan.path, linked, command)
+            )
+    digest = ExpectedDigest("sha256", await content.sha256())
+    upload = replace(upload, body=iter_chunks(content), digests=(*plan.digests, digest))
     return await put_file(context, principal, plan.path, upload, plan.content_id)
 
 
 async def _link_as_blob(
-    context: FileContext, plan: UploadPlan, content: IPartialUpload, placement: Placement
+    context: FileContext, plan: UploadPlan, content: IPartialUpload, placement: CopiesPlan
 ) -> NewContent | None:
     """
-    Turn the data into a local blob without copying it.
+    Turn the data into a local blob without copying it, and add the other copies.
 
-    Return ``None`` if the content belongs in another location or must be read to verify a digest.
+    Return ``None`` if no copy belongs on this node, or if the content must be read to verify a digest.
     """
-    is_own_disk = placement == LocalPlacement(context.settings.instance_id)
-    if not is_own_disk or write_placements(context, placement) != (placement,):
+    own_id, writer = context.settings.instance_id, CopyWriter(context, plan.path, placement)
+    if own_id not in writer.next_locations():
         return None
     if any(digest.algorithm != "sha256" for digest in plan.digests):
         return None
@@ -115,4 +123,7 @@ async def _link_as_blob(
         raise ChecksumMismatch("the upload's sha256 digest does not match the declared digest")
     blob_id = new_blob_id(context.now(), context.token_bytes)
     committed = await content.as_blob(blob_id)
-    return None if committed is None else NewContent.committed(blob_id, placement, committed)
+    if committed is None:
+        return None
+    linked = NewContent.committed(blob_id, LocalPlacement(own_id), committed).blob
+    return NewContent(await writer.complete(linked))

@@ -17,7 +17,7 @@ from functools import lru_cache
 import msgspec
 
 from callfs.metadata.storage.stored import COPIES, Goal, form_of, recorded, shard_counts
-from callfs.model import BlobPlacement, BlobRef, Inode, LocalPlacement, S3Placement
+from callfs.model import BlobPlacement, BlobRef, Inode, LocalPlacement, S3Placement, Shard
 
 INDEX_PREFIX = "layout/"
 BUCKET = "@s3"
@@ -30,7 +30,7 @@ UNREADABLE = -1
 _EMPTY = b"\xc0"
 
 
-def location_of(piece: BlobRef) -> str:
+def location_of(piece: BlobRef | Shard) -> str:
     """Return the location of a copy or shard."""
     return piece.placement.instance_id if isinstance(piece.placement, LocalPlacement) else BUCKET
 

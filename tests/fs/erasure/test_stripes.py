@@ -11,8 +11,6 @@ from callfs.fs.erasure.stripes import (
     Stripes,
     StripeSplitter,
     checksums,
-    fitting_chunk_size,
-    max_content_size,
 )
 from callfs.model import ErasurePlacement
 
@@ -34,12 +32,12 @@ MIB = 1024 * KIB
 )
 def test_a_chunk_fits(data_shards: int, wanted: int, chunk_size: int) -> None:
     """A stripe has 4 MiB at most, and a chunk whole blocks of 4 KiB."""
-    assert fitting_chunk_size(data_shards, wanted) == chunk_size
+    assert ErasurePlacement.fitting(data_shards, 1, wanted).chunk_size == chunk_size
 
 
 def test_content_has_a_longest_size() -> None:
     """The checksums of all chunks fit into 512 KiB: at 4+2 that is 21 GiB."""
-    assert max_content_size(ErasurePlacement(4, 2, 256 * KIB)) // (1024 * MIB) == 21
+    assert ErasurePlacement(4, 2, 256 * KIB).max_size // (1024 * MIB) == 21
 
 
 @given(k=st.integers(1, 12), chunk_size=st.integers(1, 9), size=st.integers(0, 200))

@@ -11,7 +11,6 @@ from twisted.trial.unittest import TestCase
 from callfs.errors import InsufficientShards, InsufficientStorage, PayloadTooLarge
 from callfs.fs.erasure.codec import encode
 from callfs.fs.erasure.interfaces import CodedBlob
-from callfs.fs.erasure.stripes import max_content_size
 from callfs.model import ErasurePlacement, LocalPlacement
 from tests.support.shards import MemoryShards, content_of
 
@@ -94,7 +93,7 @@ class TestUpload(TestCase):
         """Its checksums would have no room."""
         placement = ErasurePlacement(1, 255, 1)
         upload = await self.shards.upload(placement)
-        await upload.write(bytes(max_content_size(placement) + 1))
+        await upload.write(bytes(placement.max_size + 1))
         with pytest.raises(PayloadTooLarge):
             await upload.commit()
         await upload.abort()

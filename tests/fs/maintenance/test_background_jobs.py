@@ -32,7 +32,7 @@ class TestAllJobs(NodesCase):
                 locks=self.locks,
                 **parts,
             )
-            for service in (heartbeat, janitor, self.make_replicator(name)):
+            for service in (heartbeat, janitor, self.make_reconciler(name)):
                 self.addCleanup(service.stopService)
                 service.startService()
 

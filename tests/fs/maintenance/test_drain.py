@@ -294,7 +294,7 @@ class TestQueue(DrainCase):
         after = await self.waiting()
         assert before[SECOND] == 5
         assert SECOND not in after
-        self.make_replicator(NODE).startService()
+        self.make_reconciler(NODE).startService()
         while await self.waiting():
             await self.idle()
         assert await self.places_of("/shared/0") == [S3, self.on(NODE)]

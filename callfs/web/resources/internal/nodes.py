@@ -12,7 +12,7 @@ from klein import Klein
 from callfs.errors import BadRequest, NotFound, ServiceUnavailable
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.maintenance.backup_lease import release_lease, renew_lease
-from callfs.fs.maintenance.replication import FailingReplica
+from callfs.fs.redundancy.reconciler import FailingRepair
 from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import BlobPlacement, LocalPlacement, S3Placement
@@ -78,7 +78,7 @@ class NodeResource:
         filesystem: Filesystem,
         metadata: IMetadataStore,
         replica_backend: str | None,
-        failing_replicas: Callable[[], Awaitable[Sequence[FailingReplica]]],
+        failing_replicas: Callable[[], Awaitable[Sequence[FailingRepair]]],
     ) -> None:
         self._failing_replicas = failing_replicas
         self._filesystem = filesystem

@@ -1,18 +1,64 @@
-"""An on-demand scan, for administrators, that finds erasure-coded files with missing shards."""
+"""On-demand scans of all files for missing replicas and shards, which page through the tree."""
 
 from __future__ import annotations
 
 from collections.abc import Collection
+from contextlib import suppress
 from dataclasses import dataclass
 
 from callfs.backends.interfaces import BlobMissing
-from callfs.errors import CallFSError
-from callfs.fs.context import FileContext
-from callfs.fs.erasure.repair_queue import queue_repair
-from callfs.fs.maintenance.repair import missing_indexes
+from callfs.errors import CallFSError, Conflict
+from callfs.fs.context import StorageContext
+from callfs.fs.placement.rules import lacks_replica
+from callfs.fs.redundancy.marks import mark
+from callfs.fs.redundancy.walker import update_goals
 from callfs.fs.tree_walk import with_deep_descendants
+from callfs.metadata.features import Feature, require
+from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import ErasurePlacement, Inode, Shard
 from callfs.runtime.deferreds import returns_deferred, run_in_batches
+
+
+@dataclass(frozen=True)
+class ReplicaScan:
+    """
+    The result of scanning one page of all files for the replica that ``ha.replica_backend`` asks for.
+
+    :param files: the number of files scanned.
+    :param lacking: the number of files that lack the replica.
+    :param queued: the number of those that the reconciler will now replicate.
+    :param after: the cursor for the next page, or ``None`` on the last page.
+    """
+
+    files: int
+    lacking: int
+    queued: int
+    after: str | None
+
+
+async def scan_replicas(context: StorageContext, after: str, limit: int, queue: bool) -> ReplicaScan:
+    """See :meth:`callfs.fs.filesystem.Filesystem.scan_replicas`."""
+    if queue:
+        require(context.metadata, Feature.FORMAT_3, "queueing replicas")
+    page, backend = await context.metadata.walk("/", after, limit=limit), context.settings.replica_backend
+    files = lacking = queued = 0
+    async for inode in with_deep_descendants(context.metadata, page):
+        files += inode.blob is not None
+        if inode.blob is None or backend is None or not lacks_replica(inode.blob, backend, damaged_ids(inode)):
+            continue
+        lacking += 1
+        if queue:
+            queued += await _add_replica(context, inode, backend)
+    return ReplicaScan(files, lacking, queued, page[-1].path if len(page) == limit else None)
+
+
+async def _add_replica(context: StorageContext, inode: Inode | None, backend: str) -> bool:
+    while inode is not None:
+        with suppress(Conflict):
+            await update_goals(context, [inode], backend)
+            return True
+        inode = await context.metadata.get_by_id(inode.id)
+    return False
 
 
 @dataclass(frozen=True)
@@ -25,7 +71,7 @@ class ShardScan:
     :param damaged: the number of erasure-coded files with missing or damaged shards.
     :param away: the number of undamaged files that have shards on unavailable nodes.
     :param lost: the paths of the files that are lost because too few shards remain.
-    :param queued: the number of repairs that this scan queued.
+    :param queued: the number of damaged files that the reconciler will now repair.
     :param after: the cursor for the next page, or ``None`` on the last page.
     """
 
@@ -38,8 +84,10 @@ class ShardScan:
     after: str | None
 
 
-async def scan_shards(context: FileContext, after: str, limit: int, queue: bool) -> ShardScan:
+async def scan_shards(context: StorageContext, after: str, limit: int, queue: bool) -> ShardScan:
     """See :meth:`callfs.fs.filesystem.Filesystem.scan_shards`."""
+    if queue:
+        require(context.metadata, Feature.FORMAT_3, "repairing shards")
     page = await context.metadata.walk("/", after, limit=limit)
     files = coded = damaged = unavailable = queued = 0
     lost: list[str] = []
@@ -54,7 +102,8 @@ async def scan_shards(context: FileContext, after: str, limit: int, queue: bool)
             if status.is_lost:
                 lost.append(inode.path)
             elif queue:
-                queued += await queue_repair(context, status.inode, status.bad_ids)
+                await mark(context, status.inode, status.bad_ids)
+                queued += 1
         elif status.has_unreachable:
             unavailable += 1
     end = page[-1].path if len(page) == limit else None
@@ -77,7 +126,7 @@ class _ShardStatus:
     has_unreachable: bool = False
 
 
-async def _check_file(context: FileContext, inode: Inode) -> _ShardStatus:
+async def _check_file(context: StorageContext, inode: Inode) -> _ShardStatus:
     """
     Check a file's shards.
 
@@ -91,7 +140,7 @@ async def _check_file(context: FileContext, inode: Inode) -> _ShardStatus:
         assert blob is not None
         assert isinstance(blob.placement, ErasurePlacement)
         bad_ids, unreachable = await _probe_shards(context, blob.shards)
-        missing = len(missing_indexes(blob, blob.placement, bad_ids))
+        missing = blob.placement.total_shards - len(blob.shards) + len(bad_ids | damaged_ids(inode))
         if not missing:
             return _ShardStatus(inode, has_unreachable=bool(unreachable))
         current = await context.metadata.get_by_id(inode.id)
@@ -104,7 +153,7 @@ def _is_coded(inode: Inode) -> bool:
     return inode.blob is not None and isinstance(inode.blob.placement, ErasurePlacement)
 
 
-async def _probe_shards(context: FileContext, shards: tuple[Shard, ...]) -> tuple[set[str], set[str]]:
+async def _probe_shards(context: StorageContext, shards: tuple[Shard, ...]) -> tuple[set[str], set[str]]:
     """Return the IDs of the shards that are missing or have the wrong size, and of those that are unreachable."""
     bad_ids: set[str] = set()
     unreachable: set[str] = set()
