@@ -14,5 +14,7 @@ Erasure coding: content is stored as k data shards and m parity shards, any k of
 - ``stripe_reader``: fetches the chunks of a stripe, falling back to parity if data is missing
 - ``reader``: reads content from any k of its shards
 - ``damage_reports``: deduplicates reports of damaged copies and shards
+- ``labels``: labels published shards
+- ``offline``: computes all shards from k of them, without a daemon
 - ``rebuild``: rebuilds missing shards
 """

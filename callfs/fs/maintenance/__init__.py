@@ -5,6 +5,7 @@ Cleanup jobs, the heartbeat and the consistency check.
 - ``garbage``: deletes the blobs in the garbage queue
 - ``abandoned_copies``: removes the remains of copies whose node has died
 - ``orphans``: finds and quarantines orphaned blobs
+- ``backup_lease``: pauses garbage collection during a cluster backup
 - ``heartbeat``: registers the node so that its peers can find it
 - ``fsck``: the consistency check
 - ``fsck_repair``: repairs the problems that the consistency check finds

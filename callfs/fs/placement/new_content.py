@@ -113,7 +113,7 @@ async def plan_blob(
     """
     existing = chain[-1] if chain[-1].path == path else None
     old, policy, size = _blob_of(existing), policy_of(chain), _known_size(upload)
-    requested = _requested_goal(context, upload, is_new=old is None)
+    requested = _requested_goal(context, upload, old)
     # Content of unknown length is stored whole under a policy. The command knows its size, and sets the goal.
     goal = policy.goal_of_write(requested, stored_of(existing).goal if existing and old else None, size or 0)
     if old is not None and not context.metadata.supports(Feature.FORMAT_3):
@@ -161,16 +161,18 @@ def _known_size(upload: Upload) -> int | None:
     return len(upload.body) if isinstance(upload.body, bytes) else upload.declared_size
 
 
-def _requested_goal(context: FileContext, upload: Upload, is_new: bool) -> Goal:
+def _requested_goal(context: FileContext, upload: Upload, old: BlobRef | None) -> Goal:
     """Return the client's pins and what the settings select. Only shards can be requested for an existing file."""
     replica = context.settings.replica_backend
     if upload.coding is not None and upload.coding.wanted:
         placement = coded_placement(context, upload.coding)
+        if old is not None and isinstance(old.placement, ErasurePlacement) and upload.coding == Coding():
+            return Goal(replica=replica)  # the file is already what the client asks for
         form = coded_form(placement.data_shards, placement.parity_shards)
         return Goal(form=form, is_pinned=True, nodes=tuple(sorted(set(upload.coding.instances))))
     if (form_by_settings := _automatic_form(context, upload)) is not None:
         return Goal(form=form_by_settings, replica=replica)
-    if not is_new:
+    if old is not None:
         return Goal(replica=replica)
     backend = context.require_backend(upload.backend or context.settings.default_backend)
     is_pinned = backend == S3_BACKEND or upload.backend is not None or upload.coding is not None

@@ -79,8 +79,10 @@ def _with_relocated_goal(command: Relocate, old: Inode, new: Inode, facts: Facts
     if not (layout.intact.keys() - Layout.of(old.blob).intact.keys()).isdisjoint(topology.forgotten):
         raise Conflict("the target of the relocation has been forgotten")
     previous = Layout.of(old.blob, before.damaged).tolerance(topology.zone_of, command.gone_nodes)
-    is_chosen = command.goal is not None and shard_counts(goal.form) is not None  # as for a write of pinned shards
-    floor = min(0 if is_chosen else topology.target(goal.survive), previous)
+    if command.goal is None:
+        floor = min(topology.target(goal.survive), previous)
+    else:  # a client chose the form, and the rules of a write apply
+        floor = min(0 if shard_counts(goal.form) else topology.target(goal.survive or 0), previous)
     if layout.tolerance(topology.zone_of) < floor:
         raise Conflict(f"the relocation would leave {old.path} with less redundancy")
     saved_at = before.written_at if command.blob.id == old.blob.id else written_at(old)
