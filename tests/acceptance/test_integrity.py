@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from tests.acceptance.conftest import StartDaemon
+from tests.support.cluster import running_cluster
 from tests.support.daemon import Daemon, callfs
 from tests.support.damage import flip, sidecar_path
 from tests.support.http import Answer, Client, file_target
@@ -142,3 +143,17 @@ def test_doctor_counts_blobs_without_checksums(start_daemon: StartDaemon) -> Non
     )
     assert client.get("/old", headers={"Range": "bytes=1-2"}).body == content[1:3]
     assert "without checksums" not in callfs("doctor", "-c", str(daemon.config_path)).stdout
+
+
+def test_through_another_node(tmp_path: Path) -> None:
+    """The holder verifies the data that its peer splices to the client."""
+    content, damaged = os.urandom(40 * CHUNK), 30 * CHUNK
+    with running_cluster(tmp_path, "redis", nodes=2) as cluster:
+        holder, other = cluster.nodes
+        other.terminate()  # so that it receives no replica
+        holder.client().stored("/f", content)
+        flip(holder.blob_of(content), damaged)
+        client = other.start().client()
+        assert_fails(lambda: client.get("/f"))
+        client.get("/f", headers={"Range": f"bytes={damaged}-"}).refused(503, "CONTENT_LOST")
+        assert client.get("/f", headers={"Range": f"bytes=0-{damaged - 1}"}).body == content[:damaged]
