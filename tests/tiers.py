@@ -104,6 +104,7 @@ FULL_ONLY = (
     "manual/test_cluster_recovery.py",
     "manual/test_clusters.py",
     "manual/test_one_node.py::test_troubleshooting",
+    "manual/test_redundancy.py",
     "manual/test_stores.py::test_aws",
     "manual/test_stores.py::test_migration_to_postgres",
     "metadata/postgres/test_store.py::*::test_a_file_far_below",

@@ -5,12 +5,12 @@ Each command has its own module, which is imported on first use so that ``callfs
 daemon's imports.
 
 - ``server``, ``serve``, ``config``, ``user``, ``webhook``, ``tls``: set up and run a node
-- ``node``, ``replication``, ``erasure``, ``cluster/``: manage a running cluster
+- ``node``, ``policy``, ``redundancy/``, ``replication``, ``erasure``, ``cluster/``: manage a running cluster
 - ``backups/``, ``fsck/``, ``metadata/``: back up, check and migrate the data
 - ``doctor``, ``where``: diagnose problems
 - ``files/``: ``callfs ls``, ``get``, ``put``, ``sync`` and the other file commands, for any server
 - ``completion``: shell completion
-- ``connect``, ``running_daemon``, ``store_job``: reach the daemon or the metadata store of a configuration
+- ``connect``, ``administrator``, ``running_daemon``, ``store_job``: reach a daemon or its metadata store
 - ``options``, ``output``, ``interrupt``: configuration loading, formatting and signals
 """
 
@@ -39,7 +39,10 @@ COMMANDS = {
         "cluster",
         "Manage the metadata cluster: join, status, remove, recover.",
     ),
-    "node": ("callfs.cli.node", "node", "Drain and remove nodes."),
+    "node": ("callfs.cli.node", "node", "List, stop, drain and remove nodes."),
+    "policy": ("callfs.cli.policy", "policy", "Show or set how the files below a directory are stored."),
+    "redundancy": ("callfs.cli.redundancy.commands", "redundancy", "Check that files survive the loss of a node."),
+    "rebalance": ("callfs.cli.redundancy.rebalance", "rebalance", "Even out the usage of the nodes' disks."),
     "replication": ("callfs.cli.replication", "replication", "Show pending replicas and create missing ones."),
     "erasure": ("callfs.cli.erasure", "erasure", "Check and repair erasure-coded files."),
     "backup": ("callfs.cli.backups.backup", "backup", "Back up this node while it is running."),

@@ -24,9 +24,10 @@ from zope.interface import implementer
 from callfs.backends.localfs.fsync import DirectoryFsync
 from callfs.backends.localfs.layout import BlobLayout
 from callfs.backends.localfs.sidecar_files import read_sidecar
-from callfs.cli.connect import connect
+from callfs.cli.connect import TIMEOUT_SECONDS, connect
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.output import size_text
+from callfs.cli.redundancy.report import all_findings, fetch_status, poll
 from callfs.cli.running_daemon import running_pid
 from callfs.cli.store_job import CommandFailed, run_with_store
 from callfs.client.daemon import DaemonFailure
@@ -46,6 +47,9 @@ _MAX_SKEW_SECONDS = 5.0
 _PROBE_TIMEOUT_SECONDS = 5.0
 _EXPIRY_WARNING_DAYS = 30
 _CENSUS_SECONDS = 5
+_SETTLE_SECONDS = 3
+"""How long to wait for an incomplete assessment, which is normal just after a start."""
+_FULL_BYTES = 1 << 20
 _HEARTBEAT_TIMEOUT_SECONDS = 60
 
 
@@ -69,8 +73,9 @@ def doctor() -> None:
     Check the configuration and everything that it refers to, and suggest fixes.
 
     Checks directories, free space and quotas, certificates, the open file limit, the metadata store, S3, the local
-    daemon, and the other nodes and their clocks. The command changes nothing and can run while the daemon is
-    running. Run it as the daemon's user, so that it checks that user's permissions and quotas.
+    daemon, the other nodes and their clocks, and the redundancy of all files. The command changes nothing and can
+    run while the daemon is running. Run it as the daemon's user, so that it checks that user's permissions and
+    quotas.
 
     Exit status: 0 if all checks pass, 1 if problems were found, 2 on a usage or configuration error.
     """
@@ -118,7 +123,9 @@ def doctor() -> None:
                 await bucket.blobs.close()
                 show(_to_findings("S3", warnings))
         show(checksums)
-        show(check_nodes(config, nodes))
+        node_findings = list(check_nodes(config, nodes))
+        show(node_findings)
+        show(check_redundancy(config, is_explained=any(each.problem for each in node_findings)))
         if problems:
             raise CommandFailed(f"{problems} finding{'s' if problems > 1 else ''}")
 
@@ -247,6 +254,35 @@ def check_nodes(config: Config, nodes: list[Instance]) -> Iterator[Finding]:
         skew_seconds = abs(parsedate_to_datetime(client.date).timestamp() - time.time()) if client.date else 0.0
         problem = f"its clock differs from the local clock by {skew_seconds:.0f} s; synchronize both with chrony"
         yield Finding(subject, problem if skew_seconds > _MAX_SKEW_SECONDS else "")
+
+
+def check_redundancy(config: Config, is_explained: bool) -> list[Finding]:
+    """
+    Report the local daemon's assessment, full disks, and zones that Raft depends on.
+
+    :param is_explained: whether another finding already explains why the daemon might not respond.
+    """
+    if running_pid(config) is None and config.backend.localfs_root_path is not None:
+        return []
+    try:
+        client = connect(config, timeout_seconds=_PROBE_TIMEOUT_SECONDS if is_explained else TIMEOUT_SECONDS)
+        status = fetch_status(client)
+        if status["incomplete"]:
+            status = poll(lambda: fetch_status(client), lambda each: not each["incomplete"], _SETTLE_SECONDS)
+    except DaemonFailure as failure:
+        return [Finding("redundancy", f"not assessed: {failure}")]
+    found = _to_findings("redundancy", all_findings(status))
+    found += [
+        Finding(f"disk of {node['instance_id']}", "it is full and takes no new copies; free up space or add a node")
+        for node in status["nodes"]
+        if node["state"] != "down" and node["free_bytes"] is not None and node["free_bytes"] < _FULL_BYTES
+    ]
+    if zones := status["raft"] and status["raft"]["critical_zones"]:
+        problem = (
+            f"losing zone {' or '.join(zones)} loses the majority; spread the voters over at least three zones"
+        )
+        found.append(Finding("Raft", problem))
+    return found
 
 
 def _to_findings(subject: str, warnings: Sequence[str]) -> list[Finding]:

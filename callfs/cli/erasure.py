@@ -4,16 +4,20 @@ from __future__ import annotations
 
 import sys
 import time
+from typing import Any
 
 import click
 
 from callfs.cli.connect import FAILURE_STATUS, connect, run_or_exit, url_option
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.output import show_progress
+from callfs.cli.redundancy.report import POLL_SECONDS, fetch_status, file_findings, gaps
 from callfs.client.daemon import DaemonClient
 from callfs.config.schema import Config
 
 PAGE_SIZE = 200
+STALL_SECONDS = 15.0
+"""How long ``repair`` waits for the number of pending files to fall."""
 
 
 @click.group()
@@ -31,8 +35,8 @@ def status_command(url: str | None) -> None:
 
     Prints the number of files with missing shards and the path of each lost file.
 
-    Exit status: 0 if all files are intact, 1 on failure or if shards are missing or nodes with shards do not
-    respond, 2 on a usage or configuration error.
+    Exit status: 0 if all erasure-coded files are intact and meet their target, 1 on failure, if they do not or if
+    nodes with shards do not respond, 2 on a usage or configuration error.
     """
     config: Config = load_configuration(config_path()).config
     run_or_exit("erasure status", lambda: _scan(connect(config, url), queue=False))
@@ -45,11 +49,12 @@ def repair_command(url: str | None) -> None:
     """
     Check the shards on all nodes and queue missing ones for rebuilding.
 
-    The daemons detect lost shards automatically; use this command to start the repair immediately. 'callfs
-    replication status' shows the pending rebuilds. Files that cannot be rebuilt are listed and left unchanged.
+    The daemons detect lost shards automatically; use this command to start the repair immediately. It waits for as
+    long as the repairs make progress, and they continue if it is interrupted. Files that cannot be rebuilt are
+    listed and left unchanged.
 
-    Exit status: 0 if all degraded files are being repaired, 1 on failure or if files are lost, 2 on a usage or
-    configuration error.
+    Exit status: 0 if all erasure-coded files meet their target afterwards, 1 on failure or if they do not, 2 on a
+    usage or configuration error.
     """
     config: Config = load_configuration(config_path()).config
     run_or_exit("erasure repair", lambda: _scan(connect(config, url), queue=True))
@@ -76,5 +81,24 @@ def _scan(client: DaemonClient, queue: bool) -> None:
         click.echo(f"{unavailable} other files have shards on nodes that are not responding.")
     for path in lost:
         click.echo(f"lost: {path}: restore it from a backup or remove it")
-    if lost or ((damaged or unavailable) and not queue):
+    status = _wait_for_repairs(client) if queue else fetch_status(client)
+    findings = [*file_findings(status["coded_files"], "erasure-coded file"), *gaps(status)]
+    for line in findings:
+        click.echo(line, err=True)
+    if any(status["files"][name] > count for name, count in status["coded_files"].items()):
+        click.echo("Files that are not erasure-coded have problems; run 'callfs redundancy status'.", err=True)
+    if lost or findings or ((damaged or unavailable) and not queue):
         sys.exit(FAILURE_STATUS)
+
+
+def _wait_for_repairs(client: DaemonClient) -> Any:
+    """Return the status once no repair is pending, or once the repairs have stalled."""
+    fewest, deadline = sys.maxsize, 0.0
+    while True:
+        status = fetch_status(client)
+        pending = status["coded_files_pending"] if any(status["coded_files"].values()) else 0
+        if pending < fewest:
+            fewest, deadline = pending, time.monotonic() + STALL_SECONDS
+        if not pending or time.monotonic() >= deadline:
+            return status
+        time.sleep(POLL_SECONDS)

@@ -13,6 +13,8 @@ import msgspec
 from callfs.cli.connect import connect, run_or_exit, url_option
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.output import show_progress, size_text, table
+from callfs.cli.redundancy.report import fetch_status, file_findings, optional_size
+from callfs.cli.redundancy.safe_to_stop import safe_to_stop
 from callfs.client.daemon import DaemonClient, DaemonFailure
 from callfs.config.schema import Config
 
@@ -49,7 +51,10 @@ class _PassResult:
 @click.group()
 @config_option
 def node() -> None:
-    """List nodes, or remove a node without losing the data on its disk."""
+    """List nodes, check one before maintenance, or remove one without losing the data on its disk."""
+
+
+node.add_command(safe_to_stop)
 
 
 @node.command("list")
@@ -61,8 +66,8 @@ def list_command(url: str | None, usage: bool, as_json: bool) -> None:
     """
     List the nodes that share this metadata store.
 
-    Shows the URL at which the other nodes reach each node, and when it was last seen. A running node sends a
-    heartbeat every 15 seconds. A node that receives no new files is marked "draining".
+    Shows the URL at which the other nodes reach each node, when it was last seen, its zone and its free space.
+    A running node sends a heartbeat every 15 seconds. A node that receives no new files is marked "draining".
 
     Exit status: 0 on success, 1 on failure, 2 on a usage or configuration error.
     """
@@ -83,10 +88,16 @@ def list_command(url: str | None, usage: bool, as_json: bool) -> None:
             + ((str(each["copies"]), size_text(each["bytes"])) if usage else ())
             for each in nodes
         ]
+        right = (3, 4, 6) if usage else (4,)
+        headers += ("ZONE", "FREE")
+        rows = [
+            (*row, each.get("zone") or "-", optional_size(each.get("free_bytes")))
+            for row, each in zip(rows, nodes, strict=True)
+        ]
         if any(each.get("draining") for each in nodes):
             headers += ("STATE",)
             rows = [(*row, "draining" if each["draining"] else "") for row, each in zip(rows, nodes, strict=True)]
-        click.echo("\n".join(table(headers, rows, right=(3, 4))))
+        click.echo("\n".join(table(headers, rows, right)))
 
     run_or_exit("node list", job)
 
@@ -102,7 +113,8 @@ def list_command(url: str | None, usage: bool, as_json: bool) -> None:
     help="Destination for all data. By default it is spread evenly over all other nodes.",
 )
 @click.option("--forget", is_flag=True, help="Forget the node afterwards. It must already be permanently stopped.")
-def drain_command(url: str | None, instance: str, target: str | None, forget: bool) -> None:
+@click.option("--force", is_flag=True, help="Also move files that then have less redundancy than their target.")
+def drain_command(url: str | None, instance: str, target: str | None, forget: bool, force: bool) -> None:
     """
     Move all data, including replicas, off the local disk of node ID.
 
@@ -110,7 +122,7 @@ def drain_command(url: str | None, instance: str, target: str | None, forget: bo
     another node can take it. This lasts until the node is forgotten or you run "callfs node undrain".
 
     If the command is interrupted, run it again to resume. A node that is down can be drained of all data that has a
-    copy elsewhere.
+    copy elsewhere. Without --force, a file stays if moving it would lower its tolerance below its target.
 
     Exit status: 0 if the node is empty, 1 on failure or if data remains (it is listed), 2 on a usage or
     configuration error.
@@ -121,7 +133,7 @@ def drain_command(url: str | None, instance: str, target: str | None, forget: bo
         client = connect(config, url, BATCH_TIMEOUT_SECONDS)
         totals = DrainTotals()
         try:
-            _drain(client, instance, _destination(target), totals)
+            _drain(client, instance, _destination(target) | ({"force": True} if force else {}), totals)
         except DaemonFailure as failure:
             if not totals.moved:
                 raise
@@ -139,6 +151,7 @@ def drain_command(url: str | None, instance: str, target: str | None, forget: bo
         click.echo(f"Nothing is left on {instance}.")
         if forget:
             _forget(client, instance)
+        _warn_of_shortfall(client)
 
     run_or_exit("node drain", job)
 
@@ -185,6 +198,16 @@ def forget_command(url: str | None, instance: str, force: bool) -> None:
     """
     config: Config = load_configuration(config_path()).config
     run_or_exit("node forget", lambda: _forget(connect(config, url), instance, force))
+
+
+def _warn_of_shortfall(client: DaemonClient) -> None:
+    try:
+        files = fetch_status(client)["files"]
+    except DaemonFailure as failure:
+        click.echo(f"Warning: redundancy could not be assessed: {failure}", err=True)
+        return
+    for line in file_findings(files):
+        click.echo(f"Warning: {line}", err=True)
 
 
 def _copies(count: int) -> str:

@@ -1,4 +1,4 @@
-"""``callfs replication``: shows the replication queue and queues missing replicas."""
+"""``callfs replication``: shows the pending repairs and queues missing replicas."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ import msgspec
 from callfs.cli.connect import FAILURE_STATUS, connect, run_or_exit, url_option
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.output import count_text, show_progress, table
+from callfs.cli.redundancy.report import file_findings, gaps
 from callfs.client.daemon import DaemonClient
 from callfs.config.schema import Config
 
@@ -21,7 +22,7 @@ PAGE_SIZE = 1000
 @click.group()
 @config_option
 def replication() -> None:
-    """Manage file replicas (ha.replication_enabled)."""
+    """Show pending replicas, and add those that ha.replica_backend asks for."""
 
 
 @replication.command("status")
@@ -30,10 +31,10 @@ def replication() -> None:
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def status_command(url: str | None, as_json: bool) -> None:
     """
-    Show the replication queue, grouped by the node that creates the replicas.
+    Show the files that wait for a replica or a repair, grouped by the node that does the work.
 
-    Exit status: 0 if no replication has failed recently, 1 on failure or if some replicas could not be created yet
-    (they will be retried), 2 on a usage or configuration error.
+    Exit status: 0 if every file has its replicas, 1 on failure, if a repair is failing (it will be retried) or if
+    files lack redundancy, 2 on a usage or configuration error.
     """
     config: Config = load_configuration(config_path()).config
 
@@ -42,10 +43,10 @@ def status_command(url: str | None, as_json: bool) -> None:
         text = (
             msgspec.json.format(msgspec.json.encode(status)).decode()
             if as_json
-            else "\n".join(_format_status(status))
+            else "\n".join((*_format_status(status), *_findings(status)))
         )
         click.echo(text)
-        if any(each["failing"] for each in status["backlog"]):
+        if any(each["failing"] for each in status["backlog"]) or _findings(status):
             sys.exit(FAILURE_STATUS)
 
     run_or_exit("replication status", job)
@@ -59,9 +60,8 @@ def queue_command(url: str | None, dry_run: bool) -> None:
     """
     Scan all files and queue the creation of missing replicas.
 
-    Use this command for files written before replication was enabled, and after the loss of a disk. Replicas that
-    are already queued are retried immediately. The daemons create the replicas in the background; 'callfs
-    replication status' shows their progress. If the command is interrupted, run it again.
+    Use this command for files written before replication was enabled. The daemons create the replicas in the
+    background; 'callfs replication status' shows their progress. If the command is interrupted, run it again.
 
     Exit status: 0 if all files were scanned, 1 on failure or if --dry-run finds a missing replica, 2 on a usage or
     configuration error.
@@ -92,6 +92,11 @@ def _scan(client: DaemonClient, queue: bool) -> tuple[int, int, int]:
             after = page["after"]
             progress.step(page["files"], f"{missing} without a replica")
     return files, missing, queued
+
+
+def _findings(status: Any) -> list[str]:
+    redundancy = status.get("redundancy")  # older daemons do not assess it
+    return [] if redundancy is None else [*file_findings(redundancy["files"]), *gaps(redundancy)]
 
 
 def _format_status(status: Any) -> list[str]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import click
+from msgspec.structs import replace
 from twisted.python.threadpool import ThreadPool
 
 from callfs.cli.options import config_option
@@ -13,8 +14,12 @@ from callfs.cli.store_job import CommandFailed, run_with_store
 from callfs.fs.placement.rules import backend_of
 from callfs.ids import is_blob_id
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.model import BlobRef, Inode, LocalPlacement
-from callfs.paths import canonical
+from callfs.metadata.storage.layout import ANY_ZONES, UNREADABLE, Layout
+from callfs.metadata.storage.policy import policy_of
+from callfs.metadata.storage.stored import COPIES, S3, Goal, Stored, damaged_ids, recorded, stored_of
+from callfs.metadata.storage.topology import Topology, topology_of
+from callfs.model import INLINE, BlobRef, Inode, LocalPlacement
+from callfs.paths import ROOT, canonical
 
 
 @click.command()
@@ -24,7 +29,8 @@ def where(name: str) -> None:
     """
     Show where the file PATH is stored, or the file that owns the blob BLOB.
 
-    BLOB is the blob_id of a log event. The command can run while the daemon is running.
+    Also shows the file's goal, its damage marks and the number of zones that it can lose. BLOB is the blob_id of a
+    log event. The command contacts no node, and can run while the daemon is running.
 
     Exit status: 0 on success, 1 on failure or if the file does not exist, 2 on a usage or configuration error.
     """
@@ -36,8 +42,17 @@ def where(name: str) -> None:
             raise CommandFailed(f"{inode.path} is a directory; only files have content")
         urls = {instance.id: instance.api_endpoint for instance in await store.instances()}
         click.echo(f"{inode.path}: {size_text(inode.blob.size)}, owned by {inode.owner}")
-        rows = [(copy.id, *_location(copy, urls)) for copy in inode.blob.stored_blobs() or inode.blob.copies()]
-        click.echo("\n".join(table(("BLOB", "BACKEND", "NODE", "URL"), rows)))
+        chain = await store.get_chain(inode.path if inode.path.startswith(ROOT) else ROOT)
+        topology, damaged = topology_of(chain[0]), damaged_ids(inode)
+        rows = [
+            (copy.id, *_location(copy, urls, topology), "damaged" if copy.id in damaged else "")
+            for copy in inode.blob.stored_blobs() or inode.blob.copies()
+        ]
+        click.echo("\n".join(table(("BLOB", "BACKEND", "NODE", "URL", "ZONE", "MARK"), rows)))
+        if inode.blob.placement != INLINE:
+            stored = recorded(inode) or Stored(replace(stored_of(inode).goal, survive=policy_of(chain).survive))
+            click.echo(_goal_text(stored.goal))
+            click.echo(_tolerance_text(Layout.of(inode.blob, damaged), stored.goal, topology))
 
     run_with_store("where", job, read_only=True)
 
@@ -56,6 +71,27 @@ async def _inode(store: IMetadataStore, name: str) -> Inode:
     return inode
 
 
-def _location(copy: BlobRef, urls: dict[str, str]) -> tuple[str, str, str]:
+def _location(copy: BlobRef, urls: dict[str, str], topology: Topology) -> tuple[str, str, str, str]:
     node = copy.placement.instance_id if isinstance(copy.placement, LocalPlacement) else ""
-    return backend_of(copy.placement), node or "all", urls.get(node, "")
+    return backend_of(copy.placement), node or "all", urls.get(node, ""), topology.zones.get(node, "")
+
+
+def _goal_text(goal: Goal) -> str:
+    parts = [
+        {COPIES: "whole copies", S3: "in the bucket"}.get(goal.form, f"{goal.form} shards"),
+        "survive not set" if goal.survive is None else f"survive {goal.survive}",
+    ]
+    if goal.is_pinned or goal.nodes:
+        parts.append(f"pinned to {', '.join(goal.nodes)}" if goal.nodes else "pinned")
+    if goal.replica is not None:
+        parts.append(f"replica {'in the bucket' if goal.replica == S3 else 'on a disk'}")
+    return f"Goal: {', '.join(parts)}"
+
+
+def _tolerance_text(layout: Layout, goal: Goal, topology: Topology) -> str:
+    zones = layout.tolerance(topology.zone_of)
+    if zones == UNREADABLE:
+        return "Tolerance: none; the file is lost"
+    if zones == ANY_ZONES:
+        return "Tolerance: all zones"
+    return f"Tolerance: {zones} with all nodes up; target {topology.target(goal.survive)}"

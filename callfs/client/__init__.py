@@ -14,6 +14,7 @@ The package depends only on the standard library and imports no server code.
 ``values.py``            Return values, such as :class:`Entry`, :class:`Stored` and :class:`Link`
 ``changes.py``           The change feed: :class:`Change`, :class:`ChangePage` and :class:`Watch`
 ``webhooks.py``          :class:`Webhook` and :class:`WebhookTest`
+``policies.py``          :class:`Policy`, :class:`PolicyPreview` and their methods
 ``arguments.py``         Validates paths, modes and times
 ``errors.py``            Exceptions: one class for each API error code
 ``downloads.py``         :class:`Download`: a file as a stream that survives dropped connections
@@ -77,6 +78,7 @@ from callfs.client.errors import (
     UnsupportedMediaType,
     UriTooLong,
 )
+from callfs.client.policies import Policy, PolicyPreview
 from callfs.client.values import Entry, Link, OwnLink, Stored, UnfinishedUpload, User
 from callfs.client.webhooks import Webhook, WebhookTest
 
@@ -121,6 +123,8 @@ __all__ = [
     "PayloadTooLarge",
     "PeerUnavailable",
     "PermissionDenied",
+    "Policy",
+    "PolicyPreview",
     "PreconditionFailed",
     "RangeNotSatisfiable",
     "RateLimited",

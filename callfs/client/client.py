@@ -36,6 +36,7 @@ from callfs.client.errors import (
     PreconditionFailed,
     parse_error_response,
 )
+from callfs.client.policies import PolicyMethods
 from callfs.client.retries import Retries, may_retry
 from callfs.client.values import (
     METADATA_PREFIX,
@@ -68,7 +69,7 @@ _WEBHOOKS = "/v1/webhooks"
 _MUST_EXIST = {"If-Match": "*"}
 
 
-class Client:
+class Client(PolicyMethods):
     """
     A client for one server and one API key. It can be shared between threads.
 

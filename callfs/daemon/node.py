@@ -6,6 +6,7 @@ import secrets
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
@@ -32,10 +33,12 @@ from callfs.daemon.tls.server_tls import ServerTLS
 from callfs.daemon.uploads import upload_resources
 from callfs.daemon.workers.processes import ProcessModel
 from callfs.fs.context import MAX_S3_CODED_UPLOADS, StorageContext, disk_is_present
-from callfs.fs.erasure.interfaces import JobRunner
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.maintenance.janitor import Janitor
+from callfs.fs.placement.cluster_state import read_cluster
 from callfs.fs.placement.rules import LOCAL_BACKEND, S3_BACKEND
+from callfs.fs.redundancy.monitor import Monitor
+from callfs.fs.redundancy.policies import Policies
 from callfs.fs.redundancy.reconciler import Reconciler
 from callfs.fs.redundancy.scrubber import Scrubber
 from callfs.fs.settings import JanitorSettings
@@ -60,7 +63,9 @@ from callfs.web.resources.files.shards import ShardResource
 from callfs.web.resources.internal.blobs import InternalBlobResource
 from callfs.web.resources.internal.cluster import ClusterResource
 from callfs.web.resources.internal.nodes import NodeResource
+from callfs.web.resources.internal.redundancy import RedundancyResource
 from callfs.web.resources.links.guard import LinkLimits
+from callfs.web.resources.policy import PolicyResource
 from callfs.web.resources.system import (
     HealthResource,
     MetricsResource,
@@ -158,6 +163,7 @@ class Node:
     janitor: Janitor
     reconciler: Reconciler
     scrubber: Scrubber
+    monitor: Monitor
     changes: ChangeServices
     filesystem: Filesystem
     keys: ApiKeys
@@ -251,6 +257,8 @@ def build(
         has_disk=disk_is_present if disk is None else disk.presence.check,
     )
     reconciler: Reconciler = Reconciler(storage, config.erasure.repair_delay)
+    scrubber = Scrubber(storage, scrub_settings(config))
+    monitor = Monitor(storage, reconciler, membership.raft.status if membership else lambda: None)
     filesystem = Filesystem(
         metadata=store,
         backends=backends,
@@ -305,8 +313,7 @@ def build(
     resources = _resources(
         config,
         filesystem,
-        reconciler,
-        store,
+        storage,
         disk,
         peer_clients,
         tuple(backends),
@@ -317,8 +324,8 @@ def build(
         render,
         changes,
         authenticator,
-        storage.jobs,
     )
+    resources.append(RedundancyResource(storage, monitor, reconciler, scrubber))
     resources.append(
         ClusterResource(membership.raft, membership.tick_seconds) if membership else ClusterResource(None)
     )
@@ -361,7 +368,8 @@ def build(
         locks=locks,
         janitor=janitor,
         reconciler=reconciler,
-        scrubber=Scrubber(storage, scrub_settings(config)),
+        scrubber=scrubber,
+        monitor=monitor,
         changes=changes,
         filesystem=filesystem,
         keys=keys,
@@ -375,8 +383,7 @@ def build(
 def _resources(
     config: Config,
     filesystem: Filesystem,
-    reconciler: Reconciler,
-    store: IMetadataStore,
+    storage: StorageContext,
     disk: LocalDisk | None,
     peer_clients: PeerClients,
     backends: tuple[str, ...],
@@ -387,7 +394,6 @@ def _resources(
     render: Render,
     changes: ChangeServices,
     authenticator: Authenticator,
-    jobs: JobRunner,
 ) -> list[object]:
     instance_id = config.instance_discovery.instance_id
     base_path = urlsplit(config.external_url).path
@@ -406,17 +412,13 @@ def _resources(
         UserResource(filesystem.users.with_api_keys),
         ChangeResource(changes.feed, lambda authorization: authenticator.authenticate(authorization, Access.USER)),
         WebhookResource(changes.webhooks),
+        PolicyResource(filesystem, Policies(storage)),
         HealthResource(readiness),
         MetricsResource(render),
         InternalBlobResource(
-            None if disk is None else disk.blobs, instance_id, jobs, config.integrity.verify_reads
+            None if disk is None else disk.blobs, instance_id, storage.jobs, config.integrity.verify_reads
         ),
-        NodeResource(
-            filesystem,
-            store,
-            config.ha.replica_backend if config.ha.replication_enabled else None,
-            reconciler.failing,
-        ),
+        NodeResource(filesystem, storage.metadata, partial(read_cluster, storage)),
     ]
     # The web UI is not an API and WebDAV has its own specification, so the OpenAPI description omits both.
     web_ui = WebUIResource(link_files() | (page_files() if config.server.page else {}))

@@ -190,6 +190,7 @@ class NodeService(Service):
         self._node.janitor.startService()
         self._node.reconciler.startService()
         self._node.scrubber.startService()
+        self._node.monitor.startService()
         self._node.changes.start()
         if not self._is_stopping:
             await self._node.processes.start_workers(self._node, self._config)

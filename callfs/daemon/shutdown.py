@@ -62,6 +62,7 @@ class Shutdown:
         await self._run_step("upload maintenance", node.filesystem.uploads.stop)
         if heartbeat is not None:
             await self._run_step("the heartbeat", heartbeat.stopService)
+        await self._run_step("the redundancy monitor", node.monitor.stopService)
         await self._run_step("the scrubber", node.scrubber.stopService)
         await self._run_step("the reconciler", node.reconciler.stopService)
         await self._run_step("the janitor", node.janitor.stopService)

@@ -153,7 +153,7 @@ class Metrics(MetricRegistry):
             "callfs_replications_total", "Background replication attempts, by outcome.", "status"
         )
         self._replication_backlog = self._gauge(
-            "callfs_replication_backlog", "Pending replications that this node is responsible for."
+            "callfs_replication_backlog", "This node's share of the files that wait for the reconciler."
         )
         self._replication_failing = self._gauge(
             "callfs_replication_failing", "Pending replications that have failed and are being retried."
@@ -167,10 +167,25 @@ class Metrics(MetricRegistry):
         self._shards_rebuilt = self._counter("callfs_shards_rebuilt_total", "Shards that this node rebuilt.")
         self._repairs_waiting = self._gauge(
             "callfs_shard_repairs_waiting",
-            "Files with shards waiting to be rebuilt, across all nodes, counted every few minutes.",
+            "Erasure-coded files that wait for the reconciler, across all nodes.",
         )
         self._lost_files = self._gauge(
-            "callfs_lost_files", "Files that this node could not repair because too few shards remain."
+            "callfs_lost_files", "Files in the cluster with no intact copy or too few intact shards."
+        )
+        self._unreadable_files = self._gauge(
+            "callfs_files_unreadable", "Files in the cluster that are unreadable until a node returns."
+        )
+        self._files_at_risk = self._gauge(
+            "callfs_files_at_risk", "Files in the cluster that should survive the loss of a zone and would not."
+        )
+        self._files_below_target = self._gauge(
+            "callfs_files_below_target", "Files in the cluster whose tolerance is above 0 but below their target."
+        )
+        self._unprotected_files = self._gauge(
+            "callfs_files_unprotected", "Files in the cluster that are in one zone because no policy sets survive."
+        )
+        self._redundancy_incomplete = self._gauge(
+            "callfs_redundancy_incomplete", "1 while the counts of lost and deficient files may be inaccurate."
         )
         self._webhook_deliveries = self._counters(
             "callfs_webhook_deliveries_total", "Webhook delivery attempts, by outcome.", "status"
@@ -383,8 +398,21 @@ class Metrics(MetricRegistry):
         self._repairs_waiting.set(count)
 
     def lost_files(self, count: int) -> None:
-        """Set the number of files that cannot be repaired because too many of their shards are lost."""
+        """Set the number of files with no intact copy or too few intact shards."""
         self._lost_files.set(count)
+
+    # Redundancy
+
+    def deficient_files(self, *, unreadable: int, at_risk: int, below_target: int, unprotected: int) -> None:
+        """Set the numbers of files that do not meet their target."""
+        self._unreadable_files.set(unreadable)
+        self._files_at_risk.set(at_risk)
+        self._files_below_target.set(below_target)
+        self._unprotected_files.set(unprotected)
+
+    def redundancy_incomplete(self, is_incomplete: bool) -> None:
+        """Set whether the last assessment failed or could not cover all files."""
+        self._redundancy_incomplete.set(int(is_incomplete))
 
     # Webhooks
 

@@ -76,7 +76,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "Files on {{ $labels.instance }} have had no replica for over an hour"
+          summary: "{{ $labels.instance }} has failed to replicate or repair files for over an hour"
           description: "Run callfs replication status to see the cause."
 
       - alert: CallFSWebhookBacklog
@@ -102,11 +102,52 @@ groups:
           description: "They are rebuilt automatically. Run callfs erasure status to see what is missing. If this recurs, check the disks."
 
       - alert: CallFSFilesLost
-        expr: callfs_lost_files > 0
+        # Every node reports the same counts of files, so these alerts fire once per scrape job.
+        expr: max by (job) (callfs_lost_files) > 0
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} files have too few shards left to be recovered"
-          description: "Run callfs erasure status to list them. Restore them from a backup, or bring the missing disks back online."
+          summary: "{{ $value }} files have no intact copy or too few shards"
+          description: "Run callfs redundancy list to see them. Restore them from a backup, or bring the missing disks back online."
+
+      - alert: CallFSFilesUnreadable
+        expr: max by (job) (callfs_files_unreadable) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} files are unreadable"
+          description: "Run callfs redundancy status, and start the nodes that are down."
+
+      - alert: CallFSFilesAtRisk
+        expr: max by (job) (callfs_files_at_risk) > 0
+        for: 30m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} files would not survive another failure"
+          description: "Run callfs redundancy status. Start or replace the nodes that are down, or free up space."
+
+      - alert: CallFSFilesBelowTarget
+        expr: max by (job) (callfs_files_below_target) > 0
+        for: 6h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} files have less redundancy than their policy asks for"
+          description: "Run callfs redundancy status. Start or replace the nodes that are down, or free up space."
+
+      - alert: CallFSFilesUnprotected
+        expr: max by (job) (callfs_files_unprotected) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} files have one copy and no storage policy"
+          description: "Run callfs policy set / --survive 1 to replicate them, or --survive 0 to accept single copies."
+
+      - alert: CallFSRedundancyUnknown
+        expr: callfs_redundancy_incomplete > 0
+        for: 6h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} can't assess all files"
+          description: "Run callfs redundancy status to see the cause."
 
       - alert: CallFSPeerAway
         expr: callfs_peer_breaker_state > 0

@@ -25,6 +25,7 @@ DOCUMENTED = {
     "/v1/webhooks/{id}": {"delete"},
     "/v1/webhooks/{id}/test": {"post"},
     "/v1/webhooks/{id}/enable": {"post"},
+    "/v1/policy/{path}": {"get", "patch"},
     "/health": {"get"},
     "/health/ready": {"get"},
     "/metrics": {"get"},

@@ -107,6 +107,7 @@ READ_DIRECTORY = {
     "HEAD of a directory": http("HEAD", FILES),
     "page": http("GET", "/v1/directories{path}?recursive=true"),
     "search": http("GET", "/v1/search{path}?name=*"),
+    "policy": http("GET", "/v1/policy{path}"),
     "page HEAD": http("HEAD", "/v1/directories{path}"),
     "NDJSON": http("GET", "/v1/directories{path}?recursive=true", Accept="application/x-ndjson"),
     "ZIP": http("GET", FILES + "?archive=zip"),
@@ -150,6 +151,10 @@ CHANGE_ANY = {
     "WebDAV DELETE": http("DELETE", DAV),
     "LOCK": http("LOCK", DAV, LOCK % b"me"),
 }
+ADMINISTER = {
+    "set a policy": http("PATCH", "/v1/policy{path}", {"storage": {"survive": 0}}),
+    "preview a policy": http("PATCH", "/v1/policy{path}?dry_run=true", {"storage": {"survive": 0}}),
+}
 PROBES = {
     "manifest": http("GET", FILES + "?manifest=true"),
     "shard": http("GET", "/v1/shards{path}/0"),
@@ -165,7 +170,7 @@ PROBES = {
     "plain link": http("POST", "/v1/links/generate", {"path": "{path}", "expiry_seconds": 60}),
 }
 """Requests that have no general outcome, but must not reveal anything either."""
-EVERYTHING = READ_FILE | READ_DIRECTORY | CREATE_IN_DIRECTORY | CHANGE_FILE | CHANGE_ANY | PROBES
+EVERYTHING = READ_FILE | READ_DIRECTORY | CREATE_IN_DIRECTORY | CHANGE_FILE | CHANGE_ANY | ADMINISTER | PROBES
 
 
 def succeeded(answer):
@@ -229,7 +234,7 @@ def assert_reveals_nothing(answer, path, name):
     ("target", "allowed", "denied"),
     [
         ("public", READ_FILE, CHANGE_FILE | CHANGE_ANY),
-        ("public-directory", READ_DIRECTORY | CREATE_IN_DIRECTORY, CHANGE_ANY),
+        ("public-directory", READ_DIRECTORY | CREATE_IN_DIRECTORY, CHANGE_ANY | ADMINISTER),
         ("private", {}, READ_FILE | CHANGE_FILE | CHANGE_ANY),
         ("vault", {}, READ_DIRECTORY | CREATE_IN_DIRECTORY | CHANGE_ANY),
     ],

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import secrets
 import time
+from functools import partial
 from typing import Any
 
 from twisted.internet import reactor as global_reactor
@@ -12,11 +13,14 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IListeningPort
 from twisted.internet.threads import deferToThread
 
+from callfs.fs.placement.cluster_state import read_cluster
+from callfs.fs.redundancy.monitor import Monitor
 from callfs.metadata.commands import RegisterInstance
 from callfs.web.access.auth import ApiKeys, Authenticator
 from callfs.web.http.context import SiteSettings
 from callfs.web.http.site import CallFSSite
 from callfs.web.resources.internal.nodes import NodeResource
+from callfs.web.resources.internal.redundancy import RedundancyResource
 from tests.support.engine import NODE
 from tests.support.http import Answer, Client
 from tests.support.nodes import NODES, NodesCase
@@ -30,12 +34,16 @@ class NodeSiteCase(NodesCase):
 
     async def setUp(self) -> None:  # type: ignore[override]
         await super().setUp()
-        for number, name in enumerate(NODES):
-            await self.register(name, f"{number}" * 32)
+        for name in NODES:
+            await self.register(name, f"root of {name}")
         metadata: Any = self.store
         self.reconciler = self.make_reconciler()
-        replica_backend = self.options.get("replica_backend")
-        await self.serve(NodeResource(self.filesystem, metadata, replica_backend, self.reconciler.failing))
+        context = self.context_of()
+        monitor = Monitor(context, self.reconciler, lambda: None)
+        await self.serve(
+            NodeResource(self.filesystem, metadata, partial(read_cluster, context)),
+            RedundancyResource(context, monitor, self.reconciler, self.make_scrubber()),
+        )
 
     async def register(self, name: str, root_id: str, silent_seconds: float = 3600.0) -> None:
         """A node announced itself so long ago."""
@@ -44,12 +52,12 @@ class NodeSiteCase(NodesCase):
             RegisterInstance(at=at, instance_id=name, root_id=root_id, api_endpoint=f"http://{name}")
         )
 
-    async def serve(self, resource: NodeResource) -> None:
+    async def serve(self, *resources: object) -> None:
         """Serve these routes."""
         reactor: Any = global_reactor
         keys = ApiKeys(b"pepper", {"alice": [API_KEY]}, internal_secrets=[SECRET])
         self.site = CallFSSite(
-            [resource],
+            list(resources),
             settings=SiteSettings(),
             authenticate=Authenticator(keys).authenticate_request,
             metrics=Counted(),

@@ -85,6 +85,8 @@ def metrics() -> Metrics:
     metrics.shards_rebuilt(2)
     metrics.repairs_waiting(14)
     metrics.lost_files(15)
+    metrics.deficient_files(unreadable=16, at_risk=17, below_target=18, unprotected=19)
+    metrics.redundancy_incomplete(True)
     metrics.job_finished("links")
     metrics.job_overdue("links", True)
     metrics.lost_log_events(lambda: 9)
@@ -178,6 +180,11 @@ class TestValues:
             ("callfs_shards_rebuilt_total", {}, 2),
             ("callfs_shard_repairs_waiting", {}, 14),
             ("callfs_lost_files", {}, 15),
+            ("callfs_files_unreadable", {}, 16),
+            ("callfs_files_at_risk", {}, 17),
+            ("callfs_files_below_target", {}, 18),
+            ("callfs_files_unprotected", {}, 19),
+            ("callfs_redundancy_incomplete", {}, 1),
             ("callfs_job_overdue", {"name": "links"}, 1),
             ("callfs_log_events_lost_total", {}, 9),
             ("callfs_ready", {}, 1),

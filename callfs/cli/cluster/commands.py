@@ -14,6 +14,8 @@ from callfs.cli.cluster.recover import recover
 from callfs.cli.cluster.status import MemberView, NodeView, gather_view, parse_node_view, render_view
 from callfs.cli.connect import FAILURE_STATUS, connect, run_or_exit, url_option
 from callfs.cli.options import config_option, config_path, load_configuration
+from callfs.cli.output import size_text
+from callfs.cli.redundancy.report import ROUTES as REDUNDANCY_ROUTES
 from callfs.client.daemon import DaemonClient, DaemonFailure
 from callfs.config.schema import Config
 
@@ -72,13 +74,31 @@ def join_command(
     }
 
     def job() -> None:
-        response = connect(config, leader, CHANGE_TIMEOUT_SECONDS, internal_secret).post(f"{_ROUTES}/join", payload)
+        client = connect(config, leader, CHANGE_TIMEOUT_SECONDS, internal_secret)
+        replica_bytes = _replica_bytes(client, config, node_id)
+        response = client.post(f"{_ROUTES}/join", payload)
         click.echo(
             f"Node {payload['node_id']} has joined the cluster led by {_leader(response)}. It becomes a voter once "
             "it has caught up with the log; 'callfs cluster status' shows its progress."
         )
+        if replica_bytes:
+            click.echo(
+                f"Existing files now get a replica, which needs up to {size_text(replica_bytes)}; 'callfs "
+                "redundancy status' shows the progress."
+            )
 
     run_or_exit("cluster join", job)
+
+
+def _replica_bytes(client: DaemonClient, config: Config, node_id: str | None) -> int:
+    """Return the space for the replicas that the join causes. The join itself reports any failure."""
+    own = config.instance_discovery
+    node = {"instance_id": own.instance_id, "zone": own.zone or ""}
+    try:
+        request = node if node_id in (None, config.raft_node_id) else {"instance_id": node_id}
+        return int(client.post(f"{REDUNDANCY_ROUTES}/join-estimate", request).get("bytes", 0))
+    except DaemonFailure:
+        return 0
 
 
 @cluster.command("remove")

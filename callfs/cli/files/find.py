@@ -50,7 +50,7 @@ def find(
         required = {key: value if has_value else None for key, has_value, value in (t.partition("=") for t in tags)}
         if len(required) < len(tags) or any("," in tag for tag in tags):
             raise UsageFailure("give each tag once, with its own --tag option and without commas")
-        sizes, times = (_size(min_size), _size(max_size)), (_time(newer), _time(older))
+        sizes, times = (parse_size(min_size), parse_size(max_size)), (_time(newer), _time(older))
         servers = Servers()
         for remote in servers.glob_all(paths or ("/",), failures):
             with failures.continuing(remote.path):
@@ -71,7 +71,7 @@ def find(
                         click.echo(long_line(entry, path) if as_long else path)
 
 
-def _size(text: str | None) -> int | None:
+def parse_size(text: str | None) -> int | None:
     """Parse a size. As in GNU tools, ``k`` and ``KiB`` are 1,024 bytes, and ``kB`` is 1,000."""
     if text is None:
         return None

@@ -222,7 +222,6 @@ class Janitor(Service):
         counted = await self._cancel_on_stop(self._metadata.statistics())
         self._metrics.stored(counted.files, counted.directories, counted.bytes)
         self._metrics.garbage_queue_length(counted.garbage)
-        self._metrics.repairs_waiting(counted.repairs)
 
     async def _purge_removed_trees(self) -> None:
         """

@@ -51,6 +51,10 @@ class Rebalancer:
         self._room: dict[str, int] = {}
         self._not_before_at = 0
 
+    def resume(self) -> None:
+        """End the pause after the last round."""
+        self._not_before_at = 0
+
     async def step(self, cluster: Cluster) -> bool:
         """Move a page of pieces if this node is overfull, and return whether more should follow."""
         context = self._context

@@ -20,7 +20,7 @@ from callfs.errors import CallFSError
 from callfs.fs.content.read import Unreadable
 from callfs.fs.context import StorageContext
 from callfs.fs.placement.cluster import Cluster, responsible_node, slot_of
-from callfs.fs.placement.cluster_state import probe_cluster, read_groups
+from callfs.fs.placement.cluster_state import probe_cluster, read_cluster, read_groups
 from callfs.fs.redundancy.backoff import Backoff
 from callfs.fs.redundancy.executor import Change, change_layout, layout_of
 from callfs.fs.redundancy.lost_nodes import LostNodes
@@ -128,6 +128,11 @@ class Reconciler(Service):
             self._locations.expire()
         self.kick()
 
+    def rebalance_now(self) -> None:
+        """End the pause between two rounds of rebalancing."""
+        self._rebalancer.resume()
+        self.kick()
+
     @property
     def failing_count(self) -> int:
         """The number of files whose last repair by this node failed."""
@@ -161,9 +166,11 @@ class Reconciler(Service):
     async def _round(self) -> bool:
         """Work on one page of each group that can be improved, and return whether another round should follow."""
         context, began_seconds = self._context, self._context.clock.seconds()
-        cluster = await probe_cluster(context, skip_suspected=True)
+        cluster = await read_cluster(context)
         hopeful = Planner(cluster=cluster, receivers=cluster.receivers(), lost=self._lost_nodes.lost)
         groups = [each for each in await read_groups(context, cluster) if hopeful.plan(each.layout, each.goal)]
+        if groups:
+            cluster = await probe_cluster(context, skip_suspected=True)
         prefixes = {group.prefix for group in groups}
         self._files.keep_groups(prefixes)
         self._cursors = {prefix: after for prefix, after in self._cursors.items() if prefix in prefixes}
@@ -181,7 +188,7 @@ class Reconciler(Service):
 
     async def _process_page(self, cluster: Cluster, group: Group) -> bool:
         context, own_id = self._context, self._context.settings.instance_id
-        workers = _workers(cluster, group.layout)
+        workers = workers_of(cluster, group.layout)
         if own_id not in workers or self._plan(cluster, group.layout, group.goal) is None:
             return False
         start, end = prefix_range(group.prefix)
@@ -267,9 +274,10 @@ class Reconciler(Service):
             )
 
 
-def _workers(cluster: Cluster, layout: Layout) -> list[str]:
+def workers_of(cluster: Cluster, layout: Layout) -> list[str]:
     """
-    Return the nodes that share the work on a group: its holders if possible, because they have the data.
+    Return the nodes that share the work on a group: those with a damaged piece, which will usually receive its
+    replacement, or else those with an intact one.
 
     There are none if the content cannot be read. Marked pieces count if there are several, because they may be
     damaged in different chunks.
@@ -281,7 +289,11 @@ def _workers(cluster: Cluster, layout: Layout) -> list[str]:
     if intact < layout.needed and intact + damaged <= layout.needed:
         return []
     live = [node.id for node in cluster.nodes.values() if node.is_up and node.has_heartbeat]
-    return [node for node in live if node in layout.intact] or live
+    return (
+        [node for node in live if node in layout.damaged]
+        or [node for node in live if node in layout.intact]
+        or live
+    )
 
 
 def _reason_of(error: Exception) -> str:

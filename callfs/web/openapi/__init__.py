@@ -6,6 +6,7 @@ The OpenAPI 3.1 description of the API.
 ``operations.py``  The inputs and responses of each operation
 ``links.py``       The operations for share links
 ``changes.py``     The operations for the change feed and webhooks
+``policy.py``      The operations for directory policies
 ``schemas.py``     JSON schemas and reusable components
 =================  ===============================================
 """

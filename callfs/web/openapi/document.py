@@ -8,10 +8,13 @@ from callfs import __version__
 from callfs.web.openapi.changes import CHANGE_OPERATIONS, CHANGE_SCHEMAS
 from callfs.web.openapi.links import LINK_OPERATIONS
 from callfs.web.openapi.operations import OPERATIONS, SYSTEM_OPERATIONS, UPLOAD_OPERATIONS, Operation
+from callfs.web.openapi.policy import POLICY_OPERATIONS, POLICY_SCHEMAS
 from callfs.web.openapi.schemas import ERRORS, SCHEMAS, Schema, json_content, parameter, query, ref
 from callfs.web.routing import Access, RouteEntry
 
-ALL_OPERATIONS = OPERATIONS | LINK_OPERATIONS | UPLOAD_OPERATIONS | CHANGE_OPERATIONS | SYSTEM_OPERATIONS
+ALL_OPERATIONS = (
+    OPERATIONS | LINK_OPERATIONS | UPLOAD_OPERATIONS | CHANGE_OPERATIONS | POLICY_OPERATIONS | SYSTEM_OPERATIONS
+)
 
 _COMMON_ERRORS = ("503",)
 _INTRODUCTION = (
@@ -41,7 +44,7 @@ def document(rows: Iterable[RouteEntry], external_url: str) -> Schema:
         "tags": [{"name": name} for name in ("files", "uploads", "directories", "links", "changes", "system")],
         "paths": _paths(rows),
         "components": {
-            "schemas": SCHEMAS | CHANGE_SCHEMAS,
+            "schemas": SCHEMAS | CHANGE_SCHEMAS | POLICY_SCHEMAS,
             "securitySchemes": {"bearer": {"type": "http", "scheme": "bearer", "description": "An API key."}},
             "responses": {status: _error(description) for status, description in ERRORS.items()},
         },

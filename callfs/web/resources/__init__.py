@@ -4,6 +4,7 @@ The REST API, with one resource class for each group of routes.
 - ``files/``: ``/v1/files``, ``/v1/directories`` and ``/v1/shards``
 - ``links/``: ``/v1/links`` and ``/download``
 - ``changes``, ``webhooks``: ``/v1/changes`` and ``/v1/webhooks``
+- ``policy``: ``/v1/policy``
 - ``internal/``: ``/v1/internal``, for peers and node commands
 - ``system``: ``/health``, ``/metrics`` and ``/v1/openapi.json``
 - ``users``: ``/v1/whoami`` and ``/v1/users``

@@ -11,7 +11,8 @@ import msgspec
 
 from callfs import paths
 from callfs.errors import BadRequest
-from callfs.fs.erasure.placement import tolerance
+from callfs.metadata.storage.layout import BUCKET, Layout
+from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import (
     DEFAULT_CONTENT_TYPE,
     ErasurePlacement,
@@ -213,11 +214,18 @@ def file_headers(inode: Inode, instance_id: str) -> dict[str, str]:
     return headers | tolerance_header(inode)
 
 
+def erasure_tolerance(inode: Inode) -> int | None:
+    """Return how many nodes a file's intact shards can lose, or ``None`` if it has no shards on nodes."""
+    if inode.blob is None or not isinstance(inode.blob.placement, ErasurePlacement):
+        return None
+    layout = Layout.of(inode.blob, damaged_ids(inode))
+    nodes = {*layout.intact, *layout.damaged} - {BUCKET}
+    return min(max(0, layout.tolerance(zone_of=str)), len(nodes)) if nodes else None
+
+
 def tolerance_header(inode: Inode) -> dict[str, str]:
     """Return the header that reports how many node failures an erasure-coded file tolerates, if applicable."""
-    if inode.blob is None or not isinstance(inode.blob.placement, ErasurePlacement):
-        return {}
-    nodes = tolerance(inode.blob.shards, inode.blob.placement.data_shards)
+    nodes = erasure_tolerance(inode)
     return {} if nodes is None else {"X-CallFS-Erasure-Tolerance": str(nodes)}
 
 

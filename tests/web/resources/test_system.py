@@ -18,6 +18,7 @@ from callfs.web.resources.files.shards import ShardResource
 from callfs.web.resources.links.download import DownloadResource
 from callfs.web.resources.links.resource import LinkResource
 from callfs.web.resources.links.upload import LinkUploadResource
+from callfs.web.resources.policy import PolicyResource
 from callfs.web.resources.system import HealthResource, MetricsResource, OpenAPIResource, PublicMetricsResource
 from callfs.web.resources.users import UserResource
 from callfs.web.resources.webhooks import WebhookResource
@@ -38,6 +39,7 @@ RESOURCES = (
     UserResource,
     ChangeResource,
     WebhookResource,
+    PolicyResource,
     SessionResource,
     HealthResource,
     MetricsResource,

@@ -6,9 +6,9 @@ import msgspec
 from klein import Klein
 
 from callfs.errors import BadRequest, NotAFile, ShardNotFound
-from callfs.fs.erasure.placement import tolerance
 from callfs.fs.erasure.stripes import Stripes
 from callfs.fs.filesystem import Filesystem
+from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import DEFAULT_CONTENT_TYPE, ByteRange, ErasurePlacement, Inode, LocalPlacement
 from callfs.web.messages import BlobBody, Policy, Request, Response
 from callfs.web.resources.files import download
@@ -16,7 +16,7 @@ from callfs.web.resources.parameters import parse_integer_or_none
 from callfs.web.routing import route
 from callfs.web.semantics import conditional, ranges
 from callfs.web.semantics.digests import repr_digest
-from callfs.web.semantics.representation import shard_location, validators
+from callfs.web.semantics.representation import erasure_tolerance, shard_location, validators
 
 CODEC = "zfec"
 
@@ -46,7 +46,7 @@ class ShardEntry(msgspec.Struct, frozen=True):
 
 
 class Manifest(msgspec.Struct, frozen=True):
-    """The information a client needs to fetch a file's shards and rebuild it. Missing shards are not listed."""
+    """The information a client needs to fetch a file's shards and rebuild it. Only intact shards are listed."""
 
     path: str
     original_size: int
@@ -71,14 +71,14 @@ def build_manifest(inode: Inode, base_url: str, instance_id: str) -> Manifest:
     blob, placement = inode.blob, inode.blob.placement
     if not isinstance(placement, ErasurePlacement):
         raise BadRequest("the file isn't erasure-coded: it has no shard manifest")
-    shard_size = Stripes(placement, blob.size).shard_size
+    shard_size, damaged = Stripes(placement, blob.size).shard_size, damaged_ids(inode)
     return Manifest(
         path=inode.path,
         original_size=blob.size,
         erasure_profile=Profile(placement.data_shards, placement.parity_shards, shard_size, placement.chunk_size),
         codec=CODEC,
         sha256=blob.sha256.hex(),
-        tolerance=tolerance(blob.shards, placement.data_shards),
+        tolerance=erasure_tolerance(inode),
         shards=[
             ShardEntry(
                 index=shard.index,
@@ -90,6 +90,7 @@ def build_manifest(inode: Inode, base_url: str, instance_id: str) -> Manifest:
                 checksum=shard.sha256.hex(),
             )
             for shard in blob.shards
+            if shard.id not in damaged
         ],
     )
 

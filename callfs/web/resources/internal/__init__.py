@@ -3,5 +3,6 @@ Routes under ``/v1/internal``, which peers and node commands call with the inter
 
 - ``blobs``: raw blob access for peers
 - ``nodes``: node and replica administration
+- ``redundancy``: the redundancy status, and the checks before maintenance
 - ``cluster``: membership of the metadata cluster
 """

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from dataclasses import asdict
 from typing import Annotated
 
@@ -12,12 +12,13 @@ from klein import Klein
 from callfs.errors import BadRequest, NotFound, ServiceUnavailable
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.maintenance.backup_lease import release_lease, renew_lease
-from callfs.fs.redundancy.reconciler import FailingRepair
+from callfs.fs.placement.cluster import Cluster
 from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import BlobPlacement, LocalPlacement, S3Placement
 from callfs.web.messages import Request, Response
 from callfs.web.resources.bodies import decode
+from callfs.web.resources.internal.redundancy import describe_disk
 from callfs.web.resources.responses import json_response
 from callfs.web.routing import Access, route
 from callfs.web.semantics.dates import rfc3339
@@ -38,6 +39,7 @@ class _DrainBody(msgspec.Struct, frozen=True):
     to_s3: bool = False
     after: str = ""
     limit: int = 64
+    force: bool = False
 
 
 class _UndrainBody(msgspec.Struct, frozen=True):
@@ -63,38 +65,33 @@ class _ScanBody(msgspec.Struct, frozen=True):
 
 class NodeResource:
     """
-    Routes that drain and forget nodes, and that inspect and repair replication.
+    Routes that list, drain and forget nodes, and that scan for missing replicas and shards.
 
     :param filesystem: performs the operations.
-    :param metadata: the source of the node list, each node's blobs, and the replication queue.
-    :param replica_backend: the backend that stores replicas, or ``None`` if replication is disabled.
-    :param failing_replicas: returns a sample of the replications that have failed so far.
+    :param metadata: the source of the node list and of each node's blobs.
+    :param read_cluster: returns the zones and free space.
     """
 
     router = Klein()
 
     def __init__(
-        self,
-        filesystem: Filesystem,
-        metadata: IMetadataStore,
-        replica_backend: str | None,
-        failing_replicas: Callable[[], Awaitable[Sequence[FailingRepair]]],
+        self, filesystem: Filesystem, metadata: IMetadataStore, read_cluster: Callable[[], Awaitable[Cluster]]
     ) -> None:
-        self._failing_replicas = failing_replicas
         self._filesystem = filesystem
         self._metadata = metadata
-        self._replica_backend = replica_backend
+        self._read_cluster = read_cluster
 
     @route(router, "/v1/internal/nodes", access=Access.INTERNAL)
     async def nodes(self, request: Request) -> Response:
-        """List the registered nodes with their peer URL, last heartbeat and drain state."""
-        draining = await self._filesystem.draining_nodes()
+        """List the registered nodes with their peer URL, last heartbeat, drain state, zone and space."""
+        draining, cluster = await self._filesystem.draining_nodes(), await self._read_cluster()
         nodes = [
             {
                 "instance_id": node.id,
                 "url": node.api_endpoint,
                 "last_seen_at": rfc3339(node.last_seen_at),
                 "draining": node.id in draining,
+                **describe_disk(cluster, node.id),
             }
             for node in sorted(await self._metadata.instances(), key=lambda node: node.id)
         ]
@@ -125,7 +122,7 @@ class NodeResource:
         _check_limit(body.limit, MAX_DRAIN_BATCH)
         target = _target(body)
         await self._check_known(body.instance_id)
-        progress = await self._filesystem.drain_batch(body.instance_id, target, body.after, body.limit)
+        progress = await self._filesystem.drain_batch(body.instance_id, target, body.after, body.limit, body.force)
         failed = [{"path": path, "reason": reason} for path, reason in progress.failed]
         result = {"moved": progress.moved, "bytes": progress.bytes, "skipped": progress.skipped}
         return json_response(
@@ -155,32 +152,6 @@ class NodeResource:
             raise ServiceUnavailable("some nodes cannot pause garbage collection; upgrade all nodes first")
         await (renew_lease if body.held else release_lease)(self._metadata, body.name, body.at)
         return json_response(request, {"held": body.held})
-
-    @route(router, "/v1/internal/replication", access=Access.INTERNAL)
-    async def replication(self, request: Request) -> Response:
-        """Return the replication backlog of each responsible node, and a sample of the failures."""
-        backlog = [
-            {
-                "instance_id": each.by,
-                "waiting": each.waiting,
-                "failing": each.failing,
-                "oldest_queued_at": rfc3339(each.oldest_queued_at),
-            }
-            for each in await self._metadata.replication_backlog()
-        ]
-        failures = [
-            {
-                "path": each.path,
-                "blob_id": each.blob_id,
-                "instance_id": each.by,
-                "attempts": each.attempts,
-                "next_try_at": rfc3339(each.next_try_at),
-                "reason": each.reason,
-            }
-            for each in await self._failing_replicas()
-        ]
-        result = {"replica_backend": self._replica_backend, "backlog": backlog, "failures": failures}
-        return json_response(request, result, headers=_NO_STORE)
 
     @route(router, "/v1/internal/replication/files", access=Access.INTERNAL)
     async def files(self, request: Request) -> Response:

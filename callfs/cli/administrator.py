@@ -1,0 +1,59 @@
+"""Connects an administrator's command to a server from ``callfs login``, or to the daemon of a configuration."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import click
+
+from callfs.cli.connect import administrator_client
+from callfs.cli.files import servers
+from callfs.cli.files.common import F
+from callfs.cli.files.failures import UsageFailure, hint, report_failures
+from callfs.cli.options import config_option, config_path, load_configuration
+from callfs.client import AuthenticationFailed, CallFSError, Client, PermissionDenied
+from callfs.config.files import find_file
+
+
+def server_options(function: F) -> F:
+    """Add the options ``--server`` and ``--config``."""
+    option = click.option("--server", metavar="NAME", default="", help="Name of a server from `callfs login`.")
+    return config_option(option(function))
+
+
+def _uses_configuration(server: str) -> bool:
+    if config_path() is not None:
+        if server:
+            raise UsageFailure("specify either --config or --server, not both")
+        return True
+    has_server = server or os.environ.get("CALLFS_CLIENT_URL") or servers.load(servers.store_path(os.environ))
+    return not has_server and (
+        find_file(None, Path.cwd()) is not None or "CALLFS_AUTH__INTERNAL_PROXY_SECRET" in os.environ
+    )
+
+
+@contextmanager
+def connected(command: str, server: str) -> Iterator[Client]:
+    """Provide a client for the selected server, and report any error in the block."""
+    with report_failures(command):
+        if _uses_configuration(server):
+            with administrator_client(load_configuration(config_path(), warn=False).config) as client:
+                try:
+                    yield client
+                except AuthenticationFailed:
+                    raise CallFSError(
+                        f"the daemon at {client.url} does not use this configuration; select its file with -c"
+                    ) from None
+            return
+        if not server and not os.environ.get("CALLFS_CLIENT_URL"):
+            saved = servers.load(servers.store_path(os.environ))
+            if len(saved) > 1 and servers.DEFAULT_NAME not in saved:
+                raise UsageFailure(f"specify a server with --server; saved servers: {', '.join(sorted(saved))}")
+        with (
+            hint(PermissionDenied, "log in with an administrator's key, or run the command on a node with -c FILE"),
+            servers.find_server(server, os.environ).client() as client,
+        ):
+            yield client

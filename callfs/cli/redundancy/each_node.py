@@ -1,0 +1,40 @@
+"""Sends the same internal request to several nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+import click
+
+from callfs.cli.connect import connect
+from callfs.client.daemon import DaemonClient, DaemonFailure
+from callfs.config.schema import Config
+
+_TIMEOUT_SECONDS = 10.0
+
+
+def post_to_nodes(config: Config, client: DaemonClient, route: str, done: str, only: Collection[str] = ()) -> None:
+    """
+    Post to a route on every registered node, and print one line for each.
+
+    :param client: a client for the daemon that lists the nodes.
+    :param done: the text for a node that accepted the request.
+    :param only: the IDs of the nodes to contact, if not all.
+    :raises DaemonFailure: a node did not accept the request.
+    """
+    nodes, failed = client.get("/v1/internal/nodes")["nodes"], []
+    for node in nodes:
+        name = node["instance_id"]
+        if only and name not in only:
+            continue
+        try:
+            url = config.instance_discovery.peer_endpoints.get(name, node["url"])
+            responder = (client if len(nodes) == 1 else connect(config, url, _TIMEOUT_SECONDS)).post(route, {})
+            if responder["instance_id"] != name:
+                raise DaemonFailure(f"a different node, {responder['instance_id']}, responded at {url}")
+            click.echo(f"{name}: {done}")
+        except DaemonFailure as failure:
+            click.echo(f"{name}: {failure}")
+            failed.append(name)
+    if failed:
+        raise DaemonFailure(f"not started on {', '.join(failed)}")

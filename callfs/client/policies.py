@@ -1,0 +1,118 @@
+"""The policies of directories: the values that describe them, and the client's methods."""
+
+from __future__ import annotations
+
+import json
+import time
+from abc import ABC, abstractmethod
+from collections import Counter
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+from urllib.parse import quote, urlencode
+
+from callfs.client.arguments import ServerPath, path_text
+from callfs.client.bodies import body_of
+from callfs.client.connections import Request
+
+PolicyValue = int | str | None
+_SUMS = ("files", "disk_bytes", "s3_bytes", "new_disk_bytes", "new_s3_bytes")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Policy:
+    """
+    The policy of a directory. Sizes are in bytes and ages in seconds.
+
+    :ivar storage: the fields of the storage policy that the directory sets itself.
+    :ivar effective_storage: the value in effect for every field.
+    :ivar storage_sources: the directory that each of those values comes from, or ``None`` for a default.
+    :ivar warnings: the parts of the policy that the cluster is too small for.
+    """
+
+    path: str
+    storage: Mapping[str, PolicyValue]
+    effective_storage: Mapping[str, PolicyValue]
+    storage_sources: Mapping[str, str | None]
+    warnings: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PolicyPreview:
+    """
+    The result that a change of policy would have.
+
+    :ivar files: the number of files examined. The sizes are the space that they use, now and after the change.
+    :ivar free_bytes: the free space on all disks together, if known.
+    :ivar is_complete: whether all files below the directory were examined.
+    """
+
+    policy: Policy
+    files: int
+    disk_bytes: int
+    s3_bytes: int
+    new_disk_bytes: int
+    new_s3_bytes: int
+    free_bytes: int | None
+    is_complete: bool
+
+
+class PolicyMethods(ABC):
+    """The methods of :class:`~callfs.client.Client` for policies."""
+
+    @abstractmethod
+    def _json(self, request: Request) -> Any:
+        """Send a request and return the decoded response."""
+
+    def policy(self, path: ServerPath = "/") -> Policy:
+        """Return the policy of a directory."""
+        return _parse(self._json(Request(method="GET", target=_target(path), repeatable=True)))
+
+    def set_policy(self, path: ServerPath, *, storage: Mapping[str, PolicyValue]) -> Policy:
+        """
+        Change the policy of a directory. Only administrators can do this.
+
+        :param storage: the fields to change, such as ``{"survive": 1, "shards": "4+2"}``. ``None`` unsets a field.
+        """
+        return _parse(self._json(_change(_target(path), storage)))
+
+    def preview_policy(
+        self, path: ServerPath, *, storage: Mapping[str, PolicyValue], max_seconds: float | None = None
+    ) -> PolicyPreview:
+        """
+        Return what :meth:`set_policy` would do, without changing anything.
+
+        :param max_seconds: when to stop examining files. By default all are examined.
+        """
+        began_seconds, sums, query = time.monotonic(), Counter[str](), {"dry_run": "true"}
+        while True:
+            response = self._json(_change(f"{_target(path)}?{urlencode(query)}", storage))
+            page = response["estimate"]
+            sums.update({name: page[name] for name in _SUMS})
+            is_complete = "next_cursor" not in page
+            if is_complete or (max_seconds is not None and time.monotonic() - began_seconds >= max_seconds):
+                return PolicyPreview(
+                    policy=_parse(response), free_bytes=page["free_bytes"], is_complete=is_complete, **sums
+                )
+            query["cursor"] = page["next_cursor"]
+
+
+def _target(path: ServerPath) -> str:
+    return "/v1/policy" + quote(path_text(path), errors="surrogateescape")
+
+
+def _change(target: str, storage: Mapping[str, PolicyValue]) -> Request:
+    body = body_of(json.dumps({"storage": dict(storage)}).encode())
+    headers = {"Content-Type": "application/json"}
+    return Request(method="PATCH", target=target, headers=headers, body=body, repeatable=True)
+
+
+def _parse(response: Mapping[str, Any]) -> Policy:
+    effective = response["effective"]["storage"]
+    return Policy(
+        path=response["path"],
+        storage=response["storage"],
+        effective_storage={name: each["value"] for name, each in effective.items()},
+        storage_sources={name: each["source"] for name, each in effective.items()},
+        warnings=tuple(response["warnings"]),
+    )

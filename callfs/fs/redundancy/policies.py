@@ -1,0 +1,238 @@
+"""Reads and changes the storage policies of directories, and estimates what a change would cost."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
+
+import msgspec
+
+from callfs import paths
+from callfs.errors import BadRequest, FileNotFound, NotADirectory, PermissionDenied
+from callfs.fs.context import StorageContext
+from callfs.fs.placement.cluster import Cluster, NodeState
+from callfs.fs.placement.cluster_state import read_cluster
+from callfs.fs.placement.rules import S3_BACKEND
+from callfs.fs.redundancy.planner import Planner
+from callfs.fs.tree_walk import with_deep_descendants
+from callfs.metadata.features import Feature, require
+from callfs.metadata.storage.commands import SetDirectory
+from callfs.metadata.storage.layout import BUCKET, Layout
+from callfs.metadata.storage.policy import (
+    DEFAULT_MIN_SURVIVE,
+    DEFAULT_SHARDS_FROM,
+    StoragePolicy,
+    own_policy,
+    policy_of,
+    with_policy,
+)
+from callfs.metadata.storage.stored import COPIES, Goal, shard_counts, stored_of, written_at
+from callfs.model import Inode, Principal
+
+ESTIMATE_PAGE_SIZE = 2000
+
+
+@dataclass(frozen=True)
+class EffectiveValue:
+    """
+    The value of one field at a directory.
+
+    :param source: the path of the directory that sets it, or ``None`` for the default.
+    """
+
+    value: int | str | None
+    source: str | None
+
+
+@dataclass(frozen=True)
+class PolicyView:
+    """
+    The policy of a directory.
+
+    :param warnings: the parts of the effective policy that the cluster is too small for.
+    """
+
+    own: StoragePolicy
+    effective: dict[str, EffectiveValue]
+    warnings: list[str]
+
+
+@dataclass
+class Estimate:
+    """
+    The space that some files use, now and after a policy change has taken effect.
+
+    :param free_bytes: the free space on all disks together, if all nodes have reported it.
+    :param after: the cursor of the next page of files, or ``None`` on the last.
+    """
+
+    files: int = 0
+    disk_bytes: int = 0
+    s3_bytes: int = 0
+    new_disk_bytes: int = 0
+    new_s3_bytes: int = 0
+    free_bytes: int | None = None
+    after: str | None = None
+
+
+@dataclass(frozen=True)
+class PolicyChange:
+    """The fields to set, and the names of those to inherit again."""
+
+    storage: StoragePolicy = field(default_factory=StoragePolicy)
+    unset: tuple[str, ...] = ()
+
+
+class Policies:
+    """The storage policies. For anything but a directory, the methods raise an error."""
+
+    def __init__(self, context: StorageContext) -> None:
+        self._context = context
+
+    async def read(self, path: str) -> PolicyView:
+        """Return the policy of a directory. The caller must have checked access to it."""
+        return _view(await self._chain(path), await read_cluster(self._context))
+
+    async def change(self, principal: Principal, path: str, change: PolicyChange) -> PolicyView:
+        """Change a policy. Raises the errors of :meth:`preview`."""
+        context = self._context
+        self._check(principal, change)
+        await context.metadata.apply(
+            SetDirectory(
+                at=context.now(), principal=principal, path=path, storage=change.storage, unset=change.unset
+            )
+        )
+        return await self.read(path)
+
+    async def preview(
+        self, principal: Principal, path: str, change: PolicyChange, after: str = ""
+    ) -> tuple[PolicyView, Estimate]:
+        """
+        Return the policy that a change would result in, and its cost for one page of the files.
+
+        :raises callfs.errors.PermissionDenied: the principal is not an administrator.
+        :raises callfs.errors.BadRequest: a value is invalid.
+        :raises callfs.errors.ServiceUnavailable: a rolling upgrade is in progress.
+        """
+        self._check(principal, change)
+        *ancestors, directory = await self._chain(path)
+        policy = change.storage.over(msgspec.structs.replace(own_policy(directory), **dict.fromkeys(change.unset)))
+        policy.check()
+        changed, cluster = with_policy(directory, policy), await read_cluster(self._context)
+        return _view([*ancestors, changed], cluster), await self._estimate(changed, cluster, after)
+
+    def _check(self, principal: Principal, change: PolicyChange) -> None:
+        if not principal.is_admin:
+            raise PermissionDenied("only administrators may change a storage policy")
+        require(self._context.metadata, Feature.FORMAT_3, "changing a storage policy")
+        change.storage.check()
+        if change.storage.s3_after and S3_BACKEND not in self._context.backends:
+            raise BadRequest("s3_after needs a bucket, and this node has none; configure the S3 backend first")
+
+    async def _chain(self, path: str) -> Sequence[Inode]:
+        chain = await self._context.metadata.get_chain(path)
+        if chain[-1].path != path:
+            raise FileNotFound(f"{path} does not exist")
+        if not chain[-1].is_directory:
+            raise NotADirectory(f"{path} is a file; a policy belongs to a directory")
+        return chain
+
+    async def _estimate(self, directory: Inode, cluster: Cluster, after: str) -> Estimate:
+        metadata, now = self._context.metadata, self._context.now()
+        page = await metadata.walk(directory.path, after, limit=ESTIMATE_PAGE_SIZE)
+        free = [node.report.free_bytes for node in _disks(cluster)]
+        estimate = Estimate(
+            free_bytes=None if None in free or not free else sum(filter(None, free)),
+            after=page[-1].path if len(page) == ESTIMATE_PAGE_SIZE else None,
+        )
+        planner, policies = _ideal_planner(cluster), dict[str, StoragePolicy]()
+        async for file in with_deep_descendants(metadata, page):
+            if file.blob is None:
+                continue
+            estimate.files += 1
+            layout = Layout.of(file.blob)
+            if not layout.intact:
+                continue
+            if file.parent_id not in policies:
+                parent = paths.parent(file.path) if file.path.startswith(paths.ROOT) else directory.path
+                chain = await metadata.get_chain(parent)
+                policies[file.parent_id] = policy_of(
+                    directory if each.id == directory.id else each for each in chain
+                )
+            goal = policies[file.parent_id].goal(stored_of(file).goal, file.size, now - written_at(file))
+            disk, s3 = _space(layout, file.size)
+            new_disk, new_s3 = _space(planner.plan(layout, goal) or layout, file.size)
+            estimate.disk_bytes += disk
+            estimate.s3_bytes += s3
+            estimate.new_disk_bytes += new_disk
+            estimate.new_s3_bytes += new_s3
+        return estimate
+
+
+def _disks(cluster: Cluster) -> list[NodeState]:
+    return [node for node in cluster.nodes.values() if node.has_disk and not node.is_draining]
+
+
+def _ideal_planner(cluster: Cluster) -> Planner:
+    """Return a planner for the cluster as it would be with all nodes up and enough space."""
+    nodes = {node.id: NodeState(id=node.id, has_disk=node.has_disk) for node in cluster.nodes.values()}
+    nodes |= {
+        node.id: replace(nodes[node.id], is_draining=True) for node in cluster.nodes.values() if node.is_draining
+    }
+    ideal = replace(cluster, nodes=nodes)
+    return Planner(cluster=ideal, receivers=ideal.receivers())
+
+
+def _space(layout: Layout, size: int) -> tuple[int, int]:
+    """Return the bytes that a file uses on disks and in S3."""
+    piece_size, in_bucket = -(-size // layout.needed), layout.intact.get(BUCKET, 0)
+    return piece_size * (sum(layout.intact.values()) - in_bucket), piece_size * in_bucket
+
+
+def _view(chain: Sequence[Inode], cluster: Cluster) -> PolicyView:
+    policy = policy_of(chain)
+    defaults = StoragePolicy(
+        min_survive=min(DEFAULT_MIN_SURVIVE, policy.survive or 0), shards_from=DEFAULT_SHARDS_FROM
+    )
+    effective = {name: EffectiveValue(value, None) for name, value in msgspec.structs.asdict(defaults).items()}
+    for directory in chain:
+        own = msgspec.structs.asdict(own_policy(directory))
+        effective |= {
+            name: EffectiveValue(value, directory.path) for name, value in own.items() if value is not None
+        }
+    return PolicyView(own_policy(chain[-1]), effective, shortcomings(policy, cluster))
+
+
+def shortcomings(policy: StoragePolicy, cluster: Cluster) -> list[str]:
+    """Return the parts of an effective policy that the cluster is too small for."""
+    topology, found = cluster.topology, []
+    zones, target = topology.zone_count, topology.target(policy.survive or 0)
+    if zones and policy.survive is not None and target < policy.survive:
+        found.append(
+            f"survive {policy.survive} needs {policy.survive + 1} zones and the cluster has {zones}; the target is "
+            f"{target} until you add nodes"
+        )
+    if zones and policy.min_survive is not None and (required := topology.required(policy)) < policy.min_survive:
+        found.append(
+            f"min_survive {policy.min_survive} needs {policy.min_survive + 2} zones and at least that value of "
+            f"survive; writes are acknowledged at tolerance {required}"
+        )
+    counts, disks = shard_counts(policy.shards or ""), [node.id for node in _disks(cluster)]
+    if policy.shards and counts and disks:
+        form = _ideal_planner(cluster).form_for(Layout(COPIES, {}), Goal(policy.survive, policy.shards))
+        if form != policy.shards:
+            found.append(
+                f"{policy.shards} shards cannot reach tolerance {target} in {zones} zones; files are stored as "
+                "whole copies until you add nodes or choose more parity"
+            )
+    return found
+
+
+async def space_for_new_zone(context: StorageContext, node: str, zone: str) -> int:
+    """Return an upper estimate of the space for the replicas that the root's policy adds when a node joins."""
+    topology = (await read_cluster(context)).topology
+    larger = msgspec.structs.replace(topology, zones={node: zone} | topology.zones)
+    survive = policy_of(await context.metadata.get_chain(paths.ROOT)).survive or 0
+    if not topology.zones or larger.target(survive) == topology.target(survive):
+        return 0
+    return (await context.metadata.statistics()).bytes

@@ -1,0 +1,87 @@
+"""The OpenAPI operations and schemas of directory policies."""
+
+from __future__ import annotations
+
+from callfs.metadata.storage.policy import MAX_S3_AFTER, MAX_SHARDS_FROM, MAX_SURVIVE
+from callfs.web.openapi.operations import Operation
+from callfs.web.openapi.schemas import Schema, integer, json_body, json_content, object_schema, ref, text
+
+_POLICY = "/v1/policy/{path}"
+
+_STORAGE: dict[str, Schema] = {
+    "survive": integer("The number of zones that a file should be able to lose.", minimum=0, maximum=MAX_SURVIVE),
+    "min_survive": integer("The tolerance at which a write is acknowledged.", minimum=0, maximum=MAX_SURVIVE),
+    "shards": text(
+        "An erasure profile such as 4+2, or none for whole copies.", pattern=r"^(none|[1-9][0-9]*\+[1-9][0-9]*)$"
+    ),
+    "shards_from": integer("The size in bytes from which files are coded.", minimum=0, maximum=MAX_SHARDS_FROM),
+    "s3_after": integer(
+        "The age in seconds at which content moves to S3, or 0 for never.", minimum=0, maximum=MAX_S3_AFTER
+    ),
+}
+
+_EFFECTIVE_VALUE = object_schema(
+    {
+        "value": {"type": ["integer", "string", "null"], "description": "null if the field has no default."},
+        "source": {
+            "type": ["string", "null"],
+            "description": "The directory that sets it, or null for the default.",
+        },
+    }
+)
+
+POLICY_SCHEMAS: dict[str, Schema] = {
+    "PolicyChange": object_schema(
+        {
+            "storage": object_schema(
+                {name: each | {"type": [each["type"], "null"]} for name, each in _STORAGE.items()},
+                (),
+                additionalProperties=False,
+                description="null unsets a field, and omitted fields are unchanged.",
+            )
+        },
+        (),
+        additionalProperties=False,
+    ),
+    "Policy": object_schema(
+        {
+            "path": text(),
+            "storage": object_schema(_STORAGE, (), description="The fields that the directory sets itself."),
+            "effective": object_schema({"storage": object_schema(dict.fromkeys(_STORAGE, _EFFECTIVE_VALUE))}),
+            "warnings": {"type": "array", "items": text("A part of the policy that the cluster is too small for.")},
+            "estimate": ref("PolicyEstimate"),
+        },
+        ("path", "storage", "effective", "warnings"),
+    ),
+    "PolicyEstimate": object_schema(
+        {
+            "files": integer("The number of files in this page.", minimum=0),
+            "disk_bytes": integer("The space that they use on the nodes' disks.", minimum=0),
+            "s3_bytes": integer("The space that they use in S3.", minimum=0),
+            "new_disk_bytes": integer("The space on the disks after the change.", minimum=0),
+            "new_s3_bytes": integer("The space in S3 after the change.", minimum=0),
+            "free_bytes": {"type": ["integer", "null"], "description": "The free space on all disks, if known."},
+            "next_cursor": text("Present if more files follow."),
+        },
+        ("files", "disk_bytes", "s3_bytes", "new_disk_bytes", "new_s3_bytes", "free_bytes"),
+    ),
+}
+
+POLICY_OPERATIONS: dict[tuple[str, str], Operation] = {
+    (_POLICY, "GET"): Operation(
+        id="readPolicy",
+        tag="directories",
+        summary="Read the policy of a directory",
+        results={"200": ("The directory's own fields, and the values in effect.", json_content(ref("Policy")))},
+        errors=("400", "403", "404"),
+    ),
+    (_POLICY, "PATCH"): Operation(
+        id="changePolicy",
+        tag="directories",
+        summary="Change the policy of a directory, for administrators only",
+        description="Existing files follow the new policy in the background.",
+        results={"200": ("The new policy, and with dry_run an estimate.", json_content(ref("Policy")))},
+        errors=("400", "403", "404", "409", "413", "504", "507"),
+        body=json_body(ref("PolicyChange"), "At most 16 KiB."),
+    ),
+}

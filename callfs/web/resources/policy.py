@@ -1,0 +1,78 @@
+"""The policies of directories: ``/v1/policy/{path}``."""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+from typing import Any
+
+import msgspec
+from klein import Klein
+
+from callfs.errors import BadRequest
+from callfs.fs.filesystem import Filesystem
+from callfs.fs.redundancy.policies import Policies, PolicyChange, PolicyView
+from callfs.metadata.storage.policy import StoragePolicy
+from callfs.web.messages import Request, Response
+from callfs.web.openapi.schemas import boolean, text
+from callfs.web.query import Parameter
+from callfs.web.resources.bodies import decode
+from callfs.web.resources.files.cursors import decode_cursor, encode_cursor
+from callfs.web.resources.parameters import parse_boolean
+from callfs.web.resources.responses import json_response
+from callfs.web.routing import route
+
+_MAX_BODY_BYTES = 16 * 1024
+_NO_STORE = {"Cache-Control": "no-store"}
+_PARAMETERS = (
+    Parameter("dry_run", "Change nothing, and estimate the space that the change needs.", boolean(), False),
+    Parameter("cursor", "The next_cursor value of the previous estimate.", text(pattern="^[A-Za-z0-9_-]+$")),
+)
+
+
+class _Body(msgspec.Struct, frozen=True):
+    storage: dict[str, Any] = {}
+
+
+class PolicyResource:
+    """The routes that read and change a directory's policy."""
+
+    router = Klein()
+
+    def __init__(self, filesystem: Filesystem, policies: Policies) -> None:
+        self._filesystem = filesystem
+        self._policies = policies
+
+    @route(router, "/v1/policy/{path}", methods=("GET",))
+    async def read(self, request: Request) -> Response:
+        """Return the fields that a directory sets, and the values in effect."""
+        await self._filesystem.list_page(request.principal, request.path, limit=1)  # requires read permission
+        return json_response(
+            request, _describe(request.path, await self._policies.read(request.path)), headers=_NO_STORE
+        )
+
+    @route(router, "/v1/policy/{path}", methods=("PATCH",), parameters=_PARAMETERS)
+    async def change(self, request: Request) -> Response:
+        """Set or unset fields, or estimate the cost of doing so."""
+        path, cursor = request.path, request.query("cursor")
+        change = _parse(decode(await request.body.read(_MAX_BODY_BYTES), _Body))
+        if not parse_boolean("dry_run", request.query("dry_run")):
+            if cursor is not None:
+                raise BadRequest("cursor applies only with dry_run=true")
+            return json_response(
+                request, _describe(path, await self._policies.change(request.principal, path, change))
+            )
+        after = "" if cursor is None else decode_cursor(cursor, path, recursive=True)
+        view, estimate = await self._policies.preview(request.principal, path, change, after)
+        page = asdict(estimate)
+        if (after := page.pop("after")) is not None:
+            page["next_cursor"] = encode_cursor(path, True, after)
+        return json_response(request, _describe(path, view) | {"estimate": page})
+
+
+def _parse(body: _Body) -> PolicyChange:
+    storage = decode(msgspec.json.encode(body.storage), StoragePolicy)
+    return PolicyChange(storage, tuple(name for name, value in body.storage.items() if value is None))
+
+
+def _describe(path: str, view: PolicyView) -> dict[str, Any]:
+    return {"path": path, "storage": view.own, "effective": {"storage": view.effective}, "warnings": view.warnings}

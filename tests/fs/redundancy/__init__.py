@@ -1,0 +1,1 @@
+"""Tests of replicated writes, the reconciler and the scrubber."""
