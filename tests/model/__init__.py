@@ -1,0 +1,11 @@
+"""
+The model test of durability. It runs the real engine of several nodes through seeded histories of faults.
+
+- ``scheduler``: decides the order of all I/O, and moves the fake clock
+- ``disks``: the nodes' disks and the bucket, in memory
+- ``cluster``: nodes and their processes, which can crash or freeze
+- ``oracle``: the true tolerance of a file, computed from the disks without the product's code
+- ``properties``: the assertions
+- ``clients`` and ``faults``: the steps of a history
+- ``history``: chooses the steps
+"""

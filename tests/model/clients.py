@@ -1,0 +1,324 @@
+"""
+The requests of a history, and the ledger of acknowledged content.
+
+One request at a time changes the namespace, concurrently with the background jobs, drains, backups and readers.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from contextlib import suppress
+
+from twisted.internet.defer import Deferred
+
+from callfs.cli.backups.cluster import ClusterBackup
+from callfs.errors import CallFSError
+from callfs.fs.context import StorageContext
+from callfs.fs.types import NOT_CODED, Coding, MoveRequest, Replacement, Upload
+from callfs.fs.uploads.plan import UploadPlan
+from callfs.metadata.storage.commands import SetDirectory
+from callfs.metadata.storage.policy import StoragePolicy
+from callfs.model import Preconditions
+from tests.model.cluster import PROFILES, THRESHOLD, Process
+from tests.model.oracle import UNREADABLE, is_coded
+from tests.model.properties import describe, digests_of, goal_of
+from tests.model.scheduler import State
+from tests.support.engine import ADMIN, MAX_SIZE, chunks, outcome, read_all
+from tests.support.routes import MemoryBody
+
+DIRECTORIES = ("/a", "/a/m", "/a/z", "/b", "/b/m", "/z")
+SIZES = (0, 40, 1000, 1000, THRESHOLD - 1, THRESHOLD, 20_001, 20_001, 40_000, 300_000)
+
+
+def _start(work):
+    return Deferred.fromCoroutine(outcome(work))
+
+
+class Clients:
+    """
+    The users and the administrator.
+
+    :ivar contents: the content of each file.
+    :ivar draining: the IDs of the nodes that may be marked as draining.
+    """
+
+    def __init__(self, cluster, properties, faults, directory):
+        self.contents, self.draining = {}, set()
+        self._cluster, self._properties, self._faults = cluster, properties, faults
+        self._random, self._directory = cluster.random, directory
+        self._tasks = []
+
+    def _node(self):
+        return self._random.choice(self._cluster.up_nodes())
+
+    def _path(self):
+        if self.contents and self._random.random() < 0.45:
+            return self._random.choice(sorted(self.contents))
+        return f"{self._random.choice(DIRECTORIES)}/f{self._random.randrange(3)}"
+
+    def _data(self):
+        return self._random.randbytes(self._random.choice(SIZES))
+
+    async def _result(self, task):
+        """Return the result of a request, or its error if that is one that a client can be given."""
+        result = await self._cluster.finish(task)
+        if isinstance(result, Exception):
+            self._cluster.log(f"  failed: {result!r}")
+            if not isinstance(result, CallFSError):
+                raise result
+        return result
+
+    def _in_background(self, node, work):
+        self._tasks.append((node.server, _start(work)))
+
+    async def finish_tasks(self):
+        """Wait for the background requests, except those of frozen nodes."""
+        for process, task in list(self._tasks):
+            if process.state is not State.FROZEN:
+                self._tasks.remove((process, task))
+                await self._result(task)
+
+    async def _change(self, node, work, changes, must_succeed=False):
+        """
+        Run a request, possibly with a fault in the middle, and return whether it succeeded.
+
+        :param changes: the new content of each affected path, or ``None`` if the path ceases to exist.
+        :param must_succeed: whether an error is wrong unless something interferes.
+        """
+        cluster, faults, outages = self._cluster, self._faults, self._cluster.outages
+        disturbance = self._random.choice((None,) * 14 + ("kill", "freeze", "fill", "crash", "policy"))
+        if disturbance == "crash":
+            await faults.arm_failpoints(node)
+        task = _start(work)
+        if disturbance not in (None, "crash"):
+            await cluster.scheduler.run_steps(self._random.randrange(60), lambda: task.called)
+            await (self.set_policy() if disturbance == "policy" else getattr(faults, disturbance)(node))
+        result = await self._result(task)
+        after = {path: data for path, data in (self.contents | changes).items() if data is not None}
+        actual, has_failed = await self._properties.digests(), isinstance(result, Exception)
+        if not has_failed or actual != digests_of(self.contents):
+            assert actual == digests_of(after), "the files differ from the acknowledged requests"
+            self.contents = after
+        is_disturbed = disturbance or cluster.outages != outages
+        assert not (has_failed and must_succeed and not is_disturbed), f"a request failed needlessly: {result!r}"
+        return not has_failed
+
+    async def _has_room(self, node, path):
+        """Return whether enough nodes are available to store a file that is not pinned."""
+        zones = {each.zone for each in self._cluster.up_nodes() if not each.disk.is_full}
+        old = await self._cluster.store.get(path)
+        if node.disk.is_full or (
+            old is not None and ":stored" in (old.headers or {}) and goal_of(old)["is_pinned"]
+        ):
+            return False
+        return len(zones) > self._properties.required(await self._properties.policy_at(path))
+
+    async def _put(self, node, path, data, way="streamed", **options):
+        self._cluster.log(f"write {len(data)} bytes to {path} through {node.id}, {way}, {options}")
+        filesystem = node.server.filesystem
+        if way in ("resumable", "deferred"):
+            work = self._upload(filesystem.uploads, path, data, way == "deferred", options)
+        else:
+            parts = [data[start : start + 9000] for start in range(0, min(len(data), 27_000), 9000)] + [
+                data[27_000:]
+            ]
+            body = data if way == "in memory" else chunks(*filter(None, parts))
+            size = None if way == "without a length" else len(data)
+            upload = Upload(body=body, max_size=MAX_SIZE, declared_size=size, **options)
+            work = (filesystem.replacements.put if way == "WebDAV" else filesystem.put_file)(ADMIN, path, upload)
+        is_chosen = self._properties.client_chooses_form = bool({"coding", "backend"} & options.keys())
+        succeeded = await self._change(node, work, {path: data}, not is_chosen and await self._has_room(node, path))
+        self._properties.client_chooses_form = False
+        return succeeded
+
+    async def _upload(self, uploads, path, data, is_deferred, options):
+        length, content_id = MAX_SIZE if is_deferred else len(data), self._random.randbytes(16).hex()
+        plan = UploadPlan(
+            user=ADMIN.user, length=length, deferred=is_deferred, path=path, content_id=content_id, **options
+        )
+        upload, middle = await uploads.create(ADMIN, plan), len(data) // 2
+        if length:
+            await uploads.receive(ADMIN, upload.id, 0, MemoryBody(data[:middle]))
+            await uploads.receive(ADMIN, upload.id, middle, MemoryBody(data[middle:]), length=len(data))
+
+    async def write(self, path=None, **options):
+        way = self._random.choice(("in memory", "streamed", "without a length", "resumable", "deferred"))
+        await self._put(self._node(), path or self._path(), self._data(), way, **options)
+
+    async def write_pinned(self):
+        random, (data_shards, parity_shards) = self._random, self._random.choice(PROFILES)
+        choices = [
+            {"coding": Coding(data_shards=data_shards, parity_shards=parity_shards)},
+            {"coding": Coding(instances=tuple(random.sample(sorted(self._cluster.nodes), 2)))},
+            {"coding": NOT_CODED},
+            *({"backend": name} for name in self._cluster.backends_of(self._node())),
+        ]
+        await self.write(**random.choice(choices))
+
+    async def lock_and_put(self):
+        """Write as WebDAV clients do, whose LOCK creates an empty file."""
+        node, path = self._node(), self._path()
+        if (path not in self.contents and not await self._put(node, path, b"", "in memory")) or not node.is_up:
+            return
+        locked = await self._cluster.finish(_start(node.server.filesystem.lock(ADMIN, path, 3600)))
+        token = locked.lock.token
+        await self._put(node, path, self._data(), "WebDAV", preconditions=Preconditions(lock_tokens=(token,)))
+        self._faults.disarm_failpoints()
+        assert await self._result(_start(self._node().server.filesystem.unlock(ADMIN, path, token))) is None
+
+    async def save(self):
+        """Save as editors do, by moving a temporary file over the original."""
+        node, path, data = self._node(), self._path(), self._data()
+        temporary = f"{self._random.choice(DIRECTORIES)}/new.tmp"
+        if path in self.contents and path != temporary and await self._put(node, temporary, data, "WebDAV"):
+            node, store = self._node(), self._cluster.store
+            self._cluster.log(f"move {temporary} over {path}")
+            request = Replacement(await store.get(temporary), path, await store.get(path))
+            work = node.server.filesystem.replacements.move(ADMIN, request)
+            await self._change(node, work, {temporary: None, path: data}, must_succeed=True)
+
+    async def copy(self):
+        node, source, path = self._node(), self._path(), self._path()
+        if source in self.contents and source != path:
+            self._cluster.log(f"copy {source} to {path} through {node.id}")
+            work = node.server.filesystem.copy_file(ADMIN, source, path, replace=True)
+            await self._change(node, work, {path: self.contents[source]})
+
+    def _below(self, path):
+        return [each for each in self.contents if f"{each}/".startswith(f"{path}/")]
+
+    async def _move(self, source, destination):
+        if not self._below(source) or f"{destination}/".startswith(f"{source}/"):
+            return
+        self._cluster.log(f"move {source} to {destination}")
+        moved = {destination + path.removeprefix(source): self.contents[path] for path in self._below(source)}
+        changes = dict.fromkeys(self._below(source) + self._below(destination)) | moved
+        request = MoveRequest(
+            source=source, destination=destination, overwrite=True, overwrite_tree=True, create_parents=True
+        )
+        node = self._node()
+        await self._change(node, node.server.filesystem.move(ADMIN, request), changes)
+
+    async def move_file(self):
+        await self._move(self._path(), self._path())
+
+    async def move_directory(self):
+        await self._move(*self._random.sample(DIRECTORIES, 2))
+
+    async def move_during_walk(self):
+        await self.set_policy("/")
+        await self._cluster.scheduler.wait()
+        self._cluster.scheduler.jump(2)
+        await self._cluster.scheduler.run_steps(self._random.randrange(150))
+        await self._random.choice((self.move_file, self.move_directory, self.move_directory))()
+
+    async def remove(self):
+        node, path = self._node(), self._path() if self._random.random() < 0.8 else self._random.choice(DIRECTORIES)
+        if self._below(path):
+            self._cluster.log(f"remove {path}")
+            work = node.server.filesystem.remove(ADMIN, path, recursive=True)
+            await self._change(node, work, dict.fromkeys(self._below(path)), must_succeed=True)
+
+    async def pin(self):
+        node, path = self._node(), self._random.choice((self._path(), self._path(), *DIRECTORIES[:1]))
+        targets = [{"backend": name} for name in ("erasure", *self._cluster.backends_of(node))]
+        target = self._random.choice([*targets, {"instance": self._random.choice(sorted(self._cluster.nodes))}])
+        if self._below(path):
+            self._cluster.log(f"pin {path} to {target} through {node.id}")
+            request = MoveRequest(source=path, destination=path, **target)
+            await self._change(node, node.server.filesystem.move(ADMIN, request), {})
+
+    async def set_policy(self, path=None):
+        random, cluster = self._random, self._cluster
+        path = path or random.choice(("/", "/", *DIRECTORIES))
+        survive = random.choice((0, 1, 1, 1, 2, 2))
+        choices = [
+            ({"survive": survive, "min_survive": random.choice((survive, random.randint(0, survive)))}, ()),
+            ({"survive": survive}, ("min_survive",)),
+            ({"shards": "{}+{}".format(*random.choice(PROFILES)), "shards_from": THRESHOLD}, ()),
+            ({"shards": random.choice(("none", "4+2", "2+1")), "shards_from": THRESHOLD}, ()),
+            ({}, random.choice((("shards", "s3_after"), ("survive", "min_survive")))),
+            *([({"s3_after": random.choice((0, 20))}, ())] if cluster.bucket else []),
+        ]
+        fields, unset = random.choice(choices)
+        cluster.log(f"set {fields} and unset {unset} on {path}")
+        command = SetDirectory(
+            at=cluster.now(), principal=ADMIN, path=path, storage=StoragePolicy(**fields), unset=unset
+        )
+        with suppress(CallFSError):  # the directory may not exist
+            await self._properties.apply(command)
+
+    async def read(self, path=None, node=None):
+        """Read a file. Unless the engine cannot know of damage yet, that must succeed if its pieces suffice."""
+        path, node, cluster = path or self._path(), node or self._node(), self._cluster
+        if path not in self.contents or not node.is_up:
+            return
+        cluster.log(f"read {path} through {node.id}")
+        inode, outages = await cluster.store.get(path), cluster.outages
+        is_readable = self._properties.tolerance(inode, cluster.up_nodes()) != UNREADABLE
+        result = await self._result(_start(self._read(node, path)))
+        if isinstance(result, Exception):
+            assert not is_readable or cluster.outages != outages, f"{describe(inode)} is readable, but {result!r}"
+        else:
+            assert bool(result == self.contents[path]), f"a read of {describe(inode)} returned wrong bytes"
+
+    async def _read(self, node, path):
+        opened = await node.server.filesystem.open(ADMIN, path)
+        data = await read_all(opened)
+        assert hashlib.sha256(data).digest() == opened.inode.blob.sha256, f"a read of {path} returned wrong bytes"
+        return data
+
+    async def read_in_background(self):
+        node = self._node()
+        self._in_background(node, self._read(node, self._path()))
+
+    async def drain(self):
+        if self.draining:
+            return
+        node, drained = self._node(), self._random.choice(sorted(self._cluster.nodes))
+        force = self._random.random() < 0.2
+        self._cluster.log(f"drain {drained} through {node.id}, force {force}")
+        self.draining.add(drained)
+        self._in_background(node, self._drain(node.server.filesystem, drained, force))
+
+    async def _drain(self, filesystem, drained, force):
+        for _ in range(2):
+            after = ""
+            while after is not None:
+                after = (await filesystem.drain_batch(drained, None, after, 3, force)).after
+
+    async def end_drain(self):
+        """Forget the drained node if that is possible, and otherwise let it receive content again."""
+        cluster = self._cluster
+        for drained in self.draining:
+            filesystem = next(node for node in cluster.up_nodes() if node.id != drained).server.filesystem
+            if len(cluster.nodes) > 3:
+                cluster.log(f"forget {drained}")
+                cluster.nodes[drained].server.crash()
+                if not isinstance(await self._result(_start(filesystem.forget_instance(drained, True))), Exception):
+                    del cluster.nodes[drained]
+                    continue
+                await self._faults.heal(cluster.nodes[drained])
+            await self._result(_start(filesystem.undrain(drained)))
+        self.draining = set()
+
+    async def back_up(self):
+        """Make a cluster backup, which pauses after its export while files are replaced."""
+        cluster, properties = self._cluster, self._properties
+        process, outages = Process(cluster, self._node()), cluster.outages
+        cluster.log(f"back up through {process.node.id}")
+        backup = ClusterBackup(StorageContext(**process.parts), self._directory / "backups")
+        properties.exported = None
+        task = _start(backup.create())
+        await cluster.scheduler.run_until(lambda: properties.exported is not None or task.called)
+        process.state = State.FROZEN
+        readable = [each for each in properties.exported if properties.tolerance(each, cluster.up_nodes()) >= 0]
+        for inode in self._random.sample(readable, min(2, len(readable))):
+            await self.write(inode.path)
+        await cluster.scheduler.wait(45 if any(is_coded(each.blob) for each in readable) else 1)
+        process.state = State.RUNNING
+        generation = await self._result(task)
+        assert not isinstance(generation, Exception)
+        if cluster.outages == outages:
+            assert {each.path for each in readable}.isdisjoint(backup.lost), f"the backup lacks {backup.lost}"
+        properties.check_backup(generation, backup.lost, self._directory / f"restored-{cluster.scheduler.steps}")

@@ -1,0 +1,284 @@
+"""Nodes that run the daemon's engine and background jobs, with all their I/O passing through the scheduler."""
+
+from __future__ import annotations
+
+from functools import partial
+from random import Random
+
+from twisted.internet.defer import Deferred, succeed
+from twisted.internet.task import deferLater
+from zope.interface import directlyProvides, implementer, providedBy
+
+from callfs.backends.interfaces import IBlobReader, IPartialUpload, IPeers, IStagedBlob
+from callfs.fs.context import StorageContext
+from callfs.fs.filesystem import Filesystem
+from callfs.fs.maintenance.heartbeat import Heartbeat
+from callfs.fs.maintenance.janitor import Janitor
+from callfs.fs.redundancy.reconciler import Reconciler
+from callfs.fs.redundancy.scrubber import Scrubber
+from callfs.fs.settings import EngineSettings, ErasureSettings, JanitorSettings
+from callfs.locks.local import LocalLocks
+from callfs.metadata.storage.topology import NodeReport
+from tests.model.disks import Disk, PartialUploads
+from tests.model.scheduler import Scheduler, State
+from tests.support.engine import START_AT, USERS
+from tests.support.nodes import FAST_SCRUB
+
+THRESHOLD = 8192
+"""The size from which policies and ``erasure.automatic`` select shards."""
+PROFILES = ((2, 1), (4, 2), (2, 2), (3, 2))
+REPAIR_DELAY_SECONDS = 30.0
+_CAPACITY = 1 << 30
+_SYNCHRONOUS = ("supports", "close", "abort", "fileno", "start_hashing")
+
+
+class _Scheduled:
+    """A store, backend or open blob whose methods run when the scheduler says so."""
+
+    def __init__(self, inner, submit):
+        self._inner, self._submit = inner, submit
+        directlyProvides(self, providedBy(inner))
+
+    def __getattr__(self, name):
+        if name.startswith("_"):
+            raise AttributeError(name)
+        value = getattr(self._inner, name)
+        if name in _SYNCHRONOUS or not callable(value):
+            return value
+        return lambda *args, **kwargs: self._submit(partial(value, *args, **kwargs)).addCallback(self._wrap)
+
+    def _wrap(self, result):
+        is_handle = any(each.providedBy(result) for each in (IStagedBlob, IBlobReader, IPartialUpload))
+        return _Scheduled(result, self._submit) if is_handle else result
+
+
+class _NoMetrics:
+    def __getattr__(self, name):
+        return lambda *args, **kwargs: None
+
+
+@implementer(IPeers)
+class _Peers:
+    def __init__(self, cluster, process):
+        self._cluster, self._process = cluster, process
+        self._suspected = set()
+
+    def blobs(self, instance_id):
+        node = self._cluster.all_nodes[instance_id]
+        return succeed(_Scheduled(node.disk, partial(self._submit, node, node.server)))
+
+    def _submit(self, node, host, function):
+        def suspect_if_silent(failure):
+            if not node.is_up:
+                self.suspect(node.id)
+            return failure
+
+        return self._cluster.scheduler.submit(self._process, host, function).addErrback(suspect_if_silent)
+
+    def probe(self, instance_id):
+        def conclude():
+            self.suspect(instance_id)
+            return not self.is_suspected(instance_id)
+
+        is_frozen = self._cluster.all_nodes[instance_id].server.state is State.FROZEN
+        return deferLater(self._cluster.clock, 1.0, conclude) if is_frozen else succeed(conclude())
+
+    def suspect(self, instance_id):
+        self._suspected.add(instance_id)
+
+    def is_suspected(self, instance_id):
+        if self._cluster.all_nodes[instance_id].is_up:
+            self._suspected.discard(instance_id)
+        return instance_id in self._suspected
+
+
+class _InstantProbes(_Peers):
+    def probe(self, instance_id):
+        return succeed(self._cluster.all_nodes[instance_id].is_up)
+
+
+class Process:
+    """
+    A daemon or a command that runs on a node.
+
+    :ivar crash_at: the failpoints at which the process crashes.
+    """
+
+    def __init__(self, cluster, node):
+        self.state, self.crash_at = State.RUNNING, ()
+        self.cluster, self.node = cluster, node
+        self.services = []
+        self.parts = cluster.parts_of(node) | {
+            "metadata": self.scheduled(cluster.observed_store),
+            "backends": {name: self.scheduled(disk) for name, disk in cluster.backends_of(node).items()},
+            "peers": _Peers(cluster, self),
+            "failpoint": self._reach,
+        }
+
+    def scheduled(self, inner):
+        return _Scheduled(inner, partial(self.cluster.scheduler.submit, self, self))
+
+    def _reach(self, failpoint):
+        if failpoint in self.crash_at and self.state is State.RUNNING:
+            self.cluster.log(f"{self.node.id} crashes at {failpoint}")
+            self.crash()
+
+    def crash(self):
+        self.state = State.DEAD
+        self.cluster.outages += 1
+        for service in self.services:
+            self.cluster.clock.callLater(0, service.stopService)
+        self.services = []
+
+
+class Daemon(Process):
+    """The parts of the daemon that store content, connected as :mod:`callfs.daemon.node` connects them."""
+
+    def __init__(self, cluster, node):
+        super().__init__(cluster, node)
+        parts = self.parts | {"on_replication_queued": lambda: self.reconciler.kick()}
+        context = StorageContext(**parts)
+        self.reconciler = Reconciler(context, REPAIR_DELAY_SECONDS)
+        self.scrubber = Scrubber(context, FAST_SCRUB)
+        common = {name: parts[name] for name in ("metadata", "now", "clock", "metrics")}
+        self.heartbeat = Heartbeat(
+            instance_id=node.id,
+            root_id=f"root of {node.id}",
+            api_endpoint=f"https://{node.id}.example",
+            zone=node.zone,
+            report=self._report,
+            on_displaced=cluster.log,
+            **common,
+        )
+        self.scrubber.on_checked = self.heartbeat.beat_soon
+        settings = JanitorSettings(instance_id=node.id, garbage_delay_seconds=10.0, copies_interval_seconds=3600.0)
+        self.janitor = Janitor(backends=context.backends, settings=settings, **common)
+        self.filesystem = Filesystem(
+            locks=cluster.locks,
+            link_secrets=(b"a secret of the links",),
+            users=USERS,
+            on_garbage_queued=self.janitor.kick,
+            upload_store=self.scheduled(PartialUploads(node.disk)),
+            **parts,
+        )
+
+    def _report(self):
+        free = 0 if self.node.disk.is_full else _CAPACITY
+        usage = (free, _CAPACITY - free) if self.cluster.reports_space else (None, 0)
+        return NodeReport(*usage, self.scrubber.is_checked)
+
+    async def start(self):
+        await self.heartbeat.register()
+        self.node.server = self
+        self.services = [self.heartbeat, self.scrubber, self.reconciler, self.janitor]
+        for service in self.services:
+            service.startService()
+
+
+class Node:
+    """
+    A machine.
+
+    :ivar server: the daemon that last accepted requests.
+    """
+
+    def __init__(self, name, zone, disk):
+        self.id, self.zone, self.disk = name, zone, disk
+        self.server = None
+
+    @property
+    def is_up(self):
+        return self.server is not None and self.server.state is State.RUNNING
+
+
+class Cluster:
+    """
+    A cluster whose shape and settings follow from a seed.
+
+    :ivar nodes: the registered nodes. ``all_nodes`` also has the forgotten ones.
+    :ivar observed_store: the store as the processes see it.
+    :ivar outages: the number of faults so far that made a node unavailable or full.
+    :ivar events: the history so far, for the report of a failure.
+    """
+
+    def __init__(self, store, seed):
+        self.random = random = Random(seed)
+        self.store = self.observed_store = store
+        self.scheduler = Scheduler(Random(random.random()))
+        self.clock = self.scheduler.clock
+        self.locks = LocalLocks(self.clock)
+        self.nodes, self.all_nodes = {}, {}
+        self.outages, self.events = 0, []
+        self.size = 3 + seed % 4
+        self.zone_count = random.choice((None, None, 2, 3, 3, 4))
+        self.bucket = Disk("s3", self.now) if random.random() < 0.5 else None
+        self.reports_space = random.random() < 0.5
+        data_shards, parity_shards = random.choice(PROFILES)
+        self.erasure = ErasureSettings(
+            enabled=True,
+            data_shards=data_shards,
+            parity_shards=parity_shards,
+            chunk_size=4096,
+            automatic=random.random() < 0.6,
+            min_file_size=THRESHOLD,
+        )
+        self._settings = {
+            "erasure": self.erasure,
+            "garbage_delay_seconds": 10.0,
+            "inline_max_size": random.choice((0, 0, 64)),
+            "has_one_writer": random.random() < 0.5,
+            "replica_backend": "s3" if self.bucket and random.random() < 0.3 else None,
+            "require_replica_success": random.random() < 0.5,
+        }
+        self._ids = Random(random.random())
+        self.log(f"{self.zone_count} zones, bucket {bool(self.bucket)}, {self._settings}")
+
+    def log(self, text):
+        self.events.append(f"{self.clock.seconds():8.1f} s, step {self.scheduler.steps}: {text}")
+
+    def now(self):
+        return START_AT + int(self.clock.seconds() * 1_000_000)
+
+    def up_nodes(self):
+        return [node for node in self.nodes.values() if node.is_up]
+
+    def backends_of(self, node):
+        return {"localfs": node.disk} | ({} if self.bucket is None else {"s3": self.bucket})
+
+    def parts_of(self, node):
+        return {
+            "settings": EngineSettings(instance_id=node.id, **self._settings),
+            "now": self.now,
+            "clock": self.clock,
+            "token_bytes": self._ids.randbytes,
+            "metrics": _NoMetrics(),
+        }
+
+    def inspector(self):
+        """Return the context of a running node, in which nothing waits for the scheduler."""
+        node = self.up_nodes()[0]
+        peers = _InstantProbes(self, None)
+        return StorageContext(
+            metadata=self.store, backends=self.backends_of(node), peers=peers, **self.parts_of(node)
+        )
+
+    async def finish(self, task):
+        """Run the scheduler until a task has ended, and return its result."""
+        await self.scheduler.run_until(lambda: task.called)
+        return await task
+
+    async def start(self, node):
+        await self.finish(Deferred.fromCoroutine(Daemon(self, node).start()))
+
+    async def add_node(self):
+        number = len(self.all_nodes)
+        name = f"node-{number + 1}"
+        zone = name if self.zone_count is None else f"zone-{number % self.zone_count + 1}"
+        node = self.nodes[name] = self.all_nodes[name] = Node(name, zone, Disk("localfs", self.now))
+        await self.start(node)
+
+    async def stop(self):
+        for node in self.all_nodes.values():
+            if node.server is not None:
+                node.server.crash()
+        await self.scheduler.wait(60)

@@ -1,0 +1,125 @@
+"""A seeded history: episodes of requests and faults, each followed by a check that the cluster recovers."""
+
+from __future__ import annotations
+
+from tests.model.clients import Clients
+from tests.model.cluster import REPAIR_DELAY_SECONDS, Cluster
+from tests.model.faults import Faults
+from tests.model.properties import Properties
+
+EPISODES = 2
+STEPS = 30
+_MAX_NODES = 6
+_MAX_ROUNDS = 12
+
+
+class History:
+    """
+    One run of the model.
+
+    :param store: an open and empty metadata store.
+    :param directory: an empty directory for backups.
+    """
+
+    def __init__(self, store, seed, directory):
+        self.cluster = cluster = Cluster(store, seed)
+        self._properties = cluster.observed_store = Properties(cluster)
+        self._faults = faults = Faults(cluster, self._properties)
+        self._clients = clients = Clients(cluster, self._properties, faults, directory)
+        self._weights = {
+            clients.write: 22,
+            clients.write_pinned: 4,
+            clients.lock_and_put: 3,
+            clients.save: 3,
+            clients.copy: 4,
+            clients.move_file: 3,
+            clients.move_directory: 2,
+            clients.move_during_walk: 4,
+            clients.remove: 2,
+            clients.pin: 4,
+            clients.set_policy: 7,
+            clients.read: 5,
+            clients.read_in_background: 4,
+            clients.drain: 2,
+            clients.back_up: 2,
+            faults.kill: 2,
+            faults.freeze: 2,
+            faults.fill: 2,
+            faults.arm_failpoints: 2,
+            faults.heal: 5,
+            faults.replace_disk: 2,
+            faults.damage_piece: 4,
+            self._damage_and_read: 4,
+            self._add_node: 1,
+            self._let_time_pass: 8,
+        }
+
+    async def run(self):
+        cluster, clients, faults = self.cluster, self._clients, self._faults
+        for _ in range(cluster.size):
+            await cluster.add_node()
+        await cluster.scheduler.wait(1)
+        for _ in range(EPISODES):
+            await self._episode()
+            faults.disarm_failpoints()
+            if len(cluster.up_nodes()) < len(cluster.nodes) or any(n.disk.is_full for n in cluster.up_nodes()):
+                await self._settle()
+            for node in cluster.nodes.values():
+                await faults.heal(node)
+            await clients.finish_tasks()
+            await clients.end_drain()
+            await self._settle()
+            self._properties.has_hidden_damage = False
+            for path in clients.contents:
+                await clients.read(path)
+        assert list(await cluster.store.verify()) == []
+
+    async def _episode(self):
+        random = self.cluster.random
+        for number, step in enumerate(random.choices(list(self._weights), self._weights.values(), k=STEPS)):
+            if number == STEPS // 2:
+                self._faults.remember_disks()
+            await step()
+            if not await self._properties.check_index():
+                await self._properties.check_reports()
+
+    async def _damage_and_read(self):
+        if path := await self._faults.damage_piece():
+            for node in self.cluster.up_nodes():
+                await self._clients.read(path, node)
+
+    async def _add_node(self):
+        if len(self.cluster.nodes) < _MAX_NODES:
+            self.cluster.log("add a node")
+            await self.cluster.add_node()
+
+    async def _let_time_pass(self):
+        """Let the background jobs start, so that the next request finds them in the middle of their work."""
+        scheduler, random = self.cluster.scheduler, self.cluster.random
+        await scheduler.wait(random.choice((0, 1, 1, 2 * REPAIR_DELAY_SECONDS)))
+        scheduler.jump(10)
+        await scheduler.run_steps(random.randrange(200))
+
+    async def _settle(self):
+        """Check that the cluster comes to rest in the best state that its present faults allow."""
+        cluster, properties = self.cluster, self._properties
+        cluster.log("settle")
+        await self._clients.finish_tasks()
+        await cluster.scheduler.wait(
+            75
+        )  # heartbeats expire, nodes count as lost, and content is old enough to tier
+        for node in cluster.up_nodes():
+            node.server.scrubber.scrub_now()
+        await cluster.scheduler.wait(1)
+        for _ in range(_MAX_ROUNDS):
+            before = properties.copying()
+            for node in cluster.up_nodes():
+                node.server.reconciler.retry_now()
+            await cluster.scheduler.wait(15)
+            unmet = await properties.unmet_goals(self._clients.draining)
+            if not unmet and properties.copying() == before:
+                break
+        assert not unmet, "\n".join(unmet)
+        assert properties.copying() == before, "copying does not stop"
+        assert not await properties.check_index(), "the index lists removed files"
+        await properties.check_reports(is_scrubbed=True)

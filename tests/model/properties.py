@@ -1,0 +1,261 @@
+"""
+The properties of the model.
+
+1. The reported tolerance equals the true tolerance, once the scrubber has seen any damage.
+2. A write meets ``min_survive`` when it is published, except for pinned shards. No relocation endangers a file.
+3. A read returns the correct bytes or fails. See :mod:`tests.model.clients`.
+4. Once the faults stop changing, every achievable goal is met and copying stops.
+5. The index matches the inodes, and every successful backup restores.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+
+from callfs.cli.backups.blob_tree import BlobTree
+from callfs.cli.backups.cluster_content import ClusterContent
+from callfs.fs.redundancy.assessment import Condition, file_tolerance
+from callfs.fs.redundancy.status import read_status
+from callfs.metadata.commands import CreateFile, PutFile, Relocate
+from callfs.metadata.records import prefix_range
+from callfs.metadata.storage.commands import SetDirectory
+from callfs.metadata.storage.layout import INDEX_PREFIX, index_record
+from tests.model.cluster import THRESHOLD
+from tests.model.oracle import (
+    ALL_ZONES,
+    UNREADABLE,
+    best_tolerance,
+    holder_of,
+    intact_data,
+    is_coded,
+    pieces_of,
+    true_tolerance,
+)
+
+_SHORTFALLS = (
+    Condition.LOST,
+    Condition.UNREADABLE,
+    Condition.AT_RISK,
+    Condition.BELOW_TARGET,
+    Condition.UNPROTECTED,
+)
+
+
+def goal_of(inode):
+    """Return the goal in a file's ``:stored`` attribute."""
+    defaults = {"survive": None, "form": "localfs", "replica": None, "is_pinned": False, "nodes": []}
+    return defaults | json.loads(inode.headers[":stored"]).get("goal", {})
+
+
+def describe(inode):
+    places = [holder_of(piece) or "S3" for piece in pieces_of(inode.blob)]
+    return f"{inode.path} ({inode.size} bytes, {inode.blob.placement}, on {places}, {inode.headers})"
+
+
+class Properties:
+    """
+    The checks. This object is also the store of all processes, so that it sees each command take effect.
+
+    :ivar has_hidden_damage: whether a disk was changed since all nodes last scrubbed.
+    :ivar client_chooses_form: whether the write in flight has options that override ``erasure.automatic``.
+    :ivar exported: the files in the latest export.
+    """
+
+    def __init__(self, cluster):
+        self.has_hidden_damage = self.client_chooses_form = False
+        self.exported = None
+        self._cluster, self._store = cluster, cluster.store
+        self._policies = {}
+        self._relocations = 0
+
+    def __getattr__(self, name):
+        return getattr(self._store, name)
+
+    async def files(self):
+        return [inode for inode in await self._store.walk("/") if inode.blob is not None]
+
+    async def stored_files(self):
+        """Return the files that are not inline."""
+        return [inode for inode in await self.files() if pieces_of(inode.blob)]
+
+    def _zones(self):
+        return {node.id: node.zone for node in self._cluster.nodes.values()}
+
+    def disks(self, nodes=None):
+        """Return the contents of the bucket and of the disks of some nodes, by default all."""
+        cluster = self._cluster
+        disks = {node.id: node.disk.contents() for node in (cluster.nodes.values() if nodes is None else nodes)}
+        return disks | ({} if cluster.bucket is None else {None: cluster.bucket.contents()})
+
+    def tolerance(self, inode, nodes=None):
+        return true_tolerance(inode.blob, self.disks(nodes), self._zones()) if pieces_of(inode.blob) else ALL_ZONES
+
+    def _target(self, survive):
+        return min(survive, len(set(self._zones().values())) - 1)
+
+    async def policy_at(self, path):
+        policy = {}
+        for inode in await self._store.get_chain(path):
+            policy |= self._own_policy(inode)
+        return policy
+
+    def _own_policy(self, inode):
+        return self._policies.get(inode.id, {"survive": 1} if inode.path == "/" else {})
+
+    def required(self, policy):
+        """Return the tolerance that a write must reach."""
+        zone_count = len(set(self._zones().values()))
+        return max(0, min(policy.get("min_survive", 1), policy.get("survive", 0), zone_count - 2))
+
+    async def apply(self, command):
+        before = await self._store.get_by_id(command.inode_id) if isinstance(command, Relocate) else None
+        result = await self._store.apply(command)
+        if isinstance(command, SetDirectory):
+            kept = {name: value for name, value in self._own_policy(result).items() if name not in command.unset}
+            fields = {name: getattr(command.storage, name) for name in command.storage.__struct_fields__}
+            self._policies[result.id] = kept | {name: value for name, value in fields.items() if value is not None}
+        elif isinstance(command, CreateFile | PutFile) and pieces_of(command.blob):
+            await self._check_write(result.inode)
+        elif isinstance(command, Relocate):
+            self._check_relocation(command, before, result.inode)
+        return result
+
+    async def export(self, consume):
+        self.exported = await self.stored_files()
+        await self._store.export(consume)
+
+    async def _check_write(self, inode):
+        self._cluster.log(f"  published {describe(inode)}")
+        policy, goal = await self.policy_at(inode.path), goal_of(inode)
+        required = 0 if goal["is_pinned"] and is_coded(inode.blob) else self.required(policy)
+        assert self.tolerance(inode) >= required, f"{describe(inode)} was acknowledged below min_survive"
+        is_automatic = self._cluster.erasure.automatic and not self.client_chooses_form
+        wants_shards = policy["shards"] != "none" if "shards" in policy else is_automatic
+        if wants_shards and inode.size >= THRESHOLD and not goal["is_pinned"]:
+            assert "+" in goal["form"], f"{describe(inode)} will never be coded"
+
+    def _check_relocation(self, command, before, after):
+        self._cluster.log(f"  relocated {describe(after)}")
+        self._relocations += 1
+        staying = [node for node in self._cluster.up_nodes() if node.id not in command.gone_nodes]
+        is_chosen = command.goal is not None and is_coded(after.blob)
+        floor = 0 if is_chosen or self.has_hidden_damage else self._target(goal_of(after)["survive"] or 0)
+        assert self.tolerance(after) >= min(floor, self.tolerance(before, staying)), (
+            f"the relocation of {describe(before)} to {describe(after)} lowered its tolerance"
+        )
+
+    def copying(self):
+        """Return a number that grows whenever content is stored or relocated."""
+        disks = [node.disk for node in self._cluster.nodes.values()] + [self._cluster.bucket]
+        return self._relocations + sum(disk.commits for disk in disks if disk is not None)
+
+    async def check_index(self):
+        """Compare the index with the inodes, and return whether it still lists files of a removed tree."""
+        keys = [key for key, _ in await self._store.records(*prefix_range(INDEX_PREFIX))]
+        expected = {inode.id: index_record(inode) for inode in await self.stored_files()}
+        assert None not in expected.values(), "a file is not indexed"
+        current = [key for key in keys if key.rpartition("/")[2] in expected]
+        assert current == sorted(key for key, _ in expected.values()), "the index differs from the inodes"
+        return current != keys
+
+    async def check_reports(self, is_scrubbed=False):
+        """
+        Compare the status with the truth, unless there is damage that the engine cannot know yet.
+
+        :param is_scrubbed: whether all nodes that are up have just scrubbed.
+        """
+        if self.has_hidden_damage and not is_scrubbed:
+            return
+        status = await read_status(self._cluster.inspector())
+        cluster, short = status.survey.cluster, 0
+        if any(node.is_up and not node.report.is_checked for node in cluster.nodes.values()):
+            assert not is_scrubbed, "a node never finished its inventory"
+            assert not status.is_healthy
+            return
+        for inode in await self.stored_files():
+            true, reported = self.tolerance(inode, self._cluster.up_nodes()), file_tolerance(inode, cluster)
+            assert reported == true, f"{describe(inode)} has tolerance {true}, but {reported} is reported"
+            survive = goal_of(inode)["survive"]
+            short += true < self._target(1 if survive is None else survive)
+        counts = status.files()
+        assert sum(counts[each] for each in _SHORTFALLS) == short, f"{short} files are below target, not {counts}"
+        assert not (short and status.is_healthy)
+
+    async def unmet_goals(self, draining):
+        """Return a description of each goal that the nodes could meet at present, but have not."""
+        cluster, unmet = self._cluster, []
+        receivers = [node for node in cluster.up_nodes() if not node.disk.is_full and node.id not in draining]
+        is_cut_off = 2 * len(cluster.up_nodes()) < len(cluster.nodes)  # the most_nodes_lost guard
+        for inode in await self.stored_files():
+            policy, goal = await self.policy_at(inode.path), goal_of(inode)
+            problem = self._outdated_goal(inode, policy, goal)
+            true = self.tolerance(inode, cluster.up_nodes())
+            if not problem and true != UNREADABLE and receivers and not is_cut_off:
+                problem = self._low_tolerance(inode, goal, true, receivers)
+                if not problem and len(receivers) == len(cluster.nodes):
+                    problem = self._wrong_pieces(inode, goal)
+            if problem:
+                unmet.append(f"{describe(inode)}: {problem}")
+        return unmet
+
+    def _outdated_goal(self, inode, policy, goal):
+        if goal["survive"] != policy.get("survive"):
+            return f"its goal does not follow {policy}"
+        if goal["is_pinned"] or goal["form"] == "s3":
+            return None
+        if policy.get("s3_after"):
+            return "it was not tiered"
+        shards = policy.get("shards")
+        form = "localfs" if shards == "none" else shards if inode.size >= THRESHOLD else None
+        return None if form in (None, goal["form"]) else f"its form does not follow {policy}"
+
+    def _low_tolerance(self, inode, goal, true, receivers):
+        target, layout = self._target(goal["survive"] or 0), inode.blob.placement
+        if not is_coded(inode.blob):
+            achievable = min(target, len({node.zone for node in receivers}) - 1)
+        else:
+            zones = {node.zone for node in receivers if not goal["nodes"] or node.id in goal["nodes"]}
+            achievable = best_tolerance(layout.data_shards, layout.parity_shards, len(zones))
+            if not goal["is_pinned"] and len(receivers) == len(self._cluster.nodes):
+                achievable = max(achievable, target)  # as copies, if need be
+        return f"its tolerance is {true} instead of {achievable}" if true < achievable else None
+
+    def _wrong_pieces(self, inode, goal):
+        """Check a file of a cluster in which every node accepts content."""
+        blob, disks, target = inode.blob, self.disks(), self._target(goal["survive"] or 0)
+        holders = [holder_of(piece) for piece in pieces_of(blob)]
+        if any(intact_data(piece, disks) is None for piece in pieces_of(blob)):
+            return "a piece is damaged"
+        if "+" in goal["form"]:
+            counts = tuple(map(int, goal["form"].split("+")))
+            if goal["is_pinned"] or best_tolerance(*counts, len(set(self._zones().values()))) >= target:
+                is_right = is_coded(blob) and (blob.placement.data_shards, len(holders)) == (counts[0], sum(counts))
+                return None if is_right else "it lacks shards"
+        if is_coded(blob):
+            return None if "+" in goal["form"] else "it is still coded"
+        if (None in holders) != ("s3" in (goal["form"], goal["replica"])):
+            return "its copy in S3 is missing or surplus"
+        on_disks = len([holder for holder in holders if holder is not None])
+        wanted = int(goal["replica"] == "localfs") if goal["form"] == "s3" else target + 1
+        return None if on_disks == wanted or goal["survive"] is None else f"it should have {wanted} copies on disks"
+
+    def check_backup(self, generation, lost, directory):
+        """Restore the disks of all nodes from a backup, and check every file that it does not list as lost."""
+        content, tree = ClusterContent(generation), BlobTree(directory)
+        disks = {node: {} for node in self._cluster.nodes}
+        for node, blobs in disks.items():
+            for inode, blob in content.files_on(node):
+                if content.restore(inode, blob, tree):
+                    blobs[blob.id] = tree.path(blob.id).read_bytes()
+        for inode in self.exported:
+            for piece in () if inode.path in lost else filter(holder_of, pieces_of(inode.blob)):
+                assert intact_data(piece, disks) is not None, f"the backup does not restore {describe(inode)}"
+
+    async def digests(self):
+        """Return the digest of each file according to the metadata."""
+        return {inode.path: inode.blob.sha256 for inode in await self.files()}
+
+
+def digests_of(contents):
+    return {path: hashlib.sha256(data).digest() for path, data in contents.items()}

@@ -1,0 +1,78 @@
+"""
+Seeded histories on every metadata store.
+
+``CALLFS_MODEL_SEEDS=FIRST:COUNT`` selects other seeds. A failure prints the history that led to it.
+"""
+
+from __future__ import annotations
+
+import ast
+import os
+from pathlib import Path
+
+from twisted.internet import reactor
+from twisted.trial.unittest import TestCase
+
+from callfs.fs.redundancy import reconciler, walker
+from callfs.metadata.sqlite.store import SqliteStore
+from tests.metadata.ondisk import OnDisk
+from tests.metadata.postgres.binding import PostgresBinding
+from tests.metadata.raft.binding import SingleLogBinding
+from tests.metadata.redis.binding import RedisBinding
+from tests.model import oracle
+from tests.model.history import History
+from tests.support.commands import Commands
+from tests.support.engine import FAST_FOLDER
+from tests.tiers import sized
+
+
+class Histories(OnDisk):
+    """A mixin that adds one test for each of the class's seeds."""
+
+    base_folder = FAST_FOLDER
+
+    def __init_subclass__(cls, seeds):
+        if chosen := os.environ.get("CALLFS_MODEL_SEEDS"):
+            first, _, count = chosen.partition(":")
+            seeds = range(int(first), int(first) + int(count or 1))
+        for seed in seeds:
+            setattr(cls, f"test_seed_{seed}", lambda self, seed=seed: self.run_history(seed))
+
+    async def run_history(self, seed):
+        # With few files, only small pages exercise the cursors.
+        self.patch(walker, "PAGE_SIZE", 2)
+        self.patch(reconciler, "PAGE_SIZE", 2)
+        history = History(await self.open_store(), seed, self.folder())
+        try:
+            await history.run()
+        finally:
+            print("\n".join(history.cluster.events))
+            await history.cluster.stop()
+
+
+class SqliteTests(Histories, TestCase, seeds=range(sized(12, 150))):
+    async def open_store(self):
+        path, ids = self.folder() / "metadata.sqlite3", Commands().token_bytes
+        store = SqliteStore(path, reactor=reactor, pool=self.pool(), token_bytes=ids, op_timeout_seconds=30.0)
+        await store.open()
+        self.addCleanup(store.close)
+        return store
+
+
+class RaftTests(SingleLogBinding, Histories, TestCase, seeds=range(1000, 1000 + sized(1, 20))):
+    pass
+
+
+class PostgresTests(PostgresBinding, Histories, TestCase, seeds=range(2000, 2000 + sized(1, 20))):
+    pass
+
+
+class RedisTests(RedisBinding, Histories, TestCase, seeds=range(3000, 3000 + sized(1, 20))):
+    pass
+
+
+def test_the_oracle_imports_nothing_of_the_project():
+    nodes = list(ast.walk(ast.parse(Path(oracle.__file__).read_text())))
+    modules = [node.module for node in nodes if isinstance(node, ast.ImportFrom)]
+    modules += [alias.name for node in nodes if isinstance(node, ast.Import) for alias in node.names]
+    assert not [module for module in modules if module.startswith(("callfs", "tests"))]
