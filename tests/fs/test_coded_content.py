@@ -23,16 +23,13 @@ from callfs.errors import (
     PreconditionFailed,
     ServiceUnavailable,
 )
-from callfs.fs.context import microseconds
 from callfs.fs.erasure.damage_reports import REPORT_INTERVAL_SECONDS
 from callfs.fs.erasure.placement import tolerance
 from callfs.fs.filesystem import NOT_CODED, Coding
 from callfs.fs.placement.rules import backend_of
 from callfs.fs.settings import ErasureSettings
 from callfs.fs.types import ExpectedDigest
-from callfs.metadata.commands import RegisterInstance
 from callfs.model import (
-    DamagedShards,
     ErasurePlacement,
     InlinePlacement,
     LocalPlacement,
@@ -60,19 +57,6 @@ class CodedCase(NodesCase):
     async def setUp(self) -> None:
         self.options = {**self.options, "erasure": ErasureSettings(enabled=True, chunk_size=CHUNK, **self.erasure)}
         await super().setUp()
-        await self.heartbeat(*NODES)
-
-    async def heartbeat(self, *names: str, late_seconds: float = 0.0) -> None:
-        """Let nodes, whose clocks may be late, give a sign of life."""
-        for name in names:
-            await self.store.apply(
-                RegisterInstance(
-                    at=self.now() - microseconds(late_seconds),
-                    instance_id=name,
-                    root_id=f"root of {name}",
-                    api_endpoint=f"https://{name}.example",
-                )
-            )
 
     async def shards_of(self, path: str) -> tuple[Shard, ...]:
         """The shards of a file."""
@@ -161,11 +145,14 @@ class TestCodedFiles(CodedCase):
         assert inode.blob is not None
         assert inode.blob.placement == ErasurePlacement(2, 1, CHUNK)
         assert await self.read_at(THIRD, "/f") == CONTENT[1:]
-        plain = await self.put_at(NODE, "/plain", b"x")
+        assert (await self.put_at(NODE, "/f", CONTENT, coding=CODED)).blob.placement == ErasurePlacement(
+            2, 1, CHUNK
+        )
+
+    async def test_an_overwrite_can_request_shards(self):
+        await self.put_at(NODE, "/plain", b"x")
         replaced = await self.put_at(NODE, "/plain", CONTENT, coding=CODED)
-        assert plain.blob is not None
-        assert replaced.blob is not None
-        assert replaced.blob.placement == plain.blob.placement
+        assert replaced.blob.placement == ErasurePlacement(4, 2, CHUNK)
 
     async def test_conditions_and_digests(self) -> None:
         """They hold as for any file, and what is refused leaves no shard."""
@@ -242,8 +229,8 @@ class TestMoving(CodedCase):
         self.disks[SECOND].steps.fail("commit", PeerUnavailable("gone"))
         await self.move_at(NODE, "/f", "/f", backend="erasure")
         assert len(await self.shards_of("/f")) == 5
-        (entry,) = await self.store.replications(2**62, NODE)
-        assert entry.order.target == DamagedShards()
+        await self.reconcile()
+        assert await self.layout_of("/f") == dict.fromkeys(NODES, 2)
 
     async def test_other_shards(self) -> None:
         """With other numbers it is coded anew, with the same it stays."""
@@ -283,9 +270,9 @@ class TestMoving(CodedCase):
             await self.move_at(THIRD, path, path, backend=target)
             feed.give(CONTENT[50:99])
             feed.give(None)
-            written = await writing
-            assert written.inode.blob is not None
-            assert backend_of(written.inode.blob.placement) == target
+            await writing
+            await self.reconcile()
+            assert backend_of((await self.blob_of(path)).placement) == target
             assert await self.read_at(NODE, path) == CONTENT[:99]
         await self.all_named()
 

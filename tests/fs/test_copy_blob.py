@@ -77,18 +77,18 @@ class TestCopying(NodesCase):
         assert self.s3.steps.passed["copy"] == 0
 
     async def test_with_a_second_copy(self) -> None:
-        """Where the write has to make two copies it streams; in the background the second is ordered."""
+        """The first copy is native. A required replica is copied from it; the reconciler creates any other."""
         self.options = {"replica_backend": "localfs", "require_replica_success": True}
         self.rebuild()
         await self.copy(path="/two")
         assert await self.places_of("/two") == [S3, self.on(SECOND)]
-        assert self.s3.steps.passed["copy"] == 0
+        assert self.s3.steps.passed["copy"] == 1
         self.options = {"replica_backend": "localfs"}
         self.rebuild()
         await self.copy(path="/ordered")
-        assert self.s3.steps.passed["copy"] == 1
-        assert [backlog.by for backlog in await self.store.replication_backlog()] == [SECOND]
-        assert self.ordered == 1
+        assert (self.s3.steps.passed["copy"], self.ordered) == (2, 1)
+        await self.reconcile()
+        assert len(await self.places_of("/ordered")) == 2
 
     async def test_refused_before(self) -> None:
         """Nothing is copied for what is refused."""

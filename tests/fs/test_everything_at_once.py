@@ -9,7 +9,9 @@ from twisted.internet.defer import Deferred, gatherResults
 
 from callfs.errors import CallFSError, InsufficientStorage, MetadataUnavailable, PeerUnavailable
 from callfs.fs.maintenance.janitor import Janitor
+from callfs.fs.placement.rules import lacks_replica
 from callfs.fs.settings import JanitorSettings
+from callfs.metadata.storage.stored import damaged_ids
 from tests.support.engine import ADMIN, ALICE, settled, started
 from tests.support.nodes import NODES, S3, NodesCase
 
@@ -125,9 +127,12 @@ class TestTogether(NodesCase):
         """Let time pass until every copy is made and all garbage is gone."""
         for _ in range(200):
             await self.advance(61)
-            if (await self.store.statistics()).garbage == 0 and not await self.store.replication_backlog():
+            await self.heartbeat()
+            files = [inode for path in self.contents if (inode := await self.store.get(path)) is not None]
+            is_replicated = not any(lacks_replica(inode.blob, "s3", damaged_ids(inode)) for inode in files)
+            if (await self.store.statistics()).garbage == 0 and is_replicated:
                 return
-        raise AssertionError((await self.store.statistics(), await self.store.replication_backlog()))
+        raise AssertionError(await self.store.statistics())
 
     async def look_through(self) -> None:
         """Every file is there, whole, the same through every node, with its copies, and hardly anything else is."""

@@ -9,6 +9,7 @@ from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.errors import (
     Conflict,
     ContentLost,
+    ContentMoved,
     FileAlreadyExists,
     InsufficientStorage,
     LinkNotFound,
@@ -18,6 +19,7 @@ from callfs.errors import (
     PreconditionFailed,
 )
 from callfs.fs.filesystem import NoPeers, OpenFile
+from callfs.metadata.features import Feature
 from callfs.model import Preconditions
 from tests.support.engine import (
     ADMIN,
@@ -301,24 +303,23 @@ class TestWriting(NodesCase):
         assert inode.owner == "alice"
 
     async def test_holder_is_down(self) -> None:
-        """What is on a node that is down can't be replaced; the refusal comes before the body."""
+        """The new content goes to the receiving node instead."""
         await self.put_at(SECOND, "/f")
         self.network.down.add(SECOND)
-        body = Feed()
-        await self.refused(PeerUnavailable, self.filesystem.put_file(ALICE, "/f", upload(body)))
-        assert body.asked == 0
-        await self.put_at(SECOND, "/f", b"through the node itself")
+        await self.put_at(NODE, "/f", b"new")
+        assert await self.places_of("/f") == [self.on(NODE)]
+        assert await self.read_at(THIRD, "/f") == b"new"
 
     async def test_holder_is_silent(self) -> None:
-        """A node that doesn't answer is waited for no longer than file_op_timeout, and keeps no stage."""
+        """A node that passes probes is waited for no longer than file_op_timeout, and keeps no stage."""
         await self.put_at(SECOND, "/f")
         self.disks[SECOND].steps.hold("stage")
         write = started(self.put_at(NODE, "/f", b"new"))
         await self.advance(10.1)
-        await self.refused(PeerUnavailable, write)
+        await write
         self.disks[SECOND].steps.release("stage")
         await settled(lambda: not self.disks[SECOND].stages)
-        assert await self.read_at(NODE, "/f") == b"content"
+        assert await self.places_of("/f") == [self.on(NODE)]
 
     async def test_another_node_created_it_first(self) -> None:
         """A creation whose path another node has filled meanwhile is refused as such, and leaves nothing."""
@@ -343,9 +344,12 @@ class TestWriting(NodesCase):
         await self.put_at(SECOND, "/f")
         await self.fails(ConnectionError, chunks(b"half", ConnectionError("gone")))
         await self.fails(PreconditionFailed, preconditions=Preconditions(if_match=('"x"',)))
-        for step in ("stage", "write", "commit"):
+        for step in ("write", "commit"):
             self.disks[SECOND].steps.fail(step, InsufficientStorage("full"))
             await self.fails(InsufficientStorage)
+        for disk in self.disks.values():
+            disk.steps.fail("stage", InsufficientStorage("full"))
+        await self.fails(InsufficientStorage)
         for refusal in (MetadataUnavailable("down"), Conflict("condemned")):
             self.store.steps.fail("PutFile", refusal)
             await self.fails(type(refusal))
@@ -379,6 +383,7 @@ class TestWriting(NodesCase):
         """Bytes that moved elsewhere during the body: the new ones follow, and none stay where they came."""
         await self.put_at(SECOND, "/f")
         await self.moving_write(THIRD)
+        await self.reconcile()
         assert await self.places_of("/f") == [self.on(THIRD)]
         assert await self.read_at(NODE, "/f") == b"new"
         await self.all_named()
@@ -392,45 +397,35 @@ class TestWriting(NodesCase):
         body.give(None)
         await write
 
-    async def test_moved_to_where_it_fails(self) -> None:
-        """New bytes that can't follow are taken back, and the old content stays."""
+    async def test_moved_just_before_publication(self) -> None:
+        """The write succeeds where it is, without sending its content twice."""
         await self.put_at(SECOND, "/f")
-        for error in (InsufficientStorage("full"), PeerUnavailable("gone")):
-            self.disks[THIRD].steps.fail("commit", None, error)
-            await self.refused(type(error), self.moving_write(THIRD))
-            assert await self.read_at(NODE, "/f") == b"content"
-            await self.all_named()
-            await self.move_at(SECOND, "/f", "/f", instance=SECOND)
-
-    def moved_at_each_attempt(self, times: int) -> None:
-        """From now on /f goes to another node just before its new bytes would get their name, so many times."""
-        targets = [THIRD, SECOND] * (times // 2)
-
-        def relocate(point: str) -> None:
-            if point == "write.before_command" and targets:
-                started(self.move_at(NODE, "/f", "/f", instance=targets.pop(0)))
-
-        self.at_point = relocate
-
-    async def test_moved_without_pause(self) -> None:
-        """A file that goes to and fro without pause is written all the same, and its bytes are never sent twice."""
-        await self.put_at(SECOND, "/f")
-        self.moved_at_each_attempt(40)
-        copied = {name: self.disks[name].steps.passed["commit"] for name in NODES}
-        await self.filesystem.put_file(ALICE, "/f", upload(b"new"))
-        commits = {name: self.disks[name].steps.passed["commit"] - copied[name] for name in NODES}
-        assert commits == {NODE: 0, SECOND: 20 + 1, THIRD: 20 + 1}  # the moves of the old content, and the new
+        self.at_point = lambda point: (
+            point == "write.before_command" and started(self.move_at(NODE, "/f", "/f", instance=THIRD))
+        )
+        commits = self.disks[SECOND].steps.passed["commit"]
+        await self.put_at(NODE, "/f", b"new")
+        await self.idle()
+        assert self.disks[SECOND].steps.passed["commit"] == commits + 1
         assert await self.read_at(NODE, "/f") == b"new"
         await self.all_named()
 
-    async def test_always_elsewhere(self) -> None:
-        """A file that moves whenever it would be written is given up at last, and the new bytes are taken back."""
+    async def test_always_rejected(self) -> None:
+        """A write gives up if the policy keeps changing, and leaves nothing behind."""
         await self.put_at(SECOND, "/f")
-        self.moved_at_each_attempt(1000)
-        refusal = await self.refused(Conflict, self.filesystem.put_file(ALICE, "/f", upload(b"new")))
+        self.store.steps.fail("PutFile", *[ContentMoved("changed")] * 10)
+        refusal = await self.refused(Conflict, self.put_at(NODE, "/f", b"new"))
         assert "relocated too frequently to be written" in refusal.message
-        self.at_point = lambda _: None
         assert await self.read_at(NODE, "/f") == b"content"
+        await self.all_named()
+
+    async def test_moved_during_a_rolling_upgrade(self) -> None:
+        """Under the rules of format 2, the write itself follows the file."""
+        self.store.inner.version = Feature.DRAINING
+        await self.put_at(SECOND, "/f")
+        await self.moving_write(THIRD)
+        assert await self.places_of("/f") == [self.on(THIRD)]
+        assert await self.read_at(NODE, "/f") == b"new"
         await self.all_named()
 
     async def test_new_through_all_at_once(self) -> None:

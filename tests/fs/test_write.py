@@ -26,6 +26,7 @@ from callfs.errors import (
 )
 from callfs.fs.filesystem import ExpectedDigest
 from callfs.fs.settings import EngineSettings
+from callfs.metadata.features import Feature
 from callfs.model import LocalPlacement, Preconditions
 from tests.support.engine import (
     ADMIN,
@@ -188,7 +189,8 @@ class TestDecidedBeforeTheBodyOfAReplacement(EngineCase):
         await self.check(PreconditionFailed, "/f", preconditions=Preconditions(if_match=('"other"',)))
 
     async def test_unreachable_holder(self) -> None:
-        """What is on a node that can't be reached can't be replaced through this one."""
+        """During a rolling upgrade, a file on an unreachable node cannot be replaced."""
+        self.store.inner.version = Feature.DRAINING
         self.filesystem = self.make_filesystem(settings=EngineSettings(instance_id="node-2"))
         body = Feed()
         await self.refused(PeerUnavailable, self.filesystem.put_file(ALICE, "/f", upload(body)))

@@ -21,7 +21,6 @@ from callfs.errors import (
     OutcomeUnknown,
     ParentNotADirectory,
     PayloadTooLarge,
-    PeerUnavailable,
     PermissionDenied,
     PreconditionFailed,
     ResourceLocked,
@@ -312,11 +311,11 @@ class TestBytesElsewhere(EngineCase):
             assert await self.blob_ids() == []
 
     async def test_out_of_reach(self) -> None:
-        """What is on a node that can't be reached can't be replaced through this one."""
+        """A file on an unreachable node is replaced on this one."""
         await self.put("/local", b"old")
         other = self.make_filesystem(settings=EngineSettings(instance_id="node-2"))
-        await self.refused(PeerUnavailable, other.put_file(ALICE, "/local", at_hand(b"new")))
-        assert await self.content("/local") == b"old"
+        written = await other.put_file(ALICE, "/local", at_hand(b"new"))
+        assert written.inode.blob.placement.instance_id == "node-2"
         await self.nothing_left()
 
 

@@ -33,7 +33,7 @@ from callfs.locks.local import LocalLocks
 from callfs.metadata.commands import Command
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.sqlite.store import SqliteStore
-from callfs.model import Inode, Instance, Principal, Replication
+from callfs.model import Inode, Instance, Principal
 from callfs.runtime.deferreds import returns_deferred
 from tests.support.clock import IdleClock
 from tests.support.memory_backend import MemoryBackend
@@ -282,10 +282,10 @@ class SteppedStore:
         return await self.inner.named_blobs(blob_ids)
 
     @returns_deferred
-    async def replications(self, now: int, by: str, limit: int = 1000) -> Sequence[Replication]:
-        """See :meth:`IMetadataStore.replications`."""
-        await self.steps.pass_by("replications")
-        return await self.inner.replications(now, by, limit)
+    async def record_groups(self, prefix: str) -> Sequence[str]:
+        """See :meth:`IMetadataStore.record_groups`."""
+        await self.steps.pass_by("record_groups")
+        return await self.inner.record_groups(prefix)
 
     @returns_deferred
     async def instances(self) -> Sequence[Instance]:

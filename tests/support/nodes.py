@@ -22,12 +22,14 @@ from callfs.backends.whole_blobs import store_in_steps
 from callfs.errors import PeerUnavailable
 from callfs.fs.context import StorageContext
 from callfs.fs.filesystem import Filesystem, MoveRequest
-from callfs.fs.redundancy.reconciler import Reconciler
+from callfs.fs.redundancy.executor import layout_of
+from callfs.fs.redundancy.reconciler import INTERVAL_SECONDS, Reconciler
 from callfs.fs.redundancy.scrubber import Scrubber, ScrubSettings
 from callfs.fs.settings import EngineSettings
 from callfs.metadata.commands import RegisterInstance
 from callfs.metadata.storage.commands import SetDirectory
 from callfs.metadata.storage.policy import StoragePolicy
+from callfs.metadata.storage.stored import damaged_ids
 from callfs.metadata.storage.topology import NodeReport
 from callfs.model import BlobRef, Inode, LocalPlacement, Placement, Principal, S3Placement
 from callfs.runtime.deferreds import returns_deferred
@@ -266,11 +268,11 @@ class NodesCase(EngineCase):
         self.addCleanup(lambda: scrubber.stopService())
         return scrubber
 
-    async def heartbeat(self, *names: str, report: NodeReport | None = None) -> None:
-        """Register nodes, by default all, as their heartbeats do."""
+    async def heartbeat(self, *names: str, report: NodeReport | None = None, late_seconds: float = 0.0) -> None:
+        """Register nodes, by default all, as their heartbeats do. Their clocks may be late."""
         for name in names or self.nodes:
             command = RegisterInstance(
-                at=self.now(),
+                at=self.now() - int(late_seconds * 1_000_000),
                 instance_id=name,
                 root_id=f"root of {name}",
                 api_endpoint=f"https://{name}.example",
@@ -279,12 +281,45 @@ class NodesCase(EngineCase):
             )
             await self.store.apply(command)
 
+    async def reconcile(self, repair_delay_seconds: float = 900.0) -> int:
+        """Run the walks and reconcilers of all reachable nodes until they rest, and count the files changed."""
+        before = self.store.steps.passed["applied Relocate"]
+        running = [name for name in self.nodes if name not in self.network.down]
+        reconcilers = [self.make_reconciler(name, repair_delay_seconds) for name in running]
+        await self.heartbeat(*running)
+        for reconciler in reconcilers:
+            reconciler.startService()
+        for _ in range(20):
+            changed = self.store.steps.passed["applied Relocate"]
+            await self.advance(INTERVAL_SECONDS)
+            await self.heartbeat(*running)
+            if self.store.steps.passed["applied Relocate"] == changed:
+                break
+        else:
+            raise AssertionError("the reconcilers never came to rest")
+        for reconciler in reconcilers:
+            await reconciler.stopService()
+        return self.store.steps.passed["applied Relocate"] - before
+
+    async def layout_of(self, path: str) -> dict[str, int]:
+        """The number of intact copies or shards in each location."""
+        return dict(layout_of(await self.store.get(path)).intact)
+
+    async def marks_of(self, *paths: str) -> set[str]:
+        """The IDs of the copies and shards that are marked as damaged."""
+        return {blob_id for path in paths for blob_id in damaged_ids(await self.store.get(path))}
+
     async def set_policy(self, path: str = "/", unset: tuple[str, ...] = (), **fields: Any) -> None:
         """Change the storage policy of a directory."""
         admin = Principal("root", is_admin=True)
         await self.store.apply(
             SetDirectory(at=self.now(), principal=admin, path=path, storage=StoragePolicy(**fields), unset=unset)
         )
+
+    async def finish_walks(self) -> None:
+        """Bring all goals up to date, as the nodes' reconcilers do."""
+        for name in self.nodes:
+            await Walker(self.context_of(name), lambda: False).run()
 
     def parts_of(self, name: str) -> dict[str, Any]:
         """What everything on a node is made of."""

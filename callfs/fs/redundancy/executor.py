@@ -21,6 +21,8 @@ from callfs.errors import (
     FileNotFound,
     InsufficientShards,
     InsufficientStorage,
+    InternalError,
+    OutcomeUnknown,
     PeerUnavailable,
 )
 from callfs.fs.content.commit import CommandOutcomeUnknown, apply_publishing
@@ -109,6 +111,8 @@ async def change_layout(
             return None
         try:
             return await _Execution(context, found, change, failures).run(principal)
+        except (OutcomeUnknown, InternalError):
+            raise
         except (Unreadable, CallFSError) as error:
             if len(failures) > failed:
                 continue
@@ -263,7 +267,7 @@ class _Execution:
     async def _recode(self, layout: Layout, data_shards: int, parity_shards: int) -> NewContent:
         context, blob = self._context, self._blob
         placement = ErasurePlacement.fitting(data_shards, parity_shards, context.settings.erasure.chunk_size)
-        if blob.size > placement.max_size:
+        if blob.size > placement.max_size and self._change.goal is None:  # a policy assumes the default
             placement = ErasurePlacement.fitting(data_shards, parity_shards)
         content = await self._copy(placement, ShardTargets(list(layout.intact), self._change.cluster.topology))
         self._new += content.blob.stored_blobs()

@@ -10,6 +10,8 @@ from collections import Counter
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
+from msgspec.structs import replace
+
 from callfs.fs.placement.cluster import Cluster
 from callfs.metadata.storage.layout import BUCKET, Layout, tolerance
 from callfs.metadata.storage.stored import COPIES, S3, Goal, shard_counts
@@ -35,16 +37,18 @@ class Planner:
     def plan(self, layout: Layout, goal: Goal) -> Layout | None:
         """Return the layout to change to, or ``None`` if there is nothing to do at present."""
         form = self.form_for(layout, goal)
-        if form != layout.form and shard_counts(form) is not None:
-            recoded = self._shards(Layout(form, {}), goal)
-            if recoded is not None and (goal.is_pinned or self._meets_target(recoded, goal)):
-                return recoded
-            form = layout.form
-        if form == COPIES and layout.form != COPIES:
-            decoded = self._copies(Layout(COPIES, {}), goal)
-            if decoded is not None and (goal.is_pinned or self._meets_target(decoded, goal)):
-                return decoded
+        if form != layout.form and (converted := self._converted(layout, goal, form)) is not None:
+            return converted
         return self._copies(layout, goal) if layout.form == COPIES else self._shards(layout, goal)
+
+    def _converted(self, layout: Layout, goal: Goal, form: str) -> Layout | None:
+        """Return the layout in another form. Unless a client chose that form, it must protect the file."""
+        if goal.survive is None and not goal.is_pinned:
+            # Without a policy, keep the protection that the file has.
+            goal = replace(goal, survive=min(1, max(0, layout.tolerance(self.cluster.topology.zone_of))))
+        wanted = (self._copies if form == COPIES else self._shards)(Layout(form, {}), goal)
+        is_exempt = goal.is_pinned and form != COPIES
+        return wanted if wanted is not None and (is_exempt or self._meets_target(wanted, goal)) else None
 
     def form_for(self, layout: Layout, goal: Goal) -> str:
         """Return the form of layout to aim at. It is whole copies if the cluster is too small for the shards."""

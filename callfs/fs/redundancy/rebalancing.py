@@ -30,7 +30,7 @@ def excess_bytes(cluster: Cluster, margin: float = 0.0) -> dict[str, int]:
     """
     nodes = [node for node in cluster.nodes.values() if node.capacity and node.is_up and not node.is_draining]
     mean = sum(node.report.used_bytes for node in nodes) / (sum(node.capacity or 0 for node in nodes) or 1)
-    return {node.id: int(node.report.used_bytes - (mean + margin) * (node.capacity or 0)) for node in nodes}
+    return {node.id: round(node.report.used_bytes - (mean + margin) * (node.capacity or 0)) for node in nodes}
 
 
 def bytes_to_move(cluster: Cluster) -> dict[str, int]:
@@ -100,7 +100,7 @@ class Rebalancer:
             return None
         size = inode.size * layout.intact[self._own_id] // layout.needed
         receivers = [
-            node for node in cluster.receivers(size) if self._room.get(node, 0) > size and node not in failed
+            node for node in cluster.receivers(size) if self._room.get(node, 0) >= size and node not in failed
         ]
         planner = Planner(cluster=cluster, receivers=receivers, leaving=(self._own_id,), slot=slot_of(inode.id))
         wanted, zone_of = planner.plan(layout, goal), cluster.topology.zone_of

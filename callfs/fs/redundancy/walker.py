@@ -113,13 +113,16 @@ class Walker:
         return False
 
     async def _update(self, directory: Inode, page: Sequence[Inode]) -> None:
-        context, prefix = self._context, directory.path.rstrip("/")
-        page = [replace(inode, path=prefix + inode.path.removeprefix(paths.ELLIPSIS)) for inode in page]
+        context = self._context
         chains: dict[str, Sequence[Inode]] = {}
-        outdated: list[Inode] = []
+        in_page, outdated = {inode.id for inode in page}, []
         async for inode in with_deep_descendants(context.metadata, page):
-            if inode.blob is not None and await self._is_outdated(inode, chains):
-                outdated.append(inode)
+            path = directory.path.rstrip("/") + inode.path.removeprefix(paths.ELLIPSIS)
+            file = replace(
+                inode, path=path if inode.id in in_page and not paths.is_too_long(path) else paths.ELLIPSIS
+            )
+            if file.blob is not None and await self._is_outdated(file, chains):
+                outdated.append(file)
             if len(outdated) == PAGE_SIZE:
                 await update_goals(context, outdated)
                 outdated = []

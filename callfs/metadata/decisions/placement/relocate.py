@@ -25,7 +25,15 @@ from callfs.metadata.decisions.placement.index import reindex
 from callfs.metadata.decisions.placement.same_content import check_same_content
 from callfs.metadata.storage.layout import Layout
 from callfs.metadata.storage.policy import policy_of
-from callfs.metadata.storage.stored import Stored, recorded, shard_counts, stored_of, with_stored, written_at
+from callfs.metadata.storage.stored import (
+    Stored,
+    form_of,
+    recorded,
+    shard_counts,
+    stored_of,
+    with_stored,
+    written_at,
+)
 from callfs.metadata.storage.topology import topology_of
 from callfs.model import BlobRef, DamagedShards, Inode, Replication, ReplicationTask
 
@@ -79,10 +87,10 @@ def _with_relocated_goal(command: Relocate, old: Inode, new: Inode, facts: Facts
     if not (layout.intact.keys() - Layout.of(old.blob).intact.keys()).isdisjoint(topology.forgotten):
         raise Conflict("the target of the relocation has been forgotten")
     previous = Layout.of(old.blob, before.damaged).tolerance(topology.zone_of, command.gone_nodes)
-    if command.goal is None:
-        floor = min(topology.target(goal.survive), previous)
-    else:  # a client chose the form, and the rules of a write apply
-        floor = min(0 if shard_counts(goal.form) else topology.target(goal.survive or 0), previous)
+    floor = min(topology.target(goal.survive), previous)
+    if command.goal is not None or (goal.is_pinned and form_of(old.blob) != goal.form):
+        # A client chose the form, so the rules of a write apply.
+        floor = min(floor, 0 if shard_counts(goal.form) else goal.survive or 0)
     if layout.tolerance(topology.zone_of) < floor:
         raise Conflict(f"the relocation would leave {old.path} with less redundancy")
     saved_at = before.written_at if command.blob.id == old.blob.id else written_at(old)

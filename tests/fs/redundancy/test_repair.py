@@ -7,9 +7,12 @@ from typing import Any
 
 from callfs.errors import ContentLost
 from callfs.fs.context import StorageContext
-from callfs.fs.maintenance.repair import repair_shards
-from callfs.fs.maintenance.replication import INTERVAL_SECONDS, REPORT_SECONDS
-from callfs.fs.maintenance.shard_scan import scan_shards
+from callfs.fs.placement.cluster_state import read_cluster
+from callfs.fs.redundancy.executor import Change, change_layout, layout_of
+from callfs.fs.redundancy.marks import mark
+from callfs.fs.redundancy.planner import Planner
+from callfs.fs.redundancy.scans import scan_shards
+from callfs.metadata.storage.stored import stored_of
 from callfs.model import Inode, LocalPlacement, Shard
 from callfs.runtime.deferreds import returns_deferred
 from tests.fs.test_coded_content import CODED, CONTENT, CodedCase
@@ -48,18 +51,6 @@ class TestRepair(CodedCase):
         assert inode is not None
         return inode
 
-    async def work(self, name: str = NODE) -> None:
-        """Let a node do what it has to make."""
-        replicator = self.make_replicator(name)
-        replicator.startService()
-        made = self.counts[name]
-        for _ in range(20):
-            await self.idle()
-            if made.of["replicated", "made"]:
-                break
-            await self.advance(INTERVAL_SECONDS)
-        await replicator.stopService()
-
     async def lose(self, *shards: Shard) -> None:
         """Delete shards from their disks."""
         for shard in shards:
@@ -87,16 +78,24 @@ class TestRepair(CodedCase):
         await self.damage(place, damaged.id, b"x" * damaged.size)
         assert await self.read_at(SECOND, "/f") == CONTENT
         await self.idle()
-        await self.work(SECOND)
+        await self.reconcile()
         shards = await self.whole()
         assert shards[2:] == self.before[2:]
         assert not {self.before[0].id, damaged.id} & {shard.id for shard in shards}
-        assert await self.store.replications(2**62, SECOND) == []
+        assert await self.marks_of("/f") == set()
 
     async def repaired(self, name: str = NODE, *damaged: Shard) -> int:
-        """Repair through a node, without the queue; how many shards were made."""
-        context = StorageContext(**self.parts_of(name), metrics=self.counts[name])  # type: ignore[arg-type]
-        return await repair_shards(context, await self.file(), {shard.id for shard in damaged})
+        """Mark shards, repair the file once through a node, and return the number of new shards."""
+        context = self.context_of(name)
+        await mark(context, await self.file(), [shard.id for shard in damaged])
+        cluster = await read_cluster(context)
+
+        def plan(inode, _failed):
+            wanted = Planner(cluster=cluster, receivers=NODES).plan(layout_of(inode), stored_of(inode).goal)
+            return wanted and Change(cluster=cluster, layout=wanted)
+
+        changed = await change_layout(context, await self.file(), plan)
+        return 0 if changed is None else changed.pieces
 
     async def test_nothing_is_to_be_repaired(self) -> None:
         """A file that is whole stays as it is."""
@@ -121,38 +120,34 @@ class TestRepair(CodedCase):
         context = StorageContext(**{**self.parts_of(NODE), "metadata": store}, metrics=self.counts[NODE])  # type: ignore[arg-type]
         found = await scan_shards(context, "", 10, queue=True)  # type: ignore[arg-type]
         assert (found.coded, found.damaged, found.queued, found.lost) == (1, 1, 1, ())
-        await self.work()
+        await self.reconcile()
         await self.whole()
 
     async def test_too_many_are_lost(self) -> None:
-        """The order stays, and is tried again later; nothing of the file is touched."""
+        """Nothing of the file is touched."""
         await self.lose(*self.before[:3])
         await self.refused(ContentLost, self.repaired(NODE, *self.before[:3]))
         assert await self.shards_of("/f") == self.before
 
-    async def test_lost_files_are_counted(self) -> None:
-        """Until they are replaced, as from a backup."""
-        await self.lose(*self.before[:3])
-        ordered = self.ordered
-        await self.refused(ContentLost, self.read_at(NODE, "/f"))
-        await settled(lambda: self.ordered > ordered)
-        replicator = self.make_replicator()
-        replicator.startService()
-        await settled(lambda: self.metrics.of["lost_files"] == 1)
-        await self.put_at(NODE, "/f", CONTENT, coding=CODED)
-        await self.advance(REPORT_SECONDS)
-        await settled(lambda: self.metrics.of["lost_files"] == 0)
-        assert await self.read_at(NODE, "/f") == CONTENT
+    async def test_shards_that_are_damaged_in_different_stripes(self):
+        for stripe, shard in enumerate(self.before[:3]):
+            disk = self.disks[shard.placement.instance_id]
+            data = bytearray(await (await disk.inner.open(shard.id)).read(0, shard.size))
+            data[stripe * 4096] ^= 1
+            await self.damage(disk, shard.id, bytes(data))
+        await mark(self.context_of(), await self.file(), [shard.id for shard in self.before[:3]])
+        assert await self.reconcile() == 1
+        await self.whole()
 
     async def test_a_node_that_was_away_during_the_upload(self) -> None:
-        """The file is there without it, and gets what is missing from the queue."""
+        """The file is there without it, and is spread again when it returns."""
         self.network.down = {SECOND}
         await self.put_at(NODE, "/f", CONTENT, coding=CODED)
         self.network.down = set()
-        await self.work()
+        await self.reconcile()
         assert len(await self.shards_of("/f")) == 6
         assert await self.read_at(SECOND, "/f") == CONTENT
-        assert await self.store.replications(2**62, NODE) == []
+        assert await self.layout_of("/f") == dict.fromkeys(NODES, 2)
 
     async def test_replaced_during_a_repair(self) -> None:
         """The new content stays; what was made for the old is deleted."""
@@ -182,16 +177,21 @@ class TestRepair(CodedCase):
             path = f"/drained/{number}"
             await self.put_at(NODE, path, CONTENT, coding=CODED)
             self.network.down = set() if is_up else {THIRD}
-            progress = await self.filesystem.drain_batch(THIRD, None)
+            progress = await self.filesystem.drain_batch(THIRD, None, force=True)
             assert (progress.moved > 0, progress.failed) == (True, ())
             assert await self.filesystem.undrain(THIRD)
             assert await self.store.list_blobs(instance_id=THIRD) == []
             assert await self.read_at(NODE, path) == await self.read_at(NODE, "/f") == CONTENT
 
+    async def test_a_drain_to_two_nodes_needs_force(self):
+        progress = await self.filesystem.drain_batch(THIRD, None)
+        assert [path for path, _ in progress.failed] == ["/f"]
+        assert await self.shards_of("/f") == self.before
+
     async def test_each_shard_is_made_once(self) -> None:
         """Though a node is drained of several at a time, those of one file are made together."""
         staged = [disk.steps.passed["stage"] for disk in self.disks.values()]
-        assert (await self.filesystem.drain_batch(THIRD, None)).moved == 2
+        assert (await self.filesystem.drain_batch(THIRD, None, force=True)).moved == 2
         assert sum(disk.steps.passed["stage"] for disk in self.disks.values()) == sum(staged) + 2
 
     async def test_moved_while_it_is_read(self) -> None:
@@ -200,7 +200,7 @@ class TestRepair(CodedCase):
         begun = await opened.reader.read(0, 1)
         await self.move_at(SECOND, "/f", "/renamed")
         for name in (SECOND, THIRD):
-            assert (await self.filesystem.drain_batch(name, None)).failed == ()
+            assert (await self.filesystem.drain_batch(name, None, force=True)).failed == ()
         await self.lose(*(shard for shard in self.before if shard.placement != LocalPlacement(NODE)))
         assert begun + await opened.reader.read(1, len(CONTENT)) == CONTENT
         opened.reader.close()

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 
 from callfs.errors import BadRequest, Conflict
 from callfs.fs.maintenance.heartbeat import ALIVE_SECONDS
-from callfs.fs.placement.drain_state import DRAIN_STATE_TTL_SECONDS
+from callfs.fs.placement.cluster_state import CACHE_SECONDS
 from callfs.model import LocalPlacement
 from tests.fs.test_coded_content import CODED, CONTENT, CodedCase
 from tests.support.engine import ADMIN, ALICE, NODE, upload
@@ -27,7 +27,7 @@ class ClosedCase(CodedCase):
         await self.put_at(SECOND, "/before")
         done = await self.filesystem.drain_batch(SECOND, None)
         assert (done.moved, done.closing) == (1, True)
-        await self.advance(DRAIN_STATE_TTL_SECONDS)
+        await self.advance(CACHE_SECONDS)
 
     async def is_empty(self) -> bool:
         """Whether the second node has nothing that a file needs."""
@@ -47,10 +47,10 @@ class TestClosed(ClosedCase):
         await self.all_named()
 
     async def test_the_others_share_them(self) -> None:
-        """One takes the node's new files for a second, then the next one."""
+        """The node's new files are spread over the others."""
         for number in range(10):
             await self.put_at(SECOND, f"/{number}")
-            await self.advance(DRAIN_STATE_TTL_SECONDS)
+            await self.advance(CACHE_SECONDS)
         places = {(await self.places_of(f"/{number}"))[0] for number in range(10)}
         assert places == {self.on(NODE), self.on(THIRD)}
 
@@ -95,7 +95,7 @@ class TestClosed(ClosedCase):
         """It is a place as before."""
         assert await self.filesystem.draining_nodes() == {SECOND}
         assert [await self.filesystem.undrain(SECOND), await self.filesystem.undrain(SECOND)] == [True, False]
-        await self.advance(DRAIN_STATE_TTL_SECONDS)
+        await self.advance(CACHE_SECONDS)
         await self.put_at(SECOND, "/f")
         assert await self.places_of("/f") == [self.on(SECOND)]
 

@@ -1,7 +1,8 @@
-"""Second copies: made by the write itself, or in the background from the durable queue."""
+"""The replica of ``ha.replica_backend``, created by the write itself or by the reconciler."""
 
 from __future__ import annotations
 
+from itertools import pairwise
 from typing import Any
 
 import msgspec
@@ -17,22 +18,14 @@ from callfs.errors import (
     OutcomeUnknown,
     PeerUnavailable,
 )
-from callfs.fs.content.read import AllCopiesMissing
-from callfs.fs.context import StorageContext
 from callfs.fs.filesystem import ExpectedDigest
 from callfs.fs.maintenance.janitor import Janitor
-from callfs.fs.maintenance.replication import (
-    INITIAL_RETRY_SECONDS,
-    INTERVAL_SECONDS,
-    MAX_RETRY_SECONDS,
-    REPORT_SECONDS,
-    RETRY_PAGE_SIZE,
-    Replicator,
-    retry_seconds,
-)
+from callfs.fs.redundancy.backoff import INITIAL_SECONDS
+from callfs.fs.redundancy.reconciler import INTERVAL_SECONDS, Reconciler
 from callfs.fs.settings import JanitorSettings
-from callfs.metadata.commands import PostponeReplication
-from callfs.metadata.interfaces import ReplicationBacklog
+from callfs.metadata.features import Feature
+from callfs.metadata.storage.stored import with_stored
+from callfs.runtime.deferreds import MAX_CONCURRENT
 from callfs.runtime.periodic_job import TRIGGER_DELAY_SECONDS
 from tests.support.engine import ALICE, NODE, Feed, chunks, settled, started, upload
 from tests.support.nodes import NODES, S3, SECOND, THIRD, NodesCase
@@ -54,7 +47,6 @@ class TestRequired(NodesCase):
         assert (first.placement, second.placement) == (self.on(NODE), S3)
         assert first.id != second.id
         assert (first.size, first.sha256) == (second.size, second.sha256)
-        assert await self.store.replication_backlog() == []
         assert await self.ids_at(self.s3) == [second.id]
         assert self.ordered == 0
 
@@ -71,7 +63,7 @@ class TestRequired(NodesCase):
         """Of a file on S3 there is no second copy on S3."""
         await self.put_at(NODE, "/f", backend="s3")
         assert await self.places_of("/f") == [S3]
-        assert await self.store.replication_backlog() == []
+        assert await self.reconcile() == 0
 
     async def test_on_local_disk(self) -> None:
         """Of a file on S3 the copy can be on the disk of the node that writes."""
@@ -88,11 +80,12 @@ class TestRequired(NodesCase):
         await self.all_named()
 
     async def test_faults(self) -> None:
-        """Whatever fails in one of the places, at whatever step, fails the write, and leaves nothing in either."""
+        """A failure of S3 or of all disks, at any step, fails the write and leaves nothing behind."""
         await self.put_at(NODE, "/f", b"old")
-        for place in (self.backend, self.s3):
+        for places in (self.disks.values(), [self.s3]):
             for step in ("stage", "write", "commit"):
-                place.steps.fail(step, InsufficientStorage("full"))
+                for place in places:
+                    place.steps.fail(step, InsufficientStorage("full"))
                 await self.fails(InsufficientStorage)
         self.s3.steps.fail("commit", OSError(5, "input/output error"))
         await self.fails(OSError)
@@ -113,13 +106,6 @@ class TestRequired(NodesCase):
 
         self.at_point = lose
         await self.fails(InternalError)
-
-    async def test_both_fail(self) -> None:
-        """With both places failing the first one's error is the answer."""
-        await self.put_at(NODE, "/f", b"old")
-        self.backend.steps.fail("commit", InsufficientStorage("full"))
-        self.s3.steps.fail("commit", PeerUnavailable("gone"))
-        await self.fails(InsufficientStorage)
 
     async def test_back_pressure(self) -> None:
         """No further piece is asked for before both places have taken the one before it."""
@@ -151,6 +137,7 @@ class TestRequired(NodesCase):
         before = self.s3.steps.passed["stage"]
         body.give(None)
         await write
+        await self.reconcile()
         assert self.s3.steps.passed["stage"] == before
         assert await self.places_of("/f") == [self.on(THIRD), S3]
         assert await self.read_at(NODE, "/f") == b"new"
@@ -165,6 +152,7 @@ class TestRequired(NodesCase):
         await self.move_at(SECOND, "/f", "/f", backend="s3")
         body.give(None)
         await write
+        await self.reconcile()
         assert await self.places_of("/f") == [S3]
         assert await self.read_at(NODE, "/f") == b"new"
         await self.all_named()
@@ -215,49 +203,31 @@ async def _more(stage: Any) -> None:
 
 
 class BackgroundCase(NodesCase):
-    """Second copies on S3, made by the worker of the node that has the first."""
+    """Replicas in S3, created by the reconciler of the node that has the first copy."""
 
     options = {"replica_backend": "s3"}
 
     async def setUp(self) -> None:
         await super().setUp()
-        self.replicator = self.make_replicator()
+        self.reconciler = self.make_reconciler()
 
     def _ordered(self) -> None:
         super()._ordered()
-        self.replicator.kick()
-
-    async def stopped(self, replicator: Replicator) -> None:
-        """Stop."""
-        await replicator.stopService()
-
-    async def backlog(self) -> list[ReplicationBacklog]:
-        """What waits."""
-        return list(await self.store.replication_backlog())
+        self.reconciler.kick()
 
     async def copied(self, *paths: str) -> None:
-        """Wait until files have their second copy and nothing waits."""
-        await settled(lambda: self.metrics.of["replicated", "made"] >= len(paths))
-        while await self.backlog():
-            await self.idle()
+        """Check that files have their replica once the reconciler is idle."""
+        await self.idle()
         for path in paths:
             assert await self.places_of(path) == [self.on(NODE), S3]
 
 
 class TestBackground(BackgroundCase):
-    async def test_ordered_with_the_write(self) -> None:
-        """The order is there as soon as the file is, for the node with the first copy, whoever got the write."""
-        await self.put_at(SECOND, "/f")
-        await self.put_at(NODE, "/f", b"newer")
-        assert await self.places_of("/f") == [self.on(SECOND)]
-        (backlog,) = await self.backlog()
-        assert (backlog.by, backlog.waiting, backlog.failing) == (SECOND, 1, 0)
-
     async def test_made_at_start(self) -> None:
         """What an earlier process left is made at once, and readable when the node of the first copy is down."""
         for number in range(5):
             await self.put_at(NODE, f"/{number}", b"content %d" % number)
-        self.replicator.startService()
+        self.reconciler.startService()
         await self.copied(*(f"/{number}" for number in range(5)))
         self.network.down.add(NODE)
         assert await self.read_at(THIRD, "/3") == b"content 3"
@@ -266,7 +236,7 @@ class TestBackground(BackgroundCase):
 
     async def test_kicked(self) -> None:
         """A write has its copy made shortly after, without waiting for the next turn."""
-        self.replicator.startService()
+        self.reconciler.startService()
         await self.idle()
         await self.put_at(NODE, "/f")
         await self.idle()
@@ -274,47 +244,45 @@ class TestBackground(BackgroundCase):
         await self.advance(TRIGGER_DELAY_SECONDS)
         await self.copied("/f")
 
-    async def test_by_the_clock(self) -> None:
-        """What another node's write ordered is found at the next turn."""
-        self.replicator.startService()
+    async def test_an_overwrite_through_another_node_is_found_periodically(self):
         await self.put_at(NODE, "/f", b"old")
-        await self.advance(TRIGGER_DELAY_SECONDS)
+        self.reconciler.startService()
         await self.copied("/f")
         self.nodes[SECOND] = self.make_node(SECOND, on_replication_queued=lambda: None)
         await self.put_at(SECOND, "/f", b"new")
         await self.advance(INTERVAL_SECONDS)
-        await settled(lambda: self.metrics.of["replicated", "made"] == 2)
         await self.copied("/f")
 
-    async def test_from_s3_to_the_local_disk(self) -> None:
-        """Of files on S3 the copy goes to the disk of the node that wrote them, which makes it."""
+    async def test_a_file_in_s3_gets_a_local_replica(self):
         self.options = {"replica_backend": "localfs"}
         self.nodes[SECOND] = self.make_node(SECOND)
         await self.put_at(SECOND, "/f", backend="s3")
-        (backlog,) = await self.backlog()
-        assert backlog.by == SECOND
-        self.make_replicator(SECOND).startService()
-        await settled(lambda: self.counts[SECOND].of["replicated", "made"] == 1)
-        assert await self.places_of("/f") == [S3, self.on(SECOND)]
         await self.put_at(SECOND, "/local", backend="localfs")
-        assert await self.backlog() == []
+        assert await self.reconcile() == 1
+        first, replica = await self.places_of("/f")
+        assert (first, replica.instance_id in NODES) == (S3, True)
 
-    async def test_of_other_nodes(self) -> None:
-        """A node makes its own copies alone."""
+    async def test_the_holder_does_the_work(self):
         await self.put_at(SECOND, "/f")
-        self.replicator.startService()
+        self.reconciler.startService()
         await self.advance(INTERVAL_SECONDS)
-        await settled(lambda: self.metrics.backlog is not None)
-        await self.idle()
         assert await self.places_of("/f") == [self.on(SECOND)]
-        assert self.metrics.backlog == (0, 0, 0.0)
+
+    async def test_tasks_of_a_rolling_upgrade_are_done_after_it(self):
+        self.store.inner.version = Feature.DRAINING
+        await self.put_at(NODE, "/f")
+        assert [each.waiting for each in await self.store.replication_backlog()] == [1]
+        assert await self.reconcile() == 0
+        self.store.inner.version = Feature.FORMAT_3
+        await self.reconcile()
+        await self.copied("/f")
+        assert await self.store.replication_backlog() == []
 
     async def test_replaced_before(self) -> None:
         """Content that is replaced before its copy is made is forgotten; the new one is copied."""
         await self.put_at(NODE, "/f", b"old")
         await self.put_at(NODE, "/f", b"new")
-        assert [backlog.waiting for backlog in await self.backlog()] == [1]
-        self.replicator.startService()
+        self.reconciler.startService()
         await self.copied("/f")
         self.network.down.add(NODE)
         assert await self.read_at(THIRD, "/f") == b"new"
@@ -324,7 +292,7 @@ class TestBackground(BackgroundCase):
         await self.put_at(NODE, "/f", b"old")
         self.s3.steps.hold("commit")
         arrival = self.s3.steps.arrival("commit")
-        self.replicator.startService()
+        self.reconciler.startService()
         await arrival
         await self.put_at(NODE, "/f", b"new")
         self.s3.steps.release("commit")
@@ -338,19 +306,18 @@ class TestBackground(BackgroundCase):
         await self.put_at(NODE, "/f", b"old")
         self.s3.steps.hold("commit")
         arrival = self.s3.steps.arrival("commit")
-        self.replicator.startService()
+        self.reconciler.startService()
         await arrival
         await self.filesystem.remove(ALICE, "/f")
         self.s3.steps.release("commit")
         await self.idle()
         assert await self.ids_at(self.s3) == []
-        assert await self.backlog() == []
         assert self.metrics.of["replicated", "failed"] == 0
 
     async def test_overwrites_and_deletes_reach_the_copy(self) -> None:
         """The copies of replaced and removed content are deleted on S3 by any node's janitor."""
         await self.put_at(NODE, "/f", b"old")
-        self.replicator.startService()
+        self.reconciler.startService()
         await self.copied("/f")
         await self.put_at(SECOND, "/f", b"new")
         await self.filesystem.remove(ALICE, "/f")
@@ -373,121 +340,46 @@ class TestBackground(BackgroundCase):
 
 
 class TestTriedAgain(BackgroundCase):
-    async def test_until_done(self) -> None:
-        """A copy that can't be made is tried again, later and later, until it is made; metrics show it."""
+    async def test_retries_back_off_until_one_succeeds(self):
         await self.put_at(NODE, "/f")
-        self.s3.steps.fail("commit", *[PeerUnavailable("s3 is down")] * 3)
-        self.replicator.startService()
-        for failures in (1, 2, 3):
-            await settled(lambda failures=failures: self.metrics.of["replicated", "failed"] == failures)
-            await settled(lambda: self.metrics.backlog is not None and self.metrics.backlog[:2] == (1, 1))
-            assert await self.places_of("/f") == [self.on(NODE)]
-            before = self.s3.steps.passed["commit"]
-            await self.advance(INITIAL_RETRY_SECONDS * 2 ** (failures - 1) - 0.5)
-            assert self.s3.steps.passed["commit"] == before
-            await self.advance(INTERVAL_SECONDS)
+        self.s3.steps.fail("commit", *[PeerUnavailable("s3 is down")] * 4)
+        self.reconciler.startService()
+        attempts = []
+        for second in range(120):
+            await self.advance(1)
+            await self.heartbeat()
+            attempts += [second] * (self.s3.steps.passed["commit"] - len(attempts))
+            assert self.reconciler.failing_count == (len(attempts) < 5)
+        delays = [later - earlier for earlier, later in pairwise(attempts)]
+        assert len(delays) == 4
+        assert all(delay >= INITIAL_SECONDS * 2**number for number, delay in enumerate(delays))
         await self.copied("/f")
-        await settled(lambda: self.metrics.backlog == (0, 0, 0.0))
         await self.all_named()
 
-    async def test_age(self) -> None:
-        """While a copy can't be made its age is counted up, about every minute also when nothing else happens."""
-        await self.put_at(NODE, "/f")
-        self.s3.steps.fail("stage", *[PeerUnavailable("s3 is down")] * 100)
-        self.replicator.startService()
-        await settled(lambda: self.metrics.backlog is not None)
-        for _ in range(20):
-            await self.idle()
-            await self.advance(INTERVAL_SECONDS)
-        await settled(lambda: self.metrics.backlog[2] >= 20 * INTERVAL_SECONDS - 2 * REPORT_SECONDS)
-        assert self.metrics.backlog[:2] == (1, 1)
-
-    async def test_back_off(self) -> None:
-        """The waits double up to a limit."""
-        waits = [retry_seconds(attempts) for attempts in range(12)]
-        assert waits[:3] == [INITIAL_RETRY_SECONDS, 2 * INITIAL_RETRY_SECONDS, 4 * INITIAL_RETRY_SECONDS]
-        assert waits[-1] == retry_seconds(10_000) == MAX_RETRY_SECONDS
-
-    async def postponed(self, count: int) -> None:
-        """So many files whose copies have failed so often that they wait for minutes; the worker runs."""
-        for number in range(count):
-            await self.put_at(NODE, f"/{number}")
-        due_at = self.now() + int(MAX_RETRY_SECONDS * 1_000_000)
-        for entry in await self.store.replications(self.now(), NODE):
-            for _ in range(8):
-                await self.store.apply(PostponeReplication(at=self.now(), blob_id=entry.blob_id, due_at=due_at))
-        self.replicator.startService()
-        await self.idle()
-        assert [(each.waiting, each.failing) for each in await self.backlog()] == [(count, count)]
-
-    async def test_hurried(self) -> None:
-        """When S3 is back all that waits is copied at once, a few at a time, not when each is due."""
-        await self.postponed(10)
-        self.s3.steps.hold("stage")
-        arrival = self.s3.steps.arrival("stage")
-        before = self.s3.steps.passed["stage"]
-        self.replicator.retry_now()
-        self.replicator.retry_now()
-        await self.advance(TRIGGER_DELAY_SECONDS)
-        await arrival
-        await self.idle()
-        assert 0 < self.s3.steps.passed["stage"] - before <= RETRY_PAGE_SIZE
-        self.s3.steps.release("stage")
-        await self.copied(*(f"/{number}" for number in range(10)))
-        await settled(lambda: self.metrics.backlog == (0, 0, 0.0))
-
-    async def test_hurried_in_vain(self) -> None:
-        """If it fails again only a few copies have been tried, and not more often than the queue is looked at."""
-        await self.postponed(10)
+    async def test_an_unavailable_target_costs_a_few_attempts_and_resumes_at_once(self):
+        paths = [f"/{number}" for number in range(20)]
+        for path in paths:
+            await self.put_at(NODE, path)
         self.s3.steps.fail("commit", *[PeerUnavailable("s3 is down")] * 100)
-        for expected in (RETRY_PAGE_SIZE, 2 * RETRY_PAGE_SIZE):
-            self.replicator.retry_now()
-            await self.advance(TRIGGER_DELAY_SECONDS)
-            await settled(lambda expected=expected: self.metrics.of["replicated", "failed"] == expected)
-            self.replicator.retry_now()
-            await self.advance(INTERVAL_SECONDS / 2)
-            assert self.metrics.of["replicated", "failed"] == expected
-            await self.advance(INTERVAL_SECONDS / 2 - TRIGGER_DELAY_SECONDS)
-        await self.all_named()
-
-    async def test_hurried_past_one_that_stays(self) -> None:
-        """A copy that can't be made for a reason of its own doesn't keep the others waiting."""
-        await self.postponed(10)
-        await self.backend.inner.delete((await self.blob_of("/0")).id)
-        self.replicator.retry_now()
-        await self.advance(TRIGGER_DELAY_SECONDS)
-        await settled(lambda: self.metrics.of["replicated", "made"] == 9)
-        await settled(lambda: self.metrics.backlog is not None and self.metrics.backlog[:2] == (1, 1))
-        assert self.metrics.of["replicated", "failed"] == 1
-
-    async def test_survives_a_restart(self) -> None:
-        """What failed is remembered in the store: another process goes on with it, not before it is due."""
-        await self.put_at(NODE, "/f")
-        self.s3.steps.fail("write", PeerUnavailable("s3 is down"))
-        self.replicator.startService()
-        await settled(lambda: self.metrics.of["replicated", "failed"] == 1)
-        await self.replicator.stopService()
-        again = self.make_replicator()
-        again.startService()
+        self.reconciler.startService()
         await self.idle()
-        assert await self.places_of("/f") == [self.on(NODE)]
-        await self.advance(INTERVAL_SECONDS)
-        await self.copied("/f")
+        assert 0 < self.s3.steps.passed["commit"] <= MAX_CONCURRENT
+        assert {each.reason for each in await self.reconciler.failing()} == {"s3 is down"}
+        self.s3.steps.fail("commit")
+        self.reconciler.retry_now()
+        await self.advance(TRIGGER_DELAY_SECONDS)
+        await self.copied(*paths)
 
     async def test_one_does_not_stop_the_others(self) -> None:
-        """A file whose bytes are lost is tried again by itself; the others get their copies."""
+        """A file whose bytes are lost is marked, and the others get their copies."""
         for number in range(6):
             await self.put_at(NODE, f"/{number}")
         await self.backend.inner.delete((await self.blob_of("/0")).id)
         with capturedLogs() as logged:
-            self.replicator.startService()
-            await settled(lambda: self.metrics.of["replicated", "made"] == 5)
-            while not (failing := await self.replicator.failing()):
-                await self.idle()
+            self.reconciler.startService()
+            await self.copied(*(f"/{number}" for number in range(1, 6)))
         assert self.metrics.of["replicated", "failed"] == 1
-        (backlog,) = await self.backlog()
-        assert (backlog.waiting, backlog.failing) == (1, 1)
-        assert [(each.path, each.reason) for each in failing] == [("/0", AllCopiesMissing().reason)]
+        assert await self.marks_of("/0") == {(await self.blob_of("/0")).id}
         named = {event["event"]: event["path"] for event in logged if "path" in event}
         assert named == {"blob_missing": "/0", "replica_failed": "/0"}
 
@@ -495,39 +387,31 @@ class TestTriedAgain(BackgroundCase):
         """Bytes that have changed on the disk don't become a second copy."""
         await self.put_at(NODE, "/f", b"content")
         await self.damage(self.backend, (await self.blob_of("/f")).id, b"CONTENT")
-        self.replicator.startService()
+        self.reconciler.startService()
         await settled(lambda: self.metrics.of["replicated", "failed"] == 1)
-        assert self.metrics.of["error", "engine", "blob_checksum_mismatch"] == 1
+        assert await self.marks_of("/f")
         assert await self.ids_at(self.s3) == []
 
-    async def test_store_down(self) -> None:
-        """A store that doesn't answer loses nothing: neither at the switch, nor when the failure can't be noted."""
+    async def test_an_unavailable_store_leaves_nothing_behind(self):
         await self.put_at(NODE, "/f")
         self.store.steps.fail("Relocate", MetadataUnavailable("down"))
-        self.store.steps.fail("PostponeReplication", MetadataUnavailable("down"))
-        self.replicator.startService()
-        await settled(lambda: self.metrics.of["error", "replication", "MetadataUnavailable"] == 1)
-        assert await self.ids_at(self.s3) == []
+        self.reconciler.startService()
         await self.idle()
+        assert await self.ids_at(self.s3) == []
         await self.advance(INTERVAL_SECONDS)
         await self.copied("/f")
         await self.all_named()
 
-    async def test_store_lost_in_the_middle(self) -> None:
-        """A change of which nobody knows whether it was applied is met again, without a fault in the log."""
+    async def test_an_unknown_outcome_deletes_nothing(self):
         await self.put_at(NODE, "/f")
-        self.store.steps.fail("Relocate", MetadataUnavailable("down"))
-        self.store.steps.fail("applied PostponeReplication", OutcomeUnknown("lost"))
-        self.replicator.startService()
-        await settled(lambda: self.metrics.of["error", "replication", "OutcomeUnknown"] == 1)
-        while not self.metrics.of["replicated", "made"]:
-            # The turn that met the fault may still be ending, and would then miss this.
-            await self.advance(MAX_RETRY_SECONDS)
+        self.store.steps.fail("applied Relocate", OutcomeUnknown("lost"))
+        self.reconciler.startService()
         await self.copied("/f")
-        await self.all_named()
+        self.network.down.add(NODE)
+        assert await self.read_at(SECOND, "/f") == b"content"
 
     async def test_crash_between_copy_and_name(self) -> None:
-        """A process that ends between copy and name leaves the order in the queue; the next one makes the copy."""
+        """A process that ends between copy and name loses nothing; the next one makes the copy."""
         await self.put_at(NODE, "/f")
         crashes: list[str] = []
 
@@ -537,16 +421,15 @@ class TestTriedAgain(BackgroundCase):
                 raise Crash
 
         self.at_point = crash
-        dying = Replicator(StorageContext(**self.parts_of(NODE), metrics=self.metrics))
+        dying = Reconciler(self.context_of(), 900.0)
         dying.startService()
         await settled(lambda: bool(crashes))
         await self.idle()
-        await self.stopped(dying)
+        await dying.stopService()
         assert len(self.flushLoggedErrors(FirstError)) == 1
         self.at_point = lambda _: None
         assert await self.places_of("/f") == [self.on(NODE)]
-        assert len(await self.backlog()) == 1
-        self.replicator.startService()
+        self.reconciler.startService()
         await self.copied("/f")
         assert len(await self.ids_at(self.s3)) == 2
 
@@ -557,40 +440,40 @@ class TestStop(BackgroundCase):
         await self.put_at(NODE, "/f")
         self.s3.steps.hold("write")
         arrival = self.s3.steps.arrival("write")
-        self.replicator.startService()
+        self.reconciler.startService()
         await arrival
-        await self.stopped(self.replicator)
+        await self.reconciler.stopService()
         self.s3.steps.release("write")
-        assert [(backlog.waiting, backlog.failing) for backlog in await self.backlog()] == [(1, 0)]
+        assert self.reconciler.failing_count == 0
         await self.all_named()
-        self.replicator.kick()
-        self.replicator.retry_now()
+        self.reconciler.kick()
+        self.reconciler.retry_now()
         await self.advance(3600)
         assert await self.places_of("/f") == [self.on(NODE)]
         assert self.clock.getDelayedCalls() == []
 
     async def test_while_in_a_hurry(self) -> None:
         """What was to be tried soon isn't tried any more."""
-        self.replicator.startService()
+        self.reconciler.startService()
         await self.idle()
-        self.replicator.kick()
-        self.replicator.retry_now()
-        await self.stopped(self.replicator)
+        self.reconciler.kick()
+        self.reconciler.retry_now()
+        await self.reconciler.stopService()
         assert self.clock.getDelayedCalls() == []
 
     async def test_waits_for_a_kicked_run(self) -> None:
         """Stopping waits for a run that a kick began and that asks the store just now."""
-        self.replicator.startService()
+        self.reconciler.startService()
         await self.idle()
-        self.store.steps.hold("replications")
-        arrival = self.store.steps.arrival("replications")
-        self.replicator.kick()
+        self.store.steps.hold("record_groups")
+        arrival = self.store.steps.arrival("record_groups")
+        self.reconciler.kick()
         await self.advance(TRIGGER_DELAY_SECONDS)
         await arrival
-        stopping = started(self.stopped(self.replicator))
+        stopping = self.reconciler.stopService()
         await self.idle()
         assert not stopping.called
-        self.store.steps.release("replications")
+        self.store.steps.release("record_groups")
         await stopping
 
     async def test_waits_for_what_is_being_named(self) -> None:
@@ -598,9 +481,9 @@ class TestStop(BackgroundCase):
         await self.put_at(NODE, "/f")
         self.store.steps.hold("Relocate")
         arrival = self.store.steps.arrival("Relocate")
-        self.replicator.startService()
+        self.reconciler.startService()
         await arrival
-        stopping = started(self.stopped(self.replicator))
+        stopping = self.reconciler.stopService()
         assert not stopping.called
         self.store.steps.release("Relocate")
         await stopping
@@ -608,12 +491,12 @@ class TestStop(BackgroundCase):
 
     async def test_without_start_and_again(self) -> None:
         """Stopping what doesn't run does nothing; a stopped worker can be started again."""
-        await self.stopped(self.replicator)
-        self.replicator.startService()
-        await self.stopped(self.replicator)
-        await self.stopped(self.replicator)
+        await self.reconciler.stopService()
+        self.reconciler.startService()
+        await self.reconciler.stopService()
+        await self.reconciler.stopService()
         await self.put_at(NODE, "/f")
-        self.replicator.startService()
+        self.reconciler.startService()
         await self.copied("/f")
 
 
@@ -642,20 +525,10 @@ class TestMissing(NodesCase):
     async def test_counted_and_queued(self) -> None:
         """They are counted, queued for the nodes that have them, copied, and not counted any more."""
         assert await self.scan() == [(2, 2, 0), (3, 3, 0), (3, 2, 0), (0, 0, 0)]
-        assert await self.store.replication_backlog() == []
+        assert await self.reconcile() == 0
         assert sum(queued for _, _, queued in await self.scan(queue=True)) == 7
         assert self.ordered > 0
-        assert {each.by: each.waiting for each in await self.store.replication_backlog()} == {
-            NODE: 3,
-            SECOND: 2,
-            THIRD: 2,
-        }
-        await self.scan(queue=True)
-        for name in NODES:
-            self.make_replicator(name).startService()
-            await settled(lambda name=name: self.counts[name].of["replicated", "made"] >= 2)
-        while await self.store.replication_backlog():
-            await self.idle()
+        assert await self.reconcile() == 7
         assert sum(lacking for _, lacking, _ in await self.scan()) == 0
         for number in range(7):
             assert S3 in await self.places_of(f"/d/{number}")
@@ -667,13 +540,16 @@ class TestMissing(NodesCase):
         assert sum(lacking for _, lacking, _ in await self.scan(queue=True)) == 0
 
     async def test_changed_while_queueing(self) -> None:
-        """A file that is replaced between the look and the order isn't ordered twice."""
-        self.store.steps.fail("Relocate", Conflict("changed"))
-        assert sum(queued for _, _, queued in await self.scan(queue=True)) == 6
+        """A file that is moved during the scan is not missed."""
+        self.store.steps.fail("UpdateGoal", Conflict("moved"))
+        assert sum(queued for _, _, queued in await self.scan(queue=True)) == 7
+        assert await self.reconcile() == 7
 
     async def test_the_content_stays(self) -> None:
         """Queueing changes neither tag nor times of a file."""
         before = await self.store.get("/d/1")
         await self.scan(queue=True)
         after = await self.store.get("/d/1")
-        assert msgspec.structs.replace(after, generation=before.generation) == before
+        assert msgspec.structs.replace(with_stored(after, None), generation=before.generation) == with_stored(
+            before, None
+        )

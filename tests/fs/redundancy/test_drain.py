@@ -10,6 +10,7 @@ from twisted.logger import capturedLogs
 from callfs.errors import BadRequest, Conflict, InsufficientStorage, MetadataUnavailable
 from callfs.fs.filesystem import DrainProgress, MoveRequest
 from callfs.fs.maintenance.heartbeat import ALIVE_SECONDS
+from callfs.fs.placement.rules import copy_at
 from callfs.metadata.commands import RegisterInstance
 from callfs.model import Placement
 from tests.support.engine import ADMIN, NODE, settled, started
@@ -116,9 +117,11 @@ class TestDrain(DrainCase):
             await self.refused(BadRequest, self.filesystem.drain_batch(SECOND, target))
         without = self.make_node(THIRD, backends={"localfs": self.disks[THIRD]})
         await self.refused(BadRequest, without.drain_batch(SECOND, S3))
-        for name in (NODE, THIRD):
-            del self.network.disks[name]
-        await self.refused(BadRequest, self.filesystem.drain_batch(SECOND, None))
+        await self.drain(S3, node=THIRD)
+        await self.filesystem.forget_instance(THIRD, force=True)
+        await self.drain(S3)
+        await self.filesystem.forget_instance(SECOND, force=True)
+        await self.refused(BadRequest, self.filesystem.drain_batch(NODE, None))
 
     async def test_unknown_node(self) -> None:
         """A node that nobody knows is a mistake, unless files have copies there; with nothing on it, it is done."""
@@ -159,7 +162,7 @@ class TestFaults(DrainCase):
             done = await self.drain(S3)
         assert {path for path, _ in done.failed} == {"/d/1", "/d/2"}
         assert "lost" in dict(done.failed)["/d/1"]
-        assert [event["path"] for event in logged if event.get("event") == "blob_missing"] == ["/d/1"]
+        assert {event["path"] for event in logged if event.get("event") == "blob_missing"} == {"/d/1", "/d/2"}
         assert done.moved == self.files - 2
 
     async def test_node_is_down(self) -> None:
@@ -177,7 +180,7 @@ class TestFaults(DrainCase):
         await self.all_named()
 
     async def test_replaced_removed_and_renamed_meanwhile(self) -> None:
-        """New content of a file is drained instead; a file that has gone is skipped; a renamed one is found."""
+        """New content avoids the node, a removed file is skipped, and a renamed one is found."""
         self.s3.steps.hold("commit")
         arrival = self.s3.steps.arrival("commit")
         draining = started(self.filesystem.drain_batch(SECOND, S3, "", 100))
@@ -189,9 +192,9 @@ class TestFaults(DrainCase):
         await self.filesystem.move(ADMIN, _rename(renamed, "/renamed"))
         self.s3.steps.release("commit")
         done = await draining
-        assert (done.moved, done.skipped, done.failed) == (self.files - 1, 1, ())
+        assert (done.moved, done.skipped, done.failed) == (self.files - 2, 2, ())
         assert await self.read_at(NODE, replaced) == b"newer"
-        assert await self.places_of(replaced) == await self.places_of("/renamed") == [S3]
+        assert [await self.places_of(replaced), await self.places_of("/renamed")] == [[self.on(NODE)], [S3]]
         await self.all_named()
 
     async def test_client_gone(self) -> None:
@@ -271,33 +274,38 @@ class TestCopies(DrainCase):
             await self.drain(S3, by=by)
             await self.put_at(SECOND, f"/by {by}", backend="s3")
         assert await self.places_of("/second") == [S3]
-        backlog = {each.by: each.waiting for each in await self.store.replication_backlog()}
-        assert NODE in backlog
-        assert SECOND not in backlog
+        await self.reconcile()
+        assert (await self.places_of("/second"))[1] in (self.on(NODE), self.on(THIRD))
 
 
-class TestQueue(DrainCase):
-    """With second copies that are still to be made."""
+class TestTolerance(DrainCase):
+    is_new_store = True
 
-    options = {"replica_backend": "localfs"}
+    async def test_each_file_keeps_two_copies(self):
+        assert (await self.drain(None)).failed == ()
+        assert await self.layout_of("/d/0") == {NODE: 1, THIRD: 1}
+        await self.empty()
 
-    async def waiting(self) -> dict[str, int]:
-        """How many second copies each node has to make."""
-        return {each.by: each.waiting for each in await self.store.replication_backlog()}
+    async def test_a_drain_that_would_lower_tolerance_needs_force(self):
+        await self.drain(None, node=THIRD)
+        refused = await self.drain(self.on(NODE))
+        assert (refused.moved, len(refused.failed)) == (0, self.files + 1)
+        assert "from 1 to 0" in refused.failed[0][1]
+        forced = await self.filesystem.drain_batch(SECOND, self.on(NODE), force=True)
+        assert (forced.moved, forced.bytes, forced.failed) == (self.files + 1, 0, ())
+        await self.empty()
 
-    async def test_handed_over(self) -> None:
-        """What the node was to copy to its disk another one copies to its own."""
-        for number in range(5):
-            await self.put_at(SECOND, f"/shared/{number}", backend="s3")
-        before = await self.waiting()
-        await self.drain(S3)
-        after = await self.waiting()
-        assert before[SECOND] == 5
-        assert SECOND not in after
-        self.make_reconciler(NODE).startService()
-        while await self.waiting():
-            await self.idle()
-        assert await self.places_of("/shared/0") == [S3, self.on(NODE)]
+    async def test_a_forced_drain_verifies_the_last_copy(self):
+        await self.drain(None, node=THIRD)
+        last = copy_at(await self.blob_of("/d/1"), self.on(NODE))
+        await self.damage(self.disks[NODE], last.id, b"CONTENT 1")
+        assert (await self.filesystem.drain_batch(SECOND, self.on(NODE), force=True)).failed == ()
+        await self.empty()
+
+    async def test_a_dead_node_is_drained_from_the_other_copies(self):
+        self.network.down.add(SECOND)
+        assert (await self.drain(None)).failed == ()
+        assert await self.layout_of("/d/0") == {NODE: 1, THIRD: 1}
 
 
 class TestForget(DrainCase):
