@@ -18,6 +18,7 @@ from benchmarks import (
     large,
     memory,
     pages,
+    redundancy,
     redundancy_status,
     regression,
     s3,
@@ -44,6 +45,8 @@ _BENCHMARKS: Mapping[str, Callable[[Path, Scale], Iterator[Figure]]] = {
     "s3": s3.measure,
     "cluster": cluster.measure,
     "erasure": erasure.measure,
+    "replicas": redundancy.measure,
+    "frozen": redundancy.measure_frozen,
     "redundancy-status": redundancy_status.measure,
     "webdav": webdav.measure,
     "workers": workers.measure,
@@ -63,7 +66,7 @@ def main(arguments: Sequence[str]) -> int:
         require_nginx()
     if "http3" in options.only:
         http3.require_client()
-    if {"workers", "speculation", "feed", "bystanders", "before-raft"} & set(options.only):
+    if {"workers", "speculation", "feed", "bystanders", "before-raft", "replicas"} & set(options.only):
         require_wrk()
     scale = QUICK if options.quick else FULL
     figures: list[Figure] = []

@@ -28,6 +28,7 @@ from tests.contract.metadata_queues import GarbageContract, InstanceContract, Li
 from tests.contract.metadata_races import RaceContract
 from tests.contract.metadata_reading import ListingContract, ReadingContract
 from tests.contract.metadata_records import FeedContract, Format3RulesContract, RecordContract
+from tests.contract.metadata_storage import StorageContract
 from tests.contract.metadata_trees import MoveContract, TreeRemovalContract
 
 
@@ -58,5 +59,5 @@ class AnyVersionContract(
     """The part that also holds in a Raft cluster with older nodes."""
 
 
-class MetadataContract(AnyVersionContract, RecordContract, FeedContract, Format3RulesContract):
+class MetadataContract(AnyVersionContract, RecordContract, FeedContract, Format3RulesContract, StorageContract):
     """The whole contract."""

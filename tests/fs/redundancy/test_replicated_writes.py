@@ -6,7 +6,7 @@ import hashlib
 
 from msgspec.structs import replace
 
-from callfs.errors import InsufficientStorage, PeerUnavailable
+from callfs.errors import ChecksumMismatch, InsufficientStorage, PeerUnavailable
 from callfs.fs.placement.stalls import PATIENCE_SECONDS
 from callfs.fs.types import ExpectedDigest
 from callfs.metadata.storage.topology import NodeReport
@@ -45,6 +45,11 @@ class TestCopies(ReplicatedCase):
         self.backend.steps.fail("write", None, InsufficientStorage("full"))
         await self.put_at(NODE, "/f", CONTENT, digests=(digest,))
         assert await self.layout_of("/f") == {SECOND: 1, THIRD: 1}
+
+    async def test_a_wrong_digest_leaves_no_copy(self):
+        wrong = replace(upload(b"", digests=(ExpectedDigest("sha256", bytes(32)),)), body=b"content")
+        await self.refused(ChecksumMismatch, self.filesystem.put_file(ALICE, "/f", wrong))
+        assert await self.stored_blobs() == 0
 
     async def test_a_failure_at_any_step_moves_the_copy_to_the_spare(self):
         for step in ("stage", "write", "commit"):

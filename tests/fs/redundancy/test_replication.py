@@ -198,6 +198,14 @@ class TestRequired(NodesCase):
         assert await self.places_of("/f") == [self.on(THIRD), S3]
 
 
+class TestWithoutVerifiedReads(NodesCase):
+    """Relocation checks the digest itself, as it must for blobs without checksums."""
+
+    options = {**TestRequired.options, "verify_reads": False}
+    test_a_second_copy_is_not_trusted_unread = TestRequired.test_a_second_copy_is_not_trusted_unread
+    test_copied_from_the_whole_copy = TestRequired.test_copied_from_the_whole_copy
+
+
 async def _more(stage: Any) -> None:
     await stage.write(b"more")
 
