@@ -123,7 +123,7 @@ def test_where(daemon: Daemon) -> None:
     for name in ("/d/f", blob.name):
         said = command(daemon, "where", name).stdout
         assert said.startswith("/d/f: 7 B, owned by alice\n")
-        assert re.search(rf"^{blob.name} +localfs +node-1 +{daemon.origin}$", said, re.MULTILINE)
+        assert re.search(rf"^{blob.name} +localfs +node-1 +{daemon.origin} +node-1$", said, re.MULTILINE)
     assert "/x does not exist" in command(daemon, "where", "/x", status=1).stderr
     assert "directory" in command(daemon, "where", "/d", status=1).stderr
 

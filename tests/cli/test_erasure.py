@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from callfs.cli import erasure
 from callfs.fs.filesystem import Coding
+from callfs.fs.redundancy.marks import mark
 from callfs.fs.settings import ErasureSettings
-from callfs.model import DamagedShards, Shard
+from callfs.model import Shard
+from callfs.web.resources.files.shards import build_manifest
+from callfs.web.semantics.representation import tolerance_header
 from tests.cli.test_node import CommandCase
-from tests.support.engine import NODE
+from tests.support.engine import ALICE, NODE
 from tests.support.nodes import NODES
 
 
@@ -17,8 +21,7 @@ class TestErasure(CommandCase):
 
     async def setUp(self) -> None:  # type: ignore[override]
         await super().setUp()
-        for number, name in enumerate(NODES):
-            await self.register(name, f"{number}" * 32, silent_seconds=0.0)
+        await self.heartbeat()
         await self.put_at(NODE, "/plain")
         await self.put_at(NODE, "/coded", b"x" * 10_000, coding=Coding())
 
@@ -39,16 +42,31 @@ class TestErasure(CommandCase):
         assert (await self.run_command("erasure", "repair"))[:2] == (0, answer)
 
     async def test_shards_are_missing(self) -> None:
-        """The status counts the file; the repair orders just these shards."""
-        lost = await self.lose(2)
+        """The status counts the file; the repair succeeds once the reconcilers have rebuilt the shards."""
+        await self.lose(2)
         assert (await self.run_command("erasure", "status"))[:2] == (
             1,
             "1 erasure-coded files, 1 with missing shards.\n",
         )
         answer = "1 erasure-coded files, 1 with missing shards, 1 repairs queued.\n"
-        assert (await self.run_command("erasure", "repair"))[:2] == (0, answer)
-        (entry,) = await self.store.replications(2**62, NODE)
-        assert entry.order.target == DamagedShards(tuple(shard.id for shard in lost))
+        self.patch(erasure, "STALL_SECONDS", 0)
+        status, out, err = await self.run_command("erasure", "repair")
+        assert (status, out, "1 erasure-coded file at risk" in err) == (1, answer, True)
+        for name in NODES:
+            self.make_reconciler(name).startService()
+        self.patch(erasure, "STALL_SECONDS", 30)
+        self.patch(erasure, "POLL_SECONDS", 0.01)
+        assert (await self.run_command("erasure", "repair"))[0] == 0
+        assert (await self.run_command("erasure", "status"))[0] == 0
+
+    async def test_damage_lowers_the_reported_tolerance(self) -> None:
+        """The header and the manifest leave out the shards that are marked as damaged."""
+        lost = await self.lose(1)
+        inode = await self.nodes[NODE].stat(ALICE, "/coded")
+        assert tolerance_header(inode) == {"X-CallFS-Erasure-Tolerance": "1"}
+        await mark(self.context_of(), inode, [lost[0].id])
+        manifest = build_manifest(await self.nodes[NODE].stat(ALICE, "/coded"), "", NODE)
+        assert (manifest.tolerance, len(manifest.shards)) == (0, 5)
 
     async def test_a_node_is_away(self) -> None:
         """Its shards aren't lost, but the file isn't at its full strength either."""
@@ -68,4 +86,3 @@ class TestErasure(CommandCase):
         for command in ("status", "repair"):
             status, out, _ = await self.run_command("erasure", command)
             assert (status, out.splitlines()[1:]) == (1, ["lost: /coded: restore it from a backup or remove it"])
-        assert await self.store.replications(2**62, NODE) == []

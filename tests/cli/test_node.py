@@ -17,9 +17,9 @@ from callfs.cli import main
 from callfs.cli.node import MAX_PASSES
 from callfs.cli.output import LINE_INTERVAL_SECONDS, show_progress
 from callfs.errors import PeerUnavailable
-from callfs.metadata.commands import PostponeReplication
+from callfs.metadata.storage.topology import NodeReport
 from tests.cli.servers import Asked, Behaviour, played, refusal
-from tests.support.engine import NODE, settled, started, turns
+from tests.support.engine import NODE, settled, started
 from tests.support.nodes import S3, SECOND, THIRD
 from tests.support.nodesite import API_KEY, SECRET, NodeSiteCase
 
@@ -61,13 +61,15 @@ class TestList(CommandCase):
     async def test_list(self) -> None:
         """All nodes with their URLs and when they were last seen; what they hold is counted when asked for."""
         await self.put_at(SECOND, "/f", b"x" * 1024)
+        await self.heartbeat(SECOND, report=NodeReport(free_bytes=2048))
         status, out, _ = await self.run_command("node", "list")
         head, first, second, _ = out.splitlines()
-        assert (status, head.split()) == (0, ["NODE", "URL", "LAST", "SEEN"])
+        assert (status, head.split()) == (0, ["NODE", "URL", "LAST", "SEEN", "ZONE", "FREE"])
         assert first.split()[:2] == [NODE, "http://node-1"]
-        assert second.split()[:2] == [SECOND, "http://node-2"]
+        assert second.split()[:2] == [SECOND, "https://node-2.example"]
+        assert second.split()[3:] == [SECOND, "2.0", "KiB"]
         _, out, _ = await self.run_command("node", "list", "--usage")
-        assert [line.split()[3:] for line in out.splitlines()[1:3]] == [["0", "0", "B"], ["1", "1.0", "KiB"]]
+        assert [line.split()[3:6] for line in out.splitlines()[1:3]] == [["0", "0", "B"], ["1", "1.0", "KiB"]]
         _, out, _ = await self.run_command("node", "list", "--json")
         assert [each["instance_id"] for each in json.loads(out)] == [NODE, SECOND, THIRD]
 
@@ -75,6 +77,8 @@ class TestList(CommandCase):
 class TestDrain(CommandCase):
     async def setUp(self) -> None:  # type: ignore[override]
         await super().setUp()
+        await self.set_policy(survive=0)
+        await self.finish_walks()
         for number in range(FILES):
             await self.put_at(SECOND, f"/d/{number}", b"x" * 1024)
 
@@ -106,6 +110,18 @@ class TestDrain(CommandCase):
         assert await self.store.list_blobs("", 1000, SECOND) == []
         for number in range(len(late)):
             assert await self.read_at(NODE, f"/late/{number}") == b"content"
+
+    async def test_force(self) -> None:
+        """Files stay unless they keep their target. With ``--force`` they move, and the command warns."""
+        await self.heartbeat()
+        await self.set_policy(survive=2)
+        await self.finish_walks()
+        self.nodes[SECOND] = self.make_node(SECOND)  # without the cached heartbeats
+        await self.put_at(SECOND, "/everywhere")
+        status, out, _ = await self.run_command("node", "drain", SECOND)
+        assert (status, "/everywhere: its tolerance would fall from 2 to 1" in out) == (1, True)
+        status, _, err = await self.run_command("node", "drain", SECOND, "--force")
+        assert (status, f"Warning: {FILES + 1} files below target" in err) == (0, True)
 
     async def test_twice(self) -> None:
         """A node that holds nothing is drained at once."""
@@ -147,7 +163,7 @@ class TestDrain(CommandCase):
     async def test_forget_a_node_that_runs(self) -> None:
         """Refused, with what is to be done, while its last sign of life is young; ``--force`` overrules that."""
         await self.run_command("node", "drain", SECOND, "--to", "s3")
-        await self.register(SECOND, "1" * 32, silent_seconds=3.0)
+        await self.register(SECOND, silent_seconds=3.0)
         for command in (("drain", SECOND, "--forget"), ("forget", SECOND)):
             status, _, err = await self.run_command("node", *command)
             assert (status, "sent a heartbeat 3 s ago" in err) == (1, True)
@@ -163,8 +179,22 @@ class TestDrain(CommandCase):
         assert (status, "can't forget itself" in err) == (1, True)
 
 
+class TestRebalance(CommandCase):
+    async def test_dry_run(self) -> None:
+        """An overfull disk gives up what exceeds the mean by five points."""
+        await self.heartbeat(report=NodeReport(free_bytes=900, used_bytes=100))
+        await self.heartbeat(SECOND, report=NodeReport(free_bytes=300, used_bytes=700))
+        status, out, _ = await self.run_command("rebalance", "--dry-run")
+        assert (status, out.splitlines()[2].split()) == (0, [SECOND, "up", "70%", "300", "B", "350", "B"])
+        assert (await self.ask("POST", "/v1/internal/redundancy/rebalance", {})).json() == {"instance_id": NODE}
+
+
 class TestReplication(CommandCase):
     options = {"replica_backend": "s3"}
+
+    async def setUp(self) -> None:  # type: ignore[override]
+        await super().setUp()
+        await self.heartbeat()
 
     async def test_nothing_waits(self) -> None:
         """Said so."""
@@ -172,36 +202,27 @@ class TestReplication(CommandCase):
         assert (status, out) == (0, "Replicas are stored in s3.\nThe queue is empty.\n")
 
     async def test_waiting(self) -> None:
-        """A table, or JSON; status 1 as soon as a copy couldn't be made."""
-        written = await self.put_at(NODE, "/a")
+        """Files that wait for their replica are shown by node, and are a finding."""
+        await self.put_at(NODE, "/a")
         await self.put_at(SECOND, "/b")
         status, out, _ = await self.run_command("replication", "status")
-        assert status == 0
-        _, head, first, second = out.splitlines()
+        assert (status, "2 files without a replica" in out) == (1, True)
+        _, head, first, second, *_ = out.splitlines()
         assert head.split() == ["NODE", "WAITING", "FAILING", "OLDEST"]
         assert (first.split()[:3], second.split()[:3]) == ([NODE, "1", "0"], [SECOND, "1", "0"])
-        assert written.blob is not None
-        await self.store.apply(PostponeReplication(at=self.now(), blob_id=written.blob.id, due_at=self.now()))
-        status, out, _ = await self.run_command("replication", "status", "--json")
-        assert status == 1
-        assert [each["failing"] for each in json.loads(out)["backlog"]] == [1, 0]
 
     async def test_failing(self) -> None:
-        """What fails is named by its path, with the reason; another node's reason is in that node's log."""
-        for name, path in ((NODE, "/here"), (SECOND, "/there")):
-            blob = (await self.put_at(name, path)).blob
-            assert blob is not None
-        await self.store.apply(PostponeReplication(at=self.now(), blob_id=blob.id, due_at=self.now()))
+        """This node's failures are listed with their reasons, and those of other nodes are counted."""
+        await self.put_at(NODE, "/here")
+        await self.put_at(SECOND, "/there")
+        await self.heartbeat(SECOND, report=NodeReport(failing_repairs=1))
         self.s3.steps.fail("stage", PeerUnavailable("S3 doesn't answer"))
-        self.replicator.startService()
-        await settled(lambda: self.counts[NODE].of["replicated", "failed"] == 1)
-        while len(await self.replicator.failing()) < 2:
-            await turns(1)
-        status, out, _ = await self.run_command("replication", "status")
-        assert status == 1
-        here, there = out.splitlines()[-2:]
-        assert here.startswith("/here: S3 doesn't answer; tried 1 time, next attempt at ")
-        assert there.startswith("/there: see the log of node-2 (event replica_failed); tried 1 time,")
+        self.reconciler.startService()
+        await settled(lambda: self.reconciler.failing_count == 1)
+        _, out, _ = await self.run_command("replication", "status")
+        assert "\n/here: S3 doesn't answer; tried 1 time, next attempt at " in out
+        status, out, _ = await self.run_command("replication", "status", "--json")
+        assert (status, [each["failing"] for each in json.loads(out)["backlog"]]) == (1, [1, 1])
 
     async def test_queue_missing(self) -> None:
         """A dry run counts; the other queues; both look through all files."""
@@ -210,11 +231,10 @@ class TestReplication(CommandCase):
             await self.put_at(NODE, f"/d/{number}")
         status, out, _ = await self.run_command("replication", "queue-missing", "--dry-run")
         assert (status, out) == (1, "3 files, 3 without a replica, 0 newly queued.\n")
-        assert list(await self.store.replication_backlog()) == []
+        assert "The queue is empty" in (await self.run_command("replication", "status"))[1]
         status, out, _ = await self.run_command("replication", "queue-missing")
         assert (status, out) == (0, "3 files, 3 without a replica, 3 newly queued.\n")
-        (backlog,) = await self.store.replication_backlog()
-        assert backlog.waiting == 3
+        assert "3 files without a replica" in (await self.run_command("replication", "status"))[1]
 
 
 def batch(moved: int, after: str | None = None, failed: int = 0, skipped: int = 0) -> dict[str, Any]:
@@ -228,9 +248,15 @@ class TestTheCommandsOwnPart:
 
     def drained(self, tmp_path: Path, behaviour: Behaviour) -> tuple[int, str, str, list[Asked]]:
         """Drain a node at a daemon that does what the test says; the requests for batches."""
-        with played(behaviour) as daemon:
+
+        def without_status(asked: Asked) -> object:
+            if "redundancy" in asked.target:
+                raise refusal(404, "NOT_FOUND", "no such route")
+            return behaviour(asked)
+
+        with played(without_status) as daemon:
             done = run(configuration(tmp_path), "node", "drain", "n2", "--url", daemon.url)
-        return *done, [asked for asked in daemon.asked if asked.method == "POST"]
+        return *done, [asked for asked in daemon.asked if asked.target.endswith("/drain")]
 
     def test_batches_and_passes(self, tmp_path: Path) -> None:
         """Each batch begins where the last one ended; passes go on until one finds nothing."""
@@ -319,7 +345,8 @@ class TestProgress:
         """Every command is listed, and explains itself."""
         listed = CliRunner().invoke(main, ["--help"]).stdout
         for name, commands in (
-            ("node", ("list", "drain", "undrain", "forget")),
+            ("node", ("list", "drain", "undrain", "forget", "safe-to-stop")),
+            ("redundancy", ("status", "list", "scrub")),
             ("replication", ("status", "queue-missing")),
             ("erasure", ("status", "repair")),
         ):

@@ -15,6 +15,7 @@ from twisted.internet.threads import deferToThread
 
 from callfs.fs.placement.cluster_state import read_cluster
 from callfs.fs.redundancy.monitor import Monitor
+from callfs.fs.redundancy.walker import Walker
 from callfs.metadata.commands import RegisterInstance
 from callfs.web.access.auth import ApiKeys, Authenticator
 from callfs.web.http.context import SiteSettings
@@ -35,7 +36,8 @@ class NodeSiteCase(NodesCase):
     async def setUp(self) -> None:  # type: ignore[override]
         await super().setUp()
         for name in NODES:
-            await self.register(name, f"root of {name}")
+            await self.register(name)
+        await self.finish_walks()
         metadata: Any = self.store
         self.reconciler = self.make_reconciler()
         context = self.context_of()
@@ -45,12 +47,17 @@ class NodeSiteCase(NodesCase):
             RedundancyResource(context, monitor, self.reconciler, self.make_scrubber()),
         )
 
-    async def register(self, name: str, root_id: str, silent_seconds: float = 3600.0) -> None:
+    async def register(self, name: str, silent_seconds: float = 3600.0) -> None:
         """A node announced itself so long ago."""
         at = self.now() - int(silent_seconds * 1_000_000)
         await self.store.apply(
-            RegisterInstance(at=at, instance_id=name, root_id=root_id, api_endpoint=f"http://{name}")
+            RegisterInstance(at=at, instance_id=name, root_id=f"root of {name}", api_endpoint=f"http://{name}")
         )
+
+    async def finish_walks(self) -> None:
+        """Bring all goals up to date, as the nodes' reconcilers do."""
+        for name in NODES:
+            await Walker(self.context_of(name), lambda: False).run()
 
     async def serve(self, *resources: object) -> None:
         """Serve these routes."""

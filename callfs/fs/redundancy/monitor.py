@@ -108,8 +108,8 @@ class Monitor(PeriodicService):
         for group, count in pending:
             oldest_at = max(since[group.prefix], await self._first_written_at(group))
             workers = sorted(workers_of(cluster, group.layout))
-            for number, node in enumerate(workers[:count]):
-                backlog = found.setdefault(node, Backlog(0, 0, oldest_at))
+            for number, worker in enumerate(workers[:count]):
+                backlog = found.setdefault(worker, Backlog(0, 0, oldest_at))
                 backlog.waiting += len(range(number, count, len(workers)))
                 backlog.oldest_at = min(backlog.oldest_at, oldest_at)
         for node in cluster.nodes.values() if pending else ():

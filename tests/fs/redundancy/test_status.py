@@ -9,7 +9,7 @@ from callfs.errors import BadRequest, PermissionDenied, ServiceUnavailable
 from callfs.fs.redundancy import policies
 from callfs.fs.redundancy.assessment import FINDINGS, Condition
 from callfs.fs.redundancy.monitor import Monitor
-from callfs.fs.redundancy.policies import Policies, PolicyChange
+from callfs.fs.redundancy.policies import Policies, PolicyChange, space_for_new_zone
 from callfs.fs.redundancy.safe_stop import check_stop
 from callfs.fs.redundancy.status import list_files, read_status, take_survey
 from callfs.fs.redundancy.walker import Walker
@@ -141,3 +141,9 @@ class PolicyTests(StatusCase):
         with pytest.raises(ServiceUnavailable):
             await Policies(self.context).change(ADMIN, "/", PolicyChange(StoragePolicy(survive=2)))
         assert "rolling upgrade" in (await read_status(self.context)).survey.gaps()[0]
+
+    async def test_space_for_a_new_zone(self):
+        assert await space_for_new_zone(self.context, "node-4", "node-4") == 0
+        await self.set_policy(survive=3)
+        assert await space_for_new_zone(self.context, "node-4", "node-4") == 100 * len(PATHS)
+        assert await space_for_new_zone(self.context, "node-4", SECOND) == 0

@@ -6,9 +6,11 @@ from typing import Any
 
 from callfs.errors import MetadataUnavailable
 from callfs.metadata.commands import ForgetInstance
+from callfs.model import BlobRef
 from callfs.web.openapi.document import document
 from callfs.web.resources.internal.nodes import MAX_DRAIN_BATCH, MAX_SCAN_PAGE
 from callfs.web.semantics.dates import rfc3339
+from tests.support.commands import Commands
 from tests.support.engine import NODE
 from tests.support.nodes import NODES, S3, SECOND, THIRD
 from tests.support.nodesite import API_KEY, NodeSiteCase
@@ -69,9 +71,12 @@ class TestDrain(NodeSiteCase):
         assert places <= {self.on(NODE), self.on(THIRD)}
 
     async def test_a_forgotten_node(self) -> None:
-        """What was named on it at the last moment is moved away all the same."""
+        """Content that an older version published on a node after it was forgotten can still be moved."""
         await self.store.apply(ForgetInstance(at=self.now(), instance_id=THIRD))
-        await self.put_at(THIRD, "/late")
+        blob_id = Commands().blob().id
+        stored = await self.disks[THIRD].inner.store(blob_id, b"late")
+        blob = BlobRef(blob_id, stored.size, stored.sha256, self.on(THIRD))
+        await self.store.apply(Commands().put("/late", blob=blob))
         answer = await self.ask("POST", DRAIN, {"instance_id": THIRD, "to_s3": True})
         assert (answer.status, answer.json()["moved"]) == (200, 1)
         assert await self.places_of("/late") == [S3]
@@ -120,7 +125,7 @@ class TestForget(NodeSiteCase):
 
     async def test_one_that_runs(self) -> None:
         """It isn't forgotten, because it would be back at once, unless that is asked for."""
-        await self.register(SECOND, "1" * 32, silent_seconds=20.0)
+        await self.register(SECOND, silent_seconds=20.0)
         answer = await self.ask("POST", FORGET, {"instance_id": SECOND})
         answer.refused(409, "CONFLICT")
         assert "node-2 sent a heartbeat 20 s ago" in answer.json()["message"]
@@ -139,11 +144,10 @@ class TestReplication(NodeSiteCase):
 
     async def test_status(self) -> None:
         """Where copies go, and what waits, by node."""
-        assert (await self.ask("GET", REPLICATION)).json() == {
-            "replica_backend": "s3",
-            "backlog": [],
-            "failures": [],
-        }
+        status = (await self.ask("GET", REPLICATION)).json()
+        assert status.pop("redundancy")["state"] == "ok"
+        assert status == {"replica_backend": "s3", "backlog": [], "failures": []}
+        await self.heartbeat()
         await self.put_at(NODE, "/a")
         await self.put_at(SECOND, "/b")
         backlog = (await self.ask("GET", REPLICATION)).json()["backlog"]
@@ -195,6 +199,11 @@ class TestAccess(NodeSiteCase):
             ("POST", FORGET),
             ("GET", REPLICATION),
             ("POST", SCAN),
+            ("GET", "/v1/internal/redundancy/balance"),
+            *(
+                ("POST", f"/v1/internal/redundancy/{name}")
+                for name in ("status", "files", "scrub", "rebalance", "stop", "release", "join-estimate")
+            ),
         )
         for method, target in (*routes, ("GET", FILES)):
             for key in (None, API_KEY, "not-the-internal-secret"):
