@@ -68,8 +68,6 @@ async def _copy_natively(
     """Copy natively if source and destination share a backend that supports it. Otherwise return ``None``."""
     inode = await stat(context, principal, source)
     blob = require_blob(inode)
-    if damaged_ids(inode):
-        return None  # the backend would copy the damage
     mode = await _mode_of_copy(context, inode, path)
     upload = _make_upload(inode, iter_chunks(ContentReader(b"")), mode, preconditions, backend, coding)
     upload, chain, existing = await (check_put if replace else check_create)(context, principal, path, upload)
