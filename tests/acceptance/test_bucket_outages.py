@@ -131,10 +131,13 @@ class TestStart:
         contents = [secrets.token_bytes(100) for _ in range(10)]
         for number, content in enumerate(contents):
             client.stored(f"/{number}", content)
-        # Having failed three times they would wait for twenty seconds.
-        failed = 3 * len(contents)
         made = "callfs_replications_total"
-        eventually(lambda: value(daemon, made, status="failed") >= failed, within_seconds=60, what="the failures")
+
+        def attempts() -> list[int]:
+            return [event["attempts"] for event in daemon.events() if event.get("event") == "replica_failed"]
+
+        # After its third failure, a file would wait for twenty seconds.
+        eventually(lambda: 3 in attempts(), within_seconds=60, what="the failures")
         bucket.up()
         assert daemon.wait_ready()
         eventually(lambda: value(daemon, made, status="made") == len(contents), what="the copies")

@@ -1,4 +1,4 @@
-"""Nodes that die, freeze, or are told wrong things of each other, while the others go on."""
+"""Nodes that die, freeze or are misconfigured. Each file has a single copy, so that every failure shows."""
 
 from __future__ import annotations
 
@@ -39,6 +39,8 @@ SMALL_BUFFER_BYTES = 64 * 1024
 def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Three nodes; with Redis, because a node that dies there leaves locks behind."""
     with running_cluster(tmp_path_factory.mktemp("faults"), "redis", settings=SETTINGS) as cluster:
+        done = callfs("policy", "set", "/", "--survive", "0", "-c", str(cluster.nodes[0].config_path))
+        assert done.returncode == 0, done.stdout + done.stderr
         yield cluster
         for node in cluster.nodes:
             is_sound(node)
@@ -179,8 +181,8 @@ class TestKilled:
 
     def test_uploads(self, cluster: Cluster, trio: list[Client], home: str) -> None:
         """
-        Of a node killed under uploads through the others every file has what was acknowledged last: a refused
-        upload changed nothing. The others' own files don't notice. It comes back, and all goes on by itself.
+        Overwrites continue on the other nodes when the holder is killed. Only those in flight may fail, and every
+        file has the content that was acknowledged last.
         """
         victim = cluster.nodes[1]
         writers = []
@@ -191,20 +193,19 @@ class TestKilled:
         with Alongside(writer.run for writer in [*writers, own]):
             eventually(lambda: all(writer.acknowledged > 3 for writer in writers), what="uploads")
             victim.kill()
-            eventually(lambda: all(writer.refused for writer in writers), what="refusals")
-            before = own.acknowledged
-            eventually(lambda: own.acknowledged > before + 3, what="uploads elsewhere")
-            victim.start()
             seen = [writer.acknowledged for writer in writers]
             eventually(
-                lambda: all(writer.acknowledged > old for writer, old in zip(writers, seen, strict=True)),
+                lambda: all(writer.acknowledged > old + 3 for writer, old in zip(writers, seen, strict=True)),
                 within_seconds=20,
-                what="uploads to the node that is back",
+                what="further uploads",
             )
+        victim.start()
         assert own.refused == 0
+        assert max(writer.refused for writer in writers) <= 1
         for writer in writers:
             for path, content in writer.contents.items():
-                assert {client.content(path) == content for client in trio} == {True}
+                for client in trio:
+                    serves_again(client, path, content)
 
     def test_downloads(self, cluster: Cluster, large: tuple[str, bytes]) -> None:
         """
@@ -276,7 +277,6 @@ class TestKilled:
         for action in (
             partial(here.get, path),
             partial(here.get, path, headers={"Range": "bytes=1-2"}),
-            partial(here.put, path, b"new"),
             partial(here.post, copy, query=f"copy_from={path}"),
             partial(here.request, "GET", f"/download/{token}"),
             partial(here.patch, path, instance="node-3"),
@@ -468,8 +468,7 @@ class TestPaused:
         attempts: list[Callable[[], Answer]] = [
             partial(here.client().get, path),
             partial(here.client().get, path, headers={"Range": "bytes=1-2"}),
-            partial(here.client().put, path, b"new"),
-            partial(here.client().put, path, [b"new" * 100_000] * 20),
+            partial(here.client().get, path, headers={"Range": "bytes=2-"}),
             partial(here.client().get, mine),
         ]
         *outcomes, (undisturbed, seconds) = at_once([partial(timed, attempt) for attempt in attempts])
@@ -555,12 +554,14 @@ class TestMisconfigured:
         path, other = trio[1].stored(f"{home}/f"), trio[2].stored(f"{home}/other")
         before = set(cluster.nodes[2].blobs())
         unavailable(misled.get(path))
-        unavailable(misled.put(path, b"new"))
-        unavailable(misled.put(path, [b"new" * 100_000] * 3))
         unavailable(misled.patch(other, instance="node-2"))
         assert set(cluster.nodes[2].blobs()) == before
         assert misled.content(other) == b"content"
         assert trio[0].content(path) == b"content"
+        assert misled.put(path, b"new").status == 200
+        assert set(cluster.nodes[2].blobs()) == before
+        assert trio[0].content(path) == b"new"
+        assert trio[0].patch(path, instance="node-1").status == 200
         (said,) = events(node, "peer_is_another")[:1]
         assert (said["instance_id"], said["found"], said["endpoint"]) == ("node-2", "node-3", third)
 
@@ -570,7 +571,6 @@ class TestMisconfigured:
         path = node.client().stored(f"{home}/f")
         for client in trio:
             unavailable(client.get(path))
-            unavailable(client.put(path, b"new"))
         assert node.client().content(path) == b"content"
         assert events(cluster.nodes[0], "peer_is_another")
         node.terminate()
@@ -581,22 +581,21 @@ class TestMisconfigured:
 
     def test_full_disk(self, cluster: Cluster, trio: list[Client], home: str) -> None:
         """
-        A node whose disk is full takes nothing, by whichever node it is asked: 507, and the old content stays; what
-        frees room, and what goes elsewhere, is as good as ever.
+        A node whose disk is full receives nothing. Writes go to other nodes, and a relocation to it gets 507.
         """
         node = cluster.add_node().start()
         path, other = node.client().stored(f"{home}/f"), trio[0].stored(f"{home}/other")
         node.write_config({"server": {"min_free_bytes": 1 << 60}})
         node.restart()
         for client in (node.client(), *trio):
-            for body in (b"new", [b"new" * 50_000] * 4):
-                client.put(path, body).refused(507, "INSUFFICIENT_STORAGE")
             client.patch(other, instance=instance_of(node)).refused(507, "INSUFFICIENT_STORAGE")
-            assert (client.content(path), client.content(other)) == (b"content", b"content")
+            assert client.content(other) == b"content"
+        for number, body in enumerate((b"new", [b"new" * 50_000] * 4)):
+            for target in (path, f"{home}/{number}"):
+                assert node.client().put(target, body).status in (200, 201)
+                assert trio[0].head(target)["X-CallFS-Instance-ID"] != instance_of(node)
         assert trio[0].head(other)["X-CallFS-Instance-ID"] == "node-1"
         assert [len(list((each.root / "staging").iterdir())) for each in cluster.nodes] == [0] * 4
-        assert trio[1].patch(path, instance="node-2").status == 200
-        assert node.client().put(path, b"new").status == 200
 
     def test_wrong_secret(self, cluster: Cluster, trio: list[Client], home: str) -> None:
         """A node with another internal secret shares names and no bytes; the logs on both sides say why."""
@@ -604,9 +603,7 @@ class TestMisconfigured:
         node = cluster.add_node({"auth": {"internal_proxy_secret": secret}}).start()
         path, other = trio[0].stored(f"{home}/f"), node.client().stored(f"{home}/other")
         unavailable(node.client().get(path))
-        unavailable(node.client().put(path, b"new"))
         unavailable(trio[0].get(other))
-        unavailable(trio[0].put(other, b"new"))
         assert trio[1].names(home) == ["f", "other"]
         assert trio[1].content(path) == b"content"
         for log in (node, cluster.nodes[0]):

@@ -347,7 +347,7 @@ class TestBytesElsewhere:
             client.stored(f"{home}/{number}")
             client.stored(f"{home}/tree/{number}/f")
         new = blobs_of(cluster) - before
-        assert len(new) == 6
+        assert len(new) == 2 * 6
         for number, client in enumerate(trio):
             assert client.delete(f"{home}/{(number + 1) % 3}").status == 204
         assert trio[1].delete(f"{home}/tree", "recursive=true").status == 204
