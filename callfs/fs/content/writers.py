@@ -80,12 +80,18 @@ class CopyWriter:
         :param keep: the number of locations that must remain even if there are spares, because they hold the data.
         """
         plan = self._plan
-        healthy = [node for node in plan.nodes[: plan.healthy] if node not in self._failures]
-        spares = plan.cluster.in_distinct_zones(healthy, len(plan.nodes), (*used, *work))
-        needed = max(keep, plan.min_copies + plan.needs_bucket - len(used) - len(spares))
+
+        def suffice(indexes: Collection[int]) -> bool:
+            remaining = [location for index, location in enumerate(work) if index in indexes]
+            spares = [
+                node for node in plan.nodes if node not in (*work, *self._failures) and plan.cluster.is_up(node)
+            ]
+            zones = {plan.cluster.topology.zone_of(each) for each in (*used, *remaining, *spares) if each != BUCKET}
+            return len(remaining) >= keep and len(zones) >= plan.min_copies
+
         steps = [(placement_at(location), step) for location, step in work.items()]
         results = {}
-        for location, outcome in zip(work, await gather_outcomes(self._context, steps, needed), strict=True):
+        for location, outcome in zip(work, await gather_outcomes(self._context, steps, suffice), strict=True):
             if not isinstance(outcome, Failure):
                 results[location] = outcome
                 continue

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any
 
 from twisted.internet.defer import CancelledError, DeferredList
@@ -70,7 +70,8 @@ class StagedShards:
         while missing and usable:
             occupied = [*taken, *(placement for _, placement, _ in self._staged.values())]
             chosen = spread(len(missing), usable, occupied, self._zone_of)
-            await self._stage(dict(zip(missing, chosen, strict=True)), declared_size, needed=1)
+            has_others = bool(self._staged) or len(set(chosen)) < len(usable)
+            await self._stage(dict(zip(missing, chosen, strict=True)), declared_size, 0 if has_others else 1)
             missing = [index for index in missing if index not in self._staged]
             usable = [place for place in usable if place not in self.failed_placements]
         await self._require_enough()
@@ -84,7 +85,7 @@ class StagedShards:
     async def _stage(self, targets: Mapping[int, BlobPlacement], declared_size: int | None, needed: int) -> None:
         ids = dict(zip(targets, self._storage.new_ids(len(targets)), strict=True))
         work = [(place, self._storage.stage(ids[index], place, declared_size)) for index, place in targets.items()]
-        outcomes = await gather_outcomes(self._context, work, needed)
+        outcomes = await gather_outcomes(self._context, work, _at_least(needed))
         for (index, place), outcome in zip(targets.items(), outcomes, strict=True):
             if isinstance(outcome, Failure):
                 self._record_failure(index, place, outcome)
@@ -107,7 +108,7 @@ class StagedShards:
         """
         indexes = list(self._staged)
         work = [(place, staged.write(chunks[index])) for index, (_, place, staged) in self._staged.items()]
-        outcomes = await gather_outcomes(self._context, work, self._needed)
+        outcomes = await gather_outcomes(self._context, work, _at_least(self._needed))
         raise_if_cancelled(outcomes)
         await self._drop_failed(dict(zip(indexes, outcomes, strict=True)))
         await self._require_enough()
@@ -123,7 +124,7 @@ class StagedShards:
         """
         indexes = sorted(self._staged)
         work = [(self._staged[index][1], self._staged[index][2].commit()) for index in indexes]
-        outcomes = await gather_outcomes(self._context, work, self._needed)
+        outcomes = await gather_outcomes(self._context, work, _at_least(self._needed))
         committed = []
         for index, outcome in zip(indexes, outcomes, strict=True):
             if isinstance(outcome, CommittedBlob):
@@ -176,3 +177,7 @@ class StagedShards:
         if len(self._staged) < self._needed:
             await self.abort()
             raise self._insufficient_error()
+
+
+def _at_least(count: int) -> Callable[[Collection[int]], bool]:
+    return lambda remaining: len(remaining) >= count

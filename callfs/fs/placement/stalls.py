@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred, DeferredList
@@ -19,7 +19,9 @@ PATIENCE_SECONDS = 0.5
 
 
 async def gather_outcomes(
-    context: StorageContext | None, work: Sequence[tuple[BlobPlacement, Deferred[Any]]], needed: int
+    context: StorageContext | None,
+    work: Sequence[tuple[BlobPlacement, Deferred[Any]]],
+    suffice: Callable[[Collection[int]], bool],
 ) -> list[Any]:
     """
     Wait for all steps, even if some fail, and return the result or failure of each.
@@ -29,7 +31,8 @@ async def gather_outcomes(
     ``CancelledError``; see :func:`raise_if_cancelled`.
 
     :param context: ``None`` to never drop a node.
-    :param needed: no node is dropped unless this many steps remain that have not failed.
+    :param suffice: a function that returns whether the write can continue with only the steps at these indexes. If
+        it cannot, the node is waited for.
     """
     outcomes: dict[int, Any] = {}
     dropped: dict[int, str] = {}
@@ -37,7 +40,7 @@ async def gather_outcomes(
     if context is None or is_settled(everything):
         await everything
     else:
-        watching = Deferred.fromCoroutine(_watch(context, work, outcomes, dropped, needed))
+        watching = Deferred.fromCoroutine(_watch(context, work, outcomes, dropped, suffice))
         try:
             await everything
         finally:
@@ -57,7 +60,7 @@ async def _watch(
     work: Sequence[tuple[BlobPlacement, Deferred[Any]]],
     outcomes: Mapping[int, Any],
     dropped: dict[int, str],
-    needed: int,
+    suffice: Callable[[Collection[int]], bool],
 ) -> None:
     holders = {
         index: place.instance_id
@@ -76,7 +79,7 @@ async def _watch(
         ):
             stalled = {index: node for index, holder in unfinished().items() if holder == node}
             failed = {index for index, outcome in outcomes.items() if isinstance(outcome, Failure)}
-            if not responds and len(work) - len({*failed, *dropped, *stalled}) >= needed:
+            if not responds and suffice({*range(len(work))} - {*failed, *dropped, *stalled}):
                 dropped |= stalled
                 for index in stalled:
                     # Not at once, because the last cancellation ends the wait, which cancels this coroutine.

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from callfs.errors import ChecksumMismatch, InsufficientStorage, PeerUnavailable
 from callfs.fs.placement.stalls import PATIENCE_SECONDS
-from callfs.fs.types import ExpectedDigest
+from callfs.fs.types import Coding, ExpectedDigest
 from callfs.metadata.storage.topology import NodeReport
 from tests.fs.test_coded_content import CODED, CONTENT, CodedCase
 from tests.support.engine import ALICE, NODE, Feed, settled, started, upload
@@ -173,6 +173,21 @@ class TestZones(ReplicatedCase):
         assert await self.layout_of("/f") == {NODE: 1, THIRD: 1}
 
 
+class TestOneZone(ReplicatedCase):
+    zones = dict.fromkeys(NODES, "a")
+
+    async def test_a_frozen_node_is_replaced_by_a_spare_in_its_own_zone(self):
+        await self.put_at(SECOND, "/f")
+        self.disks[SECOND].steps.hold("stage")
+        writing = started(self.put_at(NODE, "/f"))
+        await self.idle()
+        self.network.down = {SECOND}
+        await self.advance(PATIENCE_SECONDS)
+        self.disks[SECOND].steps.release("stage")
+        await writing
+        assert await self.layout_of("/f") == {NODE: 1}
+
+
 class TestShards(ReplicatedCase):
     async def setUp(self) -> None:
         await super().setUp()
@@ -212,6 +227,18 @@ class TestShards(ReplicatedCase):
         assert await self.reconcile() == 1
         assert await self.layout_of("/f") == dict.fromkeys(NODES, 2)
         assert sum(disk.steps.passed["open"] for disk in self.disks.values()) == 2
+
+    async def test_a_frozen_node_is_dropped_when_it_stands_in_for_a_full_one(self):
+        full = await self.replica_node("/f")
+        (frozen,) = {SECOND, THIRD} - {full}
+        self.disks[full].steps.fail("stage", InsufficientStorage("full"))
+        self.disks[frozen].steps.hold("stage")
+        writing = started(self.put_at(NODE, "/f", coding=Coding(data_shards=1, parity_shards=1)))
+        await self.idle()
+        self.network.down = {frozen}
+        await self.advance(PATIENCE_SECONDS)
+        self.disks[frozen].steps.release("stage")
+        assert {shard.placement for shard in (await writing).blob.shards} == {self.on(NODE)}
 
     async def test_a_full_node_causes_no_repeated_rebuilds(self):
         self.disks[THIRD].steps.fail("stage", *[InsufficientStorage("full")] * 1000)
