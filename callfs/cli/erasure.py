@@ -82,7 +82,8 @@ def _scan(client: DaemonClient, queue: bool) -> None:
     for path in lost:
         click.echo(f"lost: {path}: restore it from a backup or remove it")
     status = _wait_for_repairs(client) if queue else fetch_status(client)
-    findings = [*file_findings(status["coded_files"], "erasure-coded file"), *gaps(status)]
+    findings = [f"Erasure-coded or waiting to be: {line}" for line in file_findings(status["coded_files"])]
+    findings += gaps(status)
     for line in findings:
         click.echo(line, err=True)
     if any(status["files"][name] > count for name, count in status["coded_files"].items()):

@@ -51,7 +51,7 @@ class TestErasure(CommandCase):
         answer = "1 erasure-coded files, 1 with missing shards, 1 repairs queued.\n"
         self.patch(erasure, "STALL_SECONDS", 0)
         status, out, err = await self.run_command("erasure", "repair")
-        assert (status, out, "1 erasure-coded file at risk" in err) == (1, answer, True)
+        assert (status, out, "1 file at risk" in err) == (1, answer, True)
         for name in NODES:
             self.make_reconciler(name).startService()
         self.patch(erasure, "STALL_SECONDS", 30)

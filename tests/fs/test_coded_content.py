@@ -24,7 +24,6 @@ from callfs.errors import (
     ServiceUnavailable,
 )
 from callfs.fs.erasure.damage_reports import REPORT_INTERVAL_SECONDS
-from callfs.fs.erasure.placement import tolerance
 from callfs.fs.filesystem import NOT_CODED, Coding
 from callfs.fs.placement.rules import backend_of
 from callfs.fs.settings import ErasureSettings
@@ -37,6 +36,7 @@ from callfs.model import (
     S3Placement,
     Shard,
 )
+from callfs.web.semantics.representation import erasure_tolerance
 from tests.support.engine import ALICE, NODE, Feed, read_all, settled, upload
 from tests.support.nodes import NODES, SECOND, THIRD, NodesCase
 
@@ -81,7 +81,7 @@ class TestCodedFiles(CodedCase):
             assert inode.blob is not None
             assert inode.blob.placement == ErasurePlacement(4, 2, CHUNK)
             assert (inode.size, inode.blob.sha256) == (size, hashlib.sha256(CONTENT[:size]).digest())
-            assert tolerance(inode.blob.shards, 4) == 1
+            assert erasure_tolerance(inode) == 1
             for name in NODES:
                 assert await self.read_at(name, path) == CONTENT[:size]
 
@@ -410,7 +410,7 @@ class TestInS3(CodedCase):
         inode = await self.put_at(NODE, "/f", CONTENT, coding=CODED)
         assert inode.blob is not None
         assert {shard.placement for shard in inode.blob.shards} == {S3Placement()}
-        assert tolerance(inode.blob.shards, 4) is None
+        assert erasure_tolerance(inode) is None
         assert await self.read_at(SECOND, "/f") == CONTENT
         await self.refused(BadRequest, self.put_at(NODE, "/g", CONTENT, coding=Coding(instances=(SECOND,))))
 

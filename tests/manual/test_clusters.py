@@ -46,7 +46,7 @@ def test_nodes(new_machine):
     nginx(balancer, block("nodes", "upstream"))
     balancer.run("for n in 1 2 3; do echo $n | call -T - https://files.example.org/v1/files/$n; done")
     third.client().stored("/third", b"content")
-    assert first.run(block("nodes", "node list")).count("node-") == 3
+    assert first.run(block("nodes", "node list")).count("\nnode-") == 3
 
     bucket = {"s3_endpoint": start_s3(first, "10.0.0.1"), "s3_bucket_name": BUCKET}
     for machine in machines:
@@ -55,7 +55,7 @@ def test_nodes(new_machine):
         machine.run("systemctl restart callfs")
     (failed,) = first.attempt(block("nodes", "queue-missing"))
     assert "--dry-run" in failed
-    first.run(block("nodes", "replication status"))
+    first.wait_for(block("nodes", "replication status"))
     first.wait_for("callfs where /third | grep -w s3")
 
     first.run(block("nodes", "node drain"))

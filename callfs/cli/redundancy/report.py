@@ -62,10 +62,10 @@ def poll(fetch: Callable[[], T], is_done: Callable[[T], object], seconds: float)
         time.sleep(max(0, min(max(POLL_SECONDS, now - began), deadline - now)))
 
 
-def file_findings(counts: Mapping[str, int], noun: str = "file") -> list[str]:
+def file_findings(counts: Mapping[str, int]) -> list[str]:
     """Return a line for each problem that some files have."""
     return [
-        f"{count_text(counts[condition], noun)} {name}: {explanation}"
+        f"{count_text(counts[condition], 'file')} {name}: {explanation}"
         for condition, (name, explanation) in FINDINGS.items()
         if counts[condition]
     ]

@@ -1,12 +1,10 @@
-"""Assignment of shards to locations, and calculation of the number of node failures that a file tolerates."""
+"""Assignment of shards to locations."""
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from typing import TypeVar
-
-from callfs.model import LocalPlacement, Shard
 
 T = TypeVar("T", bound=Hashable)
 
@@ -32,20 +30,3 @@ def spread(
         by_zone[zone_of(location)] += 1
         chosen.append(location)
     return chosen
-
-
-def tolerance(shards: Sequence[Shard], data_shards: int) -> int | None:
-    """
-    Return the number of nodes that can fail, in the worst case, while enough shards remain.
-
-    :return: the number of nodes, or ``None`` if no shard is on a node's disk.
-    """
-    by_node = Counter(shard.placement for shard in shards if isinstance(shard.placement, LocalPlacement))
-    if not by_node:
-        return None
-    remaining = len(shards)
-    for lost, (_, count) in enumerate(by_node.most_common()):
-        remaining -= count
-        if remaining < data_shards:
-            return lost
-    return len(by_node)

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import pytest
 
-from callfs.fs.erasure.placement import spread, tolerance
-from callfs.model import LocalPlacement, S3Placement, Shard
+from callfs.fs.erasure.placement import spread
+from callfs.model import BlobRef, ErasurePlacement, LocalPlacement, S3Placement, Shard
+from callfs.web.semantics.representation import erasure_tolerance
 
 A, B, C = (LocalPlacement(node) for node in "abc")
 
@@ -48,4 +51,5 @@ def test_so_many_nodes_can_be_lost(
     places: tuple[LocalPlacement | S3Placement, ...], data_shards: int, lost: int | None
 ) -> None:
     """In the worst case: those with the most shards go first."""
-    assert tolerance(shards(*places), data_shards) == lost
+    blob = BlobRef("id", 1, b"", ErasurePlacement.fitting(data_shards, 2), shards=tuple(shards(*places)))
+    assert erasure_tolerance(SimpleNamespace(blob=blob, headers=None)) == lost

@@ -73,7 +73,8 @@ class RedundancyResource:
         body = decode(await request.body.read(_MAX_BODY_BYTES), _StatusBody)
         raft = self._monitor.raft_status()
         status = await read_status(self._context, raft, count_single_copies=body.count_single_copies)
-        return json_response(request, describe(status, body.count_single_copies))
+        is_single_node = status.survey.cluster.topology.is_single_node  # which does not index them
+        return json_response(request, describe(status, body.count_single_copies and not is_single_node))
 
     @route(router, f"{_ROUTES}/files", methods=("POST",), access=Access.INTERNAL)
     async def files(self, request: Request) -> Response:
@@ -81,7 +82,10 @@ class RedundancyResource:
         body = decode(await request.body.read(_MAX_BODY_BYTES), _ListBody)
         survey = await take_survey(self._context, skip_suspected=bool(body.after))
         files, after = await list_files(self._context, survey, body.conditions, body.after, body.limit)
-        return json_response(request, {"files": files, "after": after, "incomplete": survey.gaps()})
+        gaps = survey.gaps()
+        if Condition.SINGLE_COPY in body.conditions and survey.cluster.topology.is_single_node:
+            gaps.append("a single node does not track its single copies; every file that is not in S3 is one")
+        return json_response(request, {"files": files, "after": after, "incomplete": gaps})
 
     @route(router, f"{_ROUTES}/scrub", methods=("POST",), access=Access.INTERNAL)
     async def scrub(self, request: Request) -> Response:
