@@ -14,19 +14,22 @@ from twisted.internet.defer import Deferred
 from callfs.cli.backups.cluster import ClusterBackup
 from callfs.errors import CallFSError
 from callfs.fs.context import StorageContext
+from callfs.fs.maintenance.heartbeat import HEARTBEAT_SECONDS
 from callfs.fs.types import NOT_CODED, Coding, MoveRequest, Replacement, Upload
 from callfs.fs.uploads.plan import UploadPlan
 from callfs.metadata.storage.commands import SetDirectory
 from callfs.metadata.storage.policy import StoragePolicy
 from callfs.model import Preconditions
 from tests.model.cluster import PROFILES, THRESHOLD, Process
-from tests.model.oracle import UNREADABLE, is_coded
+from tests.model.oracle import UNREADABLE, holder_of, is_coded, pieces_of
 from tests.model.properties import describe, digests_of, goal_of
 from tests.model.scheduler import State
 from tests.support.engine import ADMIN, MAX_SIZE, chunks, outcome, read_all
 from tests.support.routes import MemoryBody
 
 DIRECTORIES = ("/a", "/a/m", "/a/z", "/b", "/b/m", "/z")
+MAX_DELAY_SECONDS = 8
+"""The time for which frozen nodes may delay a request that does not need them. It is less than any timeout."""
 SIZES = (0, 40, 1000, 1000, THRESHOLD - 1, THRESHOLD, 20_001, 20_001, 40_000, 300_000)
 
 
@@ -78,40 +81,51 @@ class Clients:
                 self._tasks.remove((process, task))
                 await self._result(task)
 
-    async def _change(self, node, work, changes, must_succeed=False):
+    async def _change(self, node, work, changes):
         """
         Run a request, possibly with a fault in the middle, and return whether it succeeded.
 
         :param changes: the new content of each affected path, or ``None`` if the path ceases to exist.
-        :param must_succeed: whether an error is wrong unless something interferes.
         """
-        cluster, faults, outages = self._cluster, self._faults, self._cluster.outages
-        disturbance = self._random.choice((None,) * 14 + ("kill", "freeze", "fill", "crash", "policy"))
-        if disturbance == "crash":
-            await faults.arm_failpoints(node)
+        random, faults = self._random, self._faults
+        outages = (faults.kill, faults.freeze, faults.freeze, faults.fill, faults.lose_store_response)
+        disturbance = random.choice((*outages, faults.arm_failpoints, self._change_root_policy, *[None] * 14))
         task = _start(work)
-        if disturbance not in (None, "crash"):
-            await cluster.scheduler.run_steps(self._random.randrange(60), lambda: task.called)
-            await (self.set_policy() if disturbance == "policy" else getattr(faults, disturbance)(node))
-        result = await self._result(task)
+        if disturbance:
+            await self._cluster.scheduler.run_steps(
+                random.randrange(random.choice((10, 30, 90))), lambda: task.called
+            )
+            await disturbance(node)
+        has_failed = isinstance(await self._result(task), Exception)
         after = {path: data for path, data in (self.contents | changes).items() if data is not None}
-        actual, has_failed = await self._properties.digests(), isinstance(result, Exception)
+        actual = await self._properties.digests()
         if not has_failed or actual != digests_of(self.contents):
             assert actual == digests_of(after), "the files differ from the acknowledged requests"
             self.contents = after
-        is_disturbed = disturbance or cluster.outages != outages
-        assert not (has_failed and must_succeed and not is_disturbed), f"a request failed needlessly: {result!r}"
         return not has_failed
 
-    async def _has_room(self, node, path):
-        """Return whether enough nodes are available to store a file that is not pinned."""
-        zones = {each.zone for each in self._cluster.up_nodes() if not each.disk.is_full}
+    async def _change_root_policy(self, _node):
+        await self.set_policy("/")
+
+    async def _is_unpinned(self, path):
         old = await self._cluster.store.get(path)
-        if node.disk.is_full or (
-            old is not None and ":stored" in (old.headers or {}) and goal_of(old)["is_pinned"]
-        ):
-            return False
-        return len(zones) > self._properties.required(await self._properties.policy_at(path))
+        return old is None or ":stored" not in (old.headers or {}) or not goal_of(old)["is_pinned"]
+
+    async def _required(self, path):
+        return self._properties.required(await self._properties.policy_at(path))
+
+    def _may_be_refused(self, node, required, new_outages, was_impaired):
+        """
+        Return whether the faults excuse the failure of a write that is not pinned.
+
+        :param required: the tolerance that the policy required at its start and at its end.
+        """
+        cluster = self._cluster
+        zones = {each.zone for each in cluster.up_nodes() if not each.disk.is_full}
+        if not node.is_up or node.disk.is_full or cluster.is_bucket_down or len(zones) <= max(required):
+            return True
+        # A write that began with redundancy survives the loss of one node.
+        return new_outages > (min(required) > 0 and not was_impaired and cluster.is_impaired())
 
     async def _put(self, node, path, data, way="streamed", **options):
         self._cluster.log(f"write {len(data)} bytes to {path} through {node.id}, {way}, {options}")
@@ -126,9 +140,17 @@ class Clients:
             size = None if way == "without a length" else len(data)
             upload = Upload(body=body, max_size=MAX_SIZE, declared_size=size, **options)
             work = (filesystem.replacements.put if way == "WebDAV" else filesystem.put_file)(ADMIN, path, upload)
-        is_chosen = self._properties.client_chooses_form = bool({"coding", "backend"} & options.keys())
-        succeeded = await self._change(node, work, {path: data}, not is_chosen and await self._has_room(node, path))
-        self._properties.client_chooses_form = False
+        cluster, properties = self._cluster, self._properties
+        properties.client_chooses_form = bool({"coding", "backend"} & options.keys())
+        is_plain = not properties.client_chooses_form and await self._is_unpinned(path)
+        outages, was_impaired, began = cluster.outages, cluster.is_impaired(), cluster.clock.seconds()
+        required = [await self._required(path)]
+        succeeded = await self._change(node, work, {path: data})
+        required.append(await self._required(path))
+        properties.client_chooses_form = False
+        if is_plain and not self._may_be_refused(node, required, cluster.outages - outages, was_impaired):
+            assert succeeded, f"the write of {path} failed although enough nodes are available"
+            assert cluster.clock.seconds() - began <= MAX_DELAY_SECONDS, f"the write of {path} was stalled"
         return succeeded
 
     async def _upload(self, uploads, path, data, is_deferred, options):
@@ -175,7 +197,7 @@ class Clients:
             self._cluster.log(f"move {temporary} over {path}")
             request = Replacement(await store.get(temporary), path, await store.get(path))
             work = node.server.filesystem.replacements.move(ADMIN, request)
-            await self._change(node, work, {temporary: None, path: data}, must_succeed=True)
+            await self._change(node, work, {temporary: None, path: data})
 
     async def copy(self):
         node, source, path = self._node(), self._path(), self._path()
@@ -206,18 +228,23 @@ class Clients:
         await self._move(*self._random.sample(DIRECTORIES, 2))
 
     async def move_during_walk(self):
-        await self.set_policy("/")
-        await self._cluster.scheduler.wait()
-        self._cluster.scheduler.jump(2)
-        await self._cluster.scheduler.run_steps(self._random.randrange(150))
-        await self._random.choice((self.move_file, self.move_directory, self.move_directory))()
+        """Change the goal of all files, and move the last one or its directory ahead of those that were updated."""
+        cluster, survive = self._cluster, (await self._properties.policy_at("/")).get("survive")
+        await self._set_policy("/", {"survive": 2 if survive == 1 else 1}, ("min_survive",))
+        if self.contents:
+            updates = self._properties.goal_updates
+            await cluster.scheduler.wait()
+            cluster.scheduler.jump(2)
+            await cluster.scheduler.run_steps(300, lambda: self._properties.goal_updates > updates)
+            directory, _, name = max(self.contents).rpartition("/")
+            await self._move(*self._random.choice([(directory, "/a/a")] * 3 + [(f"{directory}/{name}", "/a/a/f0")]))
 
     async def remove(self):
         node, path = self._node(), self._path() if self._random.random() < 0.8 else self._random.choice(DIRECTORIES)
         if self._below(path):
             self._cluster.log(f"remove {path}")
             work = node.server.filesystem.remove(ADMIN, path, recursive=True)
-            await self._change(node, work, dict.fromkeys(self._below(path)), must_succeed=True)
+            await self._change(node, work, dict.fromkeys(self._below(path)))
 
     async def pin(self):
         node, path = self._node(), self._random.choice((self._path(), self._path(), *DIRECTORIES[:1]))
@@ -240,7 +267,10 @@ class Clients:
             ({}, random.choice((("shards", "s3_after"), ("survive", "min_survive")))),
             *([({"s3_after": random.choice((0, 20))}, ())] if cluster.bucket else []),
         ]
-        fields, unset = random.choice(choices)
+        await self._set_policy(path, *random.choice(choices))
+
+    async def _set_policy(self, path, fields, unset):
+        cluster = self._cluster
         cluster.log(f"set {fields} and unset {unset} on {path}")
         command = SetDirectory(
             at=cluster.now(), principal=ADMIN, path=path, storage=StoragePolicy(**fields), unset=unset
@@ -249,18 +279,21 @@ class Clients:
             await self._properties.apply(command)
 
     async def read(self, path=None, node=None):
-        """Read a file. Unless the engine cannot know of damage yet, that must succeed if its pieces suffice."""
+        """Read a file, which must succeed if enough of its pieces are intact and available."""
         path, node, cluster = path or self._path(), node or self._node(), self._cluster
         if path not in self.contents or not node.is_up:
             return
         cluster.log(f"read {path} through {node.id}")
-        inode, outages = await cluster.store.get(path), cluster.outages
+        inode, outages, began = await cluster.store.get(path), cluster.outages, cluster.clock.seconds()
         is_readable = self._properties.tolerance(inode, cluster.up_nodes()) != UNREADABLE
         result = await self._result(_start(self._read(node, path)))
-        if isinstance(result, Exception):
-            assert not is_readable or cluster.outages != outages, f"{describe(inode)} is readable, but {result!r}"
-        else:
+        if not isinstance(result, Exception):
             assert bool(result == self.contents[path]), f"a read of {describe(inode)} returned wrong bytes"
+        if is_readable and cluster.outages == outages and not cluster.is_bucket_down:
+            assert not isinstance(result, Exception), f"{describe(inode)} is readable, but a read failed"
+            assert cluster.clock.seconds() - began <= MAX_DELAY_SECONDS, (
+                f"the read of {describe(inode)} was stalled"
+            )
 
     async def _read(self, node, path):
         opened = await node.server.filesystem.open(ADMIN, path)
@@ -293,7 +326,14 @@ class Clients:
         for drained in self.draining:
             filesystem = next(node for node in cluster.up_nodes() if node.id != drained).server.filesystem
             if len(cluster.nodes) > 3:
-                cluster.log(f"forget {drained}")
+                cluster.log(f"finish draining {drained}, and forget it")
+                await cluster.scheduler.wait(HEARTBEAT_SECONDS + 1)
+                assert await self._result(_start(self._drain(filesystem, drained, True))) is None
+                for inode in await self._properties.stored_files():
+                    is_left = drained in map(holder_of, pieces_of(inode.blob))
+                    assert not is_left or self._properties.tolerance(inode) == UNREADABLE, (
+                        f"{describe(inode)} stays"
+                    )
                 cluster.nodes[drained].server.crash()
                 if not isinstance(await self._result(_start(filesystem.forget_instance(drained, True))), Exception):
                     del cluster.nodes[drained]
@@ -306,6 +346,7 @@ class Clients:
         """Make a cluster backup, which pauses after its export while files are replaced."""
         cluster, properties = self._cluster, self._properties
         process, outages = Process(cluster, self._node()), cluster.outages
+        was_bucket_up = not cluster.is_bucket_down
         cluster.log(f"back up through {process.node.id}")
         backup = ClusterBackup(StorageContext(**process.parts), self._directory / "backups")
         properties.exported = None
@@ -319,6 +360,6 @@ class Clients:
         process.state = State.RUNNING
         generation = await self._result(task)
         assert not isinstance(generation, Exception)
-        if cluster.outages == outages:
+        if cluster.outages == outages and was_bucket_up:
             assert {each.path for each in readable}.isdisjoint(backup.lost), f"the backup lacks {backup.lost}"
         properties.check_backup(generation, backup.lost, self._directory / f"restored-{cluster.scheduler.steps}")

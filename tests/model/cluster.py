@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 from random import Random
+from types import SimpleNamespace
 
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import deferLater
@@ -110,13 +111,16 @@ class Process:
         self.services = []
         self.parts = cluster.parts_of(node) | {
             "metadata": self.scheduled(cluster.observed_store),
-            "backends": {name: self.scheduled(disk) for name, disk in cluster.backends_of(node).items()},
+            "backends": {
+                name: self.scheduled(disk, cluster.bucket_server if disk is cluster.bucket else None)
+                for name, disk in cluster.backends_of(node).items()
+            },
             "peers": _Peers(cluster, self),
             "failpoint": self._reach,
         }
 
-    def scheduled(self, inner):
-        return _Scheduled(inner, partial(self.cluster.scheduler.submit, self, self))
+    def scheduled(self, inner, host=None):
+        return _Scheduled(inner, partial(self.cluster.scheduler.submit, self, host or self))
 
     def _reach(self, failpoint):
         if failpoint in self.crash_at and self.state is State.RUNNING:
@@ -212,6 +216,7 @@ class Cluster:
         self.size = 3 + seed % 4
         self.zone_count = random.choice((None, None, 2, 3, 3, 4))
         self.bucket = Disk("s3", self.now) if random.random() < 0.5 else None
+        self.bucket_server = SimpleNamespace(state=State.RUNNING)
         self.reports_space = random.random() < 0.5
         data_shards, parity_shards = random.choice(PROFILES)
         self.erasure = ErasureSettings(
@@ -238,6 +243,14 @@ class Cluster:
 
     def now(self):
         return START_AT + int(self.clock.seconds() * 1_000_000)
+
+    @property
+    def is_bucket_down(self):
+        return self.bucket_server.state is State.DEAD
+
+    def is_impaired(self):
+        """Return whether a node is unavailable or full."""
+        return any(not node.is_up or node.disk.is_full for node in self.nodes.values())
 
     def up_nodes(self):
         return [node for node in self.nodes.values() if node.is_up]

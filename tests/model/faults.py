@@ -45,16 +45,32 @@ class Faults:
             self._cluster.outages += 1
             node.disk.is_full = True
 
+    async def lose_store_response(self, spared=None):
+        """Make one of the next commands fail with an unknown outcome, before or after it takes effect."""
+        self._cluster.log("lose a response of the store")
+        self._properties.lost_response = self._random.choice(("before", "after", "after"))
+
+    async def interrupt_bucket(self, spared=None):
+        if self._cluster.bucket is not None:
+            self._cluster.log("interrupt S3")
+            self._cluster.outages += 1
+            self._cluster.bucket_server.state = State.DEAD
+
+    def resume_bucket(self):
+        self._cluster.bucket_server.state = State.RUNNING
+
     async def arm_failpoints(self, node=None):
         if victim := self._victim():
             (node or victim).server.crash_at = self._random.sample(FAILPOINTS, 3)
 
     def disarm_failpoints(self):
+        self._properties.lost_response = None
         for node in self._cluster.nodes.values():
             node.server.crash_at = ()
 
     async def heal(self, node=None):
         """Resume or restart a node, and free its disk."""
+        self.resume_bucket()
         impaired = [each for each in self._cluster.nodes.values() if not each.is_up or each.disk.is_full]
         if node is None and impaired:
             node = self._random.choice(impaired)
@@ -83,7 +99,7 @@ class Faults:
         if await self._may_damage() and (node := self._victim()):
             contents = self._random.choice(({}, self._old_contents.get(node.id, {})))
             self._cluster.log(f"replace the disk of {node.id} by one with {len(contents)} blobs")
-            self._properties.has_hidden_damage = True
+            self._properties.note_damage({*contents, *node.disk.contents()})
             node.server.crash()
             node.disk.restore(contents)
             await self._cluster.start(node)
@@ -112,6 +128,6 @@ class Faults:
         # The scrubber does not read the objects in the bucket.
         kind = random.choice(("delete", "truncate", "flip", "flip") if holder else ("delete", "truncate"))
         self._cluster.log(f"{kind} {piece.id} of {inode.path} on {holder or 'S3'}")
-        self._properties.has_hidden_damage = True
+        self._properties.note_damage([piece.id])
         (self._cluster.nodes[holder].disk if holder else self._cluster.bucket).overwrite(piece.id, damaged[kind])
         return inode.path

@@ -46,7 +46,9 @@ class History:
             faults.freeze: 2,
             faults.fill: 2,
             faults.arm_failpoints: 2,
-            faults.heal: 5,
+            faults.lose_store_response: 2,
+            faults.interrupt_bucket: 1,
+            faults.heal: 6,
             faults.replace_disk: 2,
             faults.damage_piece: 4,
             self._damage_and_read: 4,
@@ -62,14 +64,15 @@ class History:
         for _ in range(EPISODES):
             await self._episode()
             faults.disarm_failpoints()
-            if len(cluster.up_nodes()) < len(cluster.nodes) or any(n.disk.is_full for n in cluster.up_nodes()):
+            faults.resume_bucket()
+            if cluster.is_impaired():
                 await self._settle()
             for node in cluster.nodes.values():
                 await faults.heal(node)
             await clients.finish_tasks()
             await clients.end_drain()
             await self._settle()
-            self._properties.has_hidden_damage = False
+            self._properties.tampered.clear()
             for path in clients.contents:
                 await clients.read(path)
         assert list(await cluster.store.verify()) == []

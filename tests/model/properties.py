@@ -12,14 +12,16 @@ from __future__ import annotations
 
 import hashlib
 import json
+from functools import partial
 
 from callfs.cli.backups.blob_tree import BlobTree
 from callfs.cli.backups.cluster_content import ClusterContent
+from callfs.errors import OutcomeUnknown
 from callfs.fs.redundancy.assessment import Condition, file_tolerance
 from callfs.fs.redundancy.status import read_status
 from callfs.metadata.commands import CreateFile, PutFile, Relocate
 from callfs.metadata.records import prefix_range
-from callfs.metadata.storage.commands import SetDirectory
+from callfs.metadata.storage.commands import SetDirectory, UpdateGoal
 from callfs.metadata.storage.layout import INDEX_PREFIX, index_record
 from tests.model.cluster import THRESHOLD
 from tests.model.oracle import (
@@ -33,6 +35,8 @@ from tests.model.oracle import (
     true_tolerance,
 )
 
+_POLLED = ("get", "instances", "records", "record_groups", "replication_backlog")
+"""The reads that idle jobs repeat. Their results are reused until the next command, which saves most queries."""
 _SHORTFALLS = (
     Condition.LOST,
     Condition.UNREADABLE,
@@ -57,20 +61,28 @@ class Properties:
     """
     The checks. This object is also the store of all processes, so that it sees each command take effect.
 
-    :ivar has_hidden_damage: whether a disk was changed since all nodes last scrubbed.
+    :ivar tampered: the IDs of the blobs that a fault has damaged or brought back since all nodes last scrubbed.
+    :ivar damaged: the IDs of all blobs that a fault has ever changed. Any other piece of a file must be intact.
     :ivar client_chooses_form: whether the write in flight has options that override ``erasure.automatic``.
+    :ivar lost_response: whether the next change of a file fails ``before`` or ``after`` it is applied, if at all.
     :ivar exported: the files in the latest export.
     """
 
     def __init__(self, cluster):
-        self.has_hidden_damage = self.client_chooses_form = False
-        self.exported = None
+        self.tampered, self.damaged = set(), set()
+        self.client_chooses_form = False
+        self.exported = self.lost_response = None
         self._cluster, self._store = cluster, cluster.store
-        self._policies = {}
-        self._relocations = 0
+        self._policies, self._polled = {}, {}
+        self._relocations = self.goal_updates = 0
 
     def __getattr__(self, name):
-        return getattr(self._store, name)
+        return partial(self._poll, name) if name in _POLLED else getattr(self._store, name)
+
+    async def _poll(self, name, *arguments):
+        if (name, arguments) not in self._polled:
+            self._polled[name, arguments] = await getattr(self._store, name)(*arguments)
+        return self._polled[name, arguments]
 
     async def files(self):
         return [inode for inode in await self._store.walk("/") if inode.blob is not None]
@@ -91,12 +103,19 @@ class Properties:
     def tolerance(self, inode, nodes=None):
         return true_tolerance(inode.blob, self.disks(nodes), self._zones()) if pieces_of(inode.blob) else ALL_ZONES
 
+    def note_damage(self, blob_ids):
+        self.tampered.update(blob_ids)
+        self.damaged.update(blob_ids)
+
+    def _is_tampered(self, inode):
+        return not self.tampered.isdisjoint(piece.id for piece in pieces_of(inode.blob))
+
     def _target(self, survive):
         return min(survive, len(set(self._zones().values())) - 1)
 
     async def policy_at(self, path):
         policy = {}
-        for inode in await self._store.get_chain(path):
+        for inode in await self._poll("get_chain", path):
             policy |= self._own_policy(inode)
         return policy
 
@@ -109,8 +128,19 @@ class Properties:
         return max(0, min(policy.get("min_survive", 1), policy.get("survive", 0), zone_count - 2))
 
     async def apply(self, command):
+        if self.lost_response is None or not isinstance(command, CreateFile | PutFile | Relocate):
+            return await self._apply(command)
+        when, self.lost_response = self.lost_response, None
+        self._cluster.outages += 1
+        if when == "after":
+            await self._apply(command)
+        raise OutcomeUnknown("the store did not respond")
+
+    async def _apply(self, command):
         before = await self._store.get_by_id(command.inode_id) if isinstance(command, Relocate) else None
+        self._polled.clear()
         result = await self._store.apply(command)
+        self.goal_updates += isinstance(command, UpdateGoal)
         if isinstance(command, SetDirectory):
             kept = {name: value for name, value in self._own_policy(result).items() if name not in command.unset}
             fields = {name: getattr(command.storage, name) for name in command.storage.__struct_fields__}
@@ -140,7 +170,7 @@ class Properties:
         self._relocations += 1
         staying = [node for node in self._cluster.up_nodes() if node.id not in command.gone_nodes]
         is_chosen = command.goal is not None and is_coded(after.blob)
-        floor = 0 if is_chosen or self.has_hidden_damage else self._target(goal_of(after)["survive"] or 0)
+        floor = 0 if is_chosen or self._is_tampered(before) else self._target(goal_of(after)["survive"] or 0)
         assert self.tolerance(after) >= min(floor, self.tolerance(before, staying)), (
             f"the relocation of {describe(before)} to {describe(after)} lowered its tolerance"
         )
@@ -161,25 +191,32 @@ class Properties:
 
     async def check_reports(self, is_scrubbed=False):
         """
-        Compare the status with the truth, unless there is damage that the engine cannot know yet.
+        Compare the status with the truth, except for files whose damage the engine cannot know yet.
 
         :param is_scrubbed: whether all nodes that are up have just scrubbed.
         """
-        if self.has_hidden_damage and not is_scrubbed:
-            return
         status = await read_status(self._cluster.inspector())
-        cluster, short = status.survey.cluster, 0
+        cluster, short, disks = status.survey.cluster, 0, self.disks()
+        files = await self.stored_files()
+        for inode in files:
+            pieces = [piece for piece in pieces_of(inode.blob) if piece.id not in self.damaged]
+            assert all(intact_data(each, disks) is not None for each in pieces), f"{describe(inode)} lost a piece"
+        known = [inode for inode in files if is_scrubbed or not self._is_tampered(inode)]
         if any(node.is_up and not node.report.is_checked for node in cluster.nodes.values()):
             assert not is_scrubbed, "a node never finished its inventory"
             assert not status.is_healthy
             return
-        for inode in await self.stored_files():
+        for inode in known:
             true, reported = self.tolerance(inode, self._cluster.up_nodes()), file_tolerance(inode, cluster)
             assert reported == true, f"{describe(inode)} has tolerance {true}, but {reported} is reported"
             survive = goal_of(inode)["survive"]
+            is_current = survive == (await self.policy_at(inode.path)).get("survive")
+            assert is_current or status.survey.gaps(), f"the goal of {describe(inode)} is outdated"
             short += true < self._target(1 if survive is None else survive)
-        counts = status.files()
-        assert sum(counts[each] for each in _SHORTFALLS) == short, f"{short} files are below target, not {counts}"
+        reported = sum(status.files()[each] for each in _SHORTFALLS)
+        assert short <= reported <= short + len(files) - len(known), (
+            f"{short} files are below target, not {reported}"
+        )
         assert not (short and status.is_healthy)
 
     async def unmet_goals(self, draining):
@@ -229,7 +266,9 @@ class Properties:
             return "a piece is damaged"
         if "+" in goal["form"]:
             counts = tuple(map(int, goal["form"].split("+")))
-            if goal["is_pinned"] or best_tolerance(*counts, len(set(self._zones().values()))) >= target:
+            # Without a policy, a file keeps the protection that it has.
+            needed = min(1, self.tolerance(inode)) if goal["survive"] is None else target
+            if goal["is_pinned"] or best_tolerance(*counts, len(set(self._zones().values()))) >= needed:
                 is_right = is_coded(blob) and (blob.placement.data_shards, len(holders)) == (counts[0], sum(counts))
                 return None if is_right else "it lacks shards"
         if is_coded(blob):
