@@ -18,6 +18,7 @@ from callfs.cli.fsck.recovered_tree import RecoveredTree
 from callfs.fs.erasure.upload import StripeEncoder
 from callfs.ids import new_blob_id
 from callfs.metadata.export.format import GarbageRecord, InodeRecord
+from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import ErasurePlacement, Instance
 from callfs.runtime.written_file import WrittenFile
 
@@ -86,6 +87,15 @@ def test_replicas_are_one_file(disks, path):
     assert (found, ids(record)) == (path, {each.name for each in intact})
     assert disks.garbage == {surplus.name, damaged.name}
     assert disks.tree.problems == []
+
+
+def test_damage_is_marked(disks):
+    disks.copy(0, "/intact", b"intact")
+    copies = [disks.copy(node, "/a", b"content") for node in (0, 1)]
+    for each in copies:
+        each.write_bytes(b"CONTENT")
+    marks = {path: damaged_ids(record.inode) for path, record in disks.rebuild().items()}
+    assert marks == {"/intact": set(), "/a": {each.name for each in copies}}
 
 
 def test_a_relocated_old_version_does_not_win(disks):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Container
 from itertools import islice
 from pathlib import Path
 from typing import Any
@@ -16,7 +16,7 @@ from callfs.cli.backups.generation import (
 )
 from callfs.cli.backups.inventory import Inventory, blobs_needed
 from callfs.cli.backups.stale_wal import move_stale_wal_aside
-from callfs.cli.backups.target import NOTHING_RESTORED, PAGE_SIZE, UNRELATED_METADATA, RestoreTarget
+from callfs.cli.backups.target import PAGE_SIZE, UNRELATED_METADATA, RestoreTarget
 from callfs.cli.fsck.adoption import has_not_joined
 from callfs.cli.output import count_text
 from callfs.cli.running_daemon import running_pid
@@ -24,7 +24,8 @@ from callfs.cli.store_job import CommandFailed
 from callfs.config.schema import Config
 from callfs.errors import Conflict
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.model import BlobRef, Inode, LocalPlacement
+from callfs.metadata.storage.stored import damaged_ids
+from callfs.model import BlobRef, Inode
 
 
 class ClusterRestore:
@@ -66,13 +67,18 @@ class ClusterRestore:
             self._is_live = self._store.store_id == store_id
         target = await self._target(store_id)
         failed: list[tuple[Inode, BlobRef]] = []
+        forms: dict[bytes, list[BlobRef]] = {}
         try:
             if target is not None:
                 await self._in_thread(target.begin)
             imports = not is_offline and await restore_metadata()
             if target is not None:
                 async for page in self._needed_blobs():
-                    failed += await self._in_thread(target.restore_from_cluster, page, self._content, deep)
+                    failed += await self._in_thread(target.restore_from_cluster, page, self._content, deep, {})
+                # A file may have been recoded since the backup. Finding its earlier form takes another scan.
+                digests = [inode.blob.sha256 for inode, _ in failed if inode.blob is not None]
+                forms = await self._in_thread(self._content.forms_of, digests)
+                failed = await self._in_thread(target.restore_from_cluster, failed, self._content, deep, forms)
                 await self._in_thread(target.finish)
         except Conflict as error:
             if target is not None:
@@ -81,8 +87,6 @@ class ClusterRestore:
         finally:
             if target is not None:
                 target.close()
-        if not (imports or failed or (target is not None and (target.is_new or target.restored.count))):
-            raise CommandFailed(NOTHING_RESTORED)
         if imports:
             click.echo(f"Recovered and verified the metadata of {self._inventory.files}.")
         elif is_offline:
@@ -93,9 +97,13 @@ class ClusterRestore:
             click.echo(
                 "The metadata store already has its metadata, which is kept. Deleted files were not restored."
             )
+        if not (imports or failed or (target is not None and (target.is_new or target.restored.count))):
+            hint = "" if deep or target is None else " To also replace damaged content, use --deep."
+            click.echo(f"Node {self._instance_id} already has all its content.{hint}")
+            return
         if target is not None:
             click.echo(f"Recovered and verified {target.restored}.")
-        await self._report_failed(failed)
+        self._report_failed(failed, forms)
         click.echo(f"Restored node {self._instance_id} from {self._generation}.")
 
     async def _target(self, store_id: str) -> RestoreTarget | None:
@@ -126,22 +134,22 @@ class ClusterRestore:
             yield [(inode, blob) for inode, blob in files if inode is not None]
             after = listed[-1][0].id
 
-    async def _report_failed(self, failed: list[tuple[Inode, BlobRef]]) -> None:
+    def _report_failed(self, failed: list[tuple[Inode, BlobRef]], backed_up: Container[bytes]) -> None:
         """
         Report the blobs that were not restored.
 
+        :param backed_up: the digests of the files that the backup should have.
         :raises CommandFailed: the backup is damaged, or a file that is newer than the backup is lost.
         """
-        contents = [(inode.path, inode.blob, blob) for inode, blob in failed if inode.blob is not None]
-        older = await self._in_thread(self._content.should_have, [content.sha256 for _, content, _ in contents])
+        failed_ids = {blob.id for _, blob in failed}
         problems, left = {}, 0
-        for path, content, _ in contents:
-            if content.sha256 in older:
-                problems[path] = "missing or damaged in the backup"
-            elif sum(
-                each.placement != LocalPlacement(self._instance_id) for each in content.stored_blobs()
-            ) < blobs_needed(content):
-                problems[path] = "written after the backup, and lost with the disk"
+        for inode, _ in failed:
+            assert inode.blob is not None
+            usable = {each.id for each in inode.blob.stored_blobs()} - failed_ids - damaged_ids(inode)
+            if inode.blob.sha256 in backed_up:
+                problems[inode.path] = "missing or damaged in the backup"
+            elif len(usable) < blobs_needed(inode.blob):
+                problems[inode.path] = "written after the backup, and lost with the disk"
             else:
                 left += 1
         if left:

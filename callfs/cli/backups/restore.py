@@ -63,8 +63,8 @@ def restore(folder: Path, deep: bool) -> None:
     missing content that it references is restored. Deleted files do not come back. In any other case the command
     fails without changing anything. If a restore is interrupted, run it again to resume.
 
-    Exit status: 0 on success, 1 on failure, if nothing was restored or if some content is missing or damaged, 2 on
-    a usage or configuration error.
+    Exit status: 0 on success, 1 on failure, if some content is missing or damaged or if nothing was restored from
+    the backup of a single node, 2 on a usage or configuration error.
     """
     config: Config = load_configuration(config_path(), warn=False).config
 

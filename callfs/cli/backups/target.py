@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import secrets
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 
 from callfs.backends.localfs.identity import Identity, format_identity
@@ -96,14 +96,23 @@ class RestoreTarget:
                 self.lost.append(entry)
 
     def restore_from_cluster(
-        self, entries: Iterable[tuple[Inode, BlobRef]], source: ClusterContent, deep: bool
+        self,
+        entries: Iterable[tuple[Inode, BlobRef]],
+        source: ClusterContent,
+        deep: bool,
+        forms: Mapping[bytes, list[BlobRef]],
     ) -> list[tuple[Inode, BlobRef]]:
-        """Like :meth:`restore_blobs`, but return the blobs that the backup cannot provide."""
+        """
+        Like :meth:`restore_blobs`, but return the blobs that the backup cannot provide.
+
+        :param forms: other forms of the content to try, from :meth:`ClusterContent.forms_of`.
+        """
         failed = []
         for inode, blob in entries:
             if self._has(blob, deep):
                 continue
-            if source.restore(inode, blob, self._blobs):
+            assert inode.blob is not None
+            if source.restore(inode, blob, self._blobs, forms.get(inode.blob.sha256, ())):
                 self.restored.add(blob.size)
             else:
                 failed.append((inode, blob))

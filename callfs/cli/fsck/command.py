@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import secrets
 import sys
+from collections import Counter
 from collections.abc import Coroutine
 from dataclasses import astuple, dataclass, field
 from typing import Any
@@ -418,6 +419,7 @@ async def _quarantine_orphans(repair: Repair, results: Findings, force: bool) ->
 async def _remove_lost(repair: Repair, check: ConsistencyCheck, results: Findings) -> int:
     """Remove the files whose content is still lost. Return the number of findings resolved."""
     resolved = 0
+    unresolved = Counter[str | None]()  # by path; removing the file resolves these as well
     for finding in results.of(*_LOST):
         # Check again. The scan may have taken hours, and a server that restarted during it may have given wrong
         # results.
@@ -432,6 +434,12 @@ async def _remove_lost(repair: Repair, check: ConsistencyCheck, results: Finding
                 removed = await repair.remove_file(current)
             except BadRequest as error:
                 click.echo(f"kept: {error.message}")
+                continue
+            if removed is Removed.FILE:
+                resolved += unresolved.pop(current.path, 0)
+            elif removed is not None and not current.is_replaceable:
+                click.echo(f"kept {finding.path}: dropped the missing blob, but the remaining content is damaged")
+                unresolved[current.path] += 1
                 continue
             if removed is not None:
                 click.echo(_REMOVED[removed].format(path=finding.path))

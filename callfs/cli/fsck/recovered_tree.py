@@ -25,6 +25,7 @@ from callfs.errors import InvalidPath
 from callfs.fs.placement.rules import with_copies
 from callfs.ids import blob_created_at, is_blob_id
 from callfs.metadata.export.format import GarbageRecord, InodeRecord
+from callfs.metadata.storage.stored import Stored, implied_goal, with_stored
 from callfs.model import (
     DIRECTORY_MODE,
     FILE_MODE,
@@ -267,6 +268,8 @@ class RecoveredTree:
                 content_id=None if version is None else _hash_id(version.blob.id),
                 blob=None if version is None else version.blob,
             )
+            if version is not None and not version.is_intact:
+                inode = with_stored(inode, Stored(implied_goal(version.blob), tuple(sorted(version.blob.ids()))))
             yield InodeRecord(inode=inode, content=b"" if version is None else version.checksums)
         for (data,) in self._database.execute("SELECT blob FROM garbage"):
             blob = msgspec.msgpack.decode(data, type=BlobRef)

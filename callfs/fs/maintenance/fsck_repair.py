@@ -15,16 +15,7 @@ from callfs.metadata.commands import Relocate, Remove
 from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.storage.commands import MarkDamaged
-from callfs.metadata.storage.stored import recorded
-from callfs.model import (
-    ROOT_USER,
-    BlobRef,
-    DamagedShards,
-    LocalPlacement,
-    Preconditions,
-    Principal,
-    ReplicationTask,
-)
+from callfs.model import ROOT_USER, Preconditions, Principal
 from callfs.paths import is_addressable
 from callfs.telemetry.metrics import Metrics
 
@@ -106,11 +97,15 @@ class Repair:
         """
         Remove a file whose content is lost, provided that it still references the blob of the finding.
 
-        If the file has other copies or enough other shards, only the reference to the lost blob is removed, and a
-        lost shard is queued for a rebuild. Nothing is removed for a damaged shard.
+        If the file has other copies or enough other shards, only the reference to the lost blob is removed, and the
+        reconciler replaces it. Nothing is removed for a damaged shard.
+
+        A corrupt or truncated blob that the others cannot replace is only marked as damaged, because reads may
+        still assemble the file from the intact chunks of all of them.
 
         :return: the part that was removed, or ``None`` if nothing was.
-        :raises callfs.errors.BadRequest: the file is nested so deeply that an ancestor must first be moved up.
+        :raises callfs.errors.BadRequest: the blob cannot be replaced, or the file is nested so deeply that an
+            ancestor must first be moved up.
         :raises callfs.errors.CallFSError: as for :class:`callfs.metadata.commands.Remove` and
             :class:`callfs.metadata.commands.Relocate`.
         """
@@ -125,9 +120,15 @@ class Repair:
             without_blob(inode.blob, finding.blob_id),
         )
         if others is not None:
-            if recorded(inode) is not None:
-                # Without the mark, the store would refuse to lower the file's tolerance.
+            if self._metadata.supports(Feature.FORMAT_3):
+                # The mark adds the file to the layout index, lets the store lower its tolerance, and keeps other
+                # nodes from relying on this blob. An upgrade to format 3 indexes all files.
                 await self._metadata.apply(MarkDamaged(at=at, inode_id=inode.id, damaged=(finding.blob_id,)))
+            if not finding.is_replaceable and finding.kind is not FindingKind.MISSING_BLOB:
+                raise BadRequest(
+                    f"{inode.path} has no intact replacement for blob {finding.blob_id}, but may still be "
+                    "readable; download it, restore it from a backup, or delete it"
+                )
             forget = Relocate(
                 at=at,
                 principal=root,
@@ -135,7 +136,6 @@ class Repair:
                 expected_blob_ids=inode.blob.ids(),
                 blob=others,
                 garbage_not_before_at=at,
-                replicate=await self._repair_task(inode.blob, finding.blob_id),
             )
             await self._metadata.apply(forget)
             return Removed.SHARD if inode.blob.shards else Removed.COPY
@@ -153,17 +153,3 @@ class Repair:
         )
         await self._metadata.apply(remove)
         return Removed.FILE
-
-    async def _repair_task(self, blob: BlobRef, lost_id: str) -> ReplicationTask | None:
-        """
-        Return the task that rebuilds a lost shard, assigned to the node that held it.
-
-        The task is necessary because no scan detects a missing shard once its reference has been removed.
-        """
-        if not blob.shards or not self._metadata.supports(Feature.SHARDS):
-            return None
-        placement = next(shard.placement for shard in blob.shards if shard.id == lost_id)
-        if isinstance(placement, LocalPlacement):
-            return ReplicationTask(DamagedShards(), placement.instance_id)
-        nodes = sorted(instance.id for instance in await self._metadata.instances())
-        return ReplicationTask(DamagedShards(), nodes[0]) if nodes else None

@@ -1,8 +1,13 @@
 """Cluster backups of nodes that run in this process, and the blobs that they restore."""
 
 import hashlib
+import io
 import os
 import secrets
+from collections import deque
+from contextlib import redirect_stdout
+
+from twisted.internet.defer import maybeDeferred, succeed
 
 from callfs.backends.labels import ShardLabel
 from callfs.backends.localfs.labels import read_label
@@ -10,7 +15,12 @@ from callfs.cli.backups import cluster
 from callfs.cli.backups.blob_tree import BlobTree
 from callfs.cli.backups.cluster import ClusterBackup
 from callfs.cli.backups.cluster_content import ClusterContent
+from callfs.cli.backups.cluster_restore import ClusterRestore
+from callfs.cli.backups.generation import CLUSTER
+from callfs.cli.backups.inventory import Inventory
 from callfs.cli.backups.verify import verify_backups
+from callfs.cli.fsck.command import Disk, Options, Storage, check_all
+from callfs.cli.options import load_configuration
 from callfs.cli.store_job import CommandFailed
 from callfs.fs.context import StorageContext
 from callfs.fs.erasure.upload import StripeEncoder
@@ -20,10 +30,12 @@ from callfs.fs.maintenance.fsck_repair import Removed, Repair
 from callfs.fs.maintenance.garbage import GarbageQueue
 from callfs.fs.placement.rules import with_copies
 from callfs.ids import new_blob_id
-from callfs.metadata.commands import RegisterInstance
+from callfs.metadata.storage.commands import MarkDamaged
+from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import BlobRef, ErasurePlacement, LocalPlacement, Shard
 from callfs.runtime.deferreds import returns_deferred
 from tests.support.commands import Commands
+from tests.support.daemon import Daemon
 from tests.support.engine import ADMIN, HOUR_SECONDS, NODE, started
 from tests.support.nodes import NODES, SECOND, THIRD, NodesCase
 
@@ -48,8 +60,8 @@ class ClusterCase(NodesCase):
         await self.store.apply(self.make.create(path, blob=blob))
         return blob
 
-    async def put_shards(self, path, data):
-        layout, shards = ErasurePlacement(2, 1, 4096), []
+    async def put_shards(self, path, data, chunk_size=4096):
+        layout, shards = ErasurePlacement(2, 1, chunk_size), []
         encoder = StripeEncoder(layout, ())
         for index, shard in encoder.encode_stripes([data]).items():
             stored = await self.store_on(NODES[index], bytes(shard))
@@ -60,14 +72,24 @@ class ClusterCase(NodesCase):
         await self.store.apply(self.make.create(path, blob=blob, content=coded.checksums))
         return blob
 
+    async def mark(self, blob_id):
+        inode = await self.store.get_by_blob(blob_id)
+        await self.store.apply(MarkDamaged(at=0, inode_id=inode.id, damaged=(blob_id,)))
 
-class BackupTests(ClusterCase):
+    def config_of(self, node):
+        (folder := self.folder / node).mkdir(exist_ok=True)
+        daemon = Daemon(folder, {"instance_discovery": {"instance_id": node}})
+        self.addCleanup(daemon.close)
+        return load_configuration(daemon.config_path, warn=False).config
+
     async def back_up(self, set_lease=None):
         context = StorageContext(**self.parts_of(NODE), metrics=self.metrics)
         backup = ClusterBackup(context, self.backups, set_lease)
         self.generation = await backup.create()
         return backup
 
+
+class BackupTests(ClusterCase):
     def saved(self, blob):
         return self.generation / "blobs" / blob.sha256.hex()[-2:] / blob.sha256.hex()
 
@@ -193,14 +215,41 @@ class BackupTests(ClusterCase):
         await self.refused(CommandFailed, self.back_up(elsewhere))
 
 
+class LiveRestoreTests(ClusterCase):
+    async def setUp(self):
+        await super().setUp()
+        await self.back_up()
+        self.config = self.config_of(THIRD)
+        self.patch(self.store, "open", lambda importing: succeed(None))  # it is already open
+
+    async def restore(self):
+        """Restore the third node, and return the output."""
+        inventory = Inventory(self.generation, CLUSTER)
+        deque(inventory.blobs(), 0)
+        restore = ClusterRestore(self.store, maybeDeferred, self.config, self.generation, inventory)
+        with redirect_stdout(io.StringIO()) as output:
+            await restore.run(lambda: succeed(False), deep=True)
+        return output.getvalue()
+
+    async def test_content_that_changed_form(self):
+        await self.put_shards("/now-coded", b"replicated", chunk_size=2)
+        await self.put_shards("/recoded", CODED, chunk_size=3000)
+        await self.put_copies("/now-whole", CODED, THIRD)
+        assert "Recovered and verified 5 blobs" in await self.restore()
+
+    async def test_a_marked_copy_is_no_source_for_a_rebuild(self):
+        later = await self.put_copies("/later", b"later", SECOND, THIRD)
+        assert "Not restored: 1 blob written after the backup" in await self.restore()
+        await self.mark(later.id)
+        await self.refused(CommandFailed, self.restore())
+
+    async def test_an_intact_disk(self):
+        assert f"Restored node {THIRD}" in await self.restore()
+        assert f"Node {THIRD} already has all its content" in await self.restore()
+
+
 class FsckTests(ClusterCase):
-    async def put_copies(self, path, data, *nodes):
-        """Give the store its topology and default policy before the first file."""
-        for node in NODES:
-            await self.store.apply(
-                RegisterInstance(at=0, instance_id=node, root_id=node, api_endpoint="", zone=node)
-            )
-        return await super().put_copies(path, data, *nodes)
+    is_new_store = True
 
     async def findings(self, node):
         backends = {"localfs": self.disks[node]}
@@ -218,3 +267,37 @@ class FsckTests(ClusterCase):
         assert removed == {"/coded": Removed.SHARD, "/replicated": Removed.COPY, "/single": Removed.FILE}
         assert await self.read_at(NODE, "/replicated") == b"replicated"
         assert await self.read_at(NODE, "/coded") == CODED
+
+    async def remove_lost(self, node):
+        """Run a deep check that removes lost files. Return whether it succeeded, and its output."""
+        options = Options(deep=True, repair=False, remove_lost=True, adopt_root=False, force=False, backend=None)
+        storage = Storage(Disk(None, self.disks[node]), None)
+        with redirect_stdout(io.StringIO()) as output:
+            return await check_all(self.store, storage, self.config_of(node), options), output.getvalue()
+
+    async def test_damaged_copies_are_kept_if_none_is_intact(self):
+        first, second = self.replicated.copies()
+        await self.damage(self.disks[SECOND], first.id, b"Replicated")
+        await self.damage(self.disks[THIRD], second.id, b"repl")
+        await self.mark(second.id)
+        for node in (SECOND, THIRD):
+            is_clean, output = await self.remove_lost(node)
+            assert await self.blob_of("/replicated") == self.replicated
+            assert (is_clean, "1 unresolved" in output) == (False, True)
+        assert damaged_ids(await self.store.get("/replicated")) == {first.id, second.id}
+
+    async def test_a_missing_copy_whose_other_copy_is_marked(self):
+        first, second = self.replicated.copies()
+        for node, copy in ((SECOND, first), (THIRD, second)):
+            await self.disks[node].inner.delete(copy.id)
+            await self.mark(copy.id)
+        is_clean, output = await self.remove_lost(SECOND)
+        assert (is_clean, "another copy" in output) == (False, False)
+        is_clean, output = await self.remove_lost(THIRD)
+        assert (is_clean, "removed /replicated" in output) == (True, True)
+
+    async def test_all_copies_missing_on_one_node(self):
+        for copy in (await self.put_copies("/twice", b"twice", SECOND, SECOND)).copies():
+            await self.disks[SECOND].inner.delete(copy.id)
+        is_clean, output = await self.remove_lost(SECOND)
+        assert (is_clean, "removed /twice" in output) == (True, True)

@@ -11,7 +11,8 @@ from callfs.fs.maintenance.orphans import Sweep
 from callfs.fs.settings import JanitorSettings
 from callfs.metadata.export.copy_store import Import
 from callfs.metadata.export.format import Record, Tally
-from callfs.model import BlobPlacement, DamagedShards, LocalPlacement, S3Placement
+from callfs.metadata.storage.layout import index_record
+from callfs.model import BlobPlacement, LocalPlacement, S3Placement
 from tests.fs.test_coded_content import CHUNK, CODED, CONTENT, CodedCase
 from tests.support.coded_files import content_of, put_coded
 from tests.support.engine import DAY_SECONDS, NODE
@@ -77,8 +78,7 @@ class TestCodedFiles(NodesCase):
             assert removed is (Removed.SHARD if number < 2 else Removed.FILE)
             if number < 2:
                 assert await self.contents() == FILES
-                (order,) = await self.store.replications(self.now(), NODE)
-                assert order.order.target == DamagedShards()
+                assert index_record(await self.store.get("/d/1")) is not None
         assert await self.store.get("/d/1") is None
 
     async def test_sweep(self) -> None:

@@ -13,6 +13,9 @@ from callfs.fs.maintenance import fsck
 from callfs.fs.maintenance.fsck import ConsistencyCheck, Finding, FindingKind, Progress
 from callfs.fs.maintenance.fsck_repair import Removed, Repair, TooManyOrphans
 from callfs.metadata.commands import DropGarbage
+from callfs.metadata.storage.layout import index_record
+from callfs.model import LocalPlacement
+from tests.support.coded_files import put_coded
 from tests.support.commands import Commands
 from tests.support.engine import ADMIN, ALICE, HOUR_SECONDS, NODE, EngineCase, Feed, started, upload
 from tests.support.memory_backend import MemoryBackend
@@ -261,6 +264,15 @@ class TestRepair(FsckCase):
         await self.repair().quarantine(found, examined=16, force=True)
         assert await self.findings() == []
 
+    async def test_a_file_that_loses_a_shard_is_indexed(self) -> None:
+        """The reconciler finds files only through the layout index."""
+        await put_coded(self.store, lambda _: self.backend, "/f", b"coded", [LocalPlacement(NODE)] * 6, self.now())
+        inode = await self.store.get("/f")
+        assert index_record(inode) is None
+        await self.backend.inner.delete(inode.blob.shards[0].id)
+        assert await self.repair().remove_file(await self.only_finding()) is Removed.SHARD
+        assert index_record(await self.store.get("/f")) is not None
+
     async def test_remove_file(self) -> None:
         """A file whose bytes are lost is removed when that is asked for."""
         await self.backend.inner.delete(await self.blob_id("/a"))
@@ -410,7 +422,7 @@ class TestSeveralBackends(NodesCase):
         copies = (await self.blob_of("/f")).copies()
         repair = Repair(metadata=self.store, backends={}, now=self.now, metrics=self.metrics)  # type: ignore[arg-type]
         finding = Finding(
-            kind=FindingKind.MISSING_BLOB, detail="lost", path="/f", blob_id=copies[0].id, backend="localfs"
+            kind=FindingKind.MISSING_BLOB, detail="lost", path="/f", blob_id=copies[0].id, is_replaceable=True
         )
         assert await repair.remove_file(finding) is Removed.COPY
         assert await self.places_of("/f") == [S3]
