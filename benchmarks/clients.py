@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import mmap
 import re
 import select
 import socket
@@ -43,7 +44,7 @@ def send_request(server: Server, method: str, target: str, body: bytes = b"", he
 
 def download(server: Server, target: str, size: int) -> float:
     """Download a file and return the throughput in bytes per second."""
-    buffer = bytearray(_BUFFER_BYTES)
+    buffer = mmap.mmap(-1, _BUFFER_BYTES)  # the kernel copies into unaligned memory much more slowly on some CPUs
     with server.connect() as connection:
         started = time.perf_counter()
         connection.sendall(server.head("GET", target, "Connection: close\r\n"))

@@ -502,6 +502,10 @@ class BlobMissing(Exception):
     """The backend has no blob with the requested ID."""
 
 
+class OutOfResources(PeerUnavailable):
+    """A read failed for lack of memory or file descriptors, which says nothing about the blob."""
+
+
 class BlobDamaged(PeerUnavailable):
     """The requested part of a blob does not match its checksum or is cut off. Another copy may be intact."""
 

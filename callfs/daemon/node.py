@@ -325,6 +325,7 @@ def build(
         changes,
         authenticator,
     )
+    resources.append(NodeResource(filesystem, store, partial(read_cluster, storage), reconciler.retry_now))
     resources.append(RedundancyResource(storage, monitor, reconciler, scrubber))
     resources.append(
         ClusterResource(membership.raft, membership.tick_seconds) if membership else ClusterResource(None)
@@ -418,7 +419,6 @@ def _resources(
         InternalBlobResource(
             None if disk is None else disk.blobs, instance_id, storage.jobs, config.integrity.verify_reads
         ),
-        NodeResource(filesystem, storage.metadata, partial(read_cluster, storage)),
     ]
     # The web UI is not an API and WebDAV has its own specification, so the OpenAPI description omits both.
     web_ui = WebUIResource(link_files() | (page_files() if config.server.page else {}))

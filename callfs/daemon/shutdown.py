@@ -60,12 +60,16 @@ class Shutdown:
         # Uploads that were complete when their client disconnected may still be committing.
         await self._run_step("uploads", lambda: Deferred.fromCoroutine(node.filesystem.wait_for_background_tasks()))
         await self._run_step("upload maintenance", node.filesystem.uploads.stop)
-        if heartbeat is not None:
-            await self._run_step("the heartbeat", heartbeat.stopService)
-        await self._run_step("the redundancy monitor", node.monitor.stopService)
-        await self._run_step("the scrubber", node.scrubber.stopService)
-        await self._run_step("the reconciler", node.reconciler.stopService)
-        await self._run_step("the janitor", node.janitor.stopService)
+        jobs = {
+            "the heartbeat": heartbeat,
+            "the redundancy monitor": node.monitor,
+            "the scrubber": node.scrubber,
+            "the reconciler": node.reconciler,
+            "the janitor": node.janitor,
+        }
+        # Together, because each may have to wait for an unavailable store.
+        steps = [self._run_step(name, job.stopService) for name, job in jobs.items() if job is not None]
+        await gatherResults([Deferred.fromCoroutine(step) for step in steps])
         if node.disk is not None:
             node.disk.watch.stopService()
         for backend in (node.disk, node.bucket):

@@ -701,7 +701,11 @@ class RegisterInstance(Command[None], frozen=True, kw_only=True, tag="register_i
         return Feature.BASIC if self.zone is self.report is msgspec.UNSET else Feature.FORMAT_3
 
     def locks(self) -> tuple[str, ...]:
-        return (f"instance {self.instance_id}",)
+        # A node that is starting may change the topology, which must not overlap the writes that have read it.
+        is_starting = isinstance(self.zone, str) and not (
+            isinstance(self.report, NodeReport) and self.report.is_checked
+        )
+        return (f"instance {self.instance_id}", *([paths.ROOT] if is_starting else []))
 
 
 class MarkDraining(Command[Purged], frozen=True, kw_only=True, tag="mark_draining"):

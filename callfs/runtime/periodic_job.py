@@ -111,6 +111,11 @@ class PeriodicJob:
             return succeed(None)
         return self._run_lock.run(self._run)
 
+    @property
+    def is_busy(self) -> bool:
+        """Whether a run is in progress."""
+        return self._run_lock.locked
+
     def should_stop(self) -> bool:
         """Return whether a long run should stop. Runs call this between steps, and each call counts as progress."""
         self._reset_watchdog()

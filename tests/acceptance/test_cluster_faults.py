@@ -39,8 +39,7 @@ SMALL_BUFFER_BYTES = 64 * 1024
 def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Three nodes; with Redis, because a node that dies there leaves locks behind."""
     with running_cluster(tmp_path_factory.mktemp("faults"), "redis", settings=SETTINGS) as cluster:
-        done = callfs("policy", "set", "/", "--survive", "0", "-c", str(cluster.nodes[0].config_path))
-        assert done.returncode == 0, done.stdout + done.stderr
+        cluster.nodes[0].keep_single_copies()
         yield cluster
         for node in cluster.nodes:
             is_sound(node)

@@ -84,6 +84,7 @@ def test_server_comes_later(start_daemon: StartDaemon, server: MetadataServer) -
     assert "waiting for the metadata store" in daemon.log_text()
     server.start()
     assert daemon.wait_ready(10)
+    daemon.keep_single_copies()
     assert client.put(f"/{secrets.token_hex(6)}/f", b"x").status == 201
     silent_about(daemon, server.password)
 
@@ -123,6 +124,7 @@ def test_stop_without_server(start_daemon: StartDaemon, server: MetadataServer, 
     """SIGTERM ends a daemon within ``shutdown_timeout`` although changes wait for a server that is gone."""
     server.start()
     daemon = start_daemon(settings(server))
+    daemon.keep_single_copies()  # the nodes of earlier tests are still registered
     home = daemon.client().made(f"/{secrets.token_hex(6)}")
     daemon.client().stored(f"{home}/before")
     if state == "paused":

@@ -243,8 +243,11 @@ def test_a_node_is_lost(request: pytest.FixtureRequest, tmp_path: Path, kind: st
         else running_cluster(tmp_path, kind, settings=coding)
     )
 
+    def status(node: Daemon):
+        return callfs("erasure", "status", "-c", str(node.config_path))
+
     def is_whole(node: Daemon) -> bool:
-        return callfs("erasure", "status", "-c", str(node.config_path)).returncode == 0
+        return status(node).stdout.endswith(" erasure-coded files, 0 with missing shards.\n")
 
     with running as cluster:
         for node in cluster.nodes:
@@ -257,5 +260,8 @@ def test_a_node_is_lost(request: pytest.FixtureRequest, tmp_path: Path, kind: st
                 victim.kill()
             shutil.rmtree(victim.root)
             eventually(lambda: is_whole(first), within_seconds=90)
+        at_risk = status(first)  # six shards on two nodes cannot survive the loss of either
+        assert at_risk.returncode == 1
+        assert "at risk" in at_risk.stderr
         for number in range(4):
             assert second.client().content(f"/{number}") == CONTENT[number:]

@@ -110,6 +110,7 @@ def nodes(tier: Tier, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Clus
             for own in (BACKGROUND | SEVERAL, BACKGROUND, SYNCHRONOUS | SEVERAL, DISKLESS):
                 cluster.add_node(own)
             cluster.start()
+            cluster.nodes[0].keep_single_copies()
             yield cluster
         finally:
             cluster.close()
@@ -247,8 +248,8 @@ class TestInTheBackground:
 
     def test_owner_killed(self, cluster: Cluster, clients: list[Client], tier: Tier, home: str) -> None:
         """
-        While the node is down that has them, files with a copy in S3 are read, copied, linked, renamed and removed
-        through every other node; only replacing them has to wait. When it is back, all is as it was left.
+        While the node is down that has them, files with a copy in S3 are read, copied, linked, replaced, renamed
+        and removed through every other node. When it is back, all is as it was left.
         """
         contents = {f"{home}/{number}": fresh() for number in range(5)}
         for path, content in contents.items():
@@ -266,7 +267,7 @@ class TestInTheBackground:
         with WebSocket(others[2], websocket_target(first)) as connection:
             frames, code = connection.receive_all()
         assert (b"".join(frame.payload for frame in frames), code) == (content, 1000)
-        others[0].put(first, b"new").refused(503, "PEER_UNAVAILABLE")
+        assert others[0].put(first, b"other").status == 200
         for client, path in zip(others, [*contents][1:4], strict=True):
             assert client.delete(path).status == 204
         assert others[2].patch(f"{home}/4", name="renamed").status == 200

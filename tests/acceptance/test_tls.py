@@ -143,6 +143,7 @@ def test_nodes(tmp_path: Path) -> None:
             node.write_config({"backend": {"internal_proxy_ca_file": str(trusted)}})
         try:
             cluster.start()
+            cluster.nodes[0].keep_single_copies()
             first, second, third = cluster.clients()
             first.stored("/first", CONTENT)
             third.stored("/third", CONTENT)

@@ -113,6 +113,11 @@ class StorageContract(Format3Tests):
         await self.join("c")
         await self.apply(self.put_copies("/f", A, C))
 
+    async def test_a_forgotten_node_cannot_publish_a_guess(self):
+        await self.join("ab")
+        await self.apply(ForgetInstance(at=2, instance_id="b"))
+        await self.refused(replace(self.put_copies("/f", B), is_guess=True), ContentMoved)
+
     async def test_a_relocation_never_lowers_the_tolerance_below_the_target(self):
         await self.join()
         inode = (await self.apply(self.put_copies("/f", A, B))).inode

@@ -47,8 +47,9 @@ class TestTakingDown(SynchronousTestCase):
             filesystem=SimpleNamespace(
                 wait_for_background_tasks=uploads, uploads=SimpleNamespace(stop=self.step("unfinished uploads"))
             ),
-            shard_services=(SimpleNamespace(stopService=self.step("shards")),),
-            replicator=SimpleNamespace(stopService=self.step("replicator")),
+            monitor=SimpleNamespace(stopService=self.step("monitor")),
+            scrubber=SimpleNamespace(stopService=self.step("scrubber")),
+            reconciler=SimpleNamespace(stopService=self.step("reconciler")),
             janitor=SimpleNamespace(stopService=self.step("janitor")),
             disk=SimpleNamespace(
                 blobs=place("localfs"),
@@ -74,13 +75,13 @@ class TestTakingDown(SynchronousTestCase):
         """Everything ends in the order of who needs whom, nothing is cut, and no timer stays."""
         self.successResultOf(self.begin())
         before = ("processes", "site", "changes", "transfers", "metrics site", "settled", "unfinished uploads")
-        care = ("presence", "shards", "replicator", "janitor")
+        care = ("presence", "monitor", "scrubber", "reconciler", "janitor")
         assert tuple(self.done) == (*before, *care, "localfs", "s3", "peers", "locks", "store", "unlock", "pools")
         assert self.clock.getDelayedCalls() == []
 
     def test_everything_hangs(self) -> None:
         """When the time is over all is cut; a second later nothing is waited for, and the rest is closed."""
-        hanging = ("settled", "presence", "shards", "replicator", "janitor", "localfs", "s3", "peers", "locks")
+        hanging = ("settled", "presence", "scrubber", "reconciler", "janitor", "localfs", "s3", "peers", "locks")
         self.answers = {name: Deferred() for name in hanging}
         with capturedLogs() as events:
             ending = self.begin()
@@ -94,6 +95,14 @@ class TestTakingDown(SynchronousTestCase):
             self.successResultOf(ending)
         assert self.done[-3:] == ["store", "unlock", "pools"]
         assert len([event for event in events if event.get("event") == "stop_cut"]) == len(hanging)
+
+    def test_jobs_stop_together(self) -> None:
+        """A job that waits for the store does not delay the others, but the store stays open for it."""
+        self.answers = {"presence": Deferred()}
+        ending = self.begin()
+        assert self.done[-1] == "janitor"
+        self.answers["presence"].callback(None)
+        self.successResultOf(ending)
 
     def test_cutting_helps(self) -> None:
         """What only waited for S3 ends by itself when that is cut, and is waited for."""

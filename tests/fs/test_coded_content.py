@@ -224,11 +224,11 @@ class TestMoving(CodedCase):
                 assert len(ids & stored) == len([each for each in inode.blob.stored_blobs() if each.id in ids])
 
     async def test_a_shard_that_is_given_up(self) -> None:
-        """What can't be written while a file is brought into shards is made later."""
+        """If a node fails while a file is being coded, the others take its shards until it is back."""
         await self.put_at(NODE, "/f", CONTENT)
         self.disks[SECOND].steps.fail("commit", PeerUnavailable("gone"))
         await self.move_at(NODE, "/f", "/f", backend="erasure")
-        assert len(await self.shards_of("/f")) == 5
+        assert await self.layout_of("/f") == {NODE: 3, THIRD: 3}
         await self.reconcile()
         assert await self.layout_of("/f") == dict.fromkeys(NODES, 2)
 

@@ -8,13 +8,14 @@ from pathlib import Path
 
 import msgspec
 
-from callfs.backends.interfaces import IBlobBackend, IBlobReader
+from callfs.backends.interfaces import IBlobReader
 from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.errors import ContentLost, PeerUnavailable
 from callfs.fs.content import verified
 from callfs.fs.content.read import AllCopiesMissing, open_blob
 from callfs.fs.content.verified import verify_blob
 from callfs.fs.context import StorageContext
+from callfs.fs.placement.copy_blob import copy_blob
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import BlobRef, S3Placement
 from callfs.runtime.threads import SynchronousRunner
@@ -44,10 +45,13 @@ class CopiesCase(NodesCase):
         self.blob = msgspec.structs.replace(self.copies[0], replicas=tuple(self.copies[1:]))
         return [blob_path(root, copy.id) for root, copy in zip(self.roots, self.copies, strict=False)]
 
-    async def open(self, marked: tuple[str, ...] = (), **settings: bool) -> IBlobReader:
-        backends: dict[str, IBlobBackend] = dict(zip(("localfs", "s3"), self.places, strict=True))
+    def context_for(self, **settings):
+        backends = dict(zip(("localfs", "s3"), self.places, strict=True))
         parts = self.parts_of(NODE) | {"backends": backends, "settings": self.settings(NODE, **settings)}
-        reader = await open_blob(StorageContext(**parts, metrics=self.metrics), "/f", self.blob, marked)
+        return StorageContext(**parts, metrics=self.metrics)
+
+    async def open(self, marked: tuple[str, ...] = (), **settings: bool) -> IBlobReader:
+        reader = await open_blob(self.context_for(**settings), "/f", self.blob, marked)
         self.addCleanup(reader.close)
         return reader
 
@@ -224,6 +228,12 @@ class TestWithoutSidecar(CopiesCase):
         assert await (await self.open()).read(5, 5) == DATA[5:10]
         await self.refused(PeerUnavailable, (await self.open(strict_integrity=True)).read(0, 5))
         assert await self.download(strict_integrity=True) == DATA
+
+    async def test_strict_does_not_block_a_repair(self):
+        await self.store_old()
+        context = self.context_for(strict_integrity=True)
+        copied = await copy_blob(context, "/f", self.blob, self.on(NODE))
+        assert copied.blob.sha256 == self.blob.sha256
 
     async def test_marked_copy_serves_no_range(self) -> None:
         """Otherwise a client could resume an aborted download and complete the damaged file."""

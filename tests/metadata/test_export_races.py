@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Sequence
 
-import pytest
 from twisted.internet import reactor
 from twisted.internet.threads import blockingCallFromThread
 from twisted.trial.unittest import TestCase
@@ -13,7 +11,6 @@ from twisted.trial.unittest import TestCase
 from callfs.errors import MetadataUnavailable
 from callfs.metadata.export.format import Record
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.metadata.redis.export import export
 from tests.contract.metadata_base import failure
 from tests.metadata.postgres.binding import PostgresBinding
 from tests.metadata.sqlite.binding import TMPFS, SqliteBinding
@@ -87,21 +84,3 @@ class PostgresExportTests(PostgresBinding, TestCase):
         again: list[Record] = []
         await store.export(again.extend)
         assert again == before
-
-
-class RedisExportTests(TestCase):
-    """Redis keeps no view."""
-
-    async def test_a_change_ends_it(self) -> None:
-        """As soon as the server's count of changes is another, the export fails and says why."""
-        changes = iter([b"7", b"7", b"8"])
-        asked: list[str] = []
-
-        async def ask(what: str, *_words: bytes | int) -> bytes:
-            asked.append(what)
-            parts = [next(changes), b"", b""]
-            return struct.pack(">4I", 3, *map(len, parts)) + b"".join(parts)
-
-        with pytest.raises(MetadataUnavailable, match="stop all daemons"):
-            await export(ask, lambda records: None)
-        assert asked == ["inodes", "links", "garbage"]

@@ -186,6 +186,11 @@ class Daemon:
         """The API's address as a URL."""
         return f"{'https' if self.secure else 'http'}://{self.host}:{self.port}"
 
+    def keep_single_copies(self) -> None:
+        """Turn off the replicas of a new cluster, so that a file depends only on the node that received it."""
+        done = callfs("policy", "set", "/", "--survive", "0", "-c", str(self.config_path))
+        assert done.returncode == 0, done.stdout + done.stderr
+
     def client(self, user: str | None = "alice", **options: Any) -> Client:
         """A client of that user; None is nobody."""
         key = None if user is None else self.keys[user]

@@ -43,7 +43,7 @@ class NodeSiteCase(NodesCase):
         context = self.context_of()
         monitor = Monitor(context, self.reconciler, lambda: None)
         await self.serve(
-            NodeResource(self.filesystem, metadata, partial(read_cluster, context)),
+            NodeResource(self.filesystem, metadata, partial(read_cluster, context), self.reconciler.retry_now),
             RedundancyResource(context, monitor, self.reconciler, self.make_scrubber()),
         )
 

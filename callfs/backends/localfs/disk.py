@@ -9,6 +9,7 @@ from pathlib import Path
 
 from twisted.logger import Logger
 
+from callfs.backends.interfaces import OutOfResources
 from callfs.backends.localfs.reservations import ReservationTable
 from callfs.errors import CallFSError, InsufficientStorage, InternalError, PayloadTooLarge, PeerUnavailable
 from callfs.runtime.disk_space import describe_free_space, is_disk_full_error
@@ -106,7 +107,8 @@ class FreeSpace:
 def translate_read_error(error: OSError, operation: str, path: str) -> CallFSError:
     """Log a failed read, and return the error to raise to the caller."""
     _log_error(error, operation, path)
-    return PeerUnavailable("The content is temporarily unreadable.")
+    is_exhausted = error.errno in (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
+    return (OutOfResources if is_exhausted else PeerUnavailable)("The content is temporarily unreadable.")
 
 
 def _log_error(error: OSError, operation: str, path: str, more: str = "") -> None:

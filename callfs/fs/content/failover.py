@@ -31,6 +31,7 @@ from callfs.fs.content.one_copy import open_copy, report_corrupt
 from callfs.fs.content.verified import CopyReader, store_sidecar
 from callfs.fs.context import StorageContext
 from callfs.fs.erasure.reader import HEDGE_DELAY_SECONDS, S3_HEDGE_DELAY_SECONDS
+from callfs.fs.redundancy.marks import log_corrupt
 from callfs.model import BlobRef, LocalPlacement, S3Placement
 from callfs.runtime.deferreds import Signal, is_settled, returns_deferred
 
@@ -168,12 +169,14 @@ class FailoverReader:
         self._prepared = 0, b""
         self._closed = False
 
-    async def open(self) -> None:
+    async def open(self, is_whole: bool = False) -> None:
         """
         Open the first available copy. Call this first.
 
+        :param is_whole: whether the caller will read everything in order, without calling :meth:`prepare`.
         :raises NoCopy: no copy could be opened.
         """
+        self._is_full_download = is_whole
         copy, _ = await first_success(self._context, self._blob, self._copies, self._reader_of)
         self._prefer(copy)
 
@@ -270,9 +273,12 @@ class FailoverReader:
                 storing = store_sidecar(context.own_backend(copy.placement), copy, in_flight.hasher.sidecar())
                 context.background.run(storing)
             return
-        for copy in in_flight.sources.values():
-            report_corrupt(context, self._path, copy)
-        self._marked.update(in_flight.sources)
+        copy, *others = in_flight.sources.values()
+        if others:  # only the scrubber can tell which of them is damaged
+            log_corrupt(context.metrics, self._path, self._blob)
+            raise self._unavailable_error()
+        report_corrupt(context, self._path, copy)
+        self._marked.add(copy.id)
         raise self._lost_error() if self._is_every_copy_marked else self._unavailable_error()
 
     async def _read_range(self, offset: int, end: int) -> bytes:

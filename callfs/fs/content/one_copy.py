@@ -22,7 +22,7 @@ from callfs.fs.content.inline import open_inline_content
 from callfs.fs.content.verified import CopyReader, local_checksums, read_whole, stored_checksums
 from callfs.fs.context import StorageContext
 from callfs.fs.erasure.content import open_coded
-from callfs.fs.redundancy.marks import report_damaged
+from callfs.fs.redundancy.marks import log_corrupt, report_damaged
 from callfs.model import BlobRef, ErasurePlacement, InlinePlacement, LocalPlacement, S3Placement
 from callfs.runtime.deferreds import is_settled, release_if_cancelled, returns_deferred, with_timeout
 
@@ -142,11 +142,5 @@ def _check_size(context: StorageContext, path: str, copy: BlobRef, reader: IBlob
 
 def report_corrupt(context: StorageContext, path: str, copy: BlobRef) -> None:
     """Log, count and mark a copy whose content does not match its checksums."""
-    context.metrics.error("engine", "blob_checksum_mismatch")
-    _log.critical(
-        "blob {blob_id} of {path} is corrupt: its checksum does not match",
-        event="blob_checksum_mismatch",
-        path=path,
-        blob_id=copy.id,
-    )
+    log_corrupt(context.metrics, path, copy)
     report_damaged(context, [copy.id])

@@ -13,10 +13,13 @@ from callfs.fs.content.failover import FailoverReader, NoCopy, first_success, pe
 from callfs.fs.content.one_copy import is_intact_content
 from callfs.fs.content.one_copy import open_copy as open_copy
 from callfs.fs.context import FileContext, StorageContext
+from callfs.fs.placement.cluster_state import recent_root
 from callfs.fs.placement.rules import backend_type, read_sources
 from callfs.fs.types import OpenFile
 from callfs.metadata.interfaces import StoredFile
+from callfs.metadata.storage.layout import location_of
 from callfs.metadata.storage.stored import damaged_ids
+from callfs.metadata.storage.topology import topology_of
 from callfs.model import BlobRef, Inode, LocalPlacement, Principal, S3Placement
 from callfs.permissions import may_read
 from callfs.runtime.deferreds import is_settled, returns_deferred, with_timeout
@@ -44,12 +47,15 @@ def readable_copies(context: StorageContext, blob: BlobRef) -> tuple[BlobRef, ..
     return read_sources(blob, context.settings.instance_id, context.backends)
 
 
-async def open_blob(context: StorageContext, path: str, blob: BlobRef, marked: Collection[str] = ()) -> IBlobReader:
+async def open_blob(
+    context: StorageContext, path: str, blob: BlobRef, marked: Collection[str] = (), is_whole: bool = False
+) -> IBlobReader:
     """
     Open the first available copy of a blob.
 
     :param path: the file's path, for logging.
     :param marked: the IDs of the copies that are marked as damaged. They are tried last.
+    :param is_whole: whether the caller will read everything in order, so that the SHA-256 can verify it.
     :return: a reader that verifies the content, and fails over to the other copies.
     :raises AllCopiesMissing: every copy is known to be missing, or damaged as a whole.
     :raises Unreadable: no copy could be opened within ``file_op_timeout``.
@@ -58,7 +64,7 @@ async def open_blob(context: StorageContext, path: str, blob: BlobRef, marked: C
     try:
         if not blob.replicas and not _is_chunked(blob):
             return await open_copy(context, path, blob, timeout_seconds)
-        opening = _open_any_copy(context, path, blob, marked)
+        opening = _open_any_copy(context, path, blob, marked, is_whole)
         if not is_settled(opening):
             opening = with_timeout(opening, timeout_seconds, context.clock, Unreadable)
         return await opening
@@ -77,21 +83,35 @@ def _is_chunked(blob: BlobRef) -> bool:
 
 
 @returns_deferred
-async def _open_any_copy(context: StorageContext, path: str, blob: BlobRef, marked: Collection[str]) -> IBlobReader:
-    def rank(copy: BlobRef) -> tuple[bool, bool]:
-        peer = peer_of(context, copy)
-        return copy.id in marked, peer is not None and context.peers.is_suspected(peer)
-
-    copies = sorted(readable_copies(context, blob), key=rank)
+async def _open_any_copy(
+    context: StorageContext, path: str, blob: BlobRef, marked: Collection[str], is_whole: bool
+) -> IBlobReader:
+    copies = await _ranked_copies(context, blob, marked)
     if _is_chunked(blob):
         failover = FailoverReader(context, path, blob, copies, marked)
-        await failover.open()
+        await failover.open(is_whole)
         return failover
     timeout_seconds = context.settings.file_op_timeout_seconds
     _, reader = await first_success(
         context, blob, copies, lambda copy: open_copy(context, path, copy, timeout_seconds)
     )
     return reader
+
+
+async def _ranked_copies(context: StorageContext, blob: BlobRef, marked: Collection[str]) -> list[BlobRef]:
+    """Return the readable copies: intact and responsive ones first, and among those the nearest."""
+    copies, own_id = readable_copies(context, blob), context.settings.instance_id
+    near = {own_id}
+    if len(copies) > 1 and location_of(copies[0]) != own_id:
+        topology = topology_of(await recent_root(context))
+        near = {node for node, zone in topology.zones.items() if zone == topology.zone_of(own_id)}
+
+    def rank(copy: BlobRef) -> tuple[bool, bool, bool]:
+        peer = peer_of(context, copy)
+        is_suspected = peer is not None and context.peers.is_suspected(peer)
+        return copy.id in marked, is_suspected, location_of(copy) not in near
+
+    return sorted(copies, key=rank)
 
 
 MAX_LOOKUP_ATTEMPTS = 8

@@ -370,7 +370,7 @@ class _Write(msgspec.Struct, frozen=True):
         opening = (
             open_coded(context, self.path, blob, content.checksums)
             if blob.shards
-            else open_blob(context, self.path, blob)
+            else open_blob(context, self.path, blob, is_whole=True)
         )
         try:
             with closing(await opening) as reader:

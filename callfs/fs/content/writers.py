@@ -16,9 +16,9 @@ from twisted.python.failure import Failure
 
 from callfs.backends.interfaces import Hasher, IStagedBlob
 from callfs.errors import InsufficientStorage, InternalError, PeerUnavailable
-from callfs.fs.content.read import Unreadable
+from callfs.fs.content.read import AllCopiesMissing, Unreadable
 from callfs.fs.context import StorageContext
-from callfs.fs.placement.copy_blob import NewContent, begin_blob, copy_blob
+from callfs.fs.placement.copy_blob import CorruptSource, NewContent, begin_blob, copy_blob
 from callfs.fs.placement.discard import abandon, discard_all
 from callfs.fs.placement.new_content import CopiesPlan, ShardsPlan
 from callfs.fs.placement.rules import with_copies
@@ -29,6 +29,10 @@ from callfs.model import BlobRef
 from callfs.runtime.deferreds import returns_deferred
 
 _log = Logger()
+
+
+class _SourceDamaged(InternalError):
+    """The committed copies failed verification while they were read for another one."""
 
 
 class CopyWriter:
@@ -61,6 +65,9 @@ class CopyWriter:
         """Raise the error for the client if the remaining locations cannot provide the minimum."""
         if BUCKET in self._failures:
             self._failures[BUCKET].raiseException()
+        for failure in self._failures.values():
+            if failure.check(_SourceDamaged):
+                failure.raiseException()
         plan = self._plan
         if len({*used, *self.next_locations(used)} - {BUCKET}) >= plan.min_copies:
             return
@@ -96,7 +103,7 @@ class CopyWriter:
                 results[location] = outcome
                 continue
             self._failures[location] = outcome
-            if len(plan.nodes) > 1 and not outcome.check(CancelledError):
+            if len(plan.nodes) > 1 and not outcome.check(CancelledError, _SourceDamaged):
                 _log.warn(
                     "a copy of {path} can't be written to {place}: {reason}",
                     event="copy_given_up",
@@ -131,6 +138,8 @@ class CopyWriter:
     async def _copy_to(self, location: str, copies: Sequence[BlobRef]) -> BlobRef:
         try:
             return (await copy_blob(self._context, self._path, with_copies(copies), placement_at(location))).blob
+        except (CorruptSource, AllCopiesMissing):
+            raise _SourceDamaged(f"the new content of {self._path} was damaged on disk; upload it again") from None
         except Unreadable as error:
             raise PeerUnavailable(f"the new content of {self._path} cannot be read back: {error.reason}") from None
 

@@ -13,10 +13,11 @@ from callfs.fs.content.write import create_command_factory, create_file, put_com
 from callfs.fs.content.write_checks import check_create, check_put
 from callfs.fs.content.writers import CopyWriter
 from callfs.fs.context import FileContext
-from callfs.fs.placement.copy_blob import NewContent, iter_chunks, report_damage
+from callfs.fs.placement.copy_blob import NewContent, iter_chunks
 from callfs.fs.placement.discard import discard
 from callfs.fs.placement.new_content import CopiesPlan, may_be_inline, plan_blob
 from callfs.fs.placement.rules import backend_type
+from callfs.fs.redundancy.marks import log_corrupt
 from callfs.fs.types import Coding, ExpectedDigest, OpenFile, Upload
 from callfs.ids import new_blob_id
 from callfs.metadata.commands import Written
@@ -68,6 +69,8 @@ async def _copy_natively(
     """Copy natively if source and destination share a backend that supports it. Otherwise return ``None``."""
     inode = await stat(context, principal, source)
     blob = require_blob(inode)
+    if blob.replicas:
+        return None  # a native copy is unverified, so it could inherit damage that another copy does not have
     mode = await _mode_of_copy(context, inode, path)
     upload = _make_upload(inode, iter_chunks(ContentReader(b"")), mode, preconditions, backend, coding)
     upload, chain, existing = await (check_put if replace else check_create)(context, principal, path, upload)
@@ -124,7 +127,7 @@ async def _copy_by_streaming(
             upload = _make_upload(inode, body, mode, preconditions, backend, coding)
             return await write(context, principal, path, upload, inode.content_id)
     except ChecksumMismatch:
-        report_damage(context.metrics, inode.path, require_blob(inode))
+        log_corrupt(context.metrics, inode.path, require_blob(inode))
         raise PeerUnavailable(f"the content of {inode.path} is corrupt") from None
 
 

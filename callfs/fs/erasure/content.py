@@ -61,7 +61,9 @@ async def begin_coded(
     placements = [placement_at(location) for location in targets.locations]
     release_slot = await _acquire_s3_slot(context) if S3Placement() in placements else do_nothing
     shard_size = None if declared_size is None else Stripes(placement, declared_size).shard_size
-    staged = StagedShards(BackendShardStorage(context), placement.data_shards, context, targets.topology)
+    staged = StagedShards(
+        BackendShardStorage(context), placement.data_shards, context, targets.topology, targets.failures
+    )
     try:
         await staged.stage(range(placement.total_shards), placements, declared_size=shard_size)
     except BaseException:
@@ -137,7 +139,9 @@ async def rebuild_shards(
     context: StorageContext, inode: Inode, targets: Mapping[int, str], failures: dict[str, CallFSError]
 ) -> tuple[Shard, ...]:
     """
-    Rebuild shards of a file in the given locations. See :func:`callfs.fs.erasure.rebuild.rebuild`.
+    Rebuild shards of a file in all of the given locations, or in none.
+
+    See :func:`callfs.fs.erasure.rebuild.rebuild`.
 
     :param failures: receives the error of each location that failed.
     :raises callfs.errors.Conflict: the file's content has been replaced.
@@ -156,15 +160,8 @@ async def rebuild_shards(
         on_damaged=partial(_report_damaged, context, inode.path),
     )
     content = CodedContent(placement=blob.placement, size=blob.size, shards=blob.shards, checksums=checksums)
-    staged = StagedShards(storage, 1, context)
-    try:
-        return await rebuild(
-            access, content, {index: placement_at(each) for index, each in targets.items()}, staged
-        )
-    finally:
-        for location in set(targets.values()):
-            if isinstance(error := staged.failed_placements.get(placement_at(location)), CallFSError):
-                failures[location] = error
+    staged = StagedShards(storage, 1, context, failures=failures)
+    return await rebuild(access, content, {index: placement_at(each) for index, each in targets.items()}, staged)
 
 
 def _report_damaged(context: StorageContext, path: str, shards: Collection[Shard]) -> None:

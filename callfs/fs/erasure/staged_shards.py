@@ -16,6 +16,7 @@ from callfs.fs.erasure.interfaces import ShardStorage
 from callfs.fs.erasure.placement import spread
 from callfs.fs.placement.discard import abandon
 from callfs.fs.placement.stalls import gather_outcomes, raise_if_cancelled
+from callfs.metadata.storage.layout import BUCKET
 from callfs.metadata.storage.topology import NO_TOPOLOGY, Topology
 from callfs.model import BlobPlacement, LocalPlacement, Shard
 from callfs.runtime.deferreds import returns_deferred
@@ -32,6 +33,7 @@ class StagedShards:
     :param needed: the minimum number of shards. The write fails if fewer remain.
     :param context: lets the write drop a node that has frozen. Without it, the write waits for the timeout.
     :param topology: the zones over which the shards are spread.
+    :param failures: if given, the write fails as soon as any location does, and this receives its error.
     :ivar failed_placements: the error of each location in which a shard could not be staged, written or committed.
     """
 
@@ -41,8 +43,10 @@ class StagedShards:
         needed: int,
         context: StorageContext | None = None,
         topology: Topology = NO_TOPOLOGY,
+        failures: dict[str, CallFSError] | None = None,
     ) -> None:
         self.failed_placements: dict[BlobPlacement, object] = {}
+        self._failures = failures
         self._context = context
         self._topology = topology
         self._storage = storage
@@ -122,18 +126,19 @@ class StagedShards:
         :raises callfs.errors.InsufficientStorage: too few shards are durable because of a lack of space.
         :raises callfs.errors.InsufficientShards: too few shards are durable.
         """
-        indexes = sorted(self._staged)
-        work = [(self._staged[index][1], self._staged[index][2].commit()) for index in indexes]
+        staged, self._staged = dict(sorted(self._staged.items())), {}  # out of reach of a concurrent abort
+        work = [(place, each.commit()) for _, place, each in staged.values()]
         outcomes = await gather_outcomes(self._context, work, _at_least(self._needed))
         committed = []
-        for index, outcome in zip(indexes, outcomes, strict=True):
+        for (index, (shard_id, place, each)), outcome in zip(staged.items(), outcomes, strict=True):
             if isinstance(outcome, CommittedBlob):
-                shard_id, place, _ = self._staged.pop(index)
                 committed.append(Shard(index, shard_id, outcome.size, outcome.sha256, place))
-            elif self._context is not None and outcome.check(PeerUnavailable) and index in self._staged:
-                abandon(self._context, *self._staged[index][:2])
-        await self._drop_failed(dict(zip(indexes, outcomes, strict=True)))
-        if len(committed) < self._needed:
+                continue
+            if self._context is not None and outcome.check(PeerUnavailable):
+                abandon(self._context, shard_id, place)
+            self._record_failure(index, place, outcome)
+            await each.abort()
+        if not self._is_enough(len(committed)):
             for shard in committed:
                 await self._storage.delete(shard)
             raise self._insufficient_error()
@@ -165,6 +170,8 @@ class StagedShards:
         if not isinstance(error, CallFSError):
             _log.failure("a shard could not be written", failure, event="shard_failed")
         else:
+            if self._failures is not None:
+                self._failures[place.instance_id if isinstance(place, LocalPlacement) else BUCKET] = error
             _log.warn(
                 "shard {index} of an upload can't be written to {place}: {reason}",
                 event="shard_given_up",
@@ -173,8 +180,11 @@ class StagedShards:
                 reason=error.message,
             )
 
+    def _is_enough(self, count: int) -> bool:
+        return count >= self._needed and (self._failures is None or not self.failed_placements)
+
     async def _require_enough(self) -> None:
-        if len(self._staged) < self._needed:
+        if not self._is_enough(len(self._staged)):
             await self.abort()
             raise self._insufficient_error()
 

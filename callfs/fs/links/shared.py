@@ -9,7 +9,6 @@ import msgspec
 from twisted.internet.defer import DeferredLock
 from twisted.logger import Logger
 
-from callfs.backends.interfaces import ILazyReader
 from callfs.errors import CallFSError, LinkNotFound, LinkUsed, PermissionDenied, ServiceUnavailable
 from callfs.fs.context import FileContext
 from callfs.fs.links import links, passwords
@@ -139,18 +138,12 @@ class SharedLinks:
 
     async def open(self, token: str) -> OpenFile:
         """
-        Open the link's file. Do this before :meth:`begin_use`, so that an unreadable file does not claim a use.
+        Open the link's file. Prepare its reader before :meth:`begin_use`, so that an unreadable file claims no use.
 
         Raises the errors of :meth:`callfs.fs.filesystem.Filesystem.redeem_link`.
         """
         context = self._context
         opened = await links.open_linked(context, self._tokens, token)
-        try:
-            if ILazyReader.providedBy(opened.reader):
-                await opened.reader.prepare(0, opened.inode.size)
-        except BaseException:
-            opened.reader.close()
-            raise
         context.metrics.file_operation("read", backend_type(opened.inode))
         return opened
 

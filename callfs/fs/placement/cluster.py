@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from functools import cached_property, lru_cache
 from zlib import crc32
 
+from callfs.errors import CallFSError
 from callfs.fs.erasure.placement import spread
 from callfs.metadata.storage.layout import BUCKET
 from callfs.metadata.storage.topology import NodeReport, Topology
@@ -130,7 +131,12 @@ class Cluster:
 
 @dataclass(frozen=True)
 class ShardTargets:
-    """The locations for the shards of new content, in order of preference, and the topology with their zones."""
+    """
+    The locations for the shards of new content, in order of preference, and the topology with their zones.
+
+    :param failures: if given, no location stands in for another, and this receives the error of each that fails.
+    """
 
     locations: Sequence[str]
     topology: Topology
+    failures: dict[str, CallFSError] | None = None

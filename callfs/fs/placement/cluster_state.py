@@ -6,6 +6,8 @@ from dataclasses import replace
 
 from twisted.internet.defer import Deferred, gatherResults, succeed
 
+from callfs.backends.interfaces import BlobMissing
+from callfs.errors import CallFSError
 from callfs.fs.context import StorageContext, microseconds
 from callfs.fs.maintenance.heartbeat import ALIVE_SECONDS
 from callfs.fs.placement.cluster import Cluster, NodeState
@@ -15,9 +17,12 @@ from callfs.metadata.storage.layout import INDEX_PREFIX, Group, parse_groups
 from callfs.metadata.storage.topology import NODE_REPORTS, NodeReport, Topology, topology_of
 from callfs.model import Inode, Instance
 from callfs.paths import ROOT
+from callfs.runtime.deferreds import with_timeout
 
 CACHE_SECONDS = 1.0
 """Maximum age of the state on which writes base their placement."""
+_BUCKET_TIMEOUT_SECONDS = 5.0
+_NO_BLOB = "0" * 26
 
 
 async def read_root(context: StorageContext) -> Inode:
@@ -83,6 +88,18 @@ async def probe_cluster(context: StorageContext, skip_suspected: bool = False) -
     return replace(
         cluster, nodes={node.id: replace(node, is_up=is_up) for node, is_up in zip(nodes, results, strict=True)}
     )
+
+
+async def probe_bucket(context: StorageContext) -> bool:
+    """Return whether S3 responds to a request for a blob that cannot exist."""
+    try:
+        stat = context.backends[S3_BACKEND].stat(_NO_BLOB)
+        await with_timeout(stat, _BUCKET_TIMEOUT_SECONDS, context.clock, TimeoutError)
+    except BlobMissing:
+        pass
+    except (CallFSError, TimeoutError):
+        return False
+    return True
 
 
 async def read_groups(context: StorageContext, cluster: Cluster) -> list[Group]:

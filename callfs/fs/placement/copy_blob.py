@@ -7,7 +7,6 @@ from contextlib import closing
 
 import msgspec
 from twisted.internet.defer import Deferred
-from twisted.logger import Logger
 
 from callfs.backends.interfaces import (
     BlobDamaged,
@@ -28,9 +27,6 @@ from callfs.ids import new_blob_id
 from callfs.model import BlobRef, ErasurePlacement, LocalPlacement, Placement
 from callfs.runtime.deferreds import release_if_cancelled, returns_deferred, with_timeout
 from callfs.runtime.written_file import set_written_path
-from callfs.telemetry.metrics import Metrics
-
-_log = Logger()
 
 CHUNK_BYTES = 1 << 20
 
@@ -102,7 +98,7 @@ async def copy_blob(
     """
     set_written_path(None if isinstance(target, ErasurePlacement) else path, written_at)
     blob_id = new_blob_id(context.now(), context.token_bytes)
-    with closing(await open_blob(context, path or "a shard", blob, marked)) as reader:
+    with closing(await open_blob(context, path or "a shard", blob, marked, is_whole=True)) as reader:
         staged = await begin_blob(context, blob_id, target, blob.size, (), shard_targets)
         try:
             async for chunk in read_source(reader):
@@ -187,14 +183,3 @@ async def _commit(context: StorageContext, blob_id: str, target: Placement, stag
         if isinstance(error, PeerUnavailable) and isinstance(target, LocalPlacement):
             abandon(context, blob_id, target)
         raise
-
-
-def report_damage(metrics: Metrics, path: str, blob: BlobRef) -> None:
-    """Log and count a stored blob whose content does not match its digest."""
-    metrics.error("engine", "blob_checksum_mismatch")
-    _log.critical(
-        "blob {blob_id} of {path} is corrupt: its digest does not match",
-        event="blob_checksum_mismatch",
-        path=path,
-        blob_id=blob.id,
-    )

@@ -19,7 +19,6 @@ from callfs.errors import (
     CallFSError,
     Conflict,
     FileNotFound,
-    InsufficientShards,
     InsufficientStorage,
     InternalError,
     OutcomeUnknown,
@@ -31,10 +30,11 @@ from callfs.fs.context import StorageContext
 from callfs.fs.erasure.content import rebuild_shards
 from callfs.fs.erasure.labels import label_shards_soon
 from callfs.fs.placement.cluster import Cluster, ShardTargets
-from callfs.fs.placement.copy_blob import CorruptSource, NewContent, copy_blob, read_source, report_damage
+from callfs.fs.placement.copy_blob import CorruptSource, NewContent, begin_blob, copy_blob, read_source
 from callfs.fs.placement.discard import discard_all
 from callfs.fs.placement.rules import legacy_task, with_copies
-from callfs.fs.redundancy.marks import mark
+from callfs.fs.redundancy.marks import log_corrupt, mark
+from callfs.ids import new_blob_id
 from callfs.metadata.commands import Relocate
 from callfs.metadata.features import Feature
 from callfs.metadata.storage.layout import BUCKET, Layout, location_of, placement_at
@@ -191,12 +191,12 @@ class _Execution:
         """Read a copy or shard in full, and mark it if it is certainly damaged."""
         context, hasher = self._context, hashlib.sha256()
         try:
-            with closing(await open_blob(context, self._inode.path, piece)) as reader:
+            with closing(await open_blob(context, self._inode.path, piece, is_whole=True)) as reader:
                 async for chunk in read_source(reader):
                     await context.jobs.run(hasher.update, chunk)
             if hasher.digest() == piece.sha256:
                 return True
-            report_damage(context.metrics, self._inode.path, piece)
+            log_corrupt(context.metrics, self._inode.path, piece)
         except AllCopiesMissing:
             pass
         except Unreadable:
@@ -247,14 +247,15 @@ class _Execution:
         if targets := {index: location for index, location in targets.items() if index not in shards}:
             rebuilt = await rebuild_shards(self._context, self._inode, targets, self._failures)
             self._new += replace(self._blob, shards=rebuilt).stored_blobs()
-            if len(rebuilt) < len(targets):
-                raise InsufficientShards("a node could not store its shard")
             shards |= {shard.index: shard for shard in rebuilt}
         return tuple(shards[index] for index in sorted(shards))
 
     async def _copy_shards(self, pieces: dict[int, BlobRef], targets: dict[int, str]) -> dict[int, Shard]:
         """Copy shards, which reads less than a rebuild. An unreadable shard is left out."""
         copied = {}
+        # One shard alone may gain nothing, so do not copy the first if a later target would refuse its own.
+        for location, index in list({location: index for index, location in targets.items()}.items())[1:]:
+            await self._check_target(location, pieces[index].size)
         for index, location in targets.items():
             placement = placement_at(location)
             try:
@@ -264,17 +265,24 @@ class _Execution:
             copied[index] = Shard(index, copy.id, copy.size, copy.sha256, placement)
         return copied
 
+    async def _check_target(self, location: str, size: int) -> None:
+        context = self._context
+        try:
+            blob_id = new_blob_id(context.now(), context.token_bytes)
+            staged = await begin_blob(context, blob_id, placement_at(location), size)
+        except (PeerUnavailable, InsufficientStorage) as error:
+            self._failures[location] = error
+            raise
+        await staged.abort()
+
     async def _recode(self, layout: Layout, data_shards: int, parity_shards: int) -> NewContent:
         context, blob = self._context, self._blob
         placement = ErasurePlacement.fitting(data_shards, parity_shards, context.settings.erasure.chunk_size)
         if blob.size > placement.max_size and self._change.goal is None:  # a policy assumes the default
             placement = ErasurePlacement.fitting(data_shards, parity_shards)
-        content = await self._copy(placement, ShardTargets(list(layout.intact), self._change.cluster.topology))
+        targets = ShardTargets(list(layout.intact), self._change.cluster.topology, self._failures)
+        content = await self._copy(placement, targets)
         self._new += content.blob.stored_blobs()
-        if unused := layout.intact.keys() - Layout.of(content.blob).intact.keys():
-            error = PeerUnavailable(f"{min(unused)} could not store its shards")
-            self._failures.update(dict.fromkeys(unused, error))
-            raise error
         return content
 
     async def _verify_retained(self, blob: BlobRef) -> None:
@@ -283,7 +291,7 @@ class _Execution:
         retained: Sequence[BlobRef] = [piece for piece in blob.stored_blobs() if piece in old]
         if len(old) - len(retained) <= len(self._new) and (blob.id == self._blob.id or self._new):
             return
-        for piece in retained:
+        for piece in retained[:1] if len(retained) == len(old) else retained:  # a new first copy must be good
             if not await self._is_intact(piece):
                 raise Unreadable(f"the copy in {location_of(piece)} could not be verified")
 

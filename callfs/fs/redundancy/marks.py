@@ -5,12 +5,17 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from contextlib import suppress
 
+from twisted.logger import Logger
+
 from callfs.errors import CallFSError
 from callfs.fs.context import StorageContext
 from callfs.metadata.features import Feature
 from callfs.metadata.storage.commands import MarkDamaged
 from callfs.metadata.storage.stored import damaged_ids
-from callfs.model import Inode
+from callfs.model import BlobRef, Inode
+from callfs.telemetry.metrics import Metrics
+
+_log = Logger()
 
 
 async def mark(
@@ -50,3 +55,14 @@ async def _mark_reported(context: StorageContext, blob_ids: list[str]) -> None:
             if (inode := await context.metadata.get_by_blob(blob_id)) is not None:
                 await mark(context, inode, blob_ids)
                 return
+
+
+def log_corrupt(metrics: Metrics, path: str, blob: BlobRef) -> None:
+    """Log and count a stored blob whose content does not match its checksums."""
+    metrics.error("engine", "blob_checksum_mismatch")
+    _log.critical(
+        "blob {blob_id} of {path} is corrupt: its checksum does not match",
+        event="blob_checksum_mismatch",
+        path=path,
+        blob_id=blob.id,
+    )

@@ -65,6 +65,11 @@ class Monitor(PeriodicService):
             on_failure=self._failed,
         )
         super().__init__(job)
+        reconciler.on_idle = self._refresh_backlog
+
+    def _refresh_backlog(self) -> None:
+        if self._pending_since:
+            self.job.trigger()
 
     def _failed(self, error: Exception) -> None:
         self._context.metrics.error("redundancy", type(error).__name__)
@@ -110,13 +115,16 @@ class Monitor(PeriodicService):
             workers = sorted(workers_of(cluster, group.layout))
             for number, worker in enumerate(workers[:count]):
                 backlog = found.setdefault(worker, Backlog(0, 0, oldest_at))
-                backlog.waiting += len(range(number, count, len(workers)))
+                share = len(range(number, count, len(workers)))
+                backlog.waiting += share
+                if worker == context.settings.instance_id and self._reconciler.is_blocked(cluster, group):
+                    backlog.failing += share
                 backlog.oldest_at = min(backlog.oldest_at, oldest_at)
         for node in cluster.nodes.values() if pending else ():
             is_own = node.id == context.settings.instance_id
             if failing := self._reconciler.failing_count if is_own else node.is_up * node.report.failing_repairs:
                 backlog = found.setdefault(node.id, Backlog(0, 0, now))
-                backlog.failing += failing
+                backlog.failing = max(backlog.failing, failing)
                 backlog.waiting = max(backlog.waiting, backlog.failing)
         return found
 

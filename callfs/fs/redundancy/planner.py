@@ -83,7 +83,9 @@ class Planner:
         is_complete = len(nodes) == count and has_bucket == wants_bucket
         # References to lost nodes and to a second copy in one zone are still better than nothing.
         spare = [each for each in layout.intact if each != BUCKET and each not in (*nodes, *self.leaving)]
-        pieces = dict.fromkeys((*nodes, *spare[: count - len(nodes)], *([BUCKET] if has_bucket else [])), 1)
+        spare = sorted(spare, key=lambda node: not self._is_staying(node))
+        spare = spare[: max(0, max(count, self._copies_to_keep(layout, goal)) - len(nodes))]
+        pieces = dict.fromkeys((*nodes, *spare, *([BUCKET] if has_bucket else [])), 1)
         wanted = Layout(COPIES, pieces)
         if not pieces or wanted == layout:
             return None
@@ -100,6 +102,11 @@ class Planner:
         if goal.survive is None:
             return max(1, len({*layout.intact, *layout.damaged} - {BUCKET}))
         return self.cluster.topology.target(goal.survive) + 1
+
+    def _copies_to_keep(self, layout: Layout, goal: Goal) -> int:
+        """Return how many existing copies the policy asks for. Having too few zones is no reason to delete them."""
+        holders = sum(self._is_staying(node) for node in layout.intact if node != BUCKET)
+        return 0 if goal.form == S3 or goal.survive is None else min(holders, goal.survive + 1)
 
     def _nodes_for_copies(self, layout: Layout, goal: Goal, count: int) -> list[str]:
         """Prefer the pinned node, then those with a copy, then those whose copy is damaged."""
@@ -128,7 +135,7 @@ class Planner:
         if self.cluster.has_shards_in_bucket:
             return [BUCKET] if BUCKET in self.receivers else []
         nodes = self._receiving_nodes()
-        is_confined = any(
+        is_confined = bool(goal.nodes) and all(
             self._is_staying(node) and not self.cluster.nodes[node].is_draining for node in goal.nodes
         )
         return [node for node in nodes if node in goal.nodes] if is_confined else nodes

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 
 from callfs.errors import CallFSError
@@ -12,7 +12,8 @@ from callfs.fs.maintenance.heartbeat import HEARTBEAT_SECONDS
 from callfs.fs.placement.cluster import Cluster, slot_of
 from callfs.fs.redundancy.executor import Change, change_layout, layout_of
 from callfs.fs.redundancy.planner import Planner
-from callfs.metadata.storage.stored import stored_of
+from callfs.metadata.storage.layout import Group, Layout
+from callfs.metadata.storage.stored import Goal, stored_of
 from callfs.model import Inode
 
 START_ABOVE = 0.10
@@ -55,15 +56,16 @@ class Rebalancer:
         """End the pause after the last round."""
         self._not_before_at = 0
 
-    async def step(self, cluster: Cluster) -> bool:
-        """Move a page of pieces if this node is overfull, and return whether more should follow."""
+    async def step(self, cluster: Cluster, groups: Sequence[Group], deadline: float) -> bool:
+        """Move pieces until ``deadline`` if this node is overfull, and return whether more should follow."""
         context = self._context
         if cluster.down(cluster.topology.zones) or context.now() < self._not_before_at:
             return False
         if self._remaining_bytes <= 0:
             self._remaining_bytes = bytes_to_move(cluster).get(self._own_id, 0)
             self._room = {node: -excess for node, excess in excess_bytes(cluster).items()}
-        if self._remaining_bytes <= 0:
+        if self._remaining_bytes <= 0 or not any(self._moved(cluster, each.layout, each.goal) for each in groups):
+            self._remaining_bytes = 0
             return False
         page = await context.metadata.list_blobs(self._after, _PAGE_SIZE, self._own_id)
         for piece, _ in page:
@@ -72,6 +74,8 @@ class Rebalancer:
             self._after = piece.id
             if (inode := await context.metadata.get_by_blob(piece.id)) is not None:
                 await self._move(cluster, inode)
+            if context.clock.seconds() >= deadline:
+                break
         if page and self._remaining_bytes > 0:
             return True
         # The reports show the result only after the garbage has been deleted, which is delayed for shards.
@@ -95,19 +99,24 @@ class Rebalancer:
                     self._room[node] -= (count - before.get(node, 0)) * changed.bytes // changed.pieces
 
     def _plan(self, cluster: Cluster, inode: Inode, failed: Collection[str]) -> Change | None:
-        goal, layout = stored_of(inode).goal, layout_of(inode)
+        wanted = self._moved(cluster, layout_of(inode), stored_of(inode).goal, inode, failed)
+        return None if wanted is None else Change(cluster=cluster, layout=wanted)
+
+    def _moved(
+        self, cluster: Cluster, layout: Layout, goal: Goal, inode: Inode | None = None, failed: Collection[str] = ()
+    ) -> Layout | None:
+        """Return an equally tolerant layout without this node, for a group or for one of its files."""
         if goal.survive is None or goal.is_pinned or self._own_id not in layout.intact:
             return None
-        size = inode.size * layout.intact[self._own_id] // layout.needed
+        size = 0 if inode is None else inode.size * layout.intact[self._own_id] // layout.needed
         receivers = [
             node for node in cluster.receivers(size) if self._room.get(node, 0) >= size and node not in failed
         ]
-        planner = Planner(cluster=cluster, receivers=receivers, leaving=(self._own_id,), slot=slot_of(inode.id))
-        wanted, zone_of = planner.plan(layout, goal), cluster.topology.zone_of
+        slot = 0 if inode is None else slot_of(inode.id)
+        wanted = Planner(cluster=cluster, receivers=receivers, leaving=(self._own_id,), slot=slot).plan(
+            layout, goal
+        )
         if wanted is None or wanted.form != layout.form or wanted.intact.keys() <= layout.intact.keys():
             return None
-        return (
-            None
-            if wanted.tolerance(zone_of) < layout.tolerance(zone_of)
-            else Change(cluster=cluster, layout=wanted)
-        )
+        zone_of = cluster.topology.zone_of
+        return None if wanted.tolerance(zone_of) < layout.tolerance(zone_of) else wanted

@@ -18,7 +18,7 @@ from twisted.logger import Logger
 
 from callfs.errors import CallFSError
 from callfs.fs.content.read import Unreadable
-from callfs.fs.context import StorageContext
+from callfs.fs.context import StorageContext, do_nothing
 from callfs.fs.placement.cluster import Cluster, responsible_node, slot_of
 from callfs.fs.placement.cluster_state import probe_cluster, read_cluster, read_groups
 from callfs.fs.redundancy.backoff import Backoff
@@ -33,7 +33,7 @@ from callfs.metadata.storage.layout import BUCKET, Group, Layout
 from callfs.metadata.storage.stored import Goal, stored_of
 from callfs.model import Inode
 from callfs.paths import shortened
-from callfs.runtime.deferreds import TaskGroup, returns_deferred, run_in_batches
+from callfs.runtime.deferreds import MAX_CONCURRENT, TaskGroup, returns_deferred, run_in_batches
 from callfs.runtime.failure_log import log_failed
 from callfs.runtime.periodic_job import PeriodicJob
 
@@ -65,9 +65,11 @@ class Reconciler(Service):
 
     :param context: this node's context, with its store, backends and peers open.
     :param repair_delay_seconds: how long a node must be down before its pieces are replaced.
+    :ivar on_idle: called when nothing more can be done at present.
     """
 
     def __init__(self, context: StorageContext, repair_delay_seconds: float) -> None:
+        self.on_idle: Callable[[], None] = do_nothing
         self._context = context
         self._lost_nodes = LostNodes(context, repair_delay_seconds)
         self._job = self._new_job("replication", "replication_failed", self.reconcile, INTERVAL_SECONDS)
@@ -77,6 +79,7 @@ class Reconciler(Service):
         self._rebalancer = Rebalancer(context, self._job.should_stop)
         self._files, self._locations = Backoff(), Backoff()
         self._cursors: dict[str, str] = {}
+        self._resting_until: dict[str, float] = {}
         self._tasks = TaskGroup()
         self._retried_seconds = -math.inf
 
@@ -138,6 +141,11 @@ class Reconciler(Service):
         """The number of files whose last repair by this node failed."""
         return len(self._files.failed)
 
+    def is_blocked(self, cluster: Cluster, group: Group) -> bool:
+        """Return whether a group can be improved only in locations that have failed."""
+        failed = self._locations.failed
+        return bool(failed) and self._plan(cluster, group.layout, group.goal, failed=failed) is None
+
     async def failing(self, limit: int = 20) -> list[FailingRepair]:
         """Return some of the files whose last repair by this node failed."""
         found = []
@@ -159,16 +167,19 @@ class Reconciler(Service):
 
     async def reconcile(self) -> None:
         """Run rounds until one leaves nothing that can be done immediately."""
+        self._resting_until = {}
         while self._context.metadata.supports(Feature.FORMAT_3) and not self._job.should_stop():
             if not await self._round():
-                return
+                break
+        self.on_idle()
 
     async def _round(self) -> bool:
         """Work on one page of each group that can be improved, and return whether another round should follow."""
-        context, began_seconds = self._context, self._context.clock.seconds()
+        context, deadline = self._context, self._context.clock.seconds() + INTERVAL_SECONDS
         cluster = await read_cluster(context)
         hopeful = Planner(cluster=cluster, receivers=cluster.receivers(), lost=self._lost_nodes.lost)
-        groups = [each for each in await read_groups(context, cluster) if hopeful.plan(each.layout, each.goal)]
+        all_groups = await read_groups(context, cluster)
+        groups = [each for each in all_groups if hopeful.plan(each.layout, each.goal)]
         if groups:
             cluster = await probe_cluster(context, skip_suspected=True)
         prefixes = {group.prefix for group in groups}
@@ -179,30 +190,45 @@ class Reconciler(Service):
         )
         has_more = False
         for group in groups:
-            if self._job.should_stop() or (
-                has_more and context.clock.seconds() - began_seconds >= INTERVAL_SECONDS
-            ):
+            if self._job.should_stop() or (has_more and context.clock.seconds() >= deadline):
                 return True
-            has_more |= await self._process_page(cluster, group)
-        return has_more or await self._tasks.run(self._rebalancer.step(cluster))
+            if context.clock.seconds() >= self._resting_until.get(group.prefix, -math.inf):
+                has_more |= await self._process_page(cluster, group, deadline)
+        return has_more or await self._tasks.run(self._rebalancer.step(cluster, all_groups, deadline))
 
-    async def _process_page(self, cluster: Cluster, group: Group) -> bool:
+    async def _process_page(self, cluster: Cluster, group: Group, deadline: float) -> bool:
+        """
+        Work on the next files of a group, and return whether more should follow.
+
+        :param deadline: the time after which more urgent work and changes to the cluster must be looked for.
+        """
         context, own_id = self._context, self._context.settings.instance_id
         workers = workers_of(cluster, group.layout)
         if own_id not in workers or self._plan(cluster, group.layout, group.goal) is None:
             return False
         start, end = prefix_range(group.prefix)
         rows = await context.metadata.records(self._cursors.pop(group.prefix, start), end, PAGE_SIZE)
-        if len(rows) == PAGE_SIZE:
-            self._cursors[group.prefix] = rows[-1][0] + SEPARATOR
         inode_ids = [key.removeprefix(group.prefix) for key, _ in rows]
         due = [
             inode_id
             for inode_id in inode_ids
             if responsible_node(inode_id, workers) == own_id and not self._files.is_waiting(inode_id, context.now())
         ]
-        improved = await run_in_batches(due, lambda inode_id: self._tasks.run(self._try(cluster, group, inode_id)))
-        return bool(improved) or (len(rows) == PAGE_SIZE and not due)
+        improved = False
+        for first in range(0, len(due), MAX_CONCURRENT):
+            batch = due[first : first + MAX_CONCURRENT]
+            improved |= bool(
+                await run_in_batches(batch, lambda each: self._tasks.run(self._try(cluster, group, each)))
+            )
+            if context.clock.seconds() >= deadline:
+                self._cursors[group.prefix] = group.prefix + batch[-1] + SEPARATOR
+                return True
+        if len(rows) == PAGE_SIZE:
+            self._cursors[group.prefix] = rows[-1][0] + SEPARATOR
+            return improved or not due
+        if not improved:
+            self._resting_until[group.prefix] = context.clock.seconds() + INTERVAL_SECONDS
+        return improved
 
     def _plan(
         self, cluster: Cluster, layout: Layout, goal: Goal, inode: Inode | None = None, failed: Collection[str] = ()

@@ -25,7 +25,7 @@ from callfs.fs.tree_walk import descendant_pages
 from callfs.fs.types import Coding, MoveRequest
 from callfs.metadata.storage.layout import BUCKET
 from callfs.metadata.storage.policy import policy_of
-from callfs.metadata.storage.stored import S3, Goal, coded_form, form_of, recorded, shard_counts
+from callfs.metadata.storage.stored import S3, Goal, coded_form, form_of, recorded, shard_counts, stored_of
 from callfs.model import Inode, LocalPlacement, Principal
 from callfs.paths import ROOT
 from callfs.permissions import owns
@@ -139,9 +139,8 @@ class Relocation:
         # Shared storage is available on every node, so the instance does not matter for it.
         form, nodes = (S3, ()) if backend == S3_BACKEND else (LOCAL_BACKEND, (instance,) if instance else ())
         is_there = blob.placement == LocalPlacement(nodes[0]) if nodes else backend_of(blob.placement) == form
-        replica = self._context.settings.replica_backend or next(
-            iter({*map(form_of, blob.replicas)} - {form}), None
-        )
+        replica = stored_of(inode).goal.replica
+        replica = self._context.settings.replica_backend or (None if replica == form else replica)
         return None if is_there else Goal(form=form, replica=replica, is_pinned=True, nodes=nodes)
 
     def _plan(self, survive: int | None, inode: Inode, failed: Collection[str]) -> Change | None:

@@ -20,7 +20,7 @@ from callfs.fs.redundancy.status import Survey, count_files, take_survey
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.features import Feature, require
 from callfs.metadata.records import RecordKind, SetRecord, Stored
-from callfs.metadata.storage.layout import UNREADABLE, Group
+from callfs.metadata.storage.layout import BUCKET, UNREADABLE, Group
 
 
 class Reservation(msgspec.Struct, frozen=True):
@@ -51,6 +51,8 @@ def cluster_obstacles(survey: Survey, node: str, writes_need_disks: bool = True)
     if cluster.nodes.keys() == {node} or topology.zones.keys() == {node}:
         return [f"{node} is the only node{'' if len(cluster.nodes) == 1 else ' with a disk'}"]
     found = survey.index_gaps()
+    if survey.is_bucket_down and any({node, BUCKET} <= group.layout.intact.keys() for group in survey.groups):
+        found.append("S3 is unavailable, so its copies cannot stand in for this node's")
     if survey.quorum is not None and survey.quorum.tolerance(cluster, without=(node,)) == UNREADABLE:
         found.append("Raft would have no majority; 'callfs cluster status' shows the other voters")
     # The groups reveal directories that ask for more than the root does.

@@ -18,17 +18,16 @@ from twisted.internet.defer import gatherResults
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
-from callfs.backends.interfaces import BlobMissing, BlobStat
+from callfs.backends.interfaces import BlobMissing, BlobStat, OutOfResources
 from callfs.errors import PeerUnavailable
 from callfs.fs.content.verified import verify_blob
 from callfs.fs.context import StorageContext, do_nothing
 from callfs.fs.erasure.labels import label_shards
 from callfs.fs.placement.cluster import responsible_node
 from callfs.fs.placement.cluster_state import read_cluster, read_groups
-from callfs.fs.placement.copy_blob import report_damage
 from callfs.fs.placement.rules import LOCAL_BACKEND, S3_BACKEND, backend_of
 from callfs.fs.redundancy.inventory import take_inventory
-from callfs.fs.redundancy.marks import mark
+from callfs.fs.redundancy.marks import log_corrupt, mark
 from callfs.metadata.features import Feature
 from callfs.metadata.records import SEPARATOR, prefix_range
 from callfs.metadata.storage.layout import BUCKET, UNREADABLE, Layout, location_of
@@ -186,6 +185,7 @@ class Scrubber(Service):
     def _save_position(self, blob_id: str) -> None:
         with suppress(OSError):  # a full disk only costs the progress
             if self._settings.position is not None:
+                self._settings.position.touch(0o600)
                 self._settings.position.write_text(blob_id, "ascii")
 
     async def _verify(self, piece: BlobRef, pace: Callable[[int], Awaitable[None]] | None = None) -> bool:
@@ -196,8 +196,8 @@ class Scrubber(Service):
             is_intact = await verify_blob(context.backends[backend_of(piece.placement)], context.jobs, piece, pace)
         except BlobMissing:
             is_intact, is_missing = False, True
-        except PeerUnavailable:
-            if not is_local:
+        except PeerUnavailable as error:
+            if not is_local or isinstance(error, OutOfResources):
                 raise
             is_intact = False
         if not is_intact and is_local and not await context.has_disk():
@@ -216,7 +216,7 @@ class Scrubber(Service):
     def _report(self, inode: Inode, piece: BlobRef, is_missing: bool) -> None:
         assert inode.blob is not None
         if not is_missing:
-            report_damage(self._context.metrics, inode.path, piece)
+            log_corrupt(self._context.metrics, inode.path, piece)
         if Layout.of(inode.blob, {*damaged_ids(inode), piece.id}).tolerance(str) == UNREADABLE:
             _log.critical(
                 "{path} is damaged and has no intact copy, so it was left unchanged. Restore it from a backup "
@@ -231,7 +231,7 @@ class Scrubber(Service):
         context = self._context
         if not context.metadata.supports(Feature.FORMAT_3):
             return
-        if not self.is_checked:
+        if not self.is_checked and not self._inventory.is_busy:
             self._inventory.trigger()
         cluster, cursors = await read_cluster(context), {}
         groups = [group for group in await read_groups(context, cluster) if group.layout.damaged]

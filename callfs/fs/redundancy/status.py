@@ -13,12 +13,13 @@ from dataclasses import dataclass
 from callfs.cluster.interfaces import ClusterStatus
 from callfs.fs.context import StorageContext
 from callfs.fs.placement.cluster import Cluster
-from callfs.fs.placement.cluster_state import probe_cluster, read_groups, read_root
+from callfs.fs.placement.cluster_state import probe_bucket, probe_cluster, read_groups, read_root
 from callfs.fs.redundancy.assessment import FINDINGS, Condition, Quorum, Verdict, explain, judge
 from callfs.metadata.features import Feature
 from callfs.metadata.records import SEPARATOR, prefix_range
 from callfs.metadata.storage.layout import Group
 from callfs.metadata.storage.policy import StoragePolicy, own_policy
+from callfs.metadata.storage.topology import topology_of
 from callfs.metadata.storage.walks import WALKS
 
 
@@ -30,6 +31,8 @@ class Survey:
     :param policy: the policy of the root directory.
     :param is_upgrading: whether a rolling upgrade to format 3 is in progress, during which there is no index.
     :param is_walking: whether the index may lack files or have outdated goals.
+    :param absent: the nodes whose files the index omits, because it still assumes a single node.
+    :param is_bucket_down: whether S3 was probed and did not respond.
     :param quorum: ``None`` unless the metadata is in a Raft cluster.
     """
 
@@ -38,6 +41,8 @@ class Survey:
     policy: StoragePolicy
     is_upgrading: bool = False
     is_walking: bool = False
+    absent: Sequence[str] = ()
+    is_bucket_down: bool = False
     quorum: Quorum | None = None
 
     @property
@@ -49,7 +54,9 @@ class Survey:
         """Return the reasons why the index may not describe all files."""
         if self.is_upgrading:
             return ["repair and assessment are paused during the rolling upgrade; upgrade the remaining nodes"]
-        return ["files are still being examined after a policy change, a new node or an upgrade"] * self.is_walking
+        absent = [f"{node} has not started since the upgrade or rebuild; start or drain it" for node in self.absent]
+        walking = ["files are still being examined after a policy change, a new node or an upgrade"]
+        return absent + walking * self.is_walking
 
     def gaps(self) -> list[str]:
         """Return the reasons why an assessment may miss problems."""
@@ -83,6 +90,8 @@ class Status:
         if cluster.topology.is_single_node:  # its plain files are not indexed
             down = cluster.down(cluster.topology.zones)
             found += [f"the only disk, on {node}, is unavailable; check that it is mounted" for node in down]
+        if survey.is_bucket_down:
+            found.append("S3 is unavailable, so the content in it cannot be read")
         if survey.quorum is not None and (actual := survey.quorum.tolerance(cluster)) < survey.target:
             voters = survey.quorum.voters
             found.append(
@@ -110,17 +119,21 @@ async def take_survey(
     Probe the nodes and read the groups.
 
     :param raft: this node's Raft status, if it has one.
-    :param skip_suspected: whether a suspected node counts as down without a new probe.
+    :param skip_suspected: whether a suspected node counts as down without a new probe, and S3 is not probed.
     """
     cluster = await probe_cluster(context, skip_suspected)
     is_upgrading = not context.metadata.supports(Feature.FORMAT_3)
-    policy = own_policy(await read_root(context))
+    root = await read_root(context)
+    stored = topology_of(root)
+    is_partial = stored.is_single_node and not cluster.topology.is_single_node
     # A walk that ended after the groups were read would leave no trace, so look for walks first.
     is_walking = not is_upgrading and bool(await WALKS.read_page(context.metadata, limit=1))
     return Survey(
         cluster=cluster,
         groups=() if is_upgrading else await read_groups(context, cluster),
-        policy=policy,
+        policy=own_policy(root),
+        absent=sorted(cluster.topology.zones.keys() - stored.zones.keys()) if is_partial else (),
+        is_bucket_down=not skip_suspected and cluster.has_bucket and not await probe_bucket(context),
         is_upgrading=is_upgrading,
         is_walking=is_walking,
         quorum=None if raft is None else await _quorum(context, cluster, raft),

@@ -57,8 +57,8 @@ def _topology_effects(command: RegisterInstance, zone: str, facts: Facts) -> tup
     """
     Add a node to the topology or change its zone.
 
-    The first registration gives a new store its policy. In an upgraded store it starts the walk that indexes the
-    files, and so does the registration of a second disk, because a single node indexes few of them.
+    The first registration gives a store without files its policy. In any other store it starts the walk that
+    indexes the files. So does the registration of a second disk, because a single node indexes few of them.
     """
     root, node = facts.chain(paths.ROOT)[0], command.instance_id
     old = topology_of(root)
@@ -69,7 +69,7 @@ def _topology_effects(command: RegisterInstance, zone: str, facts: Facts) -> tup
     if len(set(map(node_tag, zones))) < len(zones):
         raise Conflict(f"the hash of the ID {node} collides with another node's; choose a different ID")
     changed = with_topology(root, new)
-    if old is NO_TOPOLOGY and facts.is_empty():
+    if old is NO_TOPOLOGY and not facts.has_children(root.id):
         changed = with_policy(changed, own_policy(root).over(NEW_STORE_POLICY))
     is_unindexed = old is NO_TOPOLOGY or old.is_single_node != new.is_single_node
     walk = restart(WALKS, root.id, command.at) if is_unindexed and facts.has_children(root.id) else ()
@@ -87,7 +87,8 @@ def forget_instance(command: ForgetInstance, facts: Facts) -> Decision:
     root, node = facts.chain(paths.ROOT)[0], command.instance_id
     topology = topology_of(root)
     if node not in topology.zones:
-        return Decision(Purged(usage.garbage), (RemoveInstance(node), *clear_drain_flag))
+        report = () if topology is NO_TOPOLOGY else (_drop_report(node),)
+        return Decision(Purged(usage.garbage), (RemoveInstance(node), *clear_drain_flag, *report))
     zones = {other: zone for other, zone in topology.zones.items() if other != node}
     changed = with_topology(
         clear_drain_flag[0].inode if clear_drain_flag else root,

@@ -52,12 +52,13 @@ class RequestSummary(msgspec.Struct, frozen=True, kw_only=True):
 def report(context: Context, summary: RequestSummary, more_follow: bool = False) -> None:
     """Log the access event and update the metrics. ``more_follow`` means another report follows immediately."""
     method = summary.method if summary.method in context.vocabulary.methods else _OTHER_METHOD
-    log = context.log
+    log, is_internal = context.log, summary.route.startswith(_INTERNAL)
+    is_probe = is_internal and method == "HEAD" and summary.status == 404  # every peer sends several per minute
     # Build the event by hand, because Logger.info would cost more than all the rest of this function. The format
     # string has no fields for the same reason.
     event: LogEvent = {
         "log_logger": log,
-        "log_level": LogLevel.info,
+        "log_level": LogLevel.debug if is_probe else LogLevel.info,
         "log_namespace": log.namespace,
         "log_source": log.source,
         "log_format": "request",
@@ -86,7 +87,7 @@ def report(context: Context, summary: RequestSummary, more_follow: bool = False)
     log.observer(event)
     metrics = context.metrics
     metrics.request_ended(summary.bytes_in, summary.bytes_out)
-    if summary.route.startswith(_INTERNAL):
+    if is_internal:
         metrics.internal_request(method, summary.route, summary.status)
     else:
         metrics.http_request(method, summary.route, summary.status, summary.duration_seconds)

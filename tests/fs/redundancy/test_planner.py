@@ -72,6 +72,20 @@ def test_shards_move_only_for_a_higher_tolerance():
     assert Planner(cluster=cluster, receivers="abc").plan(Layout("5+1", {"a": 3, "b": 3}), pinned) is None
 
 
+def test_pinned_shards_use_other_nodes_once_a_chosen_one_is_lost():
+    cluster = cluster_of({name: name for name in "abcd"}, down="c")
+    planner = Planner(cluster=cluster, receivers=cluster.receivers(), lost="c")
+    goal = Goal(1, "4+2", is_pinned=True, nodes=tuple("abc"))
+    assert planner.plan(Layout("4+2", dict.fromkeys("abc", 2)), goal).intact == dict.fromkeys("abd", 2)
+
+
+def test_merging_zones_deletes_no_copy():
+    cluster = cluster_of(dict.fromkeys("abc", "rack"))
+    planner, layout = Planner(cluster=cluster, receivers=cluster.receivers()), Layout(COPIES, {"a": 1, "b": 1})
+    assert planner.plan(layout, Goal(1)) is None
+    assert planner.plan(layout, Goal(0)).intact == {"a": 1}
+
+
 def test_emptier_nodes_are_chosen_more_often():
     cluster = cluster_of({"large": "a", "small": "b"}, free={"large": 4 << 40, "small": 1 << 40})
     chosen = Counter(cluster.ranked(cluster.nodes, slot)[0] for slot in range(SLOTS))

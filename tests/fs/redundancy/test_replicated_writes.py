@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import hashlib
 
+import pytest
 from msgspec.structs import replace
 
-from callfs.errors import ChecksumMismatch, InsufficientStorage, PeerUnavailable
+from callfs.errors import ChecksumMismatch, InsufficientStorage, InternalError, PeerUnavailable
+from callfs.fs.content.writers import CopyWriter
+from callfs.fs.placement.new_content import plan_blob
 from callfs.fs.placement.stalls import PATIENCE_SECONDS
+from callfs.fs.redundancy import reconciler
 from callfs.fs.types import Coding, ExpectedDigest
 from callfs.metadata.storage.topology import NodeReport
 from tests.fs.test_coded_content import CODED, CONTENT, CodedCase
 from tests.support.engine import ALICE, NODE, Feed, settled, started, upload
-from tests.support.nodes import NODES, SECOND, THIRD
+from tests.support.nodes import NODES, S3, SECOND, THIRD
 
 
 class ReplicatedCase(CodedCase):
@@ -150,9 +154,47 @@ class TestCopies(ReplicatedCase):
             assert first == self.on(target)
         assert await self.reconcile() == 0
 
+    async def test_a_relocation_to_s3_frees_the_disks(self):
+        await self.put_at(NODE, "/f")
+        await self.move_at(NODE, "/f", "/f", backend="s3")
+        await self.reconcile()
+        assert await self.places_of("/f") == [S3]
+
+    async def test_the_replica_can_become_the_first_copy_while_that_is_down(self):
+        await self.put_at(SECOND, "/f")
+        _, replica = await self.places_of("/f")
+        self.network.down = {SECOND}
+        await self.move_at(NODE, "/f", "/f", instance=replica.instance_id)
+        assert await self.places_of("/f") == [replica, self.on(SECOND)]
+
+    async def test_files_that_keep_failing_do_not_keep_the_reconciler_busy(self):
+        self.patch(reconciler, "PAGE_SIZE", 2)
+        await self.set_policy(survive=0)
+        for node, count in ((NODE, 3), (SECOND, 5)):
+            for number in range(count):
+                await self.put_at(node, f"/{node}-{number}")
+        await self.set_policy(survive=1)
+        for disk in self.disks.values():
+            disk.steps.fail("open", *[PeerUnavailable("input/output error")] * 1000)
+        assert await self.reconcile() == 0
+
 
 class TestZones(ReplicatedCase):
     zones = {NODE: "a", SECOND: "a", THIRD: "b"}
+
+    async def test_a_read_prefers_its_own_zone(self):
+        await self.put_at(THIRD, "/f")
+        _, near = await self.places_of("/f")
+        (reader,) = {NODE, SECOND} - {near.instance_id}
+        assert await self.read_at(reader, "/f") == b"content"
+        assert self.disks[THIRD].steps.passed["open"] == 0
+
+    async def test_content_that_cannot_be_read_back_is_not_acknowledged(self):
+        plan = await plan_blob(self.filesystem._context, "/f", await self.store.get_chain("/f"), upload(b""))
+        blob = (await self.put_at(NODE, "/g")).blob.stored_blobs()[0]
+        await self.damage(self.disks[NODE], blob.id, b"CONTENT")
+        with pytest.raises(InternalError, match="damaged on disk"):
+            await CopyWriter(self.context_of(), "/f", plan).complete(blob)
 
     async def test_copies_go_to_different_zones(self):
         for number in range(5):
@@ -247,6 +289,24 @@ class TestShards(ReplicatedCase):
         stored = await self.stored_blobs()
         assert await self.reconcile() == 0
         assert await self.stored_blobs() == stored
+
+    async def test_a_file_is_not_coded_in_vain_for_a_full_node(self):
+        self.disks[THIRD].steps.fail("stage", *[InsufficientStorage("full")] * 1000)
+        await self.put_at(NODE, "/f", CONTENT)
+        commits = self.backend.steps.passed["commit"]
+        assert await self.reconcile() == 0
+        assert self.backend.steps.passed["commit"] == commits
+        await self.all_named()
+
+    async def test_no_shard_is_copied_unless_all_targets_have_space(self):
+        self.network.down = {SECOND, THIRD}
+        await self.put_large(coding=CODED)
+        self.network.down = set()
+        for full, other in ((SECOND, THIRD), (THIRD, SECOND)):
+            self.disks[full].steps.fail("stage", *[InsufficientStorage("full")] * 1000)
+            self.disks[other].steps.fail("stage")
+            assert await self.reconcile() == 0
+            assert self.disks[other].steps.passed["commit"] == 0
 
     async def test_a_pin_survives_an_overwrite(self):
         await self.put_large(backend="localfs")

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import errno
+
 from twisted.internet.defer import succeed
 from twisted.logger import capturedLogs
 
+from callfs.backends.localfs.disk import translate_read_error
 from callfs.errors import PeerUnavailable
 from callfs.fs.redundancy import scrubber
 from callfs.fs.redundancy.marks import mark
@@ -113,6 +116,11 @@ class TestDisk(ScrubCase):
         await self.scrub(seconds=int(RECHECK_SECONDS) + 2)
         assert self.store.steps.passed["MarkDamaged"] == 2
         assert await self.marks_of("/alone") == set()
+
+    async def test_a_lack_of_file_descriptors_is_not_damage(self):
+        self.disks[NODE].steps.fail("read", translate_read_error(OSError(errno.EMFILE, "too many"), "read", "blob"))
+        await self.scrub()
+        assert self.store.steps.passed["MarkDamaged"] == 0
 
     async def test_a_restored_blob_loses_its_mark_and_a_damaged_one_is_read_once(self):
         self.make_scrubber().startService()

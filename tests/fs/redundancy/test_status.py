@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from twisted.internet.defer import Deferred, gatherResults
 
-from callfs.errors import BadRequest, PermissionDenied, ServiceUnavailable
+from callfs.errors import BadRequest, PeerUnavailable, PermissionDenied, ServiceUnavailable
 from callfs.fs.redundancy import policies
 from callfs.fs.redundancy.assessment import FINDINGS, Condition
 from callfs.fs.redundancy.monitor import Monitor
@@ -13,6 +13,7 @@ from callfs.fs.redundancy.policies import Policies, PolicyChange, space_for_new_
 from callfs.fs.redundancy.safe_stop import check_stop
 from callfs.fs.redundancy.status import list_files, read_status, take_survey
 from callfs.fs.redundancy.walker import Walker
+from callfs.metadata.commands import RegisterInstance
 from callfs.metadata.features import Feature
 from callfs.metadata.storage.policy import StoragePolicy
 from callfs.model import Principal
@@ -38,10 +39,24 @@ class StatusCase(NodesCase):
             await Walker(self.context_of(name), lambda: False).run()
 
 
+class PartlyStartedTests(NodesCase):
+    async def heartbeat(self, *names):
+        await self.store.apply(RegisterInstance(at=0, instance_id=SECOND, root_id="root", api_endpoint=""))
+        await super().heartbeat(NODE)
+
+    async def test_a_node_that_has_not_started_since_the_upgrade(self):
+        gap, _walk = (await read_status(self.context_of())).survey.gaps()
+        assert gap.startswith(f"{SECOND} has not started since the upgrade")
+
+
 class StatusTests(StatusCase):
     async def test_healthy_files_are_not_counted(self):
         self.patch(self.store, "count_records", None)
         assert (await read_status(self.context)).is_healthy
+
+    async def test_s3_is_down(self):
+        self.s3.steps.fail("stat", PeerUnavailable("no response"))
+        assert (await read_status(self.context)).cluster_findings()[0].startswith("S3 is unavailable")
 
     async def test_a_node_is_down(self):
         self.network.down.add(SECOND)

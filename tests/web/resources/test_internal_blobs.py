@@ -427,6 +427,11 @@ class JoinedLogTests(InternalCase):
         assert event["user"] == "internal-proxy"
         assert event["request_id"] != event["origin_request_id"]
 
+    async def test_probes_are_logged_at_debug_level(self):
+        for method in ("HEAD", "GET"):
+            await self.ask(method, blob_target(new_id()))
+        assert [event["log_level"].name for event in self.holder.ended()] == ["debug", "info"]
+
     async def test_not_believed(self) -> None:
         """What isn't of a node's form, or comes from somebody else, stays out of the log."""
         good = {"X-CallFS-Request-ID": "0123456789abcdef", "X-CallFS-User": "alice"}

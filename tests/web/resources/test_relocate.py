@@ -129,13 +129,13 @@ class TestOtherNodes(RelocatingCase):
         assert (await self.send("DELETE", "/v1/files/a")).status == 204
 
     async def test_holder_is_down(self) -> None:
-        """While the holder is down: HEAD and listings answer, GET and PUT are 503, DELETE and renames work."""
+        """While the holder is down: GET is 503, and HEAD, listings, renames, PUT and DELETE work."""
         await self.put_at(SECOND, "/d/a")
         self.network.down.add(SECOND)
         assert await self.head("/d/a") == ("localfs", SECOND)
         assert (await self.send("GET", "/v1/files/d/")).json()[0]["instance_id"] == SECOND
-        for method in ("GET", "PUT"):
-            answer = await self.send(method, "/v1/files/d/a", b"x" if method == "PUT" else b"")
-            assert (answer.status, answer.code) == (503, "PEER_UNAVAILABLE")
+        answer = await self.send("GET", "/v1/files/d/a")
+        assert (answer.status, answer.code) == (503, "PEER_UNAVAILABLE")
         assert (await self.patch("/d/a", {"name": "b"})).status == 200
+        assert (await self.send("PUT", "/v1/files/d/b", b"x")).status == 200
         assert (await self.send("DELETE", "/v1/files/d/b")).status == 204

@@ -71,7 +71,8 @@ def with_written_goal(
         return with_stored(inode, None)
     policy = policy_of(ancestors)
     replaced = None if old is None else recorded(old)
-    if topology.is_single_node and command.is_guess and command.goal == _PLAIN and not (replaced or policy.shards):
+    is_plain = command.is_guess and command.goal == _PLAIN and not (replaced or policy.shards)
+    if is_plain and topology.is_single_node and not topology.forgotten:
         return inode  # the common small write
     requested = command.goal or implied_goal(blob)
     goal = policy.goal_of_write(requested, None if old is None else stored_of(old).goal, blob.size)

@@ -70,16 +70,22 @@ class NodeResource:
     :param filesystem: performs the operations.
     :param metadata: the source of the node list and of each node's blobs.
     :param read_cluster: returns the zones and free space.
+    :param retry_repairs: ends the reconciler's backoffs.
     """
 
     router = Klein()
 
     def __init__(
-        self, filesystem: Filesystem, metadata: IMetadataStore, read_cluster: Callable[[], Awaitable[Cluster]]
+        self,
+        filesystem: Filesystem,
+        metadata: IMetadataStore,
+        read_cluster: Callable[[], Awaitable[Cluster]],
+        retry_repairs: Callable[[], None],
     ) -> None:
         self._filesystem = filesystem
         self._metadata = metadata
         self._read_cluster = read_cluster
+        self._retry_repairs = retry_repairs
 
     @route(router, "/v1/internal/nodes", access=Access.INTERNAL)
     async def nodes(self, request: Request) -> Response:
@@ -165,6 +171,8 @@ class NodeResource:
         body = decode(await request.body.read(_MAX_BODY_BYTES), _ScanBody)
         _check_limit(body.limit, MAX_SCAN_PAGE)
         found = await self._filesystem.scan_replicas(body.after, body.limit, body.queue)
+        if found.queued:
+            self._retry_repairs()
         result = {"files": found.files, "lacking": found.lacking, "queued": found.queued, "after": found.after}
         return json_response(request, result)
 
@@ -173,9 +181,10 @@ class NodeResource:
         """Scan one page of files for missing shards, and optionally queue their repair."""
         body = decode(await request.body.read(_MAX_BODY_BYTES), _ScanBody)
         _check_limit(body.limit, MAX_SCAN_PAGE)
-        return json_response(
-            request, asdict(await self._filesystem.scan_shards(body.after, body.limit, body.queue))
-        )
+        found = await self._filesystem.scan_shards(body.after, body.limit, body.queue)
+        if found.queued:
+            self._retry_repairs()
+        return json_response(request, asdict(found))
 
     async def _check_known(self, instance_id: str) -> None:
         """

@@ -31,6 +31,7 @@ from callfs.fs.types import FoundLink
 from callfs.model import ByteRange, Delivery, Inode, LinkKind
 from callfs.telemetry.metrics import LinkConsumption, Metrics
 from callfs.web.errors import error_response
+from callfs.web.http.response_body import prepare_body
 from callfs.web.messages import BlobBody, Policy, Request, Response
 from callfs.web.query import Parameter
 from callfs.web.resources.files import download as file_download
@@ -199,7 +200,9 @@ class DownloadResource:
         opened = await self._links.open(request.captured["token"])
         try:
             response = self._content(request, opened)
-            delivery = _delivery(response, opened.inode.size)
+            assert isinstance(response.body, BlobBody)
+            await prepare_body(response.body)
+            delivery = _delivery(response.body, opened.inode.size)
             use = await self._links.begin_use(found, delivery)
         except BaseException:
             opened.reader.close()
@@ -261,9 +264,8 @@ async def _with_masked_errors(body: AsyncGenerator[bytes, None]) -> AsyncGenerat
                 yield chunk
 
 
-def _delivery(response: Response, size: int) -> Delivery:
-    assert isinstance(response.body, BlobBody)
-    parts = [part for part in response.body.parts if isinstance(part, ByteRange)]
+def _delivery(body: BlobBody, size: int) -> Delivery:
+    parts = [part for part in body.parts if isinstance(part, ByteRange)]
     has_last_byte = not parts or any(part.end == size for part in parts)
     return Delivery(sum(part.length for part in parts), size, has_last_byte)
 
