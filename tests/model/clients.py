@@ -121,7 +121,7 @@ class Clients:
         :param required: the tolerance that the policy required at its start and at its end.
         """
         cluster = self._cluster
-        zones = {each.zone for each in cluster.up_nodes() if not each.disk.is_full}
+        zones = {each.zone for each in cluster.up_nodes() if not each.disk.is_full and each.id not in self.draining}
         if not node.is_up or node.disk.is_full or cluster.is_bucket_down or len(zones) <= max(required):
             return True
         # A write that began with redundancy survives the loss of one node.
@@ -230,7 +230,7 @@ class Clients:
     async def move_during_walk(self):
         """Change the goal of all files, and move the last one or its directory ahead of those that were updated."""
         cluster, survive = self._cluster, (await self._properties.policy_at("/")).get("survive")
-        await self._set_policy("/", {"survive": 2 if survive == 1 else 1}, ("min_survive",))
+        await self.change_policy("/", {"survive": 2 if survive == 1 else 1}, ("min_survive",))
         if self.contents:
             updates = self._properties.goal_updates
             await cluster.scheduler.wait()
@@ -267,9 +267,9 @@ class Clients:
             ({}, random.choice((("shards", "s3_after"), ("survive", "min_survive")))),
             *([({"s3_after": random.choice((0, 20))}, ())] if cluster.bucket else []),
         ]
-        await self._set_policy(path, *random.choice(choices))
+        await self.change_policy(path, *random.choice(choices))
 
-    async def _set_policy(self, path, fields, unset):
+    async def change_policy(self, path, fields, unset):
         cluster = self._cluster
         cluster.log(f"set {fields} and unset {unset} on {path}")
         command = SetDirectory(

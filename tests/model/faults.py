@@ -82,21 +82,20 @@ class Faults:
             elif node.server.state is State.DEAD:
                 await self._cluster.start(node)
 
-    async def _may_damage(self):
-        """
-        Wait until no operation is in flight, and return whether that was possible.
-
-        No engine could notice damage to a piece that it has just verified and is about to rely on.
-        """
+    async def _finish_operations(self):
+        """Let all work end. No engine could notice damage to a piece that it has just verified and will rely on."""
+        for node in self._cluster.nodes.values():
+            if node.server.state is State.FROZEN:
+                await self.heal(node)
         await self._cluster.scheduler.wait()
-        return all(node.server.state is not State.FROZEN for node in self._cluster.nodes.values())
 
     def remember_disks(self):
         self._old_contents = {node.id: node.disk.contents() for node in self._cluster.nodes.values()}
 
     async def replace_disk(self):
         """Restart a node with an empty disk, or with an earlier state of its disk."""
-        if await self._may_damage() and (node := self._victim()):
+        await self._finish_operations()
+        if node := self._victim():
             contents = self._random.choice(({}, self._old_contents.get(node.id, {})))
             self._cluster.log(f"replace the disk of {node.id} by one with {len(contents)} blobs")
             self._properties.note_damage({*contents, *node.disk.contents()})
@@ -106,8 +105,7 @@ class Faults:
 
     async def damage_piece(self):
         """Flip a byte of a copy or shard, truncate it or delete it."""
-        if not await self._may_damage():
-            return None
+        await self._finish_operations()
         random, disks = self._random, self._properties.disks()
         pieces = [(each, piece) for each in await self._properties.stored_files() for piece in pieces_of(each.blob)]
         # The inventory ignores a bucket that lacks most of its objects.
@@ -117,7 +115,7 @@ class Faults:
         ]
         if not pieces:
             return None
-        inode, piece = random.choice(pieces)
+        inode, piece = random.choices(pieces, [1 / len(pieces_of(each.blob)) for each, _ in pieces])[0]
         holder, data = holder_of(piece), intact_data(piece, disks)
         at = random.randrange(len(data))
         damaged = {
@@ -126,7 +124,7 @@ class Faults:
             "flip": data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :],
         }
         # The scrubber does not read the objects in the bucket.
-        kind = random.choice(("delete", "truncate", "flip", "flip") if holder else ("delete", "truncate"))
+        kind = random.choice(("delete", "truncate", "flip", "flip", "flip") if holder else ("delete", "truncate"))
         self._cluster.log(f"{kind} {piece.id} of {inode.path} on {holder or 'S3'}")
         self._properties.note_damage([piece.id])
         (self._cluster.nodes[holder].disk if holder else self._cluster.bucket).overwrite(piece.id, damaged[kind])

@@ -52,6 +52,7 @@ class History:
             faults.replace_disk: 2,
             faults.damage_piece: 4,
             self._damage_and_read: 4,
+            self._damage_and_lower_policy: 2,
             self._add_node: 1,
             self._let_time_pass: 8,
         }
@@ -90,6 +91,11 @@ class History:
         if path := await self._faults.damage_piece():
             for node in self.cluster.up_nodes():
                 await self._clients.read(path, node)
+
+    async def _damage_and_lower_policy(self):
+        if path := await self._faults.damage_piece():
+            await self._clients.change_policy(path.rpartition("/")[0], {"survive": 0}, ("min_survive",))
+            await self.cluster.scheduler.wait(3)
 
     async def _add_node(self):
         if len(self.cluster.nodes) < _MAX_NODES:
