@@ -190,9 +190,9 @@ class TestRepair(CodedCase):
 
     async def test_each_shard_is_made_once(self) -> None:
         """Though a node is drained of several at a time, those of one file are made together."""
-        staged = [disk.steps.passed["stage"] for disk in self.disks.values()]
+        committed = [disk.steps.passed["commit"] for disk in self.disks.values()]
         assert (await self.filesystem.drain_batch(THIRD, None, force=True)).moved == 2
-        assert sum(disk.steps.passed["stage"] for disk in self.disks.values()) == sum(staged) + 2
+        assert sum(disk.steps.passed["commit"] for disk in self.disks.values()) == sum(committed) + 2
 
     async def test_moved_while_it_is_read(self) -> None:
         """A reader finds the shards wherever they have come to be, under whatever name."""
