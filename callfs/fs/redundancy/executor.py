@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import hashlib
 from collections import Counter
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import closing
 from dataclasses import dataclass
 
@@ -219,10 +219,11 @@ class _Execution:
         existing = () if blob.shards else blob.stored_blobs()
         copies = {location_of(copy): copy for copy in existing if copy.id not in self._marked}
         order = [location_of(copy) for copy in existing]
-        for location in layout.intact:
-            if location not in copies:
-                copies[location] = await self._at(location, self._copy(placement_at(location)))
-                order.append(location)
+        missing = [location for location in layout.intact if location not in copies]
+        await self._check_later_targets(missing, blob.size)
+        for location in missing:
+            copies[location] = await self._at(location, self._copy(placement_at(location)))
+            order.append(location)
 
         def rank(location: str) -> tuple[bool, bool, int]:
             return (location == BUCKET) != (goal.form == S3), location not in goal.nodes, order.index(location)
@@ -253,9 +254,7 @@ class _Execution:
     async def _copy_shards(self, pieces: dict[int, BlobRef], targets: dict[int, str]) -> dict[int, Shard]:
         """Copy shards, which reads less than a rebuild. An unreadable shard is left out."""
         copied = {}
-        # One shard alone may gain nothing, so do not copy the first if a later target would refuse its own.
-        for location, index in list({location: index for index, location in targets.items()}.items())[1:]:
-            await self._check_target(location, pieces[index].size)
+        await self._check_later_targets(targets.values(), max((each.size for each in pieces.values()), default=0))
         for index, location in targets.items():
             placement = placement_at(location)
             try:
@@ -265,15 +264,17 @@ class _Execution:
             copied[index] = Shard(index, copy.id, copy.size, copy.sha256, placement)
         return copied
 
-    async def _check_target(self, location: str, size: int) -> None:
+    async def _check_later_targets(self, locations: Iterable[str], size: int) -> None:
+        """Check that all targets after the first accept a piece. Otherwise the earlier copying would be in vain."""
         context = self._context
-        try:
+        for location in list(dict.fromkeys(locations))[1:]:
             blob_id = new_blob_id(context.now(), context.token_bytes)
-            staged = await begin_blob(context, blob_id, placement_at(location), size)
-        except (PeerUnavailable, InsufficientStorage) as error:
-            self._failures[location] = error
-            raise
-        await staged.abort()
+            try:
+                staged = await begin_blob(context, blob_id, placement_at(location), size)
+            except (PeerUnavailable, InsufficientStorage) as error:
+                self._failures[location] = error
+                raise
+            await staged.abort()
 
     async def _recode(self, layout: Layout, data_shards: int, parity_shards: int) -> NewContent:
         context, blob = self._context, self._blob

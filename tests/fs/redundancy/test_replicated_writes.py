@@ -7,7 +7,7 @@ import hashlib
 import pytest
 from msgspec.structs import replace
 
-from callfs.errors import ChecksumMismatch, InsufficientStorage, InternalError, PeerUnavailable
+from callfs.errors import ChecksumMismatch, Conflict, InsufficientStorage, InternalError, PeerUnavailable
 from callfs.fs.content.writers import CopyWriter
 from callfs.fs.placement.new_content import plan_blob
 from callfs.fs.placement.stalls import PATIENCE_SECONDS
@@ -145,6 +145,16 @@ class TestCopies(ReplicatedCase):
         await self.put_at(NODE, "/f", CONTENT)
         await self.filesystem.copy_file(ALICE, "/f", "/g")
         assert len(await self.layout_of("/g")) == 2
+
+    async def test_inline_content_is_not_relocated_to_a_single_copy(self):
+        self.nodes[NODE] = self.make_node(NODE, settings=self.settings(NODE, inline_max_size=100))
+        await self.put_at(NODE, "/f")
+        self.network.down = {SECOND, THIRD}
+        await self.refused(Conflict, self.move_at(NODE, "/f", "/f", backend="localfs"))
+        assert await self.stored_blobs() == 0
+        self.network.down = {THIRD}
+        await self.move_at(NODE, "/f", "/f", backend="localfs")
+        assert await self.layout_of("/f") == {NODE: 1, SECOND: 1}
 
     async def test_a_relocation_keeps_the_second_copy(self):
         await self.put_at(NODE, "/f")
@@ -307,6 +317,15 @@ class TestShards(ReplicatedCase):
             self.disks[other].steps.fail("stage")
             assert await self.reconcile() == 0
             assert self.disks[other].steps.passed["commit"] == 0
+
+    async def test_a_file_is_not_decoded_unless_all_targets_have_space(self):
+        await self.put_large()
+        await self.set_policy(survive=2)
+        for full in NODES:
+            for name, disk in self.disks.items():
+                disk.steps.fail("stage", *[InsufficientStorage("full")] * (1000 if name == full else 0))
+            assert await self.reconcile() == 0
+        assert [disk.steps.passed["commit"] for disk in self.disks.values()] == [2, 2, 2]
 
     async def test_a_pin_survives_an_overwrite(self):
         await self.put_large(backend="localfs")

@@ -35,7 +35,7 @@ from callfs.metadata.storage.stored import (
     written_at,
 )
 from callfs.metadata.storage.topology import topology_of
-from callfs.model import BlobRef, DamagedShards, Inode, Replication, ReplicationTask
+from callfs.model import INLINE, BlobRef, DamagedShards, Inode, Replication, ReplicationTask
 
 
 def relocate(command: Relocate, facts: Facts) -> Decision:
@@ -87,6 +87,8 @@ def _with_relocated_goal(command: Relocate, old: Inode, new: Inode, facts: Facts
     if not (layout.intact.keys() - Layout.of(old.blob).intact.keys()).isdisjoint(topology.forgotten):
         raise Conflict("the target of the relocation has been forgotten")
     previous = Layout.of(old.blob, before.damaged).tolerance(topology.zone_of, command.gone_nodes)
+    if old.blob.placement == INLINE:  # it has no pieces, but is as safe as the metadata
+        previous = topology.required(policy)
     floor = min(topology.target(goal.survive), previous)
     if command.goal is not None or (goal.is_pinned and form_of(old.blob) != goal.form):
         # A client chose the form, so the rules of a write apply.
