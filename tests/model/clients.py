@@ -232,12 +232,12 @@ class Clients:
         cluster, survive = self._cluster, (await self._properties.policy_at("/")).get("survive")
         await self.change_policy("/", {"survive": 2 if survive == 1 else 1}, ("min_survive",))
         if self.contents:
-            updates = self._properties.goal_updates
-            await cluster.scheduler.wait()
-            cluster.scheduler.jump(2)
-            await cluster.scheduler.run_steps(300, lambda: self._properties.goal_updates > updates)
+            updates, end = self._properties.goal_updates, cluster.clock.seconds() + 3
+            await cluster.scheduler.run_until(
+                lambda: self._properties.goal_updates > updates or cluster.clock.seconds() >= end, jump_seconds=1
+            )
             directory, _, name = max(self.contents).rpartition("/")
-            await self._move(*self._random.choice([(directory, "/a/a")] * 3 + [(f"{directory}/{name}", "/a/a/f0")]))
+            await self._move(*self._random.choice([(directory, "/0")] * 3 + [(f"{directory}/{name}", "/0/f0")]))
 
     async def remove(self):
         node, path = self._node(), self._path() if self._random.random() < 0.8 else self._random.choice(DIRECTORIES)

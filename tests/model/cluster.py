@@ -188,11 +188,11 @@ class Node:
 
     def __init__(self, name, zone, disk):
         self.id, self.zone, self.disk = name, zone, disk
-        self.server = None
+        self.server = SimpleNamespace(state=State.DEAD, crash=lambda: None)
 
     @property
     def is_up(self):
-        return self.server is not None and self.server.state is State.RUNNING
+        return self.server.state is State.RUNNING
 
 
 class Cluster:
@@ -292,6 +292,5 @@ class Cluster:
 
     async def stop(self):
         for node in self.all_nodes.values():
-            if node.server is not None:
-                node.server.crash()
+            node.server.crash()
         await self.scheduler.wait(60)

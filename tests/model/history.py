@@ -34,7 +34,7 @@ class History:
             clients.copy: 4,
             clients.move_file: 3,
             clients.move_directory: 2,
-            clients.move_during_walk: 4,
+            clients.move_during_walk: 5,
             clients.remove: 2,
             clients.pin: 4,
             clients.set_policy: 7,

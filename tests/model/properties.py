@@ -148,7 +148,7 @@ class Properties:
         elif isinstance(command, CreateFile | PutFile) and pieces_of(command.blob):
             await self._check_write(result.inode)
         elif isinstance(command, Relocate):
-            self._check_relocation(command, before, result.inode)
+            await self._check_relocation(command, before, result.inode)
         return result
 
     async def export(self, consume):
@@ -165,12 +165,14 @@ class Properties:
         if wants_shards and inode.size >= THRESHOLD and not goal["is_pinned"]:
             assert "+" in goal["form"], f"{describe(inode)} will never be coded"
 
-    def _check_relocation(self, command, before, after):
+    async def _check_relocation(self, command, before, after):
         self._cluster.log(f"  relocated {describe(after)}")
         self._relocations += 1
         staying = [node for node in self._cluster.up_nodes() if node.id not in command.gone_nodes]
         is_chosen = command.goal is not None and is_coded(after.blob)
         floor = 0 if is_chosen or self._is_tampered(before) else self._target(goal_of(after)["survive"] or 0)
+        if not pieces_of(before.blob):  # inline content leaves the metadata by the rules of a write
+            floor = min(floor, self.required(await self.policy_at(before.path)))
         assert self.tolerance(after) >= min(floor, self.tolerance(before, staying)), (
             f"the relocation of {describe(before)} to {describe(after)} lowered its tolerance"
         )

@@ -118,13 +118,13 @@ class Scheduler:
             if until() or not await self.step():
                 return
 
-    async def run_until(self, condition):
+    async def run_until(self, condition, jump_seconds=MAX_JUMP_SECONDS):
         """Run until a condition holds. The clock moves only while no call can proceed."""
         deadline = self.clock.seconds() + _MAX_WAIT_SECONDS
         while not condition():
             if not await self.step():
                 assert self.clock.seconds() < deadline, "an operation hangs"
-                self.jump()
+                self.jump(jump_seconds)
 
     async def wait(self, seconds=0.0):
         """Let time pass, and then run until no call can proceed."""
