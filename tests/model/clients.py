@@ -177,6 +177,13 @@ class Clients:
         ]
         await self.write(**random.choice(choices))
 
+    async def write_shards_after_crash(self):
+        """Write a coded file before any node has noticed that another is down."""
+        node, policy = self._node(), {"survive": 1, "shards": "4+2", "shards_from": THRESHOLD}
+        await self.change_policy("/", policy, ("min_survive",))
+        await self._faults.kill(node)
+        await self._put(node, self._path(), self._random.randbytes(THRESHOLD))
+
     async def lock_and_put(self):
         """Write as WebDAV clients do, whose LOCK creates an empty file."""
         node, path = self._node(), self._path()

@@ -29,6 +29,7 @@ class History:
         self._weights = {
             clients.write: 22,
             clients.write_pinned: 4,
+            clients.write_shards_after_crash: 3,
             clients.lock_and_put: 3,
             clients.save: 3,
             clients.copy: 4,
@@ -52,7 +53,7 @@ class History:
             faults.replace_disk: 2,
             faults.damage_piece: 4,
             self._damage_and_read: 4,
-            self._damage_and_lower_policy: 2,
+            self._damage_and_lower_policy: 3,
             self._add_node: 1,
             self._let_time_pass: 8,
         }
