@@ -103,7 +103,7 @@ class Faults:
             node.disk.restore(contents)
             await self._cluster.start(node)
 
-    async def damage_piece(self):
+    async def damage_piece(self, is_suitable=lambda inode, piece: True):
         """Flip a byte of a copy or shard, truncate it or delete it."""
         await self._finish_operations()
         random, disks = self._random, self._properties.disks()
@@ -113,6 +113,7 @@ class Faults:
         pieces = [
             each for each in pieces if intact_data(each[1], disks) and (holder_of(each[1]) or not spares_bucket)
         ]
+        pieces = [each for each in pieces if is_suitable(*each)]
         if not pieces:
             return None
         inode, piece = random.choices(pieces, [1 / len(pieces_of(each.blob)) for each, _ in pieces])[0]

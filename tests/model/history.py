@@ -94,7 +94,8 @@ class History:
                 await self._clients.read(path, node)
 
     async def _damage_and_lower_policy(self):
-        if path := await self._faults.damage_piece():
+        """Damage the copy that will remain once the others are surplus."""
+        if path := await self._faults.damage_piece(lambda inode, piece: piece is inode.blob and piece.replicas):
             await self._clients.change_policy(path.rpartition("/")[0], {"survive": 0}, ("min_survive",))
             await self.cluster.scheduler.wait(3)
 

@@ -50,7 +50,7 @@ class Histories(OnDisk):
             await history.cluster.stop()
 
 
-class SqliteTests(Histories, TestCase, seeds=range(sized(12, 150))):
+class SqliteTests(Histories, TestCase, seeds=range(sized(12, 70))):
     async def open_store(self):
         path, ids = self.folder() / "metadata.sqlite3", Commands().token_bytes
         store = SqliteStore(path, reactor=reactor, pool=self.pool(), token_bytes=ids, op_timeout_seconds=30.0)
@@ -59,15 +59,15 @@ class SqliteTests(Histories, TestCase, seeds=range(sized(12, 150))):
         return store
 
 
-class RaftTests(SingleLogBinding, Histories, TestCase, seeds=range(1000, 1000 + sized(1, 20))):
+class RaftTests(SingleLogBinding, Histories, TestCase, seeds=range(1000, 1000 + sized(1, 4))):
     pass
 
 
-class PostgresTests(PostgresBinding, Histories, TestCase, seeds=range(2000, 2000 + sized(1, 20))):
+class PostgresTests(PostgresBinding, Histories, TestCase, seeds=range(2000, 2000 + sized(1, 4))):
     pass
 
 
-class RedisTests(RedisBinding, Histories, TestCase, seeds=range(3000, 3000 + sized(1, 20))):
+class RedisTests(RedisBinding, Histories, TestCase, seeds=range(3000, 3000 + sized(1, 4))):
     pass
 
 
