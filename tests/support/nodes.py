@@ -316,11 +316,6 @@ class NodesCase(EngineCase):
             SetDirectory(at=self.now(), principal=admin, path=path, storage=StoragePolicy(**fields), unset=unset)
         )
 
-    async def finish_walks(self) -> None:
-        """Bring all goals up to date, as the nodes' reconcilers do."""
-        for name in self.nodes:
-            await Walker(self.context_of(name), lambda: False).run()
-
     def parts_of(self, name: str) -> dict[str, Any]:
         """What everything on a node is made of."""
         return {
