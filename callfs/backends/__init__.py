@@ -5,6 +5,7 @@ Content storage backends. A backend stores immutable blobs by ID and never sees 
 ``interfaces.py``    The interfaces that backends implement
 ``instrumented.py``  A proxy that counts and times backend operations
 ``labels.py``        The label of a shard, and the interface that stores it
+``blob_batch.py``    The format in which several small blobs go to a peer
 ``sidecars.py``      The checksums of the chunks of a blob
 ``whole_blobs.py``   Stores a small blob in one call
 ``localfs/``         Blobs on the local disk

@@ -48,11 +48,11 @@ def where(name: str) -> None:
             (copy.id, *_location(copy, urls, topology), "damaged" if copy.id in damaged else "")
             for copy in inode.blob.stored_blobs() or inode.blob.copies()
         ]
-        click.echo("\n".join(table(("BLOB", "BACKEND", "NODE", "URL", "ZONE", "MARK"), rows)))
         if inode.blob.placement != INLINE:
             stored = recorded(inode) or Stored(replace(stored_of(inode).goal, survive=policy_of(chain).survive))
             click.echo(_goal_text(stored.goal))
             click.echo(_tolerance_text(Layout.of(inode.blob, damaged), stored.goal, topology))
+        click.echo("\n".join(table(("BLOB", "BACKEND", "NODE", "URL", "ZONE", "MARK"), rows)))
 
     run_with_store("where", job, read_only=True)
 

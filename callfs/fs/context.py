@@ -17,6 +17,7 @@ from callfs.backends.interfaces import IBlobBackend, IPeers
 from callfs.errors import BadRequest, PeerUnavailable
 from callfs.fs.erasure.damage_reports import DamageReports
 from callfs.fs.erasure.interfaces import JobRunner
+from callfs.fs.placement.cluster import Cluster
 from callfs.fs.placement.rules import backend_of
 from callfs.fs.settings import EngineSettings
 from callfs.fs.users import Users
@@ -75,6 +76,8 @@ class ClusterCache:
     instances: tuple[Instance, ...] = ()
     reports: dict[str, NodeReport] = field(default_factory=dict)
     nodes_seconds: float = -math.inf
+    cluster: Cluster | None = None
+    cluster_inputs: object = None
 
 
 def disk_is_present() -> Deferred[bool]:

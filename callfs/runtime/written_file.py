@@ -17,7 +17,7 @@ TIME_HEADER = "X-CallFS-Written-At"
 
 _MAX_HEADER_LENGTH = 4096
 _TIMESTAMP = re.compile(r"[0-9]{1,18}")
-_file: ContextVar[tuple[str | None, int]] = ContextVar("callfs_written_file", default=(None, 0))
+_file: ContextVar[tuple[str | None, int, str]] = ContextVar("callfs_written_file", default=(None, 0, ""))
 
 
 class WrittenFile(NamedTuple):
@@ -33,28 +33,29 @@ class WrittenFile(NamedTuple):
     written_at: int = 0
 
 
-def set_written_path(path: str | None, written_at: int = 0) -> None:
+def set_written_path(path: str | None, written_at: int = 0, user: str = "") -> None:
     """
     Set the file that new blobs belong to, for this coroutine and the coroutines that it starts.
 
     :param path: the file's path, or ``None`` for blobs that do not hold a whole file.
     :param written_at: see :class:`WrittenFile`. Without it, a repaired old version would look like the newest one.
+    :param user: the writer, unless it is the user of the current request.
     """
-    _file.set((path, written_at))
+    _file.set((path, written_at, user))
 
 
 def current_file() -> WrittenFile | None:
     """Return the file that blobs created in the current context belong to, or ``None`` if no path is set."""
-    path, written_at = _file.get()
+    path, written_at, user = _file.get()
     if path is None:
         return None
     origin = tracing.current()
-    return WrittenFile(path, "" if origin is None else origin.user, written_at)
+    return WrittenFile(path, user or ("" if origin is None else origin.user), written_at)
 
 
 def headers() -> dict[str, str]:
     """Return the headers that pass the file to another node. A path that is too long for a header is omitted."""
-    path, written_at = _file.get()
+    path, written_at, _ = _file.get()
     quoted = quote(path or "")
     if not 0 < len(quoted) <= _MAX_HEADER_LENGTH:
         return {}

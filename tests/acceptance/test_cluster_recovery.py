@@ -61,7 +61,7 @@ class Site:
         assert first.wait_ready(), first.tail()
         for node in others:
             if self.kind == "raft":
-                succeeds(node.wait_alive(), "cluster", "join", "--leader", first.origin)
+                succeeds(self.cluster.wait_listening(node), "cluster", "join", "--leader", first.origin)
             assert node.wait_ready(), node.tail()
 
     def check(self, files):

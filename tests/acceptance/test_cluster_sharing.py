@@ -328,6 +328,7 @@ class TestBytesElsewhere:
     def test_logs(self, cluster: Cluster, pair: tuple[Client, Client], home: str) -> None:
         """What a node does for a request at another says so: it has the request's id, user and trace."""
         here, there = pair
+        cluster.nodes[0].keep_single_copies(home)
         path = here.stored(f"{home}/f")
         traced = {"traceparent": f"00-{TRACE}-00f067aa0ba902b7-01"}
         for answer in (there.get(path, headers=traced), there.put(path, b"new", headers=traced)):

@@ -112,9 +112,9 @@ def replace(cluster, node, other):
         node.write_config({"raft": {"bootstrap": False}})
         command(other, "cluster", "remove", instance_of(node))
     command(node, "fsck", "--adopt-root")
-    node.launch().wait_alive()
+    node.launch()
     if cluster.server.kind == "raft":
-        command(node, "cluster", "join", "--leader", other.origin)
+        command(cluster.wait_listening(node), "cluster", "join", "--leader", other.origin)
     assert node.wait_ready()
 
 

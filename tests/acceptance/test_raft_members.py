@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import secrets
 import shutil
-import socket
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -87,14 +86,7 @@ def wiped(cluster: RaftCluster, node: Daemon) -> None:
 
 def joined(cluster: RaftCluster, node: Daemon, through: Daemon) -> str:
     """Let a node join as soon as it listens; what the command says."""
-    host, _, port = cluster.raft_address(node).rpartition(":")
-
-    def listens() -> bool:
-        with socket.socket() as probe:
-            return probe.connect_ex((host, int(port))) == 0
-
-    eventually(listens, within_seconds=20, what="a listening node")
-    return commanded(node, "join", "--leader", through.origin)
+    return commanded(cluster.wait_listening(node), "join", "--leader", through.origin)
 
 
 def fill(node: Daemon, home: str, number: int) -> None:

@@ -186,9 +186,9 @@ class Daemon:
         """The API's address as a URL."""
         return f"{'https' if self.secure else 'http'}://{self.host}:{self.port}"
 
-    def keep_single_copies(self) -> None:
+    def keep_single_copies(self, directory: str = "/") -> None:
         """Turn off the replicas of a new cluster, so that a file depends only on the node that received it."""
-        done = callfs("policy", "set", "/", "--survive", "0", "-c", str(self.config_path))
+        done = callfs("policy", "set", directory, "--survive", "0", "-c", str(self.config_path))
         assert done.returncode == 0, done.stdout + done.stderr
 
     def client(self, user: str | None = "alice", **options: Any) -> Client:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
@@ -75,6 +76,17 @@ class RaftCluster(Cluster):
     def raft_address(self, node: Daemon) -> str:
         """Where its peers reach a node."""
         return str(node.settings["raft"]["bind_addr"])
+
+    def wait_listening(self, node: Daemon) -> Daemon:
+        """Wait until a node can be joined. Its liveness check succeeds earlier."""
+        host, port = self.raft_address(node).rsplit(":", 1)
+
+        def listens() -> bool:
+            with socket.socket() as probe:
+                return probe.connect_ex((host, int(port))) == 0
+
+        eventually(listens, within_seconds=20, what="a listening node")
+        return node
 
     def raft_folder(self, node: Daemon) -> Path:
         """Where a node keeps its log and its copy of the metadata."""

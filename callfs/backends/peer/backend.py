@@ -28,6 +28,7 @@ from callfs.backends.labels import ILabelingBackend, ShardLabel
 from callfs.backends.peer.reader import PeerReader, open_stream
 from callfs.backends.peer.requests import VERIFIED_HEADER, VERIFY_HEADER, BlobExists, PeerSession
 from callfs.backends.peer.responses import header
+from callfs.backends.peer.small_blobs import SmallBlobs
 from callfs.backends.peer.upload import PeerStagedBlob, upload_whole
 from callfs.errors import InsufficientStorage
 from callfs.runtime.deferreds import returns_deferred
@@ -58,6 +59,7 @@ class PeerBackend:
         self._peer = peer
         self._jobs = jobs
         self._staged: dict[str, PeerStagedBlob] = {}
+        self._small = SmallBlobs(peer)
 
     @returns_deferred
     async def stage(
@@ -83,12 +85,14 @@ class PeerBackend:
         """
         See :meth:`IBlobBackend.store`.
 
-        This is one request with a timeout, and it may be cancelled. After a timeout or a cancellation the peer may
+        This has a timeout, and it may be cancelled. After a timeout or a cancellation the peer may
         still store the blob.
         """
         if _ID.fullmatch(blob_id) is None or blob_id in self._staged:
             raise ValueError(f"invalid or duplicate ID for a new blob: {blob_id!r}")
-        return await upload_whole(self._peer, _path(blob_id), data, self._jobs)
+        return await self._small.store(
+            blob_id, data, lambda: upload_whole(self._peer, _path(blob_id), data, self._jobs)
+        )
 
     @returns_deferred
     async def open(self, blob_id: str) -> IBlobReader:

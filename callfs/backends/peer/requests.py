@@ -11,6 +11,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger, LogLevel
 from twisted.web.iweb import IResponse
 
+from callfs.backends.blob_batch import BATCHES_HEADER
 from callfs.backends.interfaces import BlobDamaged, BlobMissing
 from callfs.backends.peer.circuit_breaker import BreakerState, CircuitBreaker
 from callfs.backends.peer.client import PeerClient
@@ -67,6 +68,7 @@ class PeerSession:
     :param endpoint: the base URL of the node's API, without a trailing slash.
     :param on_failure: called when the endpoint is unreachable or belongs to a different node.
     :param on_response: called when any response arrives from the endpoint.
+    :ivar accepts_batches: whether the node has announced that it does. Earlier versions do not.
     """
 
     _log = Logger()
@@ -84,6 +86,7 @@ class PeerSession:
         self.instance_id = instance_id
         self.endpoint = endpoint
         self.context = context
+        self.accepts_batches = False
         self._breaker = breaker
         self._on_failure = on_failure
         self._on_response = on_response
@@ -169,6 +172,7 @@ class PeerSession:
             raise self._identity_error(response.status, found, error_text(response.body))
         if response.status not in _SUCCESS_STATUSES:
             raise self._error_for_status(response.status, path, error_text(response.body))
+        self.accepts_batches = BATCHES_HEADER.lower() in response.headers
         return response.body
 
     async def probe(self) -> bool:

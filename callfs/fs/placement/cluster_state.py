@@ -54,7 +54,11 @@ async def recent_cluster(context: StorageContext, root: Inode, needs_others: boo
         return _cluster(context, root, (), {})
     if seconds - cache.nodes_seconds >= CACHE_SECONDS or not zones.keys() <= {node.id for node in cache.instances}:
         await _read_nodes(context)
-    return _cluster(context, root, cache.instances, cache.reports)
+    suspected = [context.peers.is_suspected(node.id) for node in cache.instances]
+    inputs = root.headers, suspected
+    if cache.cluster is None or inputs != cache.cluster_inputs:
+        cache.cluster, cache.cluster_inputs = _cluster(context, root, cache.instances, cache.reports), inputs
+    return cache.cluster
 
 
 async def read_cluster(context: StorageContext) -> Cluster:
@@ -111,7 +115,7 @@ async def _read_nodes(context: StorageContext) -> None:
     cache, seconds = context.cache, context.clock.seconds()
     instances = tuple(await context.metadata.instances())
     reports = {each.name: each.value for each in await NODE_REPORTS.read_page(context.metadata)}
-    cache.instances, cache.reports, cache.nodes_seconds = instances, reports, seconds
+    cache.instances, cache.reports, cache.nodes_seconds, cache.cluster = instances, reports, seconds, None
 
 
 def _cluster(

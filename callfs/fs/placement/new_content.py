@@ -8,8 +8,9 @@ from collections.abc import Sequence
 import msgspec
 from msgspec.structs import replace
 
+from callfs.backends.blob_batch import MAX_BATCHED_BYTES
 from callfs.errors import BadRequest, PeerUnavailable, ServiceUnavailable
-from callfs.fs.context import FileContext
+from callfs.fs.context import FileContext, microseconds
 from callfs.fs.placement.cluster import Cluster, ShardTargets, slot_of
 from callfs.fs.placement.cluster_state import recent_cluster
 from callfs.fs.placement.rules import LOCAL_BACKEND, S3_BACKEND
@@ -21,6 +22,9 @@ from callfs.metadata.storage.policy import StoragePolicy, own_policy, policy_of
 from callfs.metadata.storage.stored import COPIES, S3, Goal, coded_form, form_of, shard_counts, stored_of
 from callfs.metadata.storage.topology import topology_of
 from callfs.model import INLINE, MAX_SHARDS, BlobRef, ErasurePlacement, Inode
+
+_SMALL_WRITE_PERIOD = microseconds(0.25)
+"""Small writes within this period choose the same nodes, so that they share requests and syncs."""
 
 
 class CopiesPlan(msgspec.Struct, frozen=True, kw_only=True):
@@ -121,7 +125,9 @@ async def plan_blob(
     counts = shard_counts(goal.form)
     cluster = await recent_cluster(context, chain[0], needs_others=counts is not None)
     first = (*goal.nodes, *([] if old is None else map(location_of, old.copies())), context.settings.instance_id)
-    nodes, healthy = _ordered_nodes(cluster, path, first, (size or 0) // (counts or (1,))[0])
+    is_small = isinstance(upload.body, bytes) and len(upload.body) <= MAX_BATCHED_BYTES
+    key = str(context.now() // _SMALL_WRITE_PERIOD) if is_small else path
+    nodes, healthy = _ordered_nodes(cluster, key, first, (size or 0) // (counts or (1,))[0])
     if counts is not None:
         placement = _shard_layout(context, counts, old, size)
         targets = _shard_targets(cluster, goal, upload, nodes[:healthy] or nodes)
@@ -209,9 +215,9 @@ def _shard_layout(
     )
 
 
-def _ordered_nodes(cluster: Cluster, path: str, first: Sequence[str], size: int) -> tuple[list[str], int]:
+def _ordered_nodes(cluster: Cluster, key: str, first: Sequence[str], size: int) -> tuple[list[str], int]:
     """Return all nodes with a disk, and the number of leading ones that are up, have space and are not draining."""
-    ranked = cluster.ranked(cluster.topology.zones, slot_of(path))
+    ranked = cluster.ranked(cluster.topology.zones, slot_of(key))
     nodes = [cluster.nodes[node] for node in dict.fromkeys((*first, *ranked)) if node in cluster.nodes]
     flaws = {
         node.id: (not node.is_up, not node.has_space(size), node.is_draining) for node in nodes if node.has_disk

@@ -40,11 +40,18 @@ async def gather_outcomes(
     if context is None or is_settled(everything):
         await everything
     else:
-        watching = Deferred.fromCoroutine(_watch(context, work, outcomes, dropped, suffice))
+        watchers: list[Deferred[None]] = []  # most steps end in time, so the watcher starts late
+        timer = context.clock.callLater(
+            PATIENCE_SECONDS,
+            lambda: watchers.append(Deferred.fromCoroutine(_watch(context, work, outcomes, dropped, suffice))),
+        )
         try:
             await everything
         finally:
-            watching.addErrback(lambda failure: failure.trap(CancelledError)).cancel()
+            if timer.active():
+                timer.cancel()
+            for watcher in watchers:
+                watcher.addErrback(lambda failure: failure.trap(CancelledError)).cancel()
     for index, node in dropped.items():
         if isinstance(outcomes[index], Failure):
             outcomes[index] = Failure(PeerUnavailable(f"node {node} has stopped responding"))
@@ -72,7 +79,6 @@ async def _watch(
         return {index: node for index, node in holders.items() if index not in outcomes and index not in dropped}
 
     while unfinished():
-        await deferLater(context.clock, PATIENCE_SECONDS)
         late = sorted(set(unfinished().values()))
         for node, responds in zip(
             late, await gather_all([context.peers.probe(node) for node in late]), strict=True
@@ -84,6 +90,7 @@ async def _watch(
                 for index in stalled:
                     # Not at once, because the last cancellation ends the wait, which cancels this coroutine.
                     context.clock.callLater(0, work[index][1].cancel)
+        await deferLater(context.clock, PATIENCE_SECONDS)
 
 
 def raise_if_cancelled(outcomes: Sequence[Any]) -> None:

@@ -273,7 +273,12 @@ class Copies:
         self.second = MemoryBackend(now=wall_clock, name="s3")
         self.metrics = Counts()
         self._storage = StorageContext(
-            metadata=cast(Any, SimpleNamespace(get_by_blob=lambda blob_id: succeed(None))),
+            metadata=cast(
+                Any,
+                SimpleNamespace(
+                    get_by_blob=lambda _: succeed(None), get=lambda _: succeed(SimpleNamespace(headers=None))
+                ),
+            ),
             backends={"s3": self.second},
             peers=peers,
             settings=EngineSettings(instance_id=HERE, file_op_timeout_seconds=5.0),

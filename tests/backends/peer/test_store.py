@@ -3,10 +3,12 @@
 import hashlib
 import json
 
-from twisted.internet.defer import CancelledError
+from twisted.internet.defer import CancelledError, Deferred, gatherResults
 from twisted.trial.unittest import TestCase
 
+from callfs.backends.interfaces import BlobMissing
 from callfs.errors import InsufficientStorage, PeerUnavailable
+from callfs.runtime.written_file import current_file, set_written_path
 from tests.backends.peer.support import THERE, Holder, Observed, ScriptedPeer, make_peers
 from tests.backends.support import make_local
 from tests.contract.backends import get, new_id
@@ -29,6 +31,50 @@ class StoreTests(TestCase):
         assert await blobs.store(blob_id, b"data") == await blobs.store(blob_id, b"data")
         await self.assertFailure(blobs.store(blob_id, b"DATA"), ValueError)
         assert await get(backend, blob_id) == b"data"
+
+    async def batching(self):
+        self.backend = make_local(self)
+        self.holder = Holder(self, self.backend)
+        blobs = await make_peers(self, {THERE: self.holder.url}).blobs(THERE)
+        await blobs.store(new_id(), b"the response announces batches")
+        return blobs
+
+    async def test_concurrent_blobs_share_a_request_and_keep_their_labels(self):
+        blobs, ids, files = await self.batching(), [new_id() for _ in range(70)], {}
+        store = self.backend.store
+        self.patch(
+            self.backend, "store", lambda each, data: files.update({each: current_file()}) or store(each, data)
+        )
+
+        async def write(blob_id):
+            set_written_path(f"/{blob_id}", 7, "alice")
+            return await blobs.store(blob_id, blob_id.encode())
+
+        work = [Deferred.fromCoroutine(write(blob_id)) for blob_id in ids]
+        assert [each.sha256 for each in await gatherResults(work)] == [
+            hashlib.sha256(each.encode()).digest() for each in ids
+        ]
+        assert files == {each: (f"/{each}", "alice", 7) for each in ids}
+        assert [await get(self.backend, each) for each in ids] == [each.encode() for each in ids]
+        assert len(self.holder.ended()) == 1 + 2
+
+    async def test_each_blob_of_a_batch_has_its_own_outcome(self):
+        blobs, taken, fresh, cancelled = await self.batching(), new_id(), new_id(), new_id()
+        await blobs.store(taken, b"old")
+        work = [blobs.store(blob_id, b"new") for blob_id in (taken, fresh, cancelled)]
+        work[2].cancel()
+        await self.assertFailure(work[2], CancelledError)
+        await self.assertFailure(work[0], ValueError)
+        await work[1]
+        assert (await get(self.backend, taken), await get(self.backend, fresh)) == (b"old", b"new")
+        await self.assertFailure(self.backend.stat(cancelled), BlobMissing)
+
+    async def test_a_batch_that_was_changed_in_transit_is_not_believed(self):
+        blobs = await self.batching()
+        store = self.backend.store
+        self.patch(self.backend, "store", lambda blob_id, data: store(blob_id, data.upper()))
+        for storing in [blobs.store(new_id(), b"data") for _ in range(2)]:
+            await self.assertFailure(storing, ValueError, PeerUnavailable)
 
     async def test_sizes(self):
         backend = make_local(self)

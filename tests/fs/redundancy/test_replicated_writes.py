@@ -25,9 +25,9 @@ class ReplicatedCase(CodedCase):
     def put_in_memory(self, name, path, data=b"content"):
         return self.nodes[name].put_file(ALICE, path, replace(upload(b""), body=data))
 
-    async def replica_node(self, path):
+    async def replica_node(self, path, write=None):
         """The node that receives the second copy of a new file that the first node writes."""
-        await self.put_at(NODE, path)
+        await (write or self.put_at)(NODE, path)
         (node,) = (await self.layout_of(path)).keys() - {NODE}
         await self.filesystem.remove(ALICE, path)
         return node
@@ -59,7 +59,7 @@ class TestCopies(ReplicatedCase):
         for step in ("stage", "write", "commit"):
             for number, write in enumerate((self.put_at, self.put_in_memory)):
                 path = f"/{step}{number}"
-                failing = await self.replica_node(path)
+                failing = await self.replica_node(path, write)
                 self.disks[failing].steps.fail(step, InsufficientStorage("full"))
                 await write(NODE, path)
                 assert await self.layout_of(path) == dict.fromkeys({*NODES} - {failing}, 1)
@@ -95,7 +95,7 @@ class TestCopies(ReplicatedCase):
         for step in ("stage", "write", "commit"):
             for number, write in enumerate((self.put_at, self.put_in_memory)):
                 path = f"/{step}{number}"
-                frozen = await self.replica_node(path)
+                frozen = await self.replica_node(path, write)
                 self.disks[frozen].steps.hold(step)
                 writing = started(write(NODE, path))
                 await self.idle()

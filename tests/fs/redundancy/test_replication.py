@@ -397,6 +397,7 @@ class TestTriedAgain(BackgroundCase):
         await self.damage(self.backend, (await self.blob_of("/f")).id, b"CONTENT")
         self.reconciler.startService()
         await settled(lambda: self.metrics.of["replicated", "failed"] == 1)
+        await self.reconciler.stopService()  # waits for the mark, which the read sets in the background
         assert await self.marks_of("/f")
         assert await self.ids_at(self.s3) == []
 

@@ -6,11 +6,15 @@ import hashlib
 import re
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable
 from contextlib import closing, suppress
+from typing import Any
 
+import msgspec
 from klein import Klein
 from msgspec.structs import replace
+from twisted.internet.defer import DeferredList, maybeDeferred
 from twisted.logger import Logger
 
+from callfs.backends.blob_batch import BATCH_PATH, BATCHES_HEADER, MAX_BATCH_BLOBS, MAX_BATCHED_BYTES, BatchedBlob
 from callfs.backends.interfaces import (
     BlobDamaged,
     BlobMissing,
@@ -62,6 +66,8 @@ _EXPECTED = re.compile(r"([0-9]{1,18}) ([0-9a-f]{64})")
 _COMPARE_CHUNK_BYTES = 256 * 1024
 _MAX_WHOLE_BYTES = 256 * 1024
 _MAX_LABEL_BYTES = 64 * 1024
+_MAX_BATCH_BYTES = 4 * MAX_BATCH_BLOBS * MAX_BATCHED_BYTES
+_decode_batch = msgspec.msgpack.Decoder(list[BatchedBlob]).decode
 _log = Logger()
 
 Handler = Callable[[IBlobBackend, str, Request], Awaitable[Response]]
@@ -109,6 +115,11 @@ class InternalBlobResource:
         """Durably store the body as a new blob. Nothing is stored unless the whole body arrives."""
         return await self._handle(request, _store)
 
+    @route(router, BATCH_PATH, methods=("PUT",), access=Access.INTERNAL)
+    async def store_batch(self, request: Request) -> Response:
+        """Durably store several small blobs. See :mod:`callfs.backends.blob_batch`."""
+        return await self._respond(request, lambda backend: _store_batch(backend, request))
+
     @route(router, BLOBS, methods=("DELETE",), access=Access.INTERNAL)
     async def delete(self, request: Request) -> Response:
         """Delete a blob. Deleting a missing blob succeeds."""
@@ -119,10 +130,13 @@ class InternalBlobResource:
         """Attach a label to a shard."""
         return await self._handle(request, _label)
 
-    async def _handle(self, request: Request, handler: Handler) -> Response:
+    def _handle(self, request: Request, handler: Handler) -> Awaitable[Response]:
+        return self._respond(request, lambda backend: handler(backend, _blob_id(request), request))
+
+    async def _respond(self, request: Request, handler: Callable[[IBlobBackend], Awaitable[Response]]) -> Response:
         """Run ``handler`` and add this node's ID to the response."""
         try:
-            response = await handler(self._local_backend(request), _blob_id(request), request)
+            response = await handler(self._local_backend(request))
         except BlobMissing:
             response = error_response(FileNotFound("blob not found on this node"))
         except BlobDamaged as error:
@@ -227,7 +241,25 @@ async def _store(backend: IBlobBackend, blob_id: str, request: Request) -> Respo
             stored = await _store_new(backend, blob_id, request, expected_digests)
         else:
             stored = await _verify_existing(existing, request.body)
-    return json_response(request, {"id": blob_id, "size": stored.size, "sha256": stored.sha256.hex()}, 201)
+    report = {"id": blob_id, "size": stored.size, "sha256": stored.sha256.hex()}
+    return json_response(request, report, 201, {BATCHES_HEADER: "true"})
+
+
+async def _store_batch(backend: IBlobBackend, request: Request) -> Response:
+    try:
+        blobs = _decode_batch(await request.body.read(_MAX_BATCH_BYTES))
+    except msgspec.MsgspecError as error:
+        raise BadRequest(f"the batch is malformed: {error}") from None
+    if len(blobs) > MAX_BATCH_BLOBS or not all(is_blob_id(blob.id) for blob in blobs):
+        raise BadRequest(f"a batch holds at most {MAX_BATCH_BLOBS} blobs, whose IDs must be valid for new blobs")
+    work = []
+    for blob in blobs:
+        path, user, written_at = blob.file or (None, "", 0)
+        set_written_path(path, written_at, user)
+        work.append(maybeDeferred(backend.store, blob.id, blob.data))
+    outcomes: list[Any] = await shielded(DeferredList(work, consumeErrors=True))
+    reported = [stored.sha256.hex() if is_stored else None for is_stored, stored in outcomes]
+    return json_response(request, reported, 201, {BATCHES_HEADER: "true"})
 
 
 async def _store_whole(backend: IBlobBackend, blob_id: str, request: Request, data: bytes) -> CommittedBlob:

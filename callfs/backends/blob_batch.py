@@ -1,0 +1,26 @@
+"""The format in which a node sends several small blobs to a peer in one request."""
+
+from __future__ import annotations
+
+import msgspec
+
+from callfs.runtime.written_file import WrittenFile
+
+BATCH_PATH = "/v1/internal/blob-batch"
+BATCHES_HEADER = "X-CallFS-Batches"
+"""The header with which the response to a blob upload announces that route."""
+MAX_BATCH_BLOBS = 64
+MAX_BATCHED_BYTES = 16 * 1024
+"""The maximum size of each blob. For larger ones, the cost of a separate request hardly matters."""
+
+
+class BatchedBlob(msgspec.Struct, frozen=True, array_like=True):
+    """
+    One item of the request, which is a MessagePack array.
+
+    The response is a JSON array with each blob's hex-encoded SHA-256, or ``null`` if it was not stored.
+    """
+
+    id: str
+    data: bytes
+    file: WrittenFile | None
