@@ -17,9 +17,17 @@ INLINE = {"backend": {"inline_max_size": "16KiB"}}
 
 @contextlib.contextmanager
 def raft_cluster(
-    directory: Path, settings: Mapping[str, Any], environment: dict[str, str], launcher: Sequence[str] = SERVER
+    directory: Path,
+    settings: Mapping[str, Any],
+    environment: dict[str, str],
+    launcher: Sequence[str] = SERVER,
+    is_replicated: bool = False,
 ) -> Iterator[LoadedCluster]:
-    """Start a three-node cluster and yield it with a load generator for each node."""
+    """
+    Start a three-node cluster and yield it with a load generator for each node.
+
+    :param is_replicated: whether to keep the default policy. Otherwise files have one copy, as in released code.
+    """
 
     def make(*arguments: Any) -> RaftCluster:
         cluster = RaftCluster(*arguments)
@@ -29,4 +37,6 @@ def raft_cluster(
 
     directory.mkdir()
     with running_raft_cluster(directory, settings=settings, make=make) as cluster:
+        if not is_replicated and "PYTHONPATH" not in environment:
+            cluster.leader().keep_single_copies()
         yield cluster, {node.host: LoadGenerator(node) for node in cluster.nodes}

@@ -35,7 +35,7 @@ _FROZEN_SIZES = (1024, 1024, 100 * 1024, 4 * MIB)
 def _start(kind: str, directory: Path, environment: dict[str, str], stack: contextlib.ExitStack) -> list[Daemon]:
     """Start three nodes with a new store, and return them with the Raft leader first."""
     if kind == "raft":
-        raft, _ = stack.enter_context(raft_cluster(directory, {}, environment))
+        raft, _ = stack.enter_context(raft_cluster(directory, {}, environment, is_replicated=True))
         return [raft.leader(), *raft.followers()]
     server = stack.enter_context(contextlib.closing(metadata_server(kind, durable=True)))
     server.start()

@@ -101,6 +101,7 @@ def two_nodes(directory: Path) -> Iterator[list[tuple[Daemon, Server]]]:
     """Run two daemons that have separate data directories and share their metadata in a Redis server."""
     directory.mkdir()
     with running_cluster(directory, "redis", nodes=2) as cluster:
+        cluster.nodes[0].keep_single_copies()
         for node in cluster.nodes:
             # Measure a node started as an operator would start it, not one forked with all modules imported.
             node.fresh = True

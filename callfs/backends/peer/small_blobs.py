@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from contextvars import Context
 
 import msgspec
@@ -12,7 +13,6 @@ from twisted.internet.defer import Deferred
 from callfs.backends.blob_batch import BATCH_PATH, MAX_BATCH_BLOBS, MAX_BATCHED_BYTES, BatchedBlob
 from callfs.backends.interfaces import CommittedBlob
 from callfs.backends.peer.requests import PeerSession
-from callfs.errors import PeerUnavailable
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.written_file import current_file
 
@@ -41,10 +41,14 @@ class SmallBlobs:
             self._peer.context.clock.callLater(0, Context().run, self._flush)  # for no single client request
         reported: Deferred[str | None] = Deferred()
         self._waiting.append((BatchedBlob(blob_id, data, current_file()), reported))
+        if (digest := await reported) is None:
+            return await store_alone()
         sha256 = hashlib.sha256(data)
-        if await reported == sha256.hexdigest():
-            return CommittedBlob(size=len(data), sha256=sha256.digest())
-        return await store_alone()
+        if digest != sha256.hexdigest():
+            raise self._peer.report_bad_response(
+                "the content that it stored differs from the content that was sent"
+            )
+        return CommittedBlob(size=len(data), sha256=sha256.digest())
 
     def _flush(self) -> None:
         waiting, self._waiting = [each for each in self._waiting if not each[1].called], []  # omit cancelled ones
@@ -53,19 +57,12 @@ class SmallBlobs:
 
     @returns_deferred
     async def _deliver(self, batch: list[tuple[BatchedBlob, Deferred[str | None]]]) -> None:
-        digests = await self._send([blob for blob, _ in batch]) if len(batch) > 1 else []
+        digests: list[str | None] = []
+        if len(batch) > 1:
+            body = msgspec.msgpack.encode([blob for blob, _ in batch])
+            # A proxy may reject only the batch. The separate requests report any error that remains.
+            with suppress(Exception):
+                digests = _decode_digests(await self._peer.put("stage", BATCH_PATH, body))
         for number, (_, reported) in enumerate(batch):
-            if reported.called:
-                continue
-            if isinstance(digests, PeerUnavailable):
-                reported.errback(digests)
-            else:
+            if not reported.called:
                 reported.callback(digests[number] if len(digests) == len(batch) else None)
-
-    async def _send(self, blobs: list[BatchedBlob]) -> list[str | None] | PeerUnavailable:
-        try:
-            return _decode_digests(await self._peer.put("stage", BATCH_PATH, msgspec.msgpack.encode(blobs)))
-        except PeerUnavailable as error:
-            return error
-        except Exception:  # for example a proxy's size limit; the separate requests report what remains wrong
-            return []

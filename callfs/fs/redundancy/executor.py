@@ -265,7 +265,11 @@ class _Execution:
         return copied
 
     async def _check_later_targets(self, locations: Iterable[str], size: int) -> None:
-        """Check that all targets after the first accept a piece. Otherwise the earlier copying would be in vain."""
+        """
+        Check that a piece can be staged in all targets after the first, so that no copying is in vain.
+
+        For a peer this checks only the connection. Its heartbeat reports a full disk.
+        """
         context = self._context
         for location in list(dict.fromkeys(locations))[1:]:
             blob_id = new_blob_id(context.now(), context.token_bytes)

@@ -105,7 +105,7 @@ class Planner:
 
     def _copies_to_keep(self, layout: Layout, goal: Goal) -> int:
         """Return how many existing copies the policy asks for. Having too few zones is no reason to delete them."""
-        holders = sum(self._is_staying(node) for node in layout.intact if node != BUCKET)
+        holders = len({*layout.intact, *layout.damaged} - {BUCKET})
         return 0 if goal.form == S3 or goal.survive is None else min(holders, goal.survive + 1)
 
     def _nodes_for_copies(self, layout: Layout, goal: Goal, count: int) -> list[str]:

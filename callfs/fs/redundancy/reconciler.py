@@ -222,7 +222,7 @@ class Reconciler(Service):
             )
             if context.clock.seconds() >= deadline:
                 self._cursors[group.prefix] = group.prefix + batch[-1] + SEPARATOR
-                return True
+                return improved
         if len(rows) == PAGE_SIZE:
             self._cursors[group.prefix] = rows[-1][0] + SEPARATOR
             return improved or not due

@@ -7,6 +7,7 @@ from twisted.internet.defer import CancelledError, Deferred, gatherResults
 from twisted.trial.unittest import TestCase
 
 from callfs.backends.interfaces import BlobMissing
+from callfs.backends.peer import small_blobs
 from callfs.errors import InsufficientStorage, PeerUnavailable
 from callfs.runtime.written_file import current_file, set_written_path
 from tests.backends.peer.support import THERE, Holder, Observed, ScriptedPeer, make_peers
@@ -74,7 +75,13 @@ class StoreTests(TestCase):
         store = self.backend.store
         self.patch(self.backend, "store", lambda blob_id, data: store(blob_id, data.upper()))
         for storing in [blobs.store(new_id(), b"data") for _ in range(2)]:
-            await self.assertFailure(storing, ValueError, PeerUnavailable)
+            await self.assertFailure(storing, PeerUnavailable)
+
+    async def test_a_rejected_batch_is_sent_separately(self):
+        blobs, ids = await self.batching(), [new_id(), new_id()]
+        self.patch(small_blobs, "BATCH_PATH", "/v1/internal/unknown")
+        await gatherResults([blobs.store(blob_id, b"data") for blob_id in ids])
+        assert [await get(self.backend, blob_id) for blob_id in ids] == [b"data"] * 2
 
     async def test_sizes(self):
         backend = make_local(self)

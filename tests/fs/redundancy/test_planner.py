@@ -86,6 +86,12 @@ def test_merging_zones_deletes_no_copy():
     assert planner.plan(layout, Goal(0)).intact == {"a": 1}
 
 
+def test_replacing_a_copy_keeps_those_that_share_a_zone():
+    cluster = cluster_of(dict(zip("abcd", "1122", strict=True)))
+    planner = Planner(cluster=cluster, receivers=cluster.receivers(), leaving="c")
+    assert planner.plan(Layout(COPIES, dict.fromkeys("abc", 1)), Goal(2)).intact.keys() == set("abd")
+
+
 def test_emptier_nodes_are_chosen_more_often():
     cluster = cluster_of({"large": "a", "small": "b"}, free={"large": 4 << 40, "small": 1 << 40})
     chosen = Counter(cluster.ranked(cluster.nodes, slot)[0] for slot in range(SLOTS))
