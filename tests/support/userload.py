@@ -24,7 +24,9 @@ UNAVAILABLE: Said = (503, "METADATA_UNAVAILABLE")
 ENDING: Said = (503, "SERVICE_UNAVAILABLE")
 UNKNOWN: Said = (504, "OUTCOME_UNKNOWN")
 LOST: Said = (0, "the connection was lost")
-REFUSED = (UNAVAILABLE, ENDING)
+NO_REPLICA: Said = (503, "PEER_UNAVAILABLE")
+"""The response to a write while both other nodes are down."""
+REFUSED = (UNAVAILABLE, ENDING, NO_REPLICA)
 UNSURE = (UNKNOWN, LOST)
 
 GOING_ON_SECONDS = 30.0
