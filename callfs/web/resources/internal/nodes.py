@@ -11,7 +11,7 @@ from klein import Klein
 
 from callfs.errors import BadRequest, NotFound, ServiceUnavailable
 from callfs.fs.filesystem import Filesystem
-from callfs.fs.maintenance.backup_lease import release_lease, renew_lease
+from callfs.fs.maintenance.backup_lease import BACKUP_LEASES, release_lease, renew_lease
 from callfs.fs.placement.cluster import Cluster
 from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore
@@ -157,7 +157,10 @@ class NodeResource:
         if not self._metadata.supports(Feature.FORMAT_3):
             raise ServiceUnavailable("some nodes cannot pause garbage collection; upgrade all nodes first")
         await (renew_lease if body.held else release_lease)(self._metadata, body.name, body.at)
-        return json_response(request, {"held": body.held})
+        # Raft can acknowledge a command before it is in this node's database, which the backup reads next. A read
+        # waits until it is.
+        lease = await BACKUP_LEASES.read(self._metadata, body.name)
+        return json_response(request, {"held": lease is not None})
 
     @route(router, "/v1/internal/replication/files", access=Access.INTERNAL)
     async def files(self, request: Request) -> Response:
