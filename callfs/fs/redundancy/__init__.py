@@ -4,7 +4,8 @@ Redundancy: detecting damage, and moving content until each file meets its goal.
 - ``planner``: the pure function that returns a better layout
 - ``executor``: changes a file's layout
 - ``reconciler``: the background job that plans and executes
-- ``backoff``: its memory of failures
+- ``jobs``: builds its periodic jobs, and those of the scrubber
+- ``backoff``: the reconciler's memory of failures
 - ``lost_nodes``: decides when a node's pieces are replaced
 - ``rebalancing``: moves pieces off an overfull disk
 - ``walker``: brings goals up to date after a policy change, and for tiering

@@ -81,7 +81,7 @@ class Planner:
         count = self._copies_on_disks(layout, goal, has_bucket)
         nodes = self._nodes_for_copies(layout, goal, count)
         is_complete = len(nodes) == count and has_bucket == wants_bucket
-        # References to lost nodes and to a second copy in one zone are still better than nothing.
+        # Keep a copy on a lost node, or a second copy in one zone, until a better one can replace it.
         spare = [each for each in layout.intact if each != BUCKET and each not in (*nodes, *self.leaving)]
         spare = sorted(spare, key=lambda node: not self._is_staying(node))
         spare = spare[: max(0, max(count, self._copies_to_keep(layout, goal)) - len(nodes))]

@@ -23,6 +23,7 @@ from callfs.fs.placement.cluster import Cluster, responsible_node, slot_of
 from callfs.fs.placement.cluster_state import probe_cluster, read_cluster, read_groups
 from callfs.fs.redundancy.backoff import Backoff
 from callfs.fs.redundancy.executor import Change, change_layout, layout_of
+from callfs.fs.redundancy.jobs import new_job
 from callfs.fs.redundancy.lost_nodes import LostNodes
 from callfs.fs.redundancy.planner import Planner
 from callfs.fs.redundancy.rebalancing import Rebalancer
@@ -34,7 +35,6 @@ from callfs.metadata.storage.stored import Goal, stored_of
 from callfs.model import Inode
 from callfs.paths import shortened
 from callfs.runtime.deferreds import MAX_CONCURRENT, TaskGroup, returns_deferred, run_in_batches
-from callfs.runtime.failure_log import log_failed
 from callfs.runtime.periodic_job import PeriodicJob
 
 INTERVAL_SECONDS = 10.0
@@ -84,21 +84,7 @@ class Reconciler(Service):
         self._retried_seconds = -math.inf
 
     def _new_job(self, name: str, event: str, work: Callable[[], Awaitable[None]], seconds: float) -> PeriodicJob:
-        context = self._context
-
-        def failed(error: Exception) -> None:
-            context.metrics.error("replication", type(error).__name__)
-            log_failed(_log, "the background job {work} failed; it will be retried", error, event=event, work=name)
-
-        return PeriodicJob(
-            name,
-            work,
-            interval_seconds=seconds,
-            overdue_seconds=_OVERDUE_SECONDS,
-            clock=context.clock,
-            metrics=context.metrics,
-            on_failure=failed,
-        )
+        return new_job(self._context, "replication", name, event, work, seconds, _OVERDUE_SECONDS)
 
     def startService(self) -> None:
         """Start the jobs."""

@@ -27,6 +27,7 @@ from callfs.fs.placement.cluster import responsible_node
 from callfs.fs.placement.cluster_state import read_cluster, read_groups
 from callfs.fs.placement.rules import LOCAL_BACKEND, S3_BACKEND, backend_of
 from callfs.fs.redundancy.inventory import take_inventory
+from callfs.fs.redundancy.jobs import new_job
 from callfs.fs.redundancy.marks import log_corrupt, mark
 from callfs.metadata.features import Feature
 from callfs.metadata.records import SEPARATOR, prefix_range
@@ -34,7 +35,6 @@ from callfs.metadata.storage.layout import BUCKET, UNREADABLE, Layout, location_
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import BlobRef, Inode, LocalPlacement, S3Placement
 from callfs.runtime.deferreds import TaskGroup, returns_deferred
-from callfs.runtime.failure_log import log_failed
 from callfs.runtime.periodic_job import PeriodicJob
 
 INVENTORY_SECONDS = 3600.0
@@ -91,21 +91,8 @@ class Scrubber(Service):
         self._jobs += [self._bucket] if S3_BACKEND in context.backends else []
 
     def _new_job(self, name: str, event: str, work: Callable[[], Awaitable[None]], seconds: float) -> PeriodicJob:
-        context = self._context
-
-        def failed(error: Exception) -> None:
-            context.metrics.error("scrub", type(error).__name__)
-            log_failed(_log, "the background job {work} failed; it will be retried", error, event=event, work=name)
-
-        return PeriodicJob(
-            name,
-            work,
-            interval_seconds=seconds,
-            overdue_seconds=_PASS_OVERDUE_SECONDS if name == "scrub" else None,
-            clock=context.clock,
-            metrics=context.metrics,
-            on_failure=failed,
-        )
+        overdue_seconds = _PASS_OVERDUE_SECONDS if name == "scrub" else None
+        return new_job(self._context, "scrub", name, event, work, seconds, overdue_seconds)
 
     def startService(self) -> None:
         """Start the jobs."""
