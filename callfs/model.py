@@ -245,16 +245,64 @@ ROOT_INODE = Inode(
 )
 
 
-class Principal(msgspec.Struct, frozen=True):
-    """
-    The authenticated user on whose behalf a request runs.
+class Level(enum.IntEnum):
+    """A permission level. Each includes the previous ones. The numbers are stored."""
 
-    :param is_admin: whether all operations are allowed. True for ``root``, ``internal-proxy`` and the users in
-        ``auth.admins``.
+    NONE = 0
+    READ = 1
+    APPEND = 2
+    WRITE = 3
+    MANAGE = 4
+
+    @property
+    def label(self) -> str:
+        """The name in the API and on the command line."""
+        return self.name.lower()
+
+
+class Quota(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The limits on the total size and the number of files. ``None`` means no limit."""
+
+    bytes: int | None = None
+    files: int | None = None
+
+
+class Principal(msgspec.Struct, frozen=True, omit_defaults=True):
+    """
+    The authenticated user on whose behalf a request runs, with the limits of their key.
+
+    The fields after ``is_admin`` come from stored accounts, which exist only in format 3. A node that would ignore
+    them therefore never sees them.
+
+    :param is_admin: whether all operations are allowed. It is false for an administrator's limited key.
+    :param is_limited_admin: whether an administrator uses a limited key, which reaches all entries in its limits.
+    :param is_restricted: whether only grants give the user access.
+    :param key_id: the stored key or session that was used, or ``None`` for a key in the configuration.
+    :param level: the highest level that the key allows.
+    :param scope: the path to which the key is limited.
     """
 
     user: str
     is_admin: bool = False
+    is_limited_admin: bool = False
+    is_restricted: bool = False
+    groups: tuple[str, ...] = ()
+    quota: Quota | None = None
+    key_id: str | None = None
+    level: Level = Level.MANAGE
+    scope: str = "/"
+
+    @property
+    def is_limited(self) -> bool:
+        """Whether the key allows less than its user may do. Such a key cannot manage credentials."""
+        return self.level < Level.MANAGE or self.scope != "/"
+
+    def with_key(self, key_id: str | None, level: Level = Level.MANAGE, scope: str = "/") -> Principal:
+        """Return the principal of an account as it acts through a key."""
+        keyed = msgspec.structs.replace(self, key_id=key_id, level=level, scope=scope)
+        if self.is_admin and keyed.is_limited:
+            return msgspec.structs.replace(keyed, is_admin=False, is_limited_admin=True)
+        return keyed
 
 
 class Preconditions(msgspec.Struct, omit_defaults=True, frozen=True):
