@@ -270,6 +270,7 @@ def build(
         metrics=metrics,
         link_secrets=encode_secrets(config.auth.single_use_link_secret),
         users=configured_users(config),
+        monotonic=time.monotonic,
         peers=peer_clients.peers,
         on_garbage_queued=processes.notifier("garbage", janitor.kick),
         on_replication_queued=processes.notifier("replication", reconciler.kick),

@@ -11,6 +11,7 @@ from zope.interface import implementer
 from callfs.backends.interfaces import IBlobBackend, IBlobReader, IPartialUploadStore, IPeers
 from callfs.errors import PeerUnavailable
 from callfs.fs import namespace, write_locks
+from callfs.fs.accounts.registry import Accounts
 from callfs.fs.content import read, write
 from callfs.fs.content.shard import open_shard
 from callfs.fs.context import MAX_S3_CODED_UPLOADS, FileContext, Semaphore, always_true, disk_is_present, do_nothing
@@ -105,7 +106,8 @@ class Filesystem:
     :param clock: the clock used for timeouts.
     :param token_bytes: the source of randomness for IDs and tokens.
     :param link_secrets: the link secrets. The first signs new links, and all are accepted for verification.
-    :param users: the configured users. Only their links work and only their unfinished uploads are kept.
+    :param users: the users in the configuration.
+    :param monotonic: the clock that limits the age of cached accounts, if not ``clock``.
     :param peers: the other nodes, or ``None`` for a standalone node.
     :param on_garbage_queued: called when a command may have queued garbage. Normally the janitor's ``kick``.
     :param on_replication_queued: called when a command may have given the reconciler work. Normally its ``kick``.
@@ -117,6 +119,7 @@ class Filesystem:
     :param s3_upload_slots: see :class:`callfs.fs.context.StorageContext`. If ``None``, this process has all slots.
     :param upload_store: the storage for resumable uploads on this node's disk.
     :param upload_expiry_seconds: see :class:`callfs.fs.uploads.unfinished.UnfinishedUploads`.
+    :ivar accounts: the management of users, groups and keys.
     :ivar uploads: the resumable uploads.
     :ivar links: the service that issues, finds, lists and revokes links.
     :ivar replacements: the writes and moves that keep the identity of the file that they replace.
@@ -135,6 +138,7 @@ class Filesystem:
         metrics: Metrics,
         link_secrets: Sequence[bytes],
         users: Iterable[Principal] = (),
+        monotonic: Callable[[], float] | None = None,
         peers: IPeers | None = None,
         on_garbage_queued: Callable[[], None] = do_nothing,
         on_replication_queued: Callable[[], None] = do_nothing,
@@ -152,7 +156,7 @@ class Filesystem:
             backends=backends,
             peers=peers or NoPeers(settings.instance_id),
             locks=locks,
-            users=Users(users),
+            users=Users(users, metadata, now, monotonic or clock.seconds),
             settings=settings,
             now=now,
             clock=clock,
@@ -170,6 +174,7 @@ class Filesystem:
         self.uploads = UnfinishedUploads(self._context, upload_store, upload_expiry_seconds)
         self.links = SharedLinks(self._context, tokens)
         self.replacements = Replacements(self._context)
+        self.accounts = Accounts(self._context, self.links.revoke_of, self.uploads.remove_expired_soon)
 
     async def wait_for_background_tasks(self) -> None:
         """

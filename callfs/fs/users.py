@@ -1,27 +1,232 @@
-"""The configured users, for work that happens in a user's name without their credentials."""
+"""
+The current users of one process: those in the configuration, and a cache of those in the metadata store.
+
+The cache is trusted for :data:`TRUST_SECONDS` from the start of the last read of the revision record, and is
+emptied when that record changes. A revocation changes the record and is acknowledged only after that time.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import math
+import time
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 
+from msgspec.structs import replace
+
+from callfs.errors import AuthenticationFailed
+from callfs.fs.accounts.records import (
+    GROUPS,
+    KEYS,
+    REVISION_NAME,
+    REVISIONS,
+    SESSIONS,
+    USERS,
+    Key,
+    User,
+    is_name,
+    is_oidc_group,
+    is_session,
+)
+from callfs.metadata.features import Feature, require
+from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import INTERNAL_USER, Principal
+
+TRUST_SECONDS = 1.0
+MAX_CACHED = 50_000
+"""The maximum number of cached keys, and of cached users. A full cache is emptied."""
+
+
+@dataclass(frozen=True, slots=True)
+class Credential:
+    """A stored key or session of an enabled user, and the principal that it authenticates."""
+
+    key: Key
+    principal: Principal
 
 
 class Users:
-    """The users that currently exist, with their current roles."""
+    """
+    The users that currently exist, with their current roles.
 
-    def __init__(self, principals: Iterable[Principal] = ()) -> None:
-        self._principals = {principal.user: principal for principal in principals}
+    The coroutines raise :class:`callfs.errors.MetadataUnavailable` if they need the store and it is unavailable.
 
-    def get(self, user: str) -> Principal | None:
-        """Return a user's principal, or ``None`` if the user does not exist."""
-        return self._principals.get(user)
+    :param principals: the users in the configuration.
+    :param metadata: the store, or ``None`` if only those users exist.
+    :param now: returns the current wall-clock timestamp.
+    :param seconds: a monotonic clock.
+    """
+
+    def __init__(
+        self,
+        principals: Iterable[Principal] = (),
+        metadata: IMetadataStore | None = None,
+        now: Callable[[], int] = lambda: 0,
+        seconds: Callable[[], float] = time.monotonic,
+    ) -> None:
+        self._configured = {principal.user: principal for principal in principals}
+        self._metadata = metadata
+        self._now = now
+        self._seconds = seconds
+        self._revision: bytes | None = None
+        self._trusted_until = -math.inf
+        self._clear()
+
+    def _clear(self) -> None:
+        # New objects, so that a lookup that is still in flight stores its result in the old ones.
+        self._principals: dict[str, Principal] = {}
+        self._credentials: dict[str, Credential] = {}
+
+    def configured(self, user: str) -> Principal | None:
+        """Return a user as the configuration defines them, without groups or a quota."""
+        return self._configured.get(user)
+
+    get = configured
 
     def with_api_keys(self) -> list[Principal]:
-        """Return all users except the one that stands for the other nodes."""
-        return [principal for principal in self._principals.values() if principal.user != INTERNAL_USER]
+        """Return the users in the configuration, except the one that stands for the other nodes."""
+        return [principal for principal in self._configured.values() if principal.user != INTERNAL_USER]
 
     def replace(self, principals: Iterable[Principal]) -> set[str]:
-        """Replace all users after a configuration reload, and return the IDs of those that were removed."""
-        before, self._principals = self._principals, {principal.user: principal for principal in principals}
-        return before.keys() - self._principals.keys()
+        """Replace the users in the configuration after a reload, and return the IDs of those that were removed."""
+        before, self._configured = self._configured, {principal.user: principal for principal in principals}
+        self._clear()
+        return before.keys() - self._configured.keys()
+
+    def applies(self, user: str, record: User) -> bool:
+        """Return whether a record is in effect on this node. See :attr:`User.configured_on`."""
+        return (record.configured_on is not None) == (user in self._configured)
+
+    async def record(self, user: str) -> User | None:
+        """Read the record that is in effect for a user, bypassing the cache."""
+        store = self._store()
+        stored = await USERS.read(store, user) if store is not None and is_name(user) else None
+        return stored.value if stored is not None and self.applies(user, stored.value) else None
+
+    async def has_user(self, name: str) -> bool:
+        """Return whether a user exists. A disabled user does."""
+        return name != INTERNAL_USER and (name in self._configured or await self.record(name) is not None)
+
+    async def has_group(self, name: str) -> bool:
+        """Return whether a group exists. Every group of an identity provider does, even without members."""
+        if is_oidc_group(name):
+            return True
+        store = self._store()
+        return store is not None and is_name(name) and await GROUPS.read(store, name) is not None
+
+    async def account_id(self, user: str) -> str | None:
+        """Return what distinguishes a user from earlier ones with that name, or ``None`` if there is no user."""
+        if user in self._configured:
+            return ""
+        record = await self.record(user)
+        return None if record is None else record.id
+
+    def cached_principal(self, user: str) -> Principal | None:
+        """Return the result of :meth:`resolve` for a user if it is cached, and otherwise ``None``."""
+        return self._principals.get(user) if self._seconds() < self._trusted_until else None
+
+    def cached_credential(self, key_id: str) -> Credential | None:
+        """Return the result of :meth:`credential` if it is cached, and otherwise ``None``."""
+        found = self._credentials.get(key_id) if self._seconds() < self._trusted_until else None
+        return None if found is None or found.key.is_expired(self._now()) else found
+
+    async def resolve(self, user: str, key_id: str | None = None) -> Principal | None:
+        """
+        Return the current principal for work that happens in a user's name without their credentials.
+
+        :param key_id: the stored key or session whose limits apply.
+        :return: ``None`` if the user is gone or disabled, or if the key is gone or expired.
+        """
+        if key_id is not None:
+            credential = await self.credential(key_id)
+            return credential.principal if credential is not None and credential.key.user == user else None
+        if user == INTERNAL_USER:
+            return self.configured(user)
+        await self._validate()
+        cache = self._principals
+        principal = cache.get(user)
+        if principal is None and (principal := self.principal_of(user, await self.record(user))) is not None:
+            if len(cache) >= MAX_CACHED:
+                cache.clear()
+            cache[user] = principal
+        return principal
+
+    async def credential(self, key_id: str) -> Credential | None:
+        """Return a stored key or session, or ``None`` if it is not valid. Unknown IDs are not cached."""
+        store = self._metadata
+        if store is None:
+            return None
+        require(store, Feature.FORMAT_3, "using stored keys")
+        await self._validate()
+        cache = self._credentials
+        found = cache.get(key_id)
+        if found is None and (found := await self._load(store, key_id)) is not None:
+            if len(cache) >= MAX_CACHED:
+                cache.clear()
+            cache[key_id] = found
+        return None if found is None or found.key.is_expired(self._now()) else found
+
+    async def current(self, principal: Principal) -> Principal:
+        """
+        Return a principal with the permissions that it has now, at the end of a long request.
+
+        A principal without a stored key is returned unchanged unless the configuration names its user.
+
+        :raises AuthenticationFailed: the stored key or its user is no longer valid.
+        """
+        if principal.key_id is None and principal.user not in self._configured:
+            return principal
+        current = await self.resolve(principal.user, principal.key_id)
+        if current is None:
+            raise AuthenticationFailed("the credentials are no longer valid")
+        if current is principal:
+            return principal
+        # The caller may have reduced the permissions, as for an upload link.
+        if not (principal.is_admin or principal.is_limited_admin):
+            current = replace(current, is_admin=False, is_limited_admin=False)
+        return current.with_key(principal.key_id, principal.level, principal.scope)
+
+    def principal_of(self, user: str, record: User | None) -> Principal | None:
+        """Return the principal of a user with this :meth:`record`, or ``None`` if the user is gone or disabled."""
+        configured = self.configured(user)
+        if record is None:
+            return configured
+        if record.is_disabled:
+            return None
+        is_admin = record.is_admin if configured is None else configured.is_admin
+        return Principal(
+            user, is_admin, is_restricted=record.is_restricted, groups=record.groups, quota=record.quota
+        )
+
+    def _store(self) -> IMetadataStore | None:
+        """Return the store, unless it cannot have any accounts yet."""
+        store = self._metadata
+        return store if store is not None and store.supports(Feature.FORMAT_3) else None
+
+    async def _validate(self) -> None:
+        """Ensure that the cache reflects every revocation that was acknowledged before this call."""
+        started = self._seconds()
+        if started < self._trusted_until:
+            return
+        store = self._store()
+        revision = None
+        if store is not None:
+            stored = await REVISIONS.read(store, REVISION_NAME)
+            revision = b"" if stored is None else stored.value
+        if started + TRUST_SECONDS < self._trusted_until:
+            return  # a later read has already completed
+        if revision != self._revision:
+            self._revision = revision
+            self._clear()
+        self._trusted_until = started + TRUST_SECONDS
+
+    async def _load(self, store: IMetadataStore, key_id: str) -> Credential | None:
+        stored = await (SESSIONS if is_session(key_id) else KEYS).read(store, key_id)
+        if stored is None:
+            return None
+        key = stored.value
+        record = await self.record(key.user)
+        if record is None or record.id != key.user_id or key.session_epoch not in (None, record.session_epoch):
+            return None
+        principal = self.principal_of(key.user, record)
+        return None if principal is None else Credential(key, principal.with_key(key_id, key.level, key.path))

@@ -89,8 +89,8 @@ def key_problem(key: str) -> str | None:
     return f"a record's key is longer than {MAX_KEY_BYTES} bytes" if len(key.encode()) > MAX_KEY_BYTES else None
 
 
-_NOT_EXPORTED = ("change/", "job/", "layout/", "node/")
-"""The kinds that describe one store's own progress, or that an import derives from the inodes, in key order."""
+_NOT_EXPORTED = ("change/", "job/", "layout/", "node/", "session/")
+"""The kinds that an export omits, in key order: the store's own progress, derived data, and sessions."""
 
 _BOUNDS = ("a", *(bound for prefix in _NOT_EXPORTED for bound in prefix_range(prefix)), "{")
 EXPORTED_RANGES = tuple(zip(_BOUNDS[::2], _BOUNDS[1::2], strict=True))

@@ -176,14 +176,18 @@ class SharedLinks:
                 return
             after = page[-1].expires_at, page[-1].token_hash
 
+    async def revoke_of(self, user: str) -> None:
+        """Revoke every link of a user."""
+        async for link in self._stored(user):
+            with suppress(LinkNotFound):  # another node was faster
+                await self.revoke(Principal(user), link_id(link))
+
     @returns_deferred
     async def revoke_all(self, users: Iterable[str]) -> None:
         """Revoke every link of these users. A failure is only logged."""
         for user in users:
             try:
-                async for link in self._stored(user):
-                    with suppress(LinkNotFound):  # another node was faster
-                        await self.revoke(Principal(user), link_id(link))
+                await self.revoke_of(user)
             except CallFSError as error:
                 _log.warn(
                     "the links of the removed user {user} could not be revoked: {reason}. They do not work, but "

@@ -14,6 +14,7 @@ import msgspec
 from callfs import paths
 from callfs.metadata.commands import WriteLock
 from callfs.metadata.decisions.facts import Facts
+from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.records import SEPARATOR, RecordKind, SetRecord, Stored, key_part, truncated
 from callfs.metadata.system_attributes import LOCKED
 from callfs.model import Inode
@@ -57,6 +58,11 @@ def locks_within(facts: Facts, inode: Inode) -> list[StoredLock]:
 def locks_of_user(facts: Facts, user: str) -> list[StoredLock]:
     """Return a user's locks, including expired ones."""
     return _LOCKS_BY_USER.scan(facts, key_part(user) + SEPARATOR)
+
+
+async def read_locks_of_user(store: IMetadataStore, user: str) -> list[StoredLock]:
+    """Like :func:`locks_of_user`, but query a store."""
+    return await _LOCKS_BY_USER.read_page(store, key_part(user) + SEPARATOR)
 
 
 def _scan(facts: Facts, prefixes: Iterable[str]) -> Iterable[StoredLock]:

@@ -1,0 +1,175 @@
+"""Creates, lists, rotates and revokes stored keys and sessions."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+
+from callfs.errors import AuthenticationFailed, Conflict, NotFound
+from callfs.fs.accounts.records import KEY_ID_PATTERN, KEYS, MAX_KEYS, SESSIONS, Key, User, digest_of, is_session
+from callfs.fs.accounts.writer import Account, Change, Write, commit, drop, read_account, require_support
+from callfs.fs.context import MICROSECONDS, FileContext
+from callfs.metadata.records import DropRecords, Stored
+from callfs.model import Level
+
+SESSION_SECONDS = 12 * 3600
+
+_SECRET_BYTES = 20
+
+
+@dataclass(frozen=True)
+class NewKey:
+    """
+    A key or session that was just created.
+
+    :param token: the key itself, which is not stored.
+    """
+
+    id: str
+    key: Key
+    token: str
+
+
+def _new_token(context: FileContext, key_id: str) -> str:
+    return f"cfs_{key_id}_{context.token_bytes(_SECRET_BYTES).hex()}"
+
+
+def new_key(context: FileContext, name: str, user: User, key_id: str | None = None) -> NewKey:
+    """Return a key with all of a user's permissions. The caller stores it."""
+    key_id = key_id or context.token_bytes(8).hex()
+    token = _new_token(context, key_id)
+    key = Key(user=name, user_id=user.id, digests=(digest_of(token),), created_at=context.now(), level=Level.MANAGE)
+    return NewKey(key_id, key, token)
+
+
+def _session_prefix(expires_at: int) -> str:
+    return f"s{expires_at // MICROSECONDS:010x}"
+
+
+class Keys:
+    """
+    The management of keys and sessions. The caller checks permissions.
+
+    Methods that take a user's name raise the errors of :func:`callfs.fs.accounts.writer.read_account`.
+    """
+
+    def __init__(self, context: FileContext) -> None:
+        self._context = context
+
+    async def create(
+        self, name: str, level: Level = Level.WRITE, path: str = "/", seconds: int | None = None, label: str = ""
+    ) -> NewKey:
+        """
+        Create a key.
+
+        :param seconds: the key's lifetime, or ``None`` if it does not expire.
+        :raises Conflict: the user has too many keys.
+        """
+
+        async def plan() -> Change[NewKey]:
+            account = await read_account(self._context, name)
+            new = new_key(self._context, name, account.user)
+            expires_at = None if seconds is None else new.key.created_at + seconds * MICROSECONDS
+            key = replace(new.key, level=level, path=path, expires_at=expires_at, label=label)
+            user = replace(account.user, keys=(*await self._with_room(account), new.id))
+            return Change(NewKey(new.id, key, new.token), (*account.replace(user), KEYS.create(new.id, key)), False)
+
+        return await commit(self._context, plan)
+
+    async def of_user(self, name: str) -> list[Stored[Key]]:
+        """Return a user's keys, oldest first, including expired ones."""
+        return await self._read((await read_account(self._context, name)).user)
+
+    async def rotate(self, name: str, now: bool) -> NewKey:
+        """
+        Give a user's first unlimited key a new secret, or create such a key if there is none.
+
+        :param now: whether to replace the key's ID too, and to revoke its old secrets. Otherwise the previous
+            secret remains valid.
+        :raises Conflict: the user's keys are in the configuration.
+        """
+        context = self._context
+
+        async def plan() -> Change[NewKey]:
+            account = await read_account(context, name)
+            if account.user.configured_on is not None:
+                raise Conflict(f"{name} is defined in the configuration; run 'callfs user rotate' on the node")
+            old = next((each for each in await self._read(account.user) if _is_unlimited(each.value)), None)
+            if old is not None and not now:
+                token = _new_token(context, old.name)
+                key = replace(old.value, digests=(digest_of(token), old.value.digests[0]))
+                return Change(NewKey(old.name, key, token), (old.replace(key),))
+            new = new_key(context, name, account.user)
+            others = await self._with_room(account) if old is None else account.user.keys
+            user = replace(
+                account.user, keys=(new.id, *(each for each in others if old is None or each != old.name))
+            )
+            return Change(new, (*account.replace(user), KEYS.create(new.id, new.key)))
+
+        return await commit(context, plan)
+
+    async def revoke(self, key_id: str, owner: str | None = None) -> None:
+        """
+        Revoke a key, or end a session.
+
+        :param owner: if given, the keys of other users are treated as unknown.
+        :raises NotFound: the key does not exist.
+        """
+        require_support(self._context)
+        kind = SESSIONS if is_session(key_id) else KEYS
+
+        async def plan() -> Change[None]:
+            stored = (
+                await kind.read(self._context.metadata, key_id) if re.fullmatch(KEY_ID_PATTERN, key_id) else None
+            )
+            if stored is None or owner not in (None, stored.value.user):
+                raise NotFound("there is no key with this ID; 'callfs key list' shows your keys")
+            if kind is SESSIONS:
+                return Change(None, (drop(SESSIONS, key_id),))
+            account = await read_account(self._context, stored.value.user)
+            keys = tuple(each for each in account.user.keys if each != key_id)
+            return Change(None, tuple(account.replace(replace(account.user, keys=keys))))
+
+        await commit(self._context, plan)
+
+    async def create_session(self, name: str, verified: User) -> NewKey:
+        """
+        Create a session, and delete all expired ones.
+
+        :param verified: the record whose password or identity the caller has verified. If the user's sessions were
+            ended since it was read, the new session is not valid either.
+        :raises AuthenticationFailed: the user is disabled.
+        """
+        context = self._context
+        if verified.is_disabled:
+            raise AuthenticationFailed("this account is disabled")
+
+        async def plan() -> Change[NewKey]:
+            now = context.now()
+            expires_at = now + SESSION_SECONDS * MICROSECONDS
+            new = new_key(context, name, verified, _session_prefix(expires_at) + context.token_bytes(8).hex())
+            key = replace(new.key, expires_at=expires_at, session_epoch=verified.session_epoch)
+            expired: Write = DropRecords(SESSIONS.prefix, SESSIONS.prefix + _session_prefix(now))
+            return Change(NewKey(new.id, key, new.token), (expired, SESSIONS.create(new.id, key)), False)
+
+        return await commit(context, plan)
+
+    async def _read(self, user: User) -> list[Stored[Key]]:
+        found = [await KEYS.read(self._context.metadata, key_id) for key_id in user.keys]
+        return [each for each in found if each is not None]
+
+    async def _with_room(self, account: Account) -> tuple[str, ...]:
+        """Return the IDs of a user's keys, without the expired ones if another key needs their place."""
+        keys = account.user.keys
+        if len(keys) >= MAX_KEYS:
+            now = self._context.now()
+            keys = tuple(each.name for each in await self._read(account.user) if not each.value.is_expired(now))
+        if len(keys) >= MAX_KEYS:
+            raise Conflict(f"{account.name} already has {MAX_KEYS} keys; revoke one first")
+        return keys
+
+
+def _is_unlimited(key: Key) -> bool:
+    return key.level is Level.MANAGE and key.path == "/" and key.expires_at is None

@@ -1,0 +1,157 @@
+"""The stored records of users, groups, keys and sessions. Exports contain all but the sessions."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+
+import msgspec
+
+from callfs.errors import BadRequest
+from callfs.metadata.records import RecordKind
+from callfs.model import INTERNAL_USER, ROOT_USER, Level, Quota
+
+MAX_KEYS = 100
+MAX_GROUPS = 64
+"""The maximum numbers of keys and groups per user."""
+
+OIDC_PREFIX = "oidc:"
+"""Starts the name of a group that an identity provider claims. Such a group has no record."""
+
+KEY_ID_PATTERN = r"[0-9a-f]{16}|s[0-9a-f]{26}"
+"""The ID of a key, or of a session. The latter starts with its expiry, so that expired sessions form a range."""
+
+_NAME = re.compile(r"[A-Za-z0-9._@-]{1,64}")
+_LEGACY_USER = re.compile(r"api-user-[0-9]+")
+_OIDC_GROUP = re.compile(OIDC_PREFIX + r"[^\x00-\x1f\x7f\ud800-\udfff]{1,200}")
+_TOKEN = re.compile(rf"cfs_({KEY_ID_PATTERN})_[0-9a-f]{{40}}")
+
+
+class Identity(msgspec.Struct, frozen=True):
+    """A person at an OpenID Connect provider."""
+
+    issuer: str
+    subject: str
+
+    @property
+    def record_name(self) -> str:
+        """The name in :data:`IDENTITIES`."""
+        return hashlib.sha256(msgspec.json.encode((self.issuer, self.subject))).hexdigest()
+
+
+class User(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """
+    A stored user, or the additions to a user in the configuration. The name of the record is the user's name.
+
+    :param id: random, so that a later user with the same name inherits no session or upload.
+    :param configured_on: for a user in the configuration, the node that created the record. Such a record applies
+        only on nodes whose configuration names the user, and any other record only on nodes where it does not.
+    :param is_admin: always false for a user in the configuration, like ``is_disabled`` and ``is_restricted``.
+    :param groups: sorted.
+    :param keys: the IDs of exactly the user's records in :data:`KEYS`, oldest first.
+    :param password: the password hash.
+    :param session_epoch: incremented to end all sessions.
+    """
+
+    id: str
+    created_at: int
+    configured_on: str | None = None
+    is_admin: bool = False
+    is_disabled: bool = False
+    is_restricted: bool = False
+    groups: tuple[str, ...] = ()
+    quota: Quota | None = None
+    keys: tuple[str, ...] = ()
+    password: str | None = None
+    identity: Identity | None = None
+    session_epoch: int = 0
+
+    def without_sessions(self) -> User:
+        """Return the record that ends all of the user's sessions."""
+        return msgspec.structs.replace(self, session_epoch=self.session_epoch + 1)
+
+
+class Group(msgspec.Struct, frozen=True):
+    """
+    A group. Its members are the users whose records name it.
+
+    :param revision: incremented when a member is added, so that a concurrent removal of the group notices.
+    """
+
+    created_at: int
+    revision: int = 0
+
+
+class Key(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """
+    An API key or a session. The name of the record is its ID.
+
+    :param user_id: the :attr:`User.id` of its user.
+    :param digests: the SHA-256 of the key, followed by that of the key before the last rotation.
+    :param session_epoch: for a session, the :attr:`User.session_epoch` in which it is valid.
+    """
+
+    user: str
+    user_id: str
+    digests: tuple[bytes, ...]
+    created_at: int
+    level: Level
+    path: str = "/"
+    expires_at: int | None = None
+    label: str = ""
+    session_epoch: int | None = None
+
+    def is_expired(self, now: int) -> bool:
+        """Return whether the key has expired."""
+        return self.expires_at is not None and self.expires_at <= now
+
+
+USERS = RecordKind("user", User)
+GROUPS = RecordKind("group", Group)
+KEYS = RecordKind("key", Key)
+SESSIONS = RecordKind("session", Key)
+IDENTITIES = RecordKind("identity", str)
+"""The name of the user who has an :class:`Identity`."""
+
+REVISIONS = RecordKind("job", bytes)
+REVISION_NAME = "accounts"
+"""The record that gets a new random value whenever cached accounts become invalid."""
+
+
+def is_session(key_id: str | None) -> bool:
+    """Return whether a :attr:`callfs.model.Principal.key_id` is that of a session."""
+    return key_id is not None and key_id.startswith("s")
+
+
+def key_id_of(token: str) -> str | None:
+    """Return the ID in a key of the form ``cfs_<id>_<secret>``, or ``None`` if the key has another form."""
+    match = _TOKEN.fullmatch(token)
+    return None if match is None else match[1]
+
+
+def digest_of(token: str) -> bytes:
+    """Return the digest under which a key is stored."""
+    return hashlib.sha256(token.encode()).digest()
+
+
+def is_name(name: str) -> bool:
+    """Return whether a name has the form of a user's or a stored group's."""
+    return _NAME.fullmatch(name) is not None
+
+
+def is_oidc_group(name: str) -> bool:
+    """Return whether a name is that of a group from an identity provider."""
+    return _OIDC_GROUP.fullmatch(name) is not None
+
+
+def check_name(kind: str, name: str) -> None:
+    """
+    Check the name of a new user or group.
+
+    :param kind: ``"user"`` or ``"group"``.
+    :raises BadRequest: the name is malformed or reserved.
+    """
+    if not is_name(name) or name in (".", ".."):
+        raise BadRequest(f"a {kind} name must be 1 to 64 of A-Z a-z 0-9 . _ @ -, and not . or ..")
+    if kind == "user" and (name in (ROOT_USER, INTERNAL_USER) or _LEGACY_USER.fullmatch(name)):
+        raise BadRequest(f"the user name {name} is reserved; choose another")

@@ -1,0 +1,203 @@
+"""Adds, lists, changes and removes users. Any node can do this."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+
+from callfs.errors import Conflict
+from callfs.fs.accounts.groups import Groups
+from callfs.fs.accounts.homes import create_home
+from callfs.fs.accounts.keys import Keys, new_key
+from callfs.fs.accounts.records import IDENTITIES, KEYS, USERS, Identity, User, check_name, is_name
+from callfs.fs.accounts.writer import (
+    Account,
+    Change,
+    blank_user,
+    commit,
+    no_such_user,
+    read_account,
+    require_support,
+)
+from callfs.fs.context import FileContext
+from callfs.metadata.decisions.tree import lock_records
+from callfs.metadata.features import Feature
+from callfs.metadata.records import Stored
+
+
+@dataclass(frozen=True)
+class NewUser:
+    """
+    A user who was just added.
+
+    :param token: the user's first key, if one was requested.
+    :param home: the path of the home directory, or ``None`` if ``warning`` says why there is none.
+    """
+
+    user: User
+    token: str | None
+    home: str | None
+    warning: str | None
+
+
+class Accounts:
+    """
+    The management of users. The caller checks permissions.
+
+    Every method raises :class:`callfs.errors.ServiceUnavailable` while a Raft cluster is being upgraded.
+
+    :param revoke_links: revokes all links of a user, or raises.
+    :param on_removed: called after a user was removed.
+    :ivar groups: the management of groups.
+    :ivar keys: the management of keys and sessions.
+    """
+
+    def __init__(
+        self, context: FileContext, revoke_links: Callable[[str], Awaitable[None]], on_removed: Callable[[], None]
+    ) -> None:
+        self._context = context
+        self._revoke_links = revoke_links
+        self._on_removed = on_removed
+        self.groups = Groups(context)
+        self.keys = Keys(context)
+
+    async def get(self, name: str) -> User:
+        """Return a user's record. Raises the errors of :func:`callfs.fs.accounts.writer.read_account`."""
+        return (await read_account(self._context, name)).user
+
+    async def all(self) -> dict[str, User]:
+        """Return the records of all users by name. A user in the configuration who has none gets a blank one."""
+        context = self._context
+        found = {each.user: blank_user(context, each.user) for each in context.users.with_api_keys()}
+        if context.metadata.supports(Feature.FORMAT_3):
+            async for stored in USERS.read_all(context.metadata):
+                if context.users.applies(stored.name, stored.value):
+                    found[stored.name] = stored.value
+        return dict(sorted(found.items()))
+
+    async def find(self, identity: Identity) -> str | None:
+        """Return the name of the user who has this identity."""
+        require_support(self._context)
+        stored = await IDENTITIES.read(self._context.metadata, identity.record_name)
+        return None if stored is None else stored.value
+
+    async def add(
+        self, name: str, settings: Callable[[User], User] = lambda user: user, with_key: bool = True
+    ) -> NewUser:
+        """
+        Add a stored user and create their home directory.
+
+        :param settings: returns the new record, given a blank one.
+        :raises callfs.errors.BadRequest: the name is malformed or reserved.
+        :raises Conflict: the name or the identity is taken.
+        """
+        context = self._context
+        check_name("user", name)
+
+        async def plan() -> Change[tuple[User, str | None]]:
+            old = await USERS.read(context.metadata, name)
+            if context.users.configured(name) is not None or (old is not None and old.value.configured_on is None):
+                raise Conflict(f"user {name} already exists; 'callfs user rotate {name}' generates a new key")
+            # A user who was removed from the configuration while the node was stopped has left these behind.
+            await self._revoke_links(name)
+            blank = blank_user(context, name)
+            account = Account(name, blank, None) if old is None else Account(name, old.value, old.data)
+            new = new_key(context, name, blank)
+            user = replace(settings(blank), keys=(new.id,) if with_key else ())
+            await self._check_identity(account, user)
+            writes = (*account.replace(user), *(KEYS.create(each, new.key) for each in user.keys))
+            return Change((user, new.token if with_key else None), writes, invalidates=old is not None)
+
+        user, token = await commit(context, plan)
+        return NewUser(user, token, *await create_home(context, name))
+
+    async def change(self, name: str, change: Callable[[User], User]) -> User:
+        """
+        Change a user's record, and return it once the change is in effect everywhere.
+
+        :param change: returns the new record, given the current one. It may be called more than once.
+        :raises callfs.errors.NotFound: the user does not exist.
+        :raises Conflict: the identity is taken, or the change needs a stored user.
+        """
+
+        async def plan() -> Change[User]:
+            account = await read_account(self._context, name)
+            user = change(account.user)
+            if user.configured_on is not None and (user.is_admin or user.is_disabled or user.is_restricted):
+                raise Conflict(
+                    f"{name} is defined in the configuration, which alone decides their role; "
+                    "only their groups, quota and keys can be changed here"
+                )
+            if user.is_admin and user.is_restricted:
+                raise Conflict("an administrator cannot be restricted; choose one of the two")
+            await self._check_identity(account, user)
+            is_stored = user == account.user and account.data is not None
+            return Change(user, () if is_stored else tuple(account.replace(user)))
+
+        return await commit(self._context, plan)
+
+    async def remove(self, name: str) -> None:
+        """
+        Remove a stored user with their keys, memberships, links, locks and uploads. Files and grants stay.
+
+        If this fails midway, the user is left disabled.
+
+        :raises callfs.errors.NotFound: the user does not exist.
+        :raises Conflict: the user is in the configuration.
+        """
+
+        async def disable() -> Change[str]:
+            stored = await self._read(name)
+            if stored is not None and stored.value.configured_on is None:
+                return Change(stored.value.id, (stored.replace(replace(stored.value, is_disabled=True)),))
+            if self._context.users.configured(name) is None:
+                raise no_such_user(name)
+            raise Conflict(f"{name} is defined in the configuration; run 'callfs user remove' on each node")
+
+        user_id = await commit(self._context, disable)
+        # The links and locks under this name are those of the user in the configuration, if there is one.
+        if self._context.users.configured(name) is None:
+            await self._revoke_links(name)
+            await self._release_locks(name)
+        await self._delete(name, lambda user: user.id == user_id)
+        self._on_removed()
+
+    async def forget_configured(self, name: str) -> None:
+        """Delete the record, keys and locks of a user who was removed from the configuration."""
+        stored = await self._read(name)
+        if stored is None or stored.value.configured_on is not None:
+            await self._delete(name, lambda user: user.configured_on is not None)
+            await self._release_locks(name)
+
+    async def forget_unconfigured(self) -> None:
+        """Forget the users who were removed from this node's configuration while it was stopped."""
+        context = self._context
+        async for stored in USERS.read_all(context.metadata):
+            is_own = stored.value.configured_on == context.settings.instance_id
+            if is_own and context.users.configured(stored.name) is None:
+                await self.forget_configured(stored.name)
+
+    async def _read(self, name: str) -> Stored[User] | None:
+        return await USERS.read(self._context.metadata, name) if is_name(name) else None
+
+    async def _delete(self, name: str, is_meant: Callable[[User], bool]) -> None:
+        async def plan() -> Change[None]:
+            stored = await self._read(name)
+            if stored is None or not is_meant(stored.value):
+                return Change(None)
+            return Change(None, tuple(Account(name, stored.value, stored.data).replace(None)))
+
+        await commit(self._context, plan, settle=False)
+
+    async def _release_locks(self, name: str) -> None:
+        async def plan() -> Change[None]:
+            locks = await lock_records.read_locks_of_user(self._context.metadata, name)
+            return Change(None, tuple(lock_records.delete(locks)), invalidates=False)
+
+        await commit(self._context, plan)
+
+    async def _check_identity(self, account: Account, new: User) -> None:
+        if new.identity is not None and (owner := await self.find(new.identity)) not in (None, account.name):
+            raise Conflict(f"this identity already belongs to the user {owner}")

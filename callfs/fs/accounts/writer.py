@@ -1,0 +1,127 @@
+"""Commits changes to accounts, so that every process honors a change once it is acknowledged."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Generic, TypeVar
+
+import msgspec
+from twisted.internet.task import deferLater
+
+from callfs.errors import Conflict, NotFound, ServiceUnavailable
+from callfs.fs.accounts.records import IDENTITIES, KEYS, REVISION_NAME, REVISIONS, USERS, User, is_name
+from callfs.fs.context import FileContext
+from callfs.fs.users import TRUST_SECONDS
+from callfs.metadata.commands import WriteRecords
+from callfs.metadata.features import Feature, require
+from callfs.metadata.records import DropRecords, RecordKind, SetRecord, key_range
+from callfs.model import INTERNAL_USER
+
+R = TypeVar("R")
+Write = SetRecord | DropRecords
+
+SETTLE_SECONDS = TRUST_SECONDS + 0.2
+"""The time after a commit by which no process trusts what it cached before."""
+
+_MAX_ATTEMPTS = 200
+
+
+@dataclass(frozen=True)
+class Change(Generic[R]):
+    """
+    The writes of one atomic change, and the result for its caller.
+
+    :param invalidates: whether a process may have cached something that the change makes untrue.
+    """
+
+    result: R
+    writes: Sequence[Write] = ()
+    invalidates: bool = True
+
+
+@dataclass(frozen=True)
+class Account:
+    """
+    A user as read for a change.
+
+    :param data: the stored record, or ``None`` for a user in the configuration who has none yet.
+    """
+
+    name: str
+    user: User
+    data: bytes | None
+
+    def replace(self, new: User | None) -> Iterator[Write]:
+        """Yield the writes that replace or delete the record, and those that the identity and keys then need."""
+        yield SetRecord(USERS.prefix + self.name, self.data, None if new is None else msgspec.msgpack.encode(new))
+        identity, keys = (None, ()) if new is None else (new.identity, new.keys)
+        if identity != self.user.identity:
+            if self.user.identity is not None:
+                yield drop(IDENTITIES, self.user.identity.record_name)
+            if identity is not None:
+                yield IDENTITIES.create(identity.record_name, self.name)
+        yield from (drop(KEYS, key_id) for key_id in self.user.keys if key_id not in keys)
+
+
+def drop(kind: RecordKind[R], name: str) -> DropRecords:
+    """Return the write that deletes a record, whatever its value."""
+    return DropRecords(*key_range(kind.prefix + name))
+
+
+def require_support(context: FileContext) -> None:
+    """Raise :class:`ServiceUnavailable` while a Raft cluster is being upgraded."""
+    require(context.metadata, Feature.FORMAT_3, "managing users, groups and keys")
+
+
+def blank_user(context: FileContext, name: str) -> User:
+    """Return a new record without any settings."""
+    configured_on = None if context.users.configured(name) is None else context.settings.instance_id
+    return User(id=context.token_bytes(8).hex(), created_at=context.now(), configured_on=configured_on)
+
+
+async def read_account(context: FileContext, name: str) -> Account:
+    """
+    Read a user for a change.
+
+    :raises NotFound: the user does not exist.
+    :raises Conflict: the name belongs both to a stored user and to a user in the configuration.
+    """
+    require_support(context)
+    stored = await USERS.read(context.metadata, name) if is_name(name) else None
+    if stored is not None and context.users.applies(name, stored.value):
+        return Account(name, stored.value, stored.data)
+    if name == INTERNAL_USER or context.users.configured(name) is None:
+        raise no_such_user(name)
+    if stored is not None:
+        raise Conflict(f"{name} is both a stored user and a user in the configuration; remove one of them")
+    return Account(name, blank_user(context, name), None)
+
+
+def no_such_user(name: str) -> NotFound:
+    """Return the error for an unknown user."""
+    return NotFound(f"there is no user {name[:64]}; 'callfs user list' shows all users")
+
+
+async def commit(context: FileContext, plan: Callable[[], Awaitable[Change[R]]], settle: bool = True) -> R:
+    """
+    Plan a change and commit it, planning again after a write conflict.
+
+    :param settle: whether to return only once the change is in effect in every process. A change without writes
+        waits too, because it may repeat one whose response was lost.
+    """
+    require_support(context)
+    for _ in range(_MAX_ATTEMPTS):
+        change = await plan()
+        writes = tuple(change.writes)
+        if writes and change.invalidates:
+            writes += (drop(REVISIONS, REVISION_NAME), REVISIONS.create(REVISION_NAME, context.token_bytes(16)))
+        try:
+            if writes:
+                await context.metadata.apply(WriteRecords(at=context.now(), lock="accounts", writes=writes))
+        except Conflict:
+            continue
+        if change.invalidates and settle:
+            await deferLater(context.clock, SETTLE_SECONDS)
+        return change.result
+    raise ServiceUnavailable("too many concurrent changes to this account; try again")
