@@ -10,7 +10,7 @@ from zope.interface import implementer
 
 from callfs.backends.interfaces import IBlobBackend, IBlobReader, IPartialUploadStore, IPeers
 from callfs.errors import PeerUnavailable
-from callfs.fs import namespace, write_locks
+from callfs.fs import access, namespace, write_locks
 from callfs.fs.accounts.registry import Accounts
 from callfs.fs.content import read, write
 from callfs.fs.content.shard import open_shard
@@ -18,10 +18,11 @@ from callfs.fs.context import MAX_S3_CODED_UPLOADS, FileContext, Semaphore, alwa
 from callfs.fs.copies import copy_file
 from callfs.fs.copies.copy_tree import Copy
 from callfs.fs.erasure.interfaces import JobRunner
+from callfs.fs.grants import Grants
 from callfs.fs.links import links
 from callfs.fs.links.shared import SharedLinks
 from callfs.fs.links.tokens import LinkTokens
-from callfs.fs.listing import Listing, open_listing
+from callfs.fs.listing import Listing, list_page, open_listing
 from callfs.fs.placement.cluster_state import read_root
 from callfs.fs.redundancy import drain, scans
 from callfs.fs.redundancy.drain import DrainProgress
@@ -38,7 +39,8 @@ from callfs.locks.interfaces import ILockService
 from callfs.metadata.commands import AttributeChanges, Locked, WriteLock, Written
 from callfs.metadata.decisions.instances import draining_in
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.model import NO_PRECONDITIONS, BlobPlacement, Inode, Preconditions, Principal, Shard
+from callfs.model import NO_PRECONDITIONS, BlobPlacement, Inode, Level, Preconditions, Principal, Shard
+from callfs.permissions import Access
 from callfs.runtime.failpoints import Failpoint, no_failpoint
 from callfs.runtime.threads import SynchronousRunner
 from callfs.telemetry.metrics import Metrics
@@ -122,6 +124,7 @@ class Filesystem:
     :ivar accounts: the management of users, groups and keys.
     :ivar uploads: the resumable uploads.
     :ivar links: the service that issues, finds, lists and revokes links.
+    :ivar grants: the access settings of directories.
     :ivar replacements: the writes and moves that keep the identity of the file that they replace.
     """
 
@@ -174,6 +177,7 @@ class Filesystem:
         self.uploads = UnfinishedUploads(self._context, upload_store, upload_expiry_seconds)
         self.links = SharedLinks(self._context, tokens)
         self.replacements = Replacements(self._context)
+        self.grants = Grants(self._context)
         self.accounts = Accounts(self._context, self.links.revoke_of, self.uploads.remove_expired_soon)
 
     async def wait_for_background_tasks(self) -> None:
@@ -217,12 +221,28 @@ class Filesystem:
 
     async def stat(self, principal: Principal, path: str, directory_expected: bool = False) -> Inode:
         """
-        Return the inode at ``path``.
+        Return the inode at ``path``, if it is readable or leads to a directory that is.
 
         :raises callfs.errors.FileNotFound: the path does not exist.
         :raises callfs.errors.NotADirectory: ``directory_expected`` is true and the path is a file.
         """
         return await read.stat(self._context, principal, path, directory_expected)
+
+    async def require_level(self, principal: Principal, path: str, level: Level) -> Inode:
+        """See :func:`callfs.fs.access.require_level`."""
+        return await access.require_level(self._context, principal, path, level)
+
+    async def access(self, principal: Principal, path: str) -> Access:
+        """Return the principal's access to the deepest inode of a path that they can see."""
+        return await access.access_to(self._context.metadata, principal, path)
+
+    async def stat_for_removal(self, principal: Principal, path: str) -> Inode:
+        """Like :meth:`stat`, but also return a closed entry that a grant permits to move or delete."""
+        return await access.find_removable(self._context, principal, path)
+
+    async def check_may_change_new(self, principal: Principal, path: str) -> None:
+        """See :func:`callfs.fs.access.check_may_change_new`."""
+        await access.check_may_change_new(self._context, principal, path)
 
     async def open(self, principal: Principal, path: str, directory_expected: bool = False) -> OpenFile:
         """
@@ -347,7 +367,7 @@ class Filesystem:
         :raises callfs.errors.FileNotFound: the path does not exist.
         :raises callfs.errors.NotADirectory: the path is a file.
         """
-        return await namespace.list_page(self._context, principal, path, recursive, max_depth, after, limit)
+        return await list_page(self._context, principal, path, recursive, max_depth, after, limit)
 
     async def search(self, principal: Principal, path: str, criteria: Criteria, after: str, limit: int) -> Page:
         """

@@ -1,19 +1,30 @@
-"""Iteration over a directory listing of any length, in constant memory."""
+"""Directory listings: one page as a principal sees it, and iteration over any length in constant memory."""
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Callable, Coroutine
+from collections.abc import AsyncGenerator, Callable, Coroutine, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 from twisted.internet.defer import Deferred
 
+from callfs import paths
+from callfs.errors import NotADirectory
+from callfs.fs.access import access_to, readable_or_waypoint, waypoints
 from callfs.fs.context import FileContext
-from callfs.fs.namespace import list_page
 from callfs.fs.types import Page
-from callfs.model import Principal
+from callfs.metadata.interfaces import IMetadataStore
+from callfs.model import Inode, Principal
+from callfs.permissions import Access
 
 PAGE_ENTRIES = 500
+
+_PAGE_SIZE_AFTER_SKIP = 8
+"""
+Page size after skipping an unreadable directory.
+
+Unreadable directories, such as home directories, are often adjacent, and entries read from them are wasted.
+"""
 
 
 @dataclass(frozen=True)
@@ -65,3 +76,101 @@ async def open_listing(
         return await list_page(context, principal, path, recursive, max_depth, after, size)
 
     return Listing(await read(after, 0), read, limit)
+
+
+async def list_page(
+    context: FileContext,
+    principal: Principal,
+    path: str,
+    recursive: bool,
+    max_depth: int | None,
+    after: str,
+    limit: int,
+) -> Page:
+    """
+    See :meth:`callfs.fs.filesystem.Filesystem.list_page`.
+
+    One extra entry is read so that a full last page does not announce another page. The directory is looked up
+    again afterwards, because the page is invalid if the directory was moved or removed between the two reads.
+    """
+    metadata = context.metadata
+    directory, access = await _open_directory(metadata, principal, path)
+    while True:
+        if recursive:
+            entries = await _walk(metadata, access, after, max_depth, limit + 1)
+        elif access.level_at(path):
+            entries = await metadata.list_children(directory.id, paths.name(after), limit + 1)
+        else:
+            points = await waypoints(metadata, principal, path)
+            entries = [points[each] for each in _entries_of(path, points) if paths.name(each) > paths.name(after)]
+        before = directory
+        directory, access = await _open_directory(metadata, principal, path)
+        if before.id == directory.id:
+            break
+    if len(entries) <= limit:
+        return Page(directory, entries, None)
+    return Page(directory, entries[:limit], entries[limit - 1].path)
+
+
+async def _open_directory(metadata: IMetadataStore, principal: Principal, path: str) -> tuple[Inode, Access]:
+    access = await access_to(metadata, principal, path)
+    directory = await readable_or_waypoint(metadata, access, path)
+    if not directory.is_directory:
+        raise NotADirectory(f"{path} is a file")
+    return directory, access
+
+
+def _entries_of(directory: str, points: dict[str, Inode]) -> list[str]:
+    return sorted(path for path in points if path != paths.ROOT and paths.parent(path) == directory)
+
+
+async def _walk(
+    metadata: IMetadataStore, top: Access, after: str, max_depth: int | None, limit: int
+) -> Sequence[Inode]:
+    """Return one page of a recursive listing. Of an unreadable directory's entries it has only the waypoints."""
+    principal, directory = top.principal, top.whole_chain[-1].path
+    if principal.is_admin or not metadata.enforces_mode:
+        return await metadata.walk(directory, after, max_depth, limit)
+    readable = {directory: _if_readable(top)}
+    points: dict[str, Inode] | None = None
+    found: list[Inode] = []
+    page_size = limit
+    while len(found) < limit:
+        requested = min(page_size, limit - len(found))
+        page = await metadata.walk(directory, after, max_depth, requested)
+        page_size *= 2
+        for inode in page:
+            after, parent = inode.path, paths.parent(inode.path)
+            if parent not in readable:
+                # The parent precedes the cursor, but need not be its ancestor: /a sorts before /a.txt and /a/b.
+                access = await access_to(metadata, principal, parent)
+                # If the parent was moved just now, its permissions are unknown.
+                readable[parent] = _if_readable(access) if access.whole_chain[-1].id == inode.parent_id else None
+            if (of_parent := readable[parent]) is not None:
+                found.append(inode)
+                if inode.is_directory:
+                    readable[inode.path] = _if_readable(of_parent.child(inode))
+                continue
+            if points is None:
+                points = await waypoints(metadata, principal, directory)
+            after = _next_visible(after, parent, points)
+            if after in points:
+                found.append(points[after])
+            page_size = _PAGE_SIZE_AFTER_SKIP
+            break
+        else:
+            if len(page) < requested:
+                break
+    return found
+
+
+def _if_readable(access: Access) -> Access | None:
+    return access if access.level_at(access.whole_chain[-1].path) else None
+
+
+def _next_visible(path: str, directory: str, points: dict[str, Inode]) -> str:
+    """Return the first waypoint in an unreadable directory from ``path`` on, or else a cursor that skips ahead."""
+    stops = (stop for each in _entries_of(directory, points) for stop in (each, each + "/"))
+    # Hardly any name sorts after the highest code point.
+    end = max(path, paths.subtree_start(directory) + "\U0010ffff")
+    return min((stop for stop in stops if stop >= path), default=end)

@@ -1,5 +1,5 @@
 """
-Namespace operations: creating and listing directories, and removing and moving files and trees.
+Namespace operations: creating directories, and removing and moving files and trees.
 
 Each change is a single command. Before a move relocates any content, it is validated with the command's own rules.
 The command validates it again when it is applied.
@@ -13,12 +13,12 @@ from typing import Any, cast
 
 from msgspec.structs import replace
 
-from callfs.errors import FileNotFound, NotADirectory, PermissionDenied
-from callfs.fs.content.read import stat
+from callfs.errors import FileNotFound
+from callfs.fs.access import access_to
 from callfs.fs.context import FileContext, locked
 from callfs.fs.placement.rules import METADATA_ONLY, backend_type
 from callfs.fs.redundancy.relocation import Relocation, check_target
-from callfs.fs.types import MoveRequest, Page
+from callfs.fs.types import MoveRequest
 from callfs.metadata.commands import (
     AttributeChanges,
     CreateDirectory,
@@ -27,14 +27,13 @@ from callfs.metadata.commands import (
     Written,
 )
 from callfs.metadata.decisions.facts import Facts
-from callfs.metadata.decisions.tree.lookup import existing_inode
+from callfs.metadata.decisions.tree.lookup import check_may_write, existing_entry
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.metadata.decisions.tree.rename import move as decide_move
 from callfs.metadata.features import Feature, require, require_for_headers
 from callfs.metadata.records import Row
 from callfs.model import Inode, Preconditions, Principal
-from callfs.paths import ancestors, name, parent
-from callfs.permissions import may_delete, may_read
+from callfs.permissions import check_scope
 from callfs.runtime.deferreds import returns_deferred
 
 
@@ -64,89 +63,6 @@ async def _create(
     return written
 
 
-async def list_page(
-    context: FileContext,
-    principal: Principal,
-    path: str,
-    recursive: bool,
-    max_depth: int | None,
-    after: str,
-    limit: int,
-) -> Page:
-    """
-    See :meth:`callfs.fs.filesystem.Filesystem.list_page`.
-
-    One extra entry is read so that a full last page does not announce another page. The directory is looked up
-    again afterwards, because the page is invalid if the directory was moved or removed between the two reads.
-    """
-    directory = await _stat_directory(context, principal, path)
-    while True:
-        if recursive:
-            entries = await _walk(context, principal, directory.path, after, max_depth, limit + 1)
-        else:
-            entries = await context.metadata.list_children(directory.id, name(after), limit + 1)
-        before, directory = directory, await _stat_directory(context, principal, path)
-        if before.id == directory.id:
-            break
-    if len(entries) <= limit:
-        return Page(directory, entries, None)
-    return Page(directory, entries[:limit], entries[limit - 1].path)
-
-
-_PAGE_SIZE_AFTER_SKIP = 8
-"""
-Page size after skipping an unreadable directory.
-
-Unreadable directories, such as home directories, are often adjacent, and entries read from them are wasted.
-"""
-
-
-async def _walk(
-    context: FileContext, principal: Principal, directory: str, after: str, max_depth: int | None, limit: int
-) -> Sequence[Inode]:
-    """
-    Return one page of a recursive listing, omitting the contents of directories that the principal cannot read.
-    """
-    metadata = context.metadata
-    if principal.is_admin or not metadata.enforces_mode:
-        return await metadata.walk(directory, after, max_depth, limit)
-    readable = {directory: True}
-    found: list[Inode] = []
-    page_size = limit
-    while len(found) < limit:
-        requested = min(page_size, limit - len(found))
-        page = await metadata.walk(directory, after, max_depth, requested)
-        page_size *= 2
-        for inode in page:
-            after, parent_path = inode.path, parent(inode.path)
-            if parent_path not in readable:
-                # The parent precedes the cursor, but need not be its ancestor: /a sorts before /a.txt and /a/b.
-                chain = await metadata.get_chain(parent_path)
-                readable |= {each.path: may_read(principal, each) for each in chain}
-                if chain[-1].id != inode.parent_id:
-                    readable[parent_path] = False  # it was moved just now, so its permissions are unknown
-            hidden = next((each for each in ancestors(after) if not readable.get(each, True)), None)
-            if hidden is not None:
-                # Skip the directory's contents: hardly any name sorts after the highest code point.
-                after = max(after, hidden + "/\U0010ffff")
-                page_size = _PAGE_SIZE_AFTER_SKIP
-                break
-            found.append(inode)
-            if inode.is_directory:
-                readable[inode.path] = may_read(principal, inode)
-        else:
-            if len(page) < requested:
-                break
-    return found
-
-
-async def _stat_directory(context: FileContext, principal: Principal, path: str) -> Inode:
-    directory = await stat(context, principal, path)
-    if not directory.is_directory:
-        raise NotADirectory(f"{path} is a file")
-    return directory
-
-
 async def remove(
     context: FileContext,
     principal: Principal,
@@ -155,11 +71,17 @@ async def remove(
     directory_expected: bool,
     preconditions: Preconditions,
 ) -> None:
-    inode = await context.metadata.get(path, principal)
-    if inode is None:
-        raise FileNotFound(f"{path} does not exist")
+    inode = await _visible(context, principal, path)
     await context.background.shield(_remove(context, principal, path, recursive, directory_expected, preconditions))
     context.metrics.file_operation("delete", backend_type(inode))
+
+
+async def _visible(context: FileContext, principal: Principal, path: str) -> Inode:
+    check_scope(principal, path)
+    inode = (await access_to(context.metadata, principal, path)).inode
+    if inode.path != path:
+        raise FileNotFound(f"{path} does not exist")
+    return inode
 
 
 @returns_deferred
@@ -246,7 +168,7 @@ async def check_move(context: FileContext, command: Move) -> None:
     """
     Check that a move is allowed in the current state.
 
-    If the move changes neither path nor attributes, check only the file's ownership and the preconditions.
+    If the move changes neither path nor attributes, check only the permission to write and the preconditions.
 
     :raises callfs.errors.CallFSError: as for :class:`callfs.metadata.commands.Move`.
     """
@@ -255,10 +177,9 @@ async def check_move(context: FileContext, command: Move) -> None:
     if command.destination != command.source or command.attributes.any():
         await prefetched.decide(context, partial(decide_move, command))
         return
-    inode, _ = existing_inode(facts, command.source, command.principal, command.directory_expected)
-    if not may_delete(command.principal, inode):
-        raise PermissionDenied(f"{command.source} belongs to another user")
-    check_preconditions(inode, command.preconditions)
+    access = existing_entry(facts, command.source, command.principal, command.directory_expected)
+    check_may_write(access)
+    check_preconditions(access.inode, command.preconditions)
 
 
 async def _prefetch_facts(context: FileContext, command: Move) -> _PrefetchedFacts:
@@ -314,9 +235,7 @@ async def _relocate(context: FileContext, principal: Principal, request: MoveReq
         location.
     """
     cluster = await check_target(context, request)
-    source = await context.metadata.get(request.source, principal)
-    if source is None:
-        raise FileNotFound(f"{request.source} does not exist")
+    source = await _visible(context, principal, request.source)
     relocation = Relocation(context, principal, source, request, cluster)
     if not await relocation.is_needed():
         return None

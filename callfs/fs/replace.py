@@ -16,13 +16,14 @@ from msgspec.structs import replace
 
 from callfs import paths
 from callfs.fs import namespace
+from callfs.fs.access import access_to
 from callfs.fs.content.write import put_file
 from callfs.fs.context import FileContext, microseconds
 from callfs.fs.types import MoveRequest, Replacement, Upload
 from callfs.metadata.commands import AttributeChanges, Written
 from callfs.metadata.features import Feature
-from callfs.model import Inode, Preconditions, Principal
-from callfs.permissions import OTHERS_MAY_READ, may_write
+from callfs.model import Inode, Level, Preconditions, Principal
+from callfs.permissions import OTHERS_MAY_READ, owns
 
 SAVE_SECONDS = 60
 """The maximum time between renaming a file to a backup name and creating its successor."""
@@ -52,7 +53,7 @@ class Replacements:
         written = await put_file(
             self._context, principal, path, replace(upload, mode=backup.mode, succeeds=backup.id)
         )
-        if written.inode.owner == backup.owner:
+        if written.inode.owner == backup.owner or not principal.is_admin:
             return written
         # An administrator saved another user's file. A write cannot set the owner.
         unchanged = Preconditions(
@@ -73,7 +74,8 @@ class Replacements:
                 await self._predecessor(principal, request),
                 self._backup_marker(principal, source, path),
             )
-        if predecessor is None:
+        # A grant does not permit changing the mode of another user's file.
+        if predecessor is None or not owns(principal, source.owner):
             changes = AttributeChanges(mode=restricted(source.mode, replaced), headers=headers)
         else:
             changes = inherited(principal, predecessor, source)
@@ -107,7 +109,7 @@ class Replacements:
         :param search_all: whether to search the whole directory, instead of the names with the same stem.
         """
         metadata, name = self._context.metadata, paths.name(path)
-        parent = await metadata.get(paths.parent(path), principal)
+        parent = await metadata.get(paths.parent(path))
         since = self._context.now() - microseconds(SAVE_SECONDS)
         if parent is None or not parent.is_directory or parent.ctime < since:
             return None
@@ -118,14 +120,16 @@ class Replacements:
             entries = await metadata.list_children(parent.id, after, limit)
             for entry in entries:
                 at, _, key = (entry.headers or {}).get(_RENAMED_FROM, "").partition(" ")
-                if key == _rename_key(principal, entry, name) and int(at) >= since and may_write(principal, entry):
+                if key == _rename_key(principal, entry, name) and int(at) >= since:
                     found.append((int(at), entry))
             if len(entries) < limit or not paths.name(entries[-1].path).startswith(prefix):
                 break
             after = paths.name(entries[-1].path)
         if not found or await metadata.get(path) is not None:
             return None
-        return max(found, key=lambda each: each[0])[1]
+        backup = max(found, key=lambda each: each[0])[1]
+        access = await access_to(metadata, principal, backup.path)
+        return backup if access.level_at(backup.path) >= Level.WRITE else None
 
 
 def inherited(principal: Principal, predecessor: Inode, successor: Inode) -> AttributeChanges:

@@ -10,12 +10,12 @@ from dataclasses import dataclass
 from functools import cached_property
 
 from callfs import paths
-from callfs.fs import namespace
 from callfs.fs.context import FileContext
+from callfs.fs.listing import list_page
 from callfs.fs.types import Page
 from callfs.metadata.user_attributes import normalize_tag, tags_in
 from callfs.model import Inode, InodeType, Principal
-from callfs.permissions import may_read
+from callfs.permissions import may_read_entry
 
 MAX_EXAMINED = 10_000
 """The maximum number of entries that one request examines."""
@@ -60,7 +60,7 @@ class Criteria:
             or (self._pattern is not None and not self._pattern.match(_folded(paths.name(inode.path))))
         ):
             return False
-        tags = tags_in(inode.headers) if self._tags and may_read(principal, inode) else {}
+        tags = tags_in(inode.headers) if self._tags and may_read_entry(principal, inode) else {}
         return all(key in tags and value in (None, tags[key]) for key, value in self._tags)
 
 
@@ -75,7 +75,7 @@ async def search(
     found: list[Inode] = []
     examined = 0
     while True:
-        page = await namespace.list_page(context, principal, path, True, None, after, _PAGE_SIZE)
+        page = await list_page(context, principal, path, True, None, after, _PAGE_SIZE)
         found += [inode for inode in page.entries if criteria.matches(principal, inode)]
         examined += _PAGE_SIZE
         if len(found) > limit:

@@ -12,7 +12,7 @@ from callfs.fs.listing import open_listing
 from callfs.fs.types import OpenFile, Page
 from callfs.model import Inode, Principal
 from callfs.paths import is_too_long, parent
-from callfs.permissions import may_read
+from callfs.permissions import may_read_entry
 
 _MAX_CLOCK_SKEW = microseconds(300)
 """How far the clock of a node that moves an entry may be behind this node's."""
@@ -58,7 +58,7 @@ class TreeReader:
 
     async def _directory(self, inode: Inode) -> Inode:
         metadata = self._context.metadata
-        if metadata.enforces_mode and not may_read(self._principal, inode):
+        if metadata.enforces_mode and not may_read_entry(self._principal, inode):
             self.unreadable += 1
         elif is_too_long(inode.path) and await metadata.walk_below(inode.id, limit=1):
             raise InvalidPath("the directory contains paths that are too long; move them closer to the root")

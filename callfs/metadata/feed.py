@@ -34,8 +34,10 @@ class EntryState(msgspec.Struct, frozen=True, array_like=True):
     """
     A file or directory before or after a change.
 
-    :param anchor_ids: the IDs of the ancestors that other users could not read. Only principals who may list all of
-        these directories may see this state.
+    :param anchor_ids: the IDs of the ancestors that other users could not read. Without a grant, only
+        principals who may list all of these directories may see this state.
+    :param shared_ids: the IDs of the ancestors that had grants.
+    :param subjects: the subjects of the directory's own grants.
     """
 
     path: str
@@ -44,6 +46,8 @@ class EntryState(msgspec.Struct, frozen=True, array_like=True):
     size: int
     mode: int
     owner: str
+    shared_ids: tuple[str, ...] = ()
+    subjects: tuple[str, ...] = ()
 
 
 class Change(msgspec.Struct, frozen=True, array_like=True):

@@ -118,7 +118,7 @@ class IMetadataStore(Interface):
         """
         Return the inode at a canonical path.
 
-        :param seen_by: if set, return the inode only if this principal can access every ancestor directory.
+        :param seen_by: if set, return the inode only if no ancestor is closed to this user. Grants are ignored.
         """
 
     def get_with_content(path: str, seen_by: Principal | None = None) -> Deferred[StoredFile | None]:

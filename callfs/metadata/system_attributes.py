@@ -10,6 +10,7 @@ from collections.abc import Mapping
 
 import msgspec
 
+from callfs.grants import ACCESS_ATTRIBUTE
 from callfs.model import Inode
 
 LOCKED = ":locked"
@@ -20,7 +21,11 @@ STORAGE_POLICY = ":storage"
 TOPOLOGY = ":topology"
 """The attributes of :mod:`callfs.metadata.storage`, for files, directories and the root respectively."""
 
-_OF_INODE = (LOCKED, STORED, STORAGE_POLICY, TOPOLOGY)
+QUOTA = ":quota"
+WRITER = ":writer"
+"""The attributes of :mod:`callfs.metadata.quotas`, for directories and files respectively."""
+
+_OF_INODE = (ACCESS_ATTRIBUTE, QUOTA, WRITER, LOCKED, STORED, STORAGE_POLICY, TOPOLOGY)
 """The attributes that belong to an inode rather than to its content. Only decisions set them."""
 
 

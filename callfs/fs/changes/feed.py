@@ -8,12 +8,14 @@ from dataclasses import dataclass
 from twisted.internet.interfaces import IReactorTime
 
 from callfs.errors import PermissionDenied
+from callfs.fs.access import is_waypoint
 from callfs.fs.changes.entries import BATCH_ENTRIES, Cursor, cursor_of, latest_cursor, read_after
 from callfs.fs.changes.tail import Tail
 from callfs.fs.changes.view import Event, View
 from callfs.metadata.features import Feature, require
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import Principal
+from callfs.permissions import is_in_scope
 
 MAX_CHANGES = 1000
 MAX_EXAMINED = 10_000
@@ -48,10 +50,11 @@ class ChangeFeed:
         """
         Return the cursor after the newest change.
 
-        :raises PermissionDenied: the principal may not list the path or one of its ancestors.
+        :raises PermissionDenied: the principal may not list the deepest existing directory of the path.
         """
         require(self._metadata, Feature.FORMAT_3, "the change feed")
-        if not await View(self._metadata, principal, path).may_list(path):
+        may_list = is_in_scope(principal, path) and await View(self._metadata, principal, path).may_list(path)
+        if not may_list and not await is_waypoint(self._metadata, principal, path):
             raise PermissionDenied(f"you do not have permission to list {path}")
         return await latest_cursor(self._metadata)
 

@@ -4,23 +4,29 @@ Turns an entry of the feed into the change that one reader of one path may see.
 An entry outlives its path, so the path alone cannot decide who may see it. A reader who is not an administrator
 sees a state only if they may currently list both of these:
 
-- its anchors, the ancestors that were private at the time, wherever those directories are now;
+- its anchors, the ancestors that were closed at the time, wherever those directories are now;
 - the deepest existing directory on the way to its path.
+
+A grant replaces the anchors at and above its directory, if that directory was shared at the time and is still on
+the path. A restricted user needs such a grant. The subjects of a directory's grants also see its own state.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from msgspec.structs import replace
+
 from callfs.errors import ServiceUnavailable
 from callfs.fs.changes.entries import Cursor, Entry, cursor_of
+from callfs.grants import settings_of, subjects_of
 from callfs.metadata.feed import Change, ChangeKind, EntryState
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.model import Principal
-from callfs.paths import ancestors, is_addressable, is_within, parent
-from callfs.permissions import OTHERS_MAY_READ, may_read, owns
+from callfs.model import Inode, Principal
+from callfs.paths import ROOT, ancestors, is_addressable, is_within, parent
+from callfs.permissions import OTHERS_MAY_READ, Access, is_in_scope, owns
 
 _KINDS = {
     ChangeKind.CREATE: "created",
@@ -81,7 +87,8 @@ def _changes_access(change: Change) -> bool:
     before, after = change.before, change.after
     if not change.is_directory or before is None or after is None:
         return False
-    return bool((before.mode ^ after.mode) & OTHERS_MAY_READ) or before.owner != after.owner
+    is_opened_or_closed = bool((before.mode ^ after.mode) & OTHERS_MAY_READ)
+    return is_opened_or_closed or before.owner != after.owner or before.subjects != after.subjects
 
 
 class View:
@@ -94,8 +101,12 @@ class View:
     def __init__(self, metadata: IMetadataStore, principal: Principal, path: str) -> None:
         self._metadata = metadata
         self._principal = principal
+        # The key's path applies to the changed entries, not to the directories above them.
+        self._user = replace(principal, scope=ROOT)
+        self._subjects = frozenset(subjects_of(principal))
+        self._sees_all = principal.is_admin or principal.is_limited_admin
         self._path = path
-        self._paths: dict[str, bool] = {}
+        self._chains: dict[str, Sequence[Inode]] = {}
         self._anchors: dict[str, bool] = {}
         self.lookups = 0
 
@@ -107,7 +118,11 @@ class View:
         """Return what the reader sees of an entry."""
         change, cursor = entry.value, cursor_of(entry)
         for state in states(change):
-            if self._is_above(change, state) and await self._may_see(state):
+            if (
+                self._is_above(change, state)
+                and is_in_scope(self._principal, self._path)
+                and await self._may_see(state)
+            ):
                 return Event("rescan", self._path, change, cursor)
         before, after = await self._in_view(change.before), await self._in_view(change.after)
         if after is None:
@@ -126,31 +141,49 @@ class View:
 
     async def may_list(self, path: str) -> bool:
         """Return whether the reader may list the deepest existing directory on the way to a path."""
-        if self._principal.is_admin:
-            return True
-        if path not in self._paths:
-            self._paths[path], _ = await self._check_chain(path)
-        return self._paths[path]
+        return self._sees_all or self._is_listable(await self._chain(path))
 
-    def _same_access(self, *both: EntryState) -> bool:
-        before, after = (bool(each.mode & OTHERS_MAY_READ) or owns(self._principal, each.owner) for each in both)
-        return before == after
+    def _same_access(self, before: EntryState, after: EntryState) -> bool:
+        return self._is_readable(before) == self._is_readable(after)
+
+    def _is_readable(self, state: EntryState) -> bool:
+        return bool(state.mode & OTHERS_MAY_READ) or owns(self._principal, state.owner) or self._is_granted(state)
+
+    def _is_granted(self, state: EntryState) -> bool:
+        return not self._subjects.isdisjoint(state.subjects)
 
     def _is_above(self, change: Change, state: EntryState) -> bool:
         return affects_descendants(change) and state.path != self._path and is_within(self._path, state.path)
 
     async def _in_view(self, state: EntryState | None) -> EntryState | None:
-        if state is not None and is_within(state.path, self._path) and await self._may_see(state):
-            return state
-        return None
+        if state is None or not is_within(state.path, self._path) or not is_in_scope(self._principal, state.path):
+            return None
+        return state if await self._may_see(state) else None
 
     async def _may_see(self, state: EntryState) -> bool:
-        for anchor_id in () if self._principal.is_admin else state.anchor_ids:
-            if anchor_id not in self._anchors:
-                self._anchors[anchor_id] = await self._may_list_anchor(anchor_id)
-            if not self._anchors[anchor_id]:
-                return False
-        return await self.may_list(parent(state.path))
+        if self._sees_all or self._is_granted(state):
+            return True
+        chain = await self._chain(parent(state.path))
+        if not self._is_listable(chain):
+            return False
+        bypassed = self._up_to_grant(chain, state)
+        if self._principal.is_restricted and not bypassed:
+            return False
+        for anchor_id in state.anchor_ids:
+            if anchor_id not in bypassed:
+                if anchor_id not in self._anchors:
+                    self._anchors[anchor_id] = await self._may_list_anchor(anchor_id)
+                if not self._anchors[anchor_id]:
+                    return False
+        return True
+
+    def _up_to_grant(self, chain: Sequence[Inode], state: EntryState) -> set[str]:
+        """Return the IDs along a chain up to the deepest directory whose grant covers a state."""
+        for length in range(len(chain) if state.shared_ids else 0, 0, -1):
+            directory = chain[length - 1]
+            if directory.id in state.shared_ids and settings_of(directory).level_of(self._principal):
+                return {each.id for each in chain[:length]}
+        return set()
 
     async def _may_list_anchor(self, anchor_id: str) -> bool:
         for _ in range(_ANCHOR_ATTEMPTS):
@@ -158,14 +191,19 @@ class View:
             anchor = await self._metadata.get_by_id(anchor_id)
             if anchor is None or not is_addressable(anchor.path):
                 return False
-            is_allowed, found_id = await self._check_chain(anchor.path)
+            self.lookups += 1
+            chain = await self._metadata.get_chain(anchor.path)
             # Otherwise the anchor moved between the two queries, and the result is about another directory.
-            if found_id == anchor_id:
-                return is_allowed
+            if chain[-1].id == anchor_id:
+                return self._is_listable(chain)
         raise ServiceUnavailable("a directory keeps moving while its permissions are checked; try again")
 
-    async def _check_chain(self, path: str) -> tuple[bool, str]:
-        """Return whether all existing directories on the way to a path are readable, and the deepest entry's ID."""
-        self.lookups += 1
-        chain = await self._metadata.get_chain(path)
-        return all(may_read(self._principal, each) for each in chain if each.is_directory), chain[-1].id
+    async def _chain(self, path: str) -> Sequence[Inode]:
+        """Return the existing directories on the way to a path."""
+        if path not in self._chains:
+            self.lookups += 1
+            self._chains[path] = [each for each in await self._metadata.get_chain(path) if each.is_directory]
+        return self._chains[path]
+
+    def _is_listable(self, chain: Sequence[Inode]) -> bool:
+        return bool(Access.along(self._user, chain).level_at(chain[-1].path))

@@ -8,7 +8,8 @@ from twisted.logger import Logger
 
 from callfs.backends.interfaces import BlobDamaged, BlobMissing, ContentReader, IBlobReader
 from callfs.backends.sidecars import CHUNK_BYTES
-from callfs.errors import ContentLost, FileNotFound, NotADirectory, NotAFile, PeerUnavailable, PermissionDenied
+from callfs.errors import ContentLost, NotADirectory, NotAFile, PeerUnavailable
+from callfs.fs.access import find_readable
 from callfs.fs.content.failover import FailoverReader, NoCopy, first_success, peer_of
 from callfs.fs.content.one_copy import is_intact_content
 from callfs.fs.content.one_copy import open_copy as open_copy
@@ -21,7 +22,6 @@ from callfs.metadata.storage.layout import location_of
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.metadata.storage.topology import topology_of
 from callfs.model import BlobRef, Inode, LocalPlacement, Principal, S3Placement
-from callfs.permissions import may_read
 from callfs.runtime.deferreds import is_settled, returns_deferred, with_timeout
 
 _log = Logger()
@@ -120,21 +120,17 @@ MAX_LOOKUP_ATTEMPTS = 8
 
 async def stat(context: FileContext, principal: Principal, path: str, directory_expected: bool = False) -> Inode:
     """
-    Return the inode at ``path``.
+    Return the inode at ``path``, if it is readable or a waypoint (see :mod:`callfs.fs.access`).
 
     :raises callfs.errors.FileNotFound: the path does not exist.
     :raises callfs.errors.NotADirectory: ``directory_expected`` is true and the path is a file.
     """
-    inode = await context.metadata.get(path, principal)
-    if inode is None:
-        raise FileNotFound(f"{path} does not exist")
-    _check_readable(context, principal, inode, directory_expected)
+    inode = (await find_readable(context, principal, path, with_content=False)).inode
+    _check_type(inode, directory_expected)
     return inode
 
 
-def _check_readable(context: FileContext, principal: Principal, inode: Inode, directory_expected: bool) -> None:
-    if context.metadata.enforces_mode and not may_read(principal, inode):
-        raise PermissionDenied(f"{principal.user} is not allowed to read {inode.path}")
+def _check_type(inode: Inode, directory_expected: bool) -> None:
     if directory_expected and not inode.is_directory:
         raise NotADirectory(f"{inode.path} is a file, but a trailing slash indicates a directory")
 
@@ -145,10 +141,8 @@ async def open_file(
     """Open a file for reading. See :meth:`callfs.fs.filesystem.Filesystem.open`."""
 
     async def find() -> StoredFile:
-        found = await context.metadata.get_with_content(path, principal)
-        if found is None:
-            raise FileNotFound(f"{path} does not exist")
-        _check_readable(context, principal, found.inode, directory_expected)
+        found = await find_readable(context, principal, path, with_content=True)
+        _check_type(found.inode, directory_expected)
         return found
 
     opened = await open_with_retry(context, find)

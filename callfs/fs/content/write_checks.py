@@ -7,13 +7,14 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from callfs.errors import BadRequest, NotAFile, ParentNotADirectory, PayloadTooLarge, PermissionDenied
+from callfs.errors import BadRequest, NotAFile, ParentNotADirectory, PayloadTooLarge
+from callfs.fs.access import access_to
 from callfs.fs.context import FileContext
 from callfs.fs.types import Upload
 from callfs.metadata.decisions.tree.lookup import already_exists_error
 from callfs.metadata.decisions.tree.preconditions import check_inside, check_preconditions
-from callfs.model import Inode, Principal
-from callfs.permissions import OTHERS_MAY_READ, may_add_child, may_write, visible
+from callfs.model import Inode, Level, Principal
+from callfs.permissions import OTHERS_MAY_READ, Access, check_scope
 
 DIGEST_ALGORITHMS = frozenset({"md5", "sha1", "sha256", "sha512"})
 """The digest algorithms that a client may declare, by ``hashlib`` name."""
@@ -40,10 +41,10 @@ async def check_create(context: FileContext, principal: Principal, path: str, up
     :raises callfs.errors.CallFSError: :class:`callfs.metadata.commands.CreateFile` would be rejected, or the upload
         violates its limits.
     """
-    existing, deepest, chain = await _resolve(context, principal, path, upload)
+    existing, access, chain = await _resolve(context, principal, path, upload)
     if existing is not None:
         raise already_exists_error(existing)
-    _check_parent(context, principal, deepest)
+    _check_parent(access, path)
     check_preconditions(None, upload.preconditions)
     check_upload(context, upload)
     return CheckedWrite(_confined(upload, chain), chain, None)
@@ -56,13 +57,13 @@ async def check_put(context: FileContext, principal: Principal, path: str, uploa
     :raises callfs.errors.CallFSError: :class:`callfs.metadata.commands.PutFile` would be rejected, or the upload
         violates its limits.
     """
-    existing, deepest, chain = await _resolve(context, principal, path, upload)
+    existing, access, chain = await _resolve(context, principal, path, upload)
     if existing is None:
-        _check_parent(context, principal, deepest)
+        _check_parent(access, path)
     elif existing.is_directory:
         raise NotAFile(f"{path} is a directory")
-    elif not may_write(principal, existing):
-        raise PermissionDenied(f"{principal.user} is not allowed to write {path}")
+    elif access.level < Level.WRITE:
+        raise access.refusal(Level.WRITE, path, f"{principal.user} is not allowed to write {path}")
     check_preconditions(existing, upload.preconditions)
     check_upload(context, upload)
     return CheckedWrite(_confined(upload, chain), chain, existing)
@@ -105,16 +106,18 @@ def too_large(upload: Upload) -> PayloadTooLarge:
 
 async def _resolve(
     context: FileContext, principal: Principal, path: str, upload: Upload
-) -> tuple[Inode | None, Inode, Sequence[Inode]]:
-    """Return the inode at ``path``, if any, the deepest one that the principal can see, and the whole chain."""
-    chain = await context.metadata.get_chain(path)
-    check_inside(chain, path, upload.preconditions)
-    deepest = (visible(principal, chain) if context.metadata.enforces_mode else chain)[-1]
-    return (deepest if deepest.path == path else None), deepest, chain
+) -> tuple[Inode | None, Access, Sequence[Inode]]:
+    """Return the inode at ``path`` if it is visible, the principal's access, and the whole chain."""
+    check_scope(principal, path)
+    access = await access_to(context.metadata, principal, path)
+    check_inside(access.whole_chain, path, upload.preconditions)
+    return (access.inode if access.inode.path == path else None), access, access.whole_chain
 
 
-def _check_parent(context: FileContext, principal: Principal, deepest: Inode) -> None:
+def _check_parent(access: Access, path: str) -> None:
+    deepest = access.inode
     if not deepest.is_directory:
         raise ParentNotADirectory(f"{deepest.path} is a file, not a directory")
-    if context.metadata.enforces_mode and not may_add_child(principal, deepest):
-        raise PermissionDenied(f"{principal.user} is not allowed to create entries in {deepest.path}")
+    if not access.may_create(path):
+        default = f"{access.principal.user} is not allowed to create entries in {deepest.path}"
+        raise access.refusal(Level.APPEND, path, default)

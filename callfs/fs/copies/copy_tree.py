@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from callfs import paths
 from callfs.errors import Conflict, FileNotFound, InvalidPath, PermissionDenied, PreconditionFailed
 from callfs.fs import namespace
+from callfs.fs.access import check_may_change_new
 from callfs.fs.context import FileContext
 from callfs.fs.copies.copy_file import copy_file, loses_protection
 from callfs.fs.copies.unfinished import CopyDirectory, UnfinishedCopies
@@ -74,6 +75,7 @@ class Copy:
     async def _stage(self, mode: int, shallow: bool) -> None:
         context, principal, request = self._context, self._principal, self._request
         source, replaced, parent = request.source, request.replaced, paths.parent(request.destination)
+        await check_may_change_new(context, principal, request.destination)
         async with UnfinishedCopies(context).temporary_directory(principal, parent, self._tokens) as staging:
             try:
                 staged = await self._fill(staging, mode, shallow)

@@ -16,7 +16,7 @@ from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import StoredFile
 from callfs.model import DEFAULT_LINK_TERMS, Inode, Link, LinkKind, LinkTerms, Principal
 from callfs.paths import ELLIPSIS
-from callfs.permissions import may_read
+from callfs.permissions import Access
 from callfs.runtime.deferreds import returns_deferred
 
 MIN_EXPIRY_SECONDS = 1
@@ -93,7 +93,7 @@ async def as_seen_by(context: FileContext, principal: Principal, inode: Inode) -
             break
         chain = await context.metadata.get_chain(found.path)
         if chain[-1].id == inode.id:
-            return chain[-1] if all(may_read(principal, each) for each in chain) else None
+            return chain[-1] if Access.along(principal, chain).level_at(found.path) else None
         found = await context.metadata.get_by_id(inode.id)  # it was renamed between the two lookups
     return None
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import msgspec
 
 from callfs import paths
-from callfs import permissions as access
 from callfs.errors import (
     Conflict,
     FileNotFound,
@@ -21,7 +20,7 @@ from callfs.metadata.commands import ClaimLink, ConsumeLink, IssueLink, RevokeLi
 from callfs.metadata.decisions.effects import AddLink, ChangeLink, Decision, RemoveLink, UseLink
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.link_uses import count_bytes, count_use, is_overbooked
-from callfs.metadata.decisions.tree.lookup import existing_inode
+from callfs.metadata.decisions.tree.lookup import existing_entry, existing_inode
 from callfs.model import DEFAULT_LINK_TERMS, MAX_LINK_CLAIMS, Claim, Delivery, Link, LinkKind
 
 
@@ -35,7 +34,7 @@ def issue_link(command: IssueLink, facts: Facts) -> Decision:
         raise NotAFile(f"{command.path} is a directory, but this type of link requires a file")
     if not inode.is_directory and terms.kind is not LinkKind.FILE:
         raise NotADirectory(f"{command.path} is a file, but this type of link requires a directory")
-    if facts.enforces_mode and not access.may_read(command.principal, inode):
+    if not existing_entry(facts, command.path, command.principal).level:
         raise PermissionDenied(f"{command.path} belongs to another user")
     if facts.link(command.token_hash) is not None:
         raise Conflict("this link already exists")

@@ -59,6 +59,7 @@ from callfs.metadata.decisions.placement.relocate import relocate
 from callfs.metadata.decisions.placement.repair import queue_repair
 from callfs.metadata.decisions.records import write_records
 from callfs.metadata.decisions.tree.create import create_directory, create_file, put_file
+from callfs.metadata.decisions.tree.grants import SetAccess, set_access
 from callfs.metadata.decisions.tree.purge import take_apart
 from callfs.metadata.decisions.tree.remove import remove
 from callfs.metadata.decisions.tree.rename import move
@@ -94,6 +95,7 @@ _UNINDEXED: Mapping[type[Command[Any]], Callable[[Any, Facts], Decision]] = Mapp
         Activate: activate,
         WriteRecords: write_records,
         SetDirectory: set_directory,
+        SetAccess: set_access,
         UpdateGoal: update_goal,
         MarkDamaged: mark_damaged,
         AbandonBlobs: abandon_blobs,

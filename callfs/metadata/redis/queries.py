@@ -31,7 +31,7 @@ from callfs.metadata.redis.records import (
     rows_from,
 )
 from callfs.model import BlobRef, Garbage, Inode, Instance, Link, LocalPlacement, Principal, Replication
-from callfs.permissions import visible
+from callfs.permissions import is_reachable
 from callfs.redis.connection import Argument
 from callfs.redis.errors import RedisFault
 from callfs.redis.pool import RedisPool, Script
@@ -79,8 +79,9 @@ class RedisQueries:
         """Return the inode at ``path`` and its inline content, if the inode is visible to the principal."""
         content, *parts = decode_reply(await self._run_script(POINT, "file", path))
         chain = decode_chain(path, parts)
-        found = chain[-1] if seen_by is None else visible(seen_by, chain)[-1]
-        return StoredFile(found, next(iter(decode_reply(content)), None)) if found.path == path else None
+        if chain[-1].path != path or not (seen_by is None or is_reachable(seen_by, chain)):
+            return None
+        return StoredFile(chain[-1], next(iter(decode_reply(content)), None))
 
     async def get_content(self, blob_id: str) -> bytes | None:
         """Return the content of a blob that is stored in Redis."""

@@ -11,7 +11,7 @@ from callfs.fs.filesystem import Filesystem
 from callfs.fs.listing import Listing
 from callfs.metadata.commands import WriteLock
 from callfs.model import ROOT_INODE, Inode
-from callfs.permissions import may_read
+from callfs.permissions import may_read_entry
 from callfs.web.messages import Request, Response
 from callfs.web.webdav import headers
 from callfs.web.webdav.locks import SUPPORTED_LOCKS, active_locks
@@ -76,7 +76,7 @@ async def propfind(
         locks.setdefault(lock.path, []).append(lock)
 
     def lock_discovery(entry: Inode) -> str:
-        if not locks or not may_read(request.principal, entry):
+        if not locks or not may_read_entry(request.principal, entry):
             return ""
         nearby = [lock for path in (*paths.ancestors(entry.path), entry.path) for lock in locks.get(path, ())]
         return active_locks(entry, nearby, now, base_path)
@@ -115,7 +115,7 @@ async def _whole_tree(
         is_too_deep = any(each.is_directory and paths.is_too_long(each.path) for each in page.entries)
         for each in page.entries:
             response = selection.response(each)
-            if each.is_directory and not may_read(request.principal, each):
+            if each.is_directory and not may_read_entry(request.principal, each):
                 response = response.removesuffix("</D:response>") + _CONTENTS_OMITTED
             chunk = response.encode()
             size += len(chunk)

@@ -83,6 +83,7 @@ class LockResource:
 
     async def _create_empty_file(self, request: Request) -> Inode:
         path = await self._resolver.new_path(request, request.path)
+        await self._filesystem.check_may_change_new(request.principal, path)
         only_new = Preconditions(
             if_none_match=conditional.ANY, lock_tokens=conditional.lock_tokens(request.headers)
         )

@@ -7,12 +7,15 @@ macOS sends decomposed (NFD) names and other systems send composed (NFC) names, 
 from __future__ import annotations
 
 import unicodedata
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
+from functools import partial
 
 from callfs import paths
 from callfs.errors import FileNotFound, PermissionDenied
 from callfs.fs.filesystem import Filesystem
 from callfs.model import Inode, Principal
+
+_Stat = Callable[[str], Awaitable[Inode]]
 
 
 def normalization_variants(path: str) -> Iterator[str]:
@@ -27,9 +30,14 @@ def normalization_variants(path: str) -> Iterator[str]:
         yield decomposed
 
 
-async def find(filesystem: Filesystem, principal: Principal, path: str) -> Inode | None:
-    """Return the inode at a path, or ``None`` if there is none. Each segment may be in any normalization form."""
-    inode = await _stat(filesystem, principal, path)
+async def find(filesystem: Filesystem, principal: Principal, path: str, for_removal: bool = False) -> Inode | None:
+    """
+    Return the inode at a path, or ``None`` if there is none. Each segment may be in any normalization form.
+
+    :param for_removal: whether the entry is to be moved, replaced or deleted, which may not need read permission.
+    """
+    stat = partial(filesystem.stat_for_removal if for_removal else filesystem.stat, principal)
+    inode = await _stat(stat, path)
     if inode is not None or path.isascii():
         return inode
     resolved = paths.ROOT
@@ -39,7 +47,7 @@ async def find(filesystem: Filesystem, principal: Principal, path: str) -> Inode
             resolved = paths.join(resolved, name)
             continue
         try:
-            inode = await _find_child(filesystem, principal, resolved, name)
+            inode = await _find_child(stat, resolved, name)
         except PermissionDenied:
             if prefix == path:
                 raise
@@ -50,16 +58,16 @@ async def find(filesystem: Filesystem, principal: Principal, path: str) -> Inode
     return inode
 
 
-async def _find_child(filesystem: Filesystem, principal: Principal, directory: str, name: str) -> Inode | None:
+async def _find_child(stat: _Stat, directory: str, name: str) -> Inode | None:
     for variant in normalization_variants(name):
-        if (inode := await _stat(filesystem, principal, paths.join(directory, variant))) is not None:
+        if (inode := await _stat(stat, paths.join(directory, variant))) is not None:
             return inode
     return None
 
 
-async def _stat(filesystem: Filesystem, principal: Principal, path: str) -> Inode | None:
+async def _stat(stat: _Stat, path: str) -> Inode | None:
     try:
-        return await filesystem.stat(principal, path)
+        return await stat(path)
     except FileNotFound:
         return None
 

@@ -22,7 +22,7 @@ from callfs import paths
 from callfs.fs.content.checksums import checksums_of
 from callfs.metadata.decisions.tree.properties import property_names
 from callfs.model import DEFAULT_CONTENT_TYPE, Inode, InodeType, Principal
-from callfs.permissions import may_read
+from callfs.permissions import may_read_entry
 from callfs.web.semantics.dates import http_date, rfc3339
 from callfs.web.semantics.representation import modified_at
 from callfs.web.webdav.headers import PREFIX, URL_CHARS
@@ -155,7 +155,7 @@ class PropertySelection:
 
     def response(self, inode: Inode) -> str:
         """Return the ``response`` element for a file or directory."""
-        if inode.headers and not may_read(self._principal, inode):
+        if inode.headers and not may_read_entry(self._principal, inode):
             inode = replace(inode, headers=None)
         if inode.headers and property_names(inode.headers):
             text, values = self._build_template(inode)

@@ -49,7 +49,8 @@ class RequestResolver:
 
     async def find(self, request: Request) -> Inode | None:
         """Return the inode at any normalization form of the request path, or ``None`` if there is none."""
-        return await names.find(self._filesystem, request.principal, request.path)
+        for_removal = request.method in ("DELETE", "MOVE")
+        return await names.find(self._filesystem, request.principal, request.path, for_removal)
 
     async def require(self, request: Request) -> Inode:
         """
@@ -97,7 +98,7 @@ class RequestResolver:
         path, _ = headers.destination(request, self._external_url)
         if paths.ROOT in (path, source.path):
             raise PermissionDenied("the root can't be moved, copied or replaced")
-        existing_target = await names.find(self._filesystem, request.principal, path)
+        existing_target = await names.find(self._filesystem, request.principal, path, for_removal=True)
         if existing_target is None:
             # The final path is known only after resolving the parent, which may use another normalization form.
             new = path if paths.is_within(path, source.path) else await self.new_path(request, path)

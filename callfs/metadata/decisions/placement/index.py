@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from callfs.grants import settings_of
 from callfs.metadata.decisions.effects import AddInode, Decision, Effect, RemoveInode
 from callfs.metadata.decisions.facts import Facts
+from callfs.metadata.decisions.tree.grants import unindex
 from callfs.metadata.records import DropRecords, SetRecord, key_range
 from callfs.metadata.storage.layout import index_record
 from callfs.model import Inode
@@ -22,7 +24,7 @@ def reindex(old: Inode | None, new: Inode | None) -> tuple[Effect, ...]:
 
 
 def indexing(decide: Callable[[Any, Facts], Decision]) -> Callable[[Any, Facts], Decision]:
-    """Wrap a decision function, so that the files that it adds or removes enter or leave the index."""
+    """Wrap a decision function, so that the inodes that it adds or removes enter or leave the indexes."""
 
     def decide_and_index(command: Any, facts: Facts) -> Decision:
         decision = decide(command, facts)
@@ -31,7 +33,7 @@ def indexing(decide: Callable[[Any, Facts], Decision]) -> Callable[[Any, Facts],
             if type(effect) is AddInode and effect.inode.headers:
                 effects += reindex(None, effect.inode)
             elif type(effect) is RemoveInode and effect.inode.headers:
-                effects += reindex(effect.inode, None)
+                effects += (*reindex(effect.inode, None), *unindex(effect.inode, settings_of(effect.inode).grants))
         return Decision(decision.result, (*decision.effects, *effects)) if effects else decision
 
     return decide_and_index

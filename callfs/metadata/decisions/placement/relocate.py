@@ -47,7 +47,7 @@ def relocate(command: Relocate, facts: Facts) -> Decision:
     inode = facts.inode(command.inode_id)
     if inode is None or inode.blob is None:
         raise FileNotFound("the file to relocate no longer exists")
-    if not access.may_write(command.principal, inode):
+    if not access.owns(command.principal, inode.owner):
         raise PermissionDenied(f"{inode.path} belongs to another user")
     old = inode.blob
     if old.ids() != command.expected_blob_ids:

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
+from callfs.grants import settings_of
 from callfs.metadata.decisions.effects import AddInode, Append, Effect
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.feed import Change, ChangeKind, EntryState
@@ -43,7 +44,13 @@ def record_created(
 
 def _state(inode: Inode, ancestors: Sequence[Inode]) -> EntryState:
     anchor_ids: tuple[str, ...] = ()
+    shared_ids: tuple[str, ...] = ()
     for ancestor in ancestors:
         if not ancestor.mode & OTHERS_MAY_READ:
             anchor_ids += (ancestor.id,)
-    return EntryState(inode.path, inode.parent_id, anchor_ids, inode.size, inode.mode, inode.owner)
+        if ancestor.headers and settings_of(ancestor).grants:
+            shared_ids += (ancestor.id,)
+    subjects = tuple(sorted(settings_of(inode).grants)) if inode.headers else ()
+    return EntryState(
+        inode.path, inode.parent_id, anchor_ids, inode.size, inode.mode, inode.owner, shared_ids, subjects
+    )

@@ -10,8 +10,7 @@ from __future__ import annotations
 
 import msgspec
 
-from callfs import permissions as access
-from callfs.errors import Conflict, ContentMoved, NotAFile, PermissionDenied
+from callfs.errors import Conflict, ContentMoved, NotAFile
 from callfs.metadata import system_attributes
 from callfs.metadata.commands import CreateDirectory, CreateFile, PutFile, Written
 from callfs.metadata.decisions.effects import AddInode, ChangeInode, Decision, Effect, ReplaceBlob, Retention
@@ -24,6 +23,8 @@ from callfs.metadata.decisions.tree.foreign_entries import ForeignEntries
 from callfs.metadata.decisions.tree.lookup import (
     PathLookup,
     already_exists_error,
+    check_may_create,
+    check_may_write,
     check_parents,
     new_directory,
     new_parents,
@@ -52,8 +53,7 @@ def put_file(command: PutFile, facts: Facts) -> Decision:
         return _new_file(command, lookup, facts)
     if lookup.inode.is_directory or lookup.inode.blob is None:
         raise NotAFile(f"{command.path} is a directory")
-    if not access.may_write(command.principal, lookup.inode):
-        raise PermissionDenied(f"{command.path} belongs to another user")
+    check_may_write(lookup.access)
     check_preconditions(lookup.inode, command.preconditions)
     check_locks(facts, lookup.chain, command.path, command.at, command.principal, command.preconditions)
     may_move = command.goal is not None and not command.is_guess and command.blob.placement != INLINE
@@ -162,8 +162,7 @@ def _replace_content(command: PutFile, old: Inode, old_blob: BlobRef, lookup: Pa
 
 
 def _check_may_create(command: CreateFile | PutFile | CreateDirectory, lookup: PathLookup, facts: Facts) -> None:
-    if facts.enforces_mode and not access.may_add_child(command.principal, lookup.nearest_ancestor):
-        raise PermissionDenied(f"no permission to create entries in {lookup.nearest_ancestor.path}")
+    check_may_create(lookup.access, command.path)
     topmost = lookup.missing[0] if lookup.missing else command.path
     check_locks(
         facts, lookup.ancestors, topmost, command.at, command.principal, command.preconditions, renames=True

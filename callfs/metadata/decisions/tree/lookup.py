@@ -8,7 +8,7 @@ from typing import assert_never
 import msgspec
 
 from callfs import paths
-from callfs.errors import FileAlreadyExists, FileNotFound, NotADirectory, ParentNotADirectory
+from callfs.errors import FileAlreadyExists, FileNotFound, NotADirectory, ParentNotADirectory, PermissionDenied
 from callfs.metadata.decisions.effects import AddInode, Effect, TouchDirectory
 from callfs.metadata.decisions.facts import Facts
 from callfs.model import (
@@ -17,18 +17,20 @@ from callfs.model import (
     InlinePlacement,
     Inode,
     InodeType,
+    Level,
     LocalPlacement,
     Placement,
     Principal,
     S3Placement,
 )
-from callfs.permissions import visible
+from callfs.permissions import Access, check_scope
 
 
 class PathLookup(msgspec.Struct, frozen=True):
     """
     The result of resolving a path.
 
+    :param access: the principal's access to the inode, or else to ``nearest_ancestor``.
     :param inode: the inode at the path, or ``None`` if the path does not exist.
     :param nearest_ancestor: the deepest existing ancestor. For the root, this is the root itself.
     :param missing: the paths of the missing ancestors, topmost first.
@@ -36,6 +38,7 @@ class PathLookup(msgspec.Struct, frozen=True):
     """
 
     path: str
+    access: Access
     inode: Inode | None
     nearest_ancestor: Inode
     missing: tuple[str, ...] = ()
@@ -44,26 +47,34 @@ class PathLookup(msgspec.Struct, frozen=True):
     @property
     def chain(self) -> Sequence[Inode]:
         """The existing inodes along the path, root first."""
-        return self.ancestors if self.inode is None else (*self.ancestors, self.inode)
+        return self.access.chain
 
 
 def resolve_path(facts: Facts, path: str, principal: Principal) -> PathLookup:
-    """Resolve ``path`` as the principal sees it."""
-    chain = facts.chain(path)
-    if facts.enforces_mode:
-        chain = visible(principal, chain)
+    """
+    Resolve ``path`` as the principal sees it.
+
+    :raises callfs.errors.PermissionDenied: the principal's key does not cover the path.
+    """
+    check_scope(principal, path)
+    access = Access.along(principal, facts.chain(path), facts.enforces_mode)
+    chain = access.chain
     if chain[-1].path == path:
-        return PathLookup(path, chain[-1], chain[-2] if len(chain) > 1 else chain[-1], ancestors=chain[:-1])
+        return PathLookup(path, access, chain[-1], chain[-2] if len(chain) > 1 else chain[-1], ancestors=chain[:-1])
     existing = len(chain)
     missing = () if existing == paths.depth(path) else tuple(paths.ancestors(path))[existing:]
-    return PathLookup(path, None, chain[-1], missing, chain)
+    return PathLookup(path, access, None, chain[-1], missing, chain)
 
 
-def existing_inode(
-    facts: Facts, path: str, principal: Principal, directory_expected: bool = False
-) -> tuple[Inode, Sequence[Inode]]:
+def existing_inode(facts: Facts, path: str, principal: Principal) -> tuple[Inode, Sequence[Inode]]:
+    """Return the inode at ``path`` and its ancestors, root first. See :func:`existing_entry`."""
+    access = existing_entry(facts, path, principal)
+    return access.inode, access.chain[:-1]
+
+
+def existing_entry(facts: Facts, path: str, principal: Principal, directory_expected: bool = False) -> Access:
     """
-    Return the inode at ``path`` and its ancestors, root first.
+    Return the principal's access to the inode at ``path``, which includes the inode and its ancestors.
 
     :raises callfs.errors.FileNotFound: the path does not exist. This includes the case that an ancestor is a file.
     :raises callfs.errors.NotADirectory: ``directory_expected`` is set and the path is a file.
@@ -73,7 +84,29 @@ def existing_inode(
         raise FileNotFound(f"{path} does not exist")
     if directory_expected and not lookup.inode.is_directory:
         raise NotADirectory(f"{path} is a file; request it without the trailing slash")
-    return lookup.inode, lookup.ancestors
+    return lookup.access
+
+
+def check_may_create(access: Access, path: str) -> None:
+    """Check that ``path`` may be created below the directory that ``access`` is about."""
+    if not access.may_create(path):
+        raise access.refusal(Level.APPEND, path, f"no permission to create entries in {access.inode.path}")
+
+
+def check_may_write(access: Access) -> None:
+    """Check that an inode's content and attributes may be changed."""
+    if access.level < Level.WRITE:
+        raise _not_writable(access)
+
+
+def check_may_delete(access: Access) -> None:
+    """Check that an entry may be removed, moved or replaced, apart from its descendants."""
+    if not access.may_delete():
+        raise _not_writable(access)
+
+
+def _not_writable(access: Access) -> PermissionDenied:
+    return access.refusal(Level.WRITE, access.inode.path, f"{access.inode.path} belongs to another user")
 
 
 def check_parents(lookup: PathLookup) -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import cast
 
 from callfs import paths
-from callfs import permissions as access
 from callfs.errors import BadRequest, DirectoryNotEmpty, PermissionDenied
 from callfs.metadata.commands import Remove, Removed
 from callfs.metadata.decisions.effects import (
@@ -20,11 +19,12 @@ from callfs.metadata.decisions.effects import (
 from callfs.metadata.decisions.facts import Facts, FactsForRules1
 from callfs.metadata.decisions.tree import changes
 from callfs.metadata.decisions.tree.foreign_entries import ForeignEntries
-from callfs.metadata.decisions.tree.lookup import existing_inode
+from callfs.metadata.decisions.tree.lookup import check_may_delete, existing_entry
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.metadata.decisions.tree.write_locks import check_locks, end_locks
 from callfs.metadata.feed import ChangeKind
 from callfs.model import Inode
+from callfs.permissions import Access
 
 
 def remove(command: Remove, facts: Facts) -> Decision:
@@ -36,12 +36,11 @@ def remove(command: Remove, facts: Facts) -> Decision:
     """
     if command.path == paths.ROOT:
         raise BadRequest("the root can't be removed")
-    inode, ancestors = existing_inode(facts, command.path, command.principal, command.directory_expected)
-    if not access.may_delete(command.principal, inode):
-        raise PermissionDenied(f"{command.path} belongs to another user")
-    descendants = _check_descendants(command, inode, facts)
+    access = existing_entry(facts, command.path, command.principal, command.directory_expected)
+    check_may_delete(access)
+    inode, chain, ancestors = access.inode, access.chain, access.chain[:-1]
+    descendants = _check_descendants(command, access, facts)
     check_preconditions(inode, command.preconditions)
-    chain = (*ancestors, inode)
     check_locks(facts, chain, command.path, command.at, command.principal, command.preconditions, renames=True)
     entries = ForeignEntries(facts)
     entries.change(ancestors, entries.is_foreign(inode, ancestors[-1]), after=False)
@@ -63,12 +62,13 @@ def _removal_effects(command: Remove, inode: Inode, descendants: int, facts: Fac
     return (*tree, RemoveInode(inode, retention))
 
 
-def _check_descendants(command: Remove, inode: Inode, facts: Facts) -> int:
+def _check_descendants(command: Remove, access: Access, facts: Facts) -> int:
     """
     Check that a directory's descendants may be removed with it.
 
     :return: the number of descendants. Under rules version 2 they are not counted, and any non-empty tree gives 1.
     """
+    inode = access.inode
     if not inode.is_directory or not facts.has_children(inode.id):
         return 0
     if not command.recursive:
@@ -78,6 +78,6 @@ def _check_descendants(command: Remove, inode: Inode, facts: Facts) -> int:
     else:
         tree = cast(FactsForRules1, facts).tree(inode.path, command.principal.user)
         count, foreign = tree.count, tree.foreign
-    if foreign and not access.may_delete_foreign(command.principal):
+    if foreign and not access.may_delete_foreign():
         raise PermissionDenied(f"something in {command.path} belongs to another user; nothing was removed")
     return count

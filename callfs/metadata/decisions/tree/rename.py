@@ -4,7 +4,7 @@ The decision for ``Move``.
 The checks run in this order:
 
 1. The request itself.
-2. The source: existence, expected type and ownership.
+2. The source: existence, expected type and permissions.
 3. The attributes.
 4. The destination: parents, existence, type, permissions, emptiness and path length.
 5. The preconditions, which are ignored if the request would fail anyway (RFC 9110, section 13.2.1).
@@ -18,8 +18,8 @@ from typing import cast
 import msgspec
 
 from callfs import paths
-from callfs import permissions as access
 from callfs.errors import BadRequest, DirectoryNotEmpty, InvalidPath, PermissionDenied
+from callfs.grants import settings_of
 from callfs.metadata import system_attributes, user_attributes
 from callfs.metadata.commands import Move, Moved
 from callfs.metadata.decisions.effects import (
@@ -39,8 +39,11 @@ from callfs.metadata.decisions.tree.foreign_entries import ForeignEntries
 from callfs.metadata.decisions.tree.lookup import (
     PathLookup,
     already_exists_error,
+    check_may_create,
+    check_may_delete,
+    check_may_write,
     check_parents,
-    existing_inode,
+    existing_entry,
     new_parents,
     resolve_path,
 )
@@ -49,7 +52,8 @@ from callfs.metadata.decisions.tree.properties import property_names
 from callfs.metadata.decisions.tree.succession import moved_links, pass_links
 from callfs.metadata.decisions.tree.write_locks import check_locks, end_locks
 from callfs.metadata.feed import ChangeKind
-from callfs.model import Inode, Preconditions
+from callfs.model import Inode, Level, Preconditions
+from callfs.permissions import Access, may_change_owner
 
 _MAX_PATH_BYTES_BY_RULES_1 = 2048
 """The path length limit under rules version 1. It must never change, so that old log entries keep their meaning."""
@@ -58,10 +62,13 @@ _MAX_PATH_BYTES_BY_RULES_1 = 2048
 def move(command: Move, facts: Facts) -> Decision:
     """Decide :class:`callfs.metadata.commands.Move`."""
     _check_request(command)
-    inode, ancestors = existing_inode(facts, command.source, command.principal, command.directory_expected)
-    if not access.may_delete(command.principal, inode):
-        raise PermissionDenied(f"{command.source} belongs to another user")
-    _check_attributes(command, inode)
+    access = existing_entry(facts, command.source, command.principal, command.directory_expected)
+    if command.destination != command.source:
+        check_may_delete(access)
+    if command.attributes.any():
+        check_may_write(access)
+    inode, ancestors = access.inode, access.chain[:-1]
+    _check_attributes(command, access)
     if command.destination == command.source:
         check_preconditions(inode, command.preconditions)
         _check_locks(command, (*ancestors, inode), facts, command.source, renames=False)
@@ -74,6 +81,7 @@ def move(command: Move, facts: Facts) -> Decision:
         appends = _record(command, facts, ChangeKind.ATTRIBUTES, (inode, ancestors), (changed, ancestors))
         return Decision(Moved(changed), (ChangeInode(changed), *entries.effects(), *appends))
     lookup = _resolve_destination(command, inode, facts)
+    _check_takeover(access, lookup, facts)
     check_preconditions(inode, command.preconditions)
     check_preconditions(lookup.inode, Preconditions(if_match=command.destination_if_match))
     _check_locks(command, (*ancestors, inode), facts, command.source, renames=True)
@@ -100,9 +108,12 @@ def _check_request(command: Move) -> None:
         raise BadRequest("nothing to change: the destination is the same as the source")
 
 
-def _check_attributes(command: Move, inode: Inode) -> None:
-    if command.attributes.owner is not None and not access.may_change_owner(command.principal):
+def _check_attributes(command: Move, access: Access) -> None:
+    inode = access.inode
+    if command.attributes.owner is not None and not may_change_owner(command.principal):
         raise PermissionDenied("only administrators may change the owner")
+    if command.attributes.mode not in (None, inode.mode) and not access.may_change_mode():
+        raise PermissionDenied(f"only the owner of {inode.path}, or a user who manages it, may change its mode")
     headers = command.attributes.headers or {}
     sets_headers = command.attributes.content_type is not None or len(property_names(headers)) < len(headers)
     if inode.is_directory and sets_headers:
@@ -117,28 +128,41 @@ def _resolve_destination(command: Move, inode: Inode, facts: Facts) -> PathLooku
     check_parents(lookup)
     if lookup.missing and not command.create_parents:
         raise BadRequest(f"{lookup.missing[-1]} does not exist; set create_parents to create it")
-    if facts.enforces_mode and not access.may_add_child(command.principal, lookup.nearest_ancestor):
-        raise PermissionDenied(f"no permission to create entries in {lookup.nearest_ancestor.path}")
+    parent = lookup.access
     if lookup.inode is not None:
-        _check_overwrite(command, inode, lookup.inode, facts)
+        parent = Access.along(command.principal, lookup.ancestors, facts.enforces_mode)
+    check_may_create(parent, command.destination)
+    if lookup.inode is not None:
+        _check_overwrite(command, inode, lookup.access, facts)
     _check_length(command, inode, facts)
     return lookup
 
 
-def _check_overwrite(command: Move, inode: Inode, existing: Inode, facts: Facts) -> None:
+def _check_takeover(source: Access, destination: PathLookup, facts: Facts) -> None:
+    """Refuse to bring other users' entries under new grants, unless the principal could also delete them."""
+    if not source.inode.is_directory or source.may_delete_foreign() or not facts.counts_foreign:
+        return
+    shared = {ancestor.id for ancestor in destination.ancestors if settings_of(ancestor).grants}
+    if shared.difference(ancestor.id for ancestor in source.chain) and facts.foreign_entries(source.inode.id):
+        raise PermissionDenied(
+            f"something in {source.inode.path} belongs to another user, so it can't move to a shared directory"
+        )
+
+
+def _check_overwrite(command: Move, inode: Inode, access: Access, facts: Facts) -> None:
+    existing = access.inode
     if not (command.overwrite or command.overwrite_tree):
         raise already_exists_error(existing)
     if existing.type is not inode.type and not command.overwrite_tree:
         raise already_exists_error(existing)
-    if not access.may_delete(command.principal, existing):
-        raise PermissionDenied(f"{existing.path} belongs to another user")
+    check_may_delete(access)
     if not existing.is_directory or not facts.has_children(existing.id):
         return
     if not command.overwrite_tree:
         raise DirectoryNotEmpty(f"{existing.path} isn't empty")
     if paths.is_within(inode.path, existing.path):
         raise BadRequest("a move can't replace a directory that contains the source")
-    if facts.foreign_entries(existing.id) and not access.may_delete_foreign(command.principal):
+    if facts.foreign_entries(existing.id) and not access.may_delete_foreign():
         raise PermissionDenied(f"something in {existing.path} belongs to another user; nothing was changed")
 
 
@@ -157,9 +181,9 @@ def _move_decision(
 ) -> Decision:
     retention = Retention(command.at, command.garbage_not_before_at)
     parents, parent_id = new_parents(lookup, command.parent_ids, command.principal.user, command.at)
-    moved, effects = _move_locks(command, inode, _updated_inode(command, inode, parent_id), lookup.inode, facts)
+    moved, effects = _move_locks(command, inode, _updated_inode(command, inode, parent_id), lookup, facts)
     moved, goal_effects = moved_goals(facts, moved, ancestors, lookup.ancestors, command.at)
-    if _succeeds_replaced(command, inode, lookup.inode):
+    if _succeeds_replaced(command, inode, lookup):
         effects += moved_links(facts.links_of(cast(Inode, lookup.inode).id), moved)
     elif not (command.overwrite or command.overwrite_tree):
         effects += pass_links(facts, command.principal, command.succeeds, moved)
@@ -180,23 +204,28 @@ def _move_decision(
     )
 
 
-def _succeeds_replaced(command: Move, inode: Inode, replaced: Inode | None) -> bool:
-    """The replaced file need not be the one that the command names, because another save may have come first."""
-    return (
-        command.succeeds is not None and replaced is not None and not (inode.is_directory or replaced.is_directory)
-    )
+def _succeeds_replaced(command: Move, inode: Inode, lookup: PathLookup) -> bool:
+    """
+    Return whether the links and locks of the replaced file pass to the moved one.
+
+    The replaced file need not be the one that the command names, because another save may have come first. A grant
+    can permit deleting a file without permitting to write it; its links must then not serve other content.
+    """
+    if command.succeeds is None or lookup.inode is None or inode.is_directory or lookup.inode.is_directory:
+        return False
+    return lookup.access.level >= Level.WRITE
 
 
 def _move_locks(
-    command: Move, inode: Inode, moved: Inode, replaced: Inode | None, facts: Facts
+    command: Move, inode: Inode, moved: Inode, lookup: PathLookup, facts: Facts
 ) -> tuple[Inode, list[Effect]]:
     """
     End the locks of the source and of the replaced entry. Those of a succeeded file pass to the moved file instead.
 
     :return: the moved inode, flagged for the locks that it gets, and the effects.
     """
-    effects, passed = [*end_locks(facts, inode)], []
-    if replaced is not None and _succeeds_replaced(command, inode, replaced):
+    effects, passed, replaced = [*end_locks(facts, inode)], [], lookup.inode
+    if replaced is not None and _succeeds_replaced(command, inode, lookup):
         for stored in lock_records.locks_within(facts, replaced):
             passed.append(msgspec.structs.replace(stored.value, inode_id=moved.id))
             effects += lock_records.replace(stored, passed[-1])

@@ -6,11 +6,12 @@ from collections.abc import Iterable
 
 import msgspec
 
-from callfs import permissions as access
 from callfs.errors import BadRequest, PermissionDenied
 from callfs.metadata.decisions.effects import AddLink, Effect, RemoveLink, UseLink
 from callfs.metadata.decisions.facts import Facts
-from callfs.model import Inode, Link, Principal
+from callfs.metadata.decisions.placement.goals import chain_of
+from callfs.model import Inode, Level, Link, Principal
+from callfs.permissions import Access
 
 
 def pass_links(facts: Facts, principal: Principal, predecessor_id: str | None, successor: Inode) -> list[Effect]:
@@ -24,7 +25,7 @@ def pass_links(facts: Facts, principal: Principal, predecessor_id: str | None, s
     predecessor = None if predecessor_id in (None, successor.id) else facts.inode(str(predecessor_id))
     if predecessor is None:
         return []
-    if not access.may_write(principal, predecessor):
+    if Access.along(principal, chain_of(facts, predecessor)).level_at(predecessor.path) < Level.WRITE:
         raise PermissionDenied("the replaced file belongs to another user")
     if predecessor.is_directory or successor.is_directory:
         raise BadRequest("links can only pass from one file to another")

@@ -13,7 +13,6 @@ from operator import attrgetter
 import msgspec
 
 from callfs import paths
-from callfs import permissions as access
 from callfs.errors import Conflict, InsufficientStorage, PermissionDenied, PreconditionFailed, ResourceLocked
 from callfs.metadata.commands import Locked, LockPath, RefreshLock, Unlocked, UnlockPath, WriteLock
 from callfs.metadata.decisions.effects import ChangeInode, Decision, Effect
@@ -21,8 +20,9 @@ from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.root_values import locks_in, valid_locks
 from callfs.metadata.decisions.tree import lock_records
 from callfs.metadata.decisions.tree.lock_records import StoredLock, active_locks
-from callfs.metadata.decisions.tree.lookup import existing_inode
-from callfs.model import Inode, Preconditions, Principal
+from callfs.metadata.decisions.tree.lookup import check_may_write, existing_entry
+from callfs.model import Inode, Level, Preconditions, Principal
+from callfs.permissions import Access, check_scope, owns
 
 MAX_LOCKS_PER_USER = 100
 MAX_LOCK_CHARACTERS_PER_USER = 64 * 1024
@@ -47,9 +47,9 @@ def lock_path(command: LockPath, facts: Facts) -> Decision:
 
 def requested_lock(command: LockPath, facts: Facts) -> tuple[WriteLock, Sequence[Inode]]:
     """Check the permission to lock, and return the new lock and the inodes along its path."""
-    inode, ancestors = existing_inode(facts, command.path, command.principal)
-    if not access.may_write(command.principal, inode):
-        raise PermissionDenied(f"{command.path} belongs to another user")
+    access = existing_entry(facts, command.path, command.principal)
+    check_may_write(access)
+    inode = access.inode
     new = WriteLock(
         token=command.token,
         path=inode.path,
@@ -60,7 +60,7 @@ def requested_lock(command: LockPath, facts: Facts) -> tuple[WriteLock, Sequence
         deep=command.deep,
         owner=command.owner,
     )
-    return new, (*ancestors, inode)
+    return new, access.chain
 
 
 def check_limits(own: Sequence[WriteLock], is_full: bool = False) -> None:
@@ -76,6 +76,7 @@ def refresh_lock(command: RefreshLock, facts: Facts) -> Decision:
     for stored in locks:
         lock = stored.value
         if lock.token in command.tokens and lock.user == command.principal.user and covers(lock, command.path):
+            check_may_write(Access.along(command.principal, chain[: paths.depth(lock.path) + 1]))
             refreshed = msgspec.structs.replace(lock, ends_at=command.ends_at)
             flag = _flag(chain, lock.path, [refreshed, *(each.value for each in locks if each is not stored)])
             return Decision(Locked(refreshed, chain[-1]), (*lock_records.replace(stored, refreshed), flag))
@@ -87,17 +88,19 @@ def unlock_path(command: UnlockPath, facts: Facts) -> Decision:
     chain, locks = _locks_along(command, facts)
     for stored in locks:
         if stored.value.token == command.token and covers(stored.value, command.path):
-            if not access.owns(command.principal, stored.value.user):
+            if not owns(command.principal, stored.value.user):
                 raise PermissionDenied("the lock belongs to another user")
+            check_scope(command.principal, stored.value.path)
             flag = _flag(chain, stored.value.path, [each.value for each in locks if each is not stored])
             return Decision(Unlocked(), (*lock_records.delete([stored]), flag))
     raise Conflict("no such lock exists on this path")
 
 
 def _locks_along(command: RefreshLock | UnlockPath, facts: Facts) -> tuple[Sequence[Inode], list[StoredLock]]:
-    inode, ancestors = existing_inode(facts, command.path, command.principal)
-    chain = (*ancestors, inode)
-    return chain, active_locks(facts, chain, command.at)
+    access = existing_entry(facts, command.path, command.principal)
+    if command.principal.level < Level.WRITE:
+        raise access.refusal(Level.WRITE, command.path, "")
+    return access.chain, active_locks(facts, access.chain, command.at)
 
 
 def _flag(chain: Sequence[Inode], path: str, locks: Iterable[WriteLock]) -> ChangeInode:

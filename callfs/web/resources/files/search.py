@@ -13,7 +13,7 @@ from callfs.fs.search import Criteria
 from callfs.metadata import user_attributes
 from callfs.model import Inode, InodeType, Principal
 from callfs.paths import MAX_SEGMENT_BYTES
-from callfs.permissions import may_read
+from callfs.permissions import may_read_entry
 from callfs.web.messages import Request, Response
 from callfs.web.openapi.schemas import integer, text
 from callfs.web.query import Parameter
@@ -72,7 +72,7 @@ class SearchResource:
         return json_response(request, result)
 
     def _item(self, principal: Principal, inode: Inode) -> dict[str, Any]:
-        stored = inode.headers if may_read(principal, inode) else None
+        stored = inode.headers if may_read_entry(principal, inode) else None
         return msgspec.structs.asdict(entry(inode, self._instance_id)) | {
             "tags": user_attributes.tags_in(stored),
             "metadata": user_attributes.metadata_in(stored),

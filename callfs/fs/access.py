@@ -1,0 +1,130 @@
+"""
+Permission checks for reads, and the navigation to shared directories.
+
+A directory with a grant, or the path of a key, is an *entry point*. It can lie below directories that the principal
+cannot read, but clients such as WebDAV drives start at the root. The ancestors of entry points are therefore
+*waypoints*: they can be looked up, and their listings contain only waypoints and entry points.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+
+from msgspec.structs import replace
+
+from callfs import paths
+from callfs.errors import FileNotFound
+from callfs.fs.context import FileContext
+from callfs.grants import subjects_of
+from callfs.metadata.decisions.tree.grants import SHARED
+from callfs.metadata.interfaces import IMetadataStore, StoredFile
+from callfs.metadata.records import SEPARATOR
+from callfs.model import Inode, Level, Principal
+from callfs.permissions import Access, check_scope, is_in_scope, may_read_entry
+
+
+async def access_to(metadata: IMetadataStore, principal: Principal, path: str) -> Access:
+    """Return the principal's access to the deepest inode of a path that they can see."""
+    return Access.along(principal, await metadata.get_chain(path), metadata.enforces_mode)
+
+
+async def require_level(context: FileContext, principal: Principal, path: str, level: Level) -> Inode:
+    """
+    Return the inode at ``path`` if the principal has a level on it.
+
+    :raises callfs.errors.FileNotFound: the path does not exist, or is hidden from the principal.
+    :raises callfs.errors.PermissionDenied: the principal's level is lower, or the key does not cover the path.
+    """
+    return checked(await access_to(context.metadata, principal, path), path, level)
+
+
+def checked(access: Access, path: str, level: Level) -> Inode:
+    """Like :func:`require_level`, for a path that has been looked up."""
+    check_scope(access.principal, path)
+    if access.inode.path != path:
+        raise FileNotFound(f"{path} does not exist")
+    if access.level < level:
+        raise access.refusal(level, path, f"{access.principal.user} is not allowed to {level.label} {path}")
+    return access.inode
+
+
+async def find_readable(context: FileContext, principal: Principal, path: str, with_content: bool) -> StoredFile:
+    """
+    Return the inode at ``path`` if it is readable or a waypoint. Raises the errors of :func:`require_level`.
+
+    :param with_content: whether to fetch inline content too, if that takes no further query.
+    """
+    metadata = context.metadata
+    # One query settles the common case that the ownership rule allows the read. Members of groups rely on grants.
+    if not (principal.is_restricted or principal.groups) and is_in_scope(principal, path):
+        if with_content:
+            found = await metadata.get_with_content(path, principal)
+        else:
+            inode = await metadata.get(path, principal)
+            found = None if inode is None else StoredFile(inode)
+        if found is not None and may_read_entry(principal, found.inode):
+            return found
+    return StoredFile(await readable_or_waypoint(metadata, await access_to(metadata, principal, path), path))
+
+
+async def readable_or_waypoint(metadata: IMetadataStore, access: Access, path: str) -> Inode:
+    """Like :func:`find_readable`, for a path that has been looked up."""
+    if access.level_at(path):
+        return access.inode
+    last = access.whole_chain[-1]
+    if last.path == path and last.is_directory and await is_waypoint(metadata, access.principal, path):
+        return _as_waypoint(last)
+    return checked(access, path, Level.READ)
+
+
+async def is_waypoint(metadata: IMetadataStore, principal: Principal, path: str) -> bool:
+    """Return whether a directory is the root or leads to an entry point."""
+    if path == paths.ROOT:
+        return True
+    async with aclosing(entry_points(metadata, principal, path)) as found:
+        return await anext(found, None) is not None
+
+
+def _as_waypoint(directory: Inode) -> Inode:
+    """Return a directory without the properties that only its readers may see."""
+    return replace(directory, headers=None)
+
+
+async def entry_points(metadata: IMetadataStore, principal: Principal, below: str) -> AsyncGenerator[Access, None]:
+    """Yield the access to the key's path and to each directory with a grant, if readable and within ``below``."""
+    candidates = set() if principal.scope == paths.ROOT else {principal.scope}
+    for subject in subjects_of(principal):
+        async for record in SHARED.read_all(metadata, subject + SEPARATOR):
+            directory = await metadata.get_by_id(record.name.rpartition(SEPARATOR)[2])
+            if directory is not None and paths.is_addressable(directory.path):
+                candidates.add(directory.path)
+    for path in sorted(candidates):
+        if paths.is_within(path, below) and (access := await access_to(metadata, principal, path)).level_at(path):
+            yield access
+
+
+async def waypoints(metadata: IMetadataStore, principal: Principal, below: str) -> dict[str, Inode]:
+    """Return the entry points at or below a directory and all of their ancestors, by path."""
+    found: dict[str, Inode] = {}
+    async for access in entry_points(metadata, principal, below):
+        for ancestor in access.chain[:-1]:
+            found.setdefault(ancestor.path, _as_waypoint(ancestor))
+        found[access.inode.path] = access.inode
+    return found
+
+
+async def find_removable(context: FileContext, principal: Principal, path: str) -> Inode:
+    """Like :func:`find_readable`, but also return a closed entry that a grant permits to move or delete."""
+    access = await access_to(context.metadata, principal, path)
+    if access.inode.path == path and access.may_delete():
+        return access.inode
+    return await readable_or_waypoint(context.metadata, access, path)
+
+
+async def check_may_change_new(context: FileContext, principal: Principal, path: str) -> None:
+    """Refuse an operation that creates an entry and then changes it, before it leaves that entry behind."""
+    check_scope(principal, path)
+    access = await access_to(context.metadata, principal, paths.parent(path))
+    if access.may_create(path) and not access.may_change_new(path):
+        raise access.refusal(Level.WRITE, path, "")

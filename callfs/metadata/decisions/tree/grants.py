@@ -1,0 +1,122 @@
+"""The command that changes a directory's access settings, and the index of grants by subject."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
+from callfs.errors import BadRequest, NotADirectory, PermissionDenied
+from callfs.grants import (
+    ACCESS_ATTRIBUTE,
+    ANYONE,
+    MAX_GRANTS_PER_DIRECTORY,
+    MAX_GRANTS_PER_SUBJECT,
+    USER,
+    DirectoryAccess,
+    check_subject,
+    encode_settings,
+    settings_of,
+)
+from callfs.metadata import system_attributes
+from callfs.metadata.commands import Command
+from callfs.metadata.decisions.effects import ChangeInode, Decision, Effect
+from callfs.metadata.decisions.facts import Facts
+from callfs.metadata.decisions.tree import changes
+from callfs.metadata.decisions.tree.lookup import existing_entry
+from callfs.metadata.features import Feature
+from callfs.metadata.feed import ChangeKind
+from callfs.metadata.records import SEPARATOR, DropRecords, RecordKind, key_range
+from callfs.model import Inode, Level, Principal
+from callfs.permissions import Access
+
+SHARED = RecordKind("shared", bool)
+"""One record for each grant, named by the subject, the separator and the directory's ID. The value is unused."""
+
+
+class SetAccess(Command[Inode], omit_defaults=True, frozen=True, kw_only=True, tag="set_access"):
+    """
+    Change the access settings of a directory, which may be the root.
+
+    :param grants: the new level of each listed subject. ``NONE`` revokes a grant.
+    :param others_may_create: the new value, or ``None`` to keep it.
+    :param inherit_others_may_create: whether to remove the directory's own value.
+    :raises callfs.errors.FileNotFound: the path does not exist.
+    :raises callfs.errors.NotADirectory: the path is a file.
+    :raises callfs.errors.PermissionDenied: the principal does not manage the directory, or publishes it without
+        being an administrator.
+    :raises callfs.errors.BadRequest: a subject or level is invalid, or there would be too many grants.
+    """
+
+    principal: Principal
+    path: str
+    grants: dict[str, Level] = {}
+    others_may_create: bool | None = None
+    inherit_others_may_create: bool = False
+
+    since = Feature.FORMAT_3
+
+    def locks(self) -> tuple[str, ...]:
+        return (self.path, *(f"grants of {subject}" for subject in {*self.grants, USER + self.principal.user}))
+
+
+def set_access(command: SetAccess, facts: Facts) -> Decision:
+    """Decide :class:`SetAccess`."""
+    access = existing_entry(facts, command.path, command.principal)
+    directory, ancestors = access.inode, access.chain[:-1]
+    if not directory.is_directory:
+        raise NotADirectory(f"{command.path} is a file; grants belong to a directory")
+    if not access.may_manage(facts.foreign_entries(directory.id)):
+        if access.level >= Level.MANAGE:
+            raise PermissionDenied(
+                f"{command.path} contains entries of other users, so only an administrator can change its access"
+            )
+        raise access.refusal(Level.MANAGE, command.path, f"{command.path} belongs to another user")
+    old = settings_of(directory)
+    new = _changed(command, old, access)
+    if new == old:
+        return Decision(directory)
+    index: list[Effect] = list(unindex(directory, sorted(old.grants.keys() - new.grants.keys())))
+    for subject in sorted(new.grants.keys() - old.grants.keys()):
+        if len(SHARED.scan(facts, subject + SEPARATOR, MAX_GRANTS_PER_SUBJECT)) == MAX_GRANTS_PER_SUBJECT:
+            raise BadRequest(
+                f"{subject} already has grants on {MAX_GRANTS_PER_SUBJECT} directories; share a parent instead"
+            )
+        index.append(SHARED.create(subject + SEPARATOR + directory.id, True))
+    changed = system_attributes.with_attribute(directory, ACCESS_ATTRIBUTE, encode_settings(new))
+    changed = replace(changed, ctime=command.at, generation=directory.generation + 1)
+    appends = changes.record(
+        facts,
+        ChangeKind.ATTRIBUTES,
+        command.at,
+        command.principal.user,
+        (directory, ancestors),
+        (changed, ancestors),
+    )
+    return Decision(changed, (ChangeInode(changed), *index, *appends))
+
+
+def _changed(command: SetAccess, old: DirectoryAccess, access: Access) -> DirectoryAccess:
+    for subject in command.grants:
+        check_subject(subject)
+    others_may_create = None if command.inherit_others_may_create else old.others_may_create
+    if command.grants.get(ANYONE):
+        if not command.principal.is_admin:
+            raise PermissionDenied("only administrators may make a directory public")
+        if command.grants[ANYONE] > Level.READ:
+            raise BadRequest("anyone can only be granted read")
+        others_may_create = False  # otherwise every user could publish files here
+    # Without a grant of their own, an owner would stop managing the directory once somebody else added a file.
+    is_owners_first = access.by_grants < Level.MANAGE and any(command.grants.values())
+    own = {USER + command.principal.user: Level.MANAGE} if is_owners_first else {}
+    grants = {subject: level for subject, level in (old.grants | own | command.grants).items() if level}
+    if len(grants) > MAX_GRANTS_PER_DIRECTORY:
+        raise BadRequest(f"a directory can have at most {MAX_GRANTS_PER_DIRECTORY} grants; use a group instead")
+    return DirectoryAccess(
+        grants, others_may_create if command.others_may_create is None else command.others_may_create
+    )
+
+
+def unindex(directory: Inode, subjects: Iterable[str]) -> Iterable[Effect]:
+    """Return the effects that remove grants from the index."""
+    return (DropRecords(*key_range(SHARED.prefix + subject + SEPARATOR + directory.id)) for subject in subjects)
