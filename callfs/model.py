@@ -329,6 +329,10 @@ class Preconditions(msgspec.Struct, omit_defaults=True, frozen=True):
 NO_PRECONDITIONS = Preconditions()
 
 
+MAX_LINK_SECONDS = 365 * 86_400
+SHORT_LINK_SECONDS = 86_400
+"""The longest lifetime of a link that requires no write permission on its target."""
+UNLIMITED_USES = 0
 MAX_LINK_USES = 10_000
 MAX_LINK_CLAIMS = 100
 """Maximum number of concurrent transfers per link, regardless of its number of uses."""
@@ -378,13 +382,15 @@ class LinkTerms(msgspec.Struct, frozen=True, omit_defaults=True):
     """
     The terms of a link. The defaults describe a single-use file download.
 
-    :param as_admin: whether the creator was an administrator. Only older versions read it.
+    :param max_uses: the number of uses, or :data:`UNLIMITED_USES`.
+    :param as_admin: whether the creator was an administrator.
     :param password: a salted hash of the password.
     :param uses: the number of counted uses, tracked while uses remain.
     :param delivered: the bytes of the partial responses that have completed since the last counted use.
     :param interrupted: the bytes that interrupted responses have sent since then.
     :param resumable: the part of ``interrupted`` from responses that would have ended at the end of the file.
     :param issued_for: the inode ID in the token's signature, if the link has since passed to another file.
+    :param key_id: the stored key that created the link. The link has the key's limits, and ends with it.
     """
 
     kind: LinkKind = LinkKind.FILE
@@ -397,12 +403,16 @@ class LinkTerms(msgspec.Struct, frozen=True, omit_defaults=True):
     interrupted: int = 0
     resumable: int = 0
     issued_for: str | None = None
+    key_id: str | None = None
 
     @property
     def needs_format_3(self) -> bool:
         """Whether the terms have a field that older versions would drop."""
         has_delivery = any(isinstance(claim.delivery, Delivery) for claim in self.claims)
-        return has_delivery or self.delivered > 0 or self.interrupted > 0 or self.issued_for is not None
+        has_counts = has_delivery or self.delivered > 0 or self.interrupted > 0
+        return (
+            has_counts or self.issued_for is not None or self.key_id is not None or self.max_uses == UNLIMITED_USES
+        )
 
     @property
     def is_plain(self) -> bool:

@@ -514,8 +514,8 @@ class Client(PolicyMethods):
 
         By default the link downloads a file once, or a directory's contents as a ZIP archive.
 
-        :param seconds: how long the link is valid, at most one day.
-        :param max_uses: how many times the link can be used.
+        :param seconds: how long the link is valid, at most a year. More than a day requires write permission.
+        :param max_uses: how many times the link can be used. 0 means unlimited, and requires write permission.
         :param password: a password that is required before the link reveals or serves anything.
         :param upload: whether to create an upload link. It lets others upload any number of files to the directory
             without seeing its contents.

@@ -105,7 +105,8 @@ class OwnLink:
     :ivar id: the ID used to revoke the link. It does not grant access through the link.
     :ivar path: the current path of the file or directory, or ``None`` if the caller can no longer see it.
     :ivar is_upload: whether the link lets others upload files to the directory.
-    :ivar uses: the number of completed transfers.
+    :ivar max_uses: the number of allowed transfers, or 0 if they are unlimited.
+    :ivar uses: the number of completed transfers. Unlimited transfers are not counted.
     :ivar created_by: the user who created the link, or ``None`` if the server is too old to report it.
     """
 

@@ -10,7 +10,7 @@ from callfs.config.addresses import addresses_conflict
 from callfs.config.schema import AUTO, Config
 from callfs.config.secret import Secret
 from callfs.config.sources import Problem
-from callfs.model import INTERNAL_USER, MAX_INLINE_BYTES, MAX_SHARDS, ROOT_USER
+from callfs.model import INTERNAL_USER, MAX_INLINE_BYTES, MAX_LINK_SECONDS, MAX_SHARDS, ROOT_USER
 
 _LISTEN_KEYS = ("server.listen_addr", "metrics.listen_addr")
 MIN_SECRET_LENGTH = 16
@@ -180,6 +180,11 @@ def _strength(name: str, secret: Secret, examples: frozenset[str]) -> Iterator[P
         yield Problem(name, f"too short: at least {MIN_SECRET_LENGTH} characters are needed")
 
 
+def _link_expiry(config: Config) -> Iterator[Problem]:
+    if not 1 <= config.limits.max_link_expiry <= MAX_LINK_SECONDS:
+        yield Problem("limits.max_link_expiry", "must be from 1s to 365d")
+
+
 def _certificates(config: Config) -> Iterator[Problem]:
     server = config.server
     reason = "with HTTP/3" if server.enable_quic else "with server.protocol: https"
@@ -317,6 +322,7 @@ _RULES: tuple[Callable[[Config], Iterator[Problem]], ...] = (
     _users,
     _api_keys,
     _secrets,
+    _link_expiry,
     _certificates,
     _raft_certificates,
     _listen_addresses,

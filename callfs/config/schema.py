@@ -34,6 +34,7 @@ from callfs.config.scalars import (
 )
 from callfs.config.secret import Secret
 from callfs.config.types import ListOf, MapOf, OneOrMore, Optional, ValueType
+from callfs.model import MAX_LINK_SECONDS
 
 KIB, MIB, GIB = 1024, 1024**2, 1024**3
 AUTO = "auto"
@@ -257,6 +258,7 @@ class LimitsConfig:
     link_generate_burst: Annotated[int, Integer(1)] = 20
     download_rate: Annotated[float, Rate()] = 10.0
     download_burst: Annotated[int, Integer(1)] = 5
+    max_link_expiry: Seconds = float(MAX_LINK_SECONDS)
     auth_failures: Annotated[int, Integer(1)] = 10
     max_connections: Annotated[int, Integer(1)] = 10000
 

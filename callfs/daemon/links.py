@@ -7,6 +7,7 @@ from urllib.parse import urlsplit
 from callfs.config.schema import Config
 from callfs.fs.filesystem import Filesystem
 from callfs.telemetry.metrics import Metrics
+from callfs.web.resources.links.browse import BrowseResource
 from callfs.web.resources.links.download import DownloadResource
 from callfs.web.resources.links.guard import LinkLimits
 from callfs.web.resources.links.resource import LinkResource
@@ -18,8 +19,11 @@ def link_resources(
 ) -> tuple[object, ...]:
     """Build the link resources."""
     url, max_bytes = config.external_url, config.server.max_upload_bytes
+    filesystem.links.lifetime.max_seconds = int(config.limits.max_link_expiry)
     return (
         LinkResource(filesystem, external_url=url, limits=limits, metrics=metrics),
         DownloadResource(filesystem, limits=limits, metrics=metrics, base_path=urlsplit(url).path),
+        # This comes second, because its pattern also matches a URL without a path.
+        BrowseResource(filesystem, limits=limits, metrics=metrics, base_path=urlsplit(url).path),
         LinkUploadResource(filesystem, limits=limits, metrics=metrics, max_upload_bytes=max_bytes),
     )

@@ -17,6 +17,7 @@ from callfs.backends.interfaces import IBlobBackend, IPeers
 from callfs.errors import BadRequest, PeerUnavailable
 from callfs.fs.erasure.damage_reports import DamageReports
 from callfs.fs.erasure.interfaces import JobRunner
+from callfs.fs.links.lifetime import LinkLifetime
 from callfs.fs.placement.cluster import Cluster
 from callfs.fs.placement.rules import backend_of
 from callfs.fs.settings import EngineSettings
@@ -168,6 +169,7 @@ class FileContext(StorageContext):
 
     locks: ILockService
     users: Users = field(default_factory=Users)
+    link_lifetime: LinkLifetime = field(default_factory=LinkLifetime)
     on_garbage_queued: Callable[[], None]
     has_inline_space: Callable[[], bool] = always_true
 

@@ -561,7 +561,9 @@ class IssueLink(Command[Link], frozen=True, kw_only=True, tag="issue_link"):
     needs_space = True
 
     def required_feature(self) -> Feature:
-        return Feature.BASIC if self.more is msgspec.UNSET else Feature.LINK_TERMS
+        if isinstance(self.more, msgspec.UnsetType):
+            return Feature.BASIC
+        return Feature.FORMAT_3 if self.more.needs_format_3 else Feature.LINK_TERMS
 
     def locks(self) -> tuple[str, ...]:
         return (self.path, _link(self.token_hash))

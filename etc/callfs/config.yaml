@@ -208,6 +208,8 @@ limits:
   #link_generate_burst: 20
   #download_rate: 10
   #download_burst: 5
+  # The longest lifetime of a share link. Lowering it also shortens existing links.
+  #max_link_expiry: 365d
   # Failed authentication attempts per minute before requests get 429
   #auth_failures: 10
   # New connections beyond this limit get 503

@@ -23,6 +23,7 @@ from callfs.web.resources.files.placement_options import PlacementValidator
 from callfs.web.resources.files.resource import FileResource
 from callfs.web.resources.files.search import SearchResource
 from callfs.web.resources.files.shards import ShardResource
+from callfs.web.resources.links.browse import BrowseResource
 from callfs.web.resources.links.download import DownloadResource
 from callfs.web.resources.links.guard import LinkLimits
 from callfs.web.resources.links.resource import LinkResource
@@ -151,6 +152,7 @@ class RouteCase(EngineCase):
                     limits=limits,
                     metrics=self.counted,
                 ),
+                BrowseResource(self.filesystem, limits=limits, metrics=self.counted),
                 LinkUploadResource(
                     self.filesystem,
                     limits=limits,

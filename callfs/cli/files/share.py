@@ -14,20 +14,20 @@ from callfs.cli.files.failures import STATUS_HELP, UsageFailure, report_failures
 from callfs.cli.files.remote_paths import Servers, parse
 from callfs.cli.files.servers import read_secret
 from callfs.client import Client, LinkNotFound, OwnLink
+from callfs.model import MAX_LINK_SECONDS, MAX_LINK_USES, UNLIMITED_USES
 
-_UNITS = {"": 1, "s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 604_800}
-_MAX_SECONDS = 86_400
+_UNITS = {"": 1, "s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 604_800, "y": MAX_LINK_SECONDS}
 _CREATION_OPTIONS = {"seconds": "--for", "uses": "--uses", "has_password": "--password", "upload": "--upload"}
 
 
 def _parse_duration(_ctx: click.Context, _parameter: click.Parameter, text: str) -> int:
     """Parse a duration such as ``90s``, ``10m``, ``2h`` or ``1d`` into seconds."""
-    match = re.fullmatch(r"(\d+)([smhdw]?)", text)
+    match = re.fullmatch(r"(\d+)([smhdwy]?)", text)
     if match is None:
-        raise click.BadParameter(f"{text} is not a duration such as 90s, 10m, 2h or 1d")
+        raise click.BadParameter(f"{text} is not a duration such as 90s, 10m, 2h or 30d")
     seconds = int(match[1]) * _UNITS[match[2]]
-    if not 1 <= seconds <= _MAX_SECONDS:
-        raise click.BadParameter(f"a link can be valid for 1s to 1d (24h), not for {text}")
+    if not 1 <= seconds <= MAX_LINK_SECONDS:
+        raise click.BadParameter(f"a link can be valid for 1s to 1y (365d), not for {text}")
     return seconds
 
 
@@ -39,12 +39,12 @@ def _parse_duration(_ctx: click.Context, _parameter: click.Parameter, text: str)
     callback=_parse_duration,
     default="1d",
     show_default=True,
-    help="How long the link is valid, at most 1d.",
+    help="How long the link is valid, at most 1y. More than 1d requires write permission.",
 )
 @click.option(
     "--uses",
-    type=click.IntRange(1, 10_000),
-    help="Maximum number of uses. Defaults to 1, or to unlimited with --upload.",
+    type=click.IntRange(UNLIMITED_USES, MAX_LINK_USES),
+    help="Maximum number of uses, or 0 for unlimited. Defaults to 1, or to 10000 with --upload.",
 )
 @click.option(
     "--password",
@@ -77,7 +77,8 @@ def share(
     """
     Create a share link, which works without an API key.
 
-    By default the link allows one download; --uses allows more. A directory is downloaded as a ZIP archive.
+    By default the link allows one download; --uses allows more. A directory can be browsed, or downloaded as
+    a ZIP archive.
     """
     with report_failures("share") as failures:
         _check_options(path is not None, listed, end, link_id is not None, all_users)
@@ -100,9 +101,8 @@ def share(
             print_json(url=link.url, token=link.token, expires_at=utc_time(link.expires_at))
         else:
             click.echo(link.url)
-            uses_text = (
-                "" if upload and uses is None else "for one use " if uses in (None, 1) else f"for {uses} uses "
-            )
+            count = {None: "one use", 1: "one use", UNLIMITED_USES: "unlimited uses"}.get(uses, f"{uses} uses")
+            uses_text = "" if upload and uses is None else f"for {count} "
             click.echo(f"The link is valid {uses_text}until {local_time(link.expires_at)}.", err=True)
 
 
@@ -142,4 +142,5 @@ def _show(own: OwnLink, as_json: bool, all_users: bool) -> None:
     kind = "upload" if own.is_upload else "download"
     creator = f"{own.created_by or '?':8}  " if all_users else ""
     path = own.path or f"(no longer visible; ID {own.id})"
-    click.echo(printable(f"{local_time(own.expires_at)}  {kind:8}  {own.uses}/{own.max_uses}  {creator}{path}"))
+    uses = "unlimited" if own.max_uses == UNLIMITED_USES else f"{own.uses}/{own.max_uses}"
+    click.echo(printable(f"{local_time(own.expires_at)}  {kind:8}  {uses}  {creator}{path}"))

@@ -58,6 +58,7 @@ from callfs.web.resources.files.resource import FileResource
 from callfs.web.resources.files.search import SearchResource
 from callfs.web.resources.files.shards import ShardResource
 from callfs.web.resources.internal.blobs import InternalBlobResource
+from callfs.web.resources.links.browse import BrowseResource
 from callfs.web.resources.links.download import DownloadResource
 from callfs.web.resources.links.resource import LinkResource
 from callfs.web.resources.links.upload import LinkUploadResource
@@ -77,6 +78,7 @@ _WORKER_RESOURCES = (
     ChangeResource,
     LinkResource,
     DownloadResource,
+    BrowseResource,
     LinkUploadResource,
     SessionResource,
     OpenAPIResource,

@@ -3,6 +3,9 @@ Share links, which grant access without an API key.
 
 - ``tokens.py``: creates and verifies tokens
 - ``links.py``: issues, looks up and redeems links
+- ``creator.py``: the permissions that a link takes from its creator
+- ``lifetime.py``: the limit on the lifetime of links
+- ``browsing.py``: lookups and listings below a link's directory
 - ``shared.py``: links with a use limit, a password or a directory as target; listing and revocation
 - ``use.py``: tracks a transfer, which counts as a use only if it completes
 - ``passwords.py``: password hashing

@@ -5,22 +5,20 @@ from __future__ import annotations
 import msgspec
 
 from callfs.backends.interfaces import ILazyReader
-from callfs.errors import BadRequest, LinkExpired, LinkNotFound, LinkUsed, PermissionDenied
-from callfs.fs.content.read import MAX_LOOKUP_ATTEMPTS, open_with_retry, require_blob, stat
+from callfs.errors import LinkExpired, LinkNotFound, LinkUsed, PermissionDenied
+from callfs.fs.accounts.records import is_session
+from callfs.fs.content.read import open_with_retry, require_blob, stat
 from callfs.fs.context import FileContext, microseconds
+from callfs.fs.links.creator import as_seen_by, creator_of, is_lasting, linkable, without_admin
 from callfs.fs.links.tokens import NOT_FOUND, LinkTokens, parse_token, token_hash
 from callfs.fs.placement.rules import backend_type
 from callfs.fs.types import FoundLink, IssuedLink, OpenFile
 from callfs.metadata.commands import ConsumeLink, IssueLink
 from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import StoredFile
-from callfs.model import DEFAULT_LINK_TERMS, Inode, Link, LinkKind, LinkTerms, Principal
+from callfs.model import DEFAULT_LINK_TERMS, Inode, Level, Link, LinkKind, LinkTerms, Principal
 from callfs.paths import ELLIPSIS
-from callfs.permissions import Access
 from callfs.runtime.deferreds import returns_deferred
-
-MIN_EXPIRY_SECONDS = 1
-MAX_EXPIRY_SECONDS = 86_400
 
 
 async def issue(
@@ -31,19 +29,15 @@ async def issue(
     expiry_seconds: int,
     terms: LinkTerms,
 ) -> IssuedLink:
-    if not MIN_EXPIRY_SECONDS <= expiry_seconds <= MAX_EXPIRY_SECONDS:
-        raise BadRequest(f"expiry_seconds must be from {MIN_EXPIRY_SECONDS} to {MAX_EXPIRY_SECONDS}")
     inode = await stat(context, principal, path)
     if terms.kind is LinkKind.FILE:
         require_blob(inode)
-    if terms.kind is LinkKind.UPLOAD and await as_seen_by(context, Principal(principal.user), inode) is None:
-        raise PermissionDenied(
-            f"{path} is private to another user, and upload links do not have administrator permissions; ask the "
-            "owner to create the link"
-        )
-    # Only older versions read this term, instead of looking up the creator's current role.
-    if principal.is_admin and context.metadata.supports(Feature.LINK_TERMS) and inode.owner != principal.user:
+    if await linkable(context, principal, inode, terms, is_lasting(terms, microseconds(expiry_seconds))) is None:
+        raise PermissionDenied(await _refusal(context, principal, inode, terms))
+    if (principal.is_admin or principal.is_limited_admin) and context.metadata.supports(Feature.LINK_TERMS):
         terms = msgspec.structs.replace(terms, as_admin=True)
+    if principal.key_id is not None and not is_session(principal.key_id):
+        terms = msgspec.structs.replace(terms, key_id=principal.key_id)
     random = tokens.new_random(context.token_bytes)
     at = context.now()
     link = await context.metadata.apply(
@@ -60,8 +54,22 @@ async def issue(
     return IssuedLink(tokens.token(random, link), link.expires_at)
 
 
-async def look_up(context: FileContext, tokens: LinkTokens, token: str) -> Inode:
-    return (await find(context, tokens, token)).inode
+async def _refusal(context: FileContext, principal: Principal, inode: Inode, terms: LinkTerms) -> str:
+    """Explain why the principal may not create a link."""
+    path = inode.path
+    if await as_seen_by(context, principal, inode) is None:
+        return f"you may not read {path}, so you cannot share it"
+    if terms.kind is LinkKind.UPLOAD and await as_seen_by(context, principal, inode, Level.APPEND) is None:
+        return f"an upload link requires the append level on {path}"
+    if await linkable(context, principal, inode, terms, False) is None:
+        return (
+            f"only administrator permissions let you add files to {path}, and upload links do not have "
+            "administrator permissions; ask the owner to create the link"
+        )
+    return (
+        f"a link that lasts more than a day or has unlimited uses requires the write level on {path}; "
+        "choose a day or less, and a number of uses"
+    )
 
 
 async def find(context: FileContext, tokens: LinkTokens, token: str) -> FoundLink:
@@ -70,32 +78,19 @@ async def find(context: FileContext, tokens: LinkTokens, token: str) -> FoundLin
     if link is None or not tokens.is_authentic(random, signature, link):
         raise LinkNotFound(NOT_FOUND)
     inode = await _link_target(context, link)
-    if context.now() >= link.expires_at:
+    expires_at = context.link_lifetime.end_of(link)
+    if context.now() >= expires_at:
         raise LinkExpired("the link has expired")
     if link.used_at is not None:
         raise LinkUsed("the link has been used")
-    creator = context.users.get(link.created_by)
-    if creator is not None and link.terms.kind is LinkKind.UPLOAD:
-        creator = Principal(creator.user)  # anonymous uploads never use administrator permissions
-    readable = None if creator is None else await as_seen_by(context, creator, inode)
+    creator = await creator_of(context, link)
+    lasting = is_lasting(link.terms, expires_at - link.created_at)
+    readable = None if creator is None else await linkable(context, creator, inode, link.terms, lasting)
     if creator is None or readable is None:
         raise LinkNotFound(NOT_FOUND)
-    return FoundLink(link, readable, random, creator)
-
-
-async def as_seen_by(context: FileContext, principal: Principal, inode: Inode) -> Inode | None:
-    """Return the inode with its current path, or ``None`` if the principal cannot read it or reach it."""
-    if principal.is_admin or not context.metadata.enforces_mode:
-        return inode
-    found: Inode | None = inode
-    for _ in range(MAX_LOOKUP_ATTEMPTS):
-        if found is None or found.path.startswith(ELLIPSIS):
-            break
-        chain = await context.metadata.get_chain(found.path)
-        if chain[-1].id == inode.id:
-            return chain[-1] if Access.along(principal, chain).level_at(found.path) else None
-        found = await context.metadata.get_by_id(inode.id)  # it was renamed between the two lookups
-    return None
+    return FoundLink(
+        link, readable, random, without_admin(creator) if link.terms.kind is LinkKind.UPLOAD else creator
+    )
 
 
 async def _link_target(context: FileContext, link: Link) -> Inode:
@@ -107,7 +102,7 @@ async def _link_target(context: FileContext, link: Link) -> Inode:
 
 async def open_linked(context: FileContext, tokens: LinkTokens, token: str) -> OpenFile:
     async def stored() -> StoredFile:
-        return StoredFile(await look_up(context, tokens, token))
+        return StoredFile((await find(context, tokens, token)).inode)
 
     return await open_with_retry(context, stored)
 

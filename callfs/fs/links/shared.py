@@ -2,28 +2,43 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import suppress
 
 import msgspec
 from twisted.internet.defer import DeferredLock
 from twisted.logger import Logger
 
-from callfs.errors import CallFSError, LinkNotFound, LinkUsed, PermissionDenied, ServiceUnavailable
-from callfs.fs.context import FileContext
-from callfs.fs.links import links, passwords
+from callfs import paths
+from callfs.errors import CallFSError, Conflict, LinkNotFound, LinkUsed, PermissionDenied, ServiceUnavailable
+from callfs.fs.context import FileContext, microseconds
+from callfs.fs.links import browsing, links, passwords
+from callfs.fs.links.creator import as_seen_by, is_lasting
 from callfs.fs.links.tokens import LinkTokens
 from callfs.fs.links.use import LinkUse
 from callfs.fs.placement.rules import backend_type
 from callfs.fs.types import FoundLink, IssuedLink, OpenFile
 from callfs.metadata.commands import RevokeLink
 from callfs.metadata.decisions.link_uses import is_overbooked
-from callfs.metadata.features import Feature
+from callfs.metadata.features import Feature, require
 from callfs.metadata.interfaces import ANY_CREATOR
-from callfs.model import DEFAULT_LINK_TERMS, Claim, Delivery, InodeType, Link, LinkTerms, Principal
+from callfs.model import (
+    DEFAULT_LINK_TERMS,
+    UNLIMITED_USES,
+    Claim,
+    Delivery,
+    Inode,
+    InodeType,
+    Level,
+    Link,
+    LinkTerms,
+    Principal,
+)
 from callfs.runtime.deferreds import returns_deferred
 
 PAGE_SIZE = 1000
+MAX_LASTING_LINKS = 10_000
+"""The maximum number of one user's links that last more than a day or have unlimited uses."""
 _UPGRADE_REQUIRED = "this feature is unavailable until all nodes run the same version of CallFS"
 
 _log = Logger()
@@ -34,9 +49,11 @@ class ListedLink(msgspec.Struct, frozen=True):
     A link in a listing.
 
     :param path: the path of the target, or ``None`` if the caller can no longer read it.
+    :param expires_at: the expiry under the current limit on lifetimes.
     """
 
     link: Link
+    expires_at: int
     type: InodeType
     path: str | None
 
@@ -46,11 +63,13 @@ class SharedLinks:
     A service that issues, finds, lists and revokes links, and counts their uses.
 
     :param tokens: the token signer, shared with this node's single-use links.
+    :ivar lifetime: the limit on the lifetime of links.
     """
 
     def __init__(self, context: FileContext, tokens: LinkTokens) -> None:
         self._context = context
         self._tokens = tokens
+        self.lifetime = context.link_lifetime
         # Hash one password at a time, so that the other threads stay free for disk I/O.
         self._hashing = DeferredLock()
 
@@ -75,8 +94,14 @@ class SharedLinks:
         :raises callfs.errors.NotAFile: the link is for a file, but the path is a directory.
         :raises callfs.errors.NotADirectory: the link is for a directory, but the path is a file.
         :raises callfs.errors.ServiceUnavailable: the cluster includes older nodes that would not enforce the terms.
+        :raises callfs.errors.PermissionDenied: the principal lacks the level that such a link requires.
+        :raises callfs.errors.Conflict: the user already has :data:`MAX_LASTING_LINKS`.
         """
         context = self._context
+        self.lifetime.check(expiry_seconds)
+        if is_lasting(terms, microseconds(expiry_seconds)):
+            require(context.metadata, Feature.FORMAT_3, "creating a link for more than a day or for unlimited uses")
+            await self._check_link_count(principal.user)
         if password is not None:
             salt = passwords.new_salt(context.token_bytes)
             password_hash = await self._hashing.run(context.jobs.run, passwords.hash_password, password, salt)
@@ -85,12 +110,23 @@ class SharedLinks:
             raise ServiceUnavailable(_UPGRADE_REQUIRED, 60.0)
         return await links.issue(context, self._tokens, principal, path, expiry_seconds, terms)
 
+    async def _check_link_count(self, user: str) -> None:
+        """Enforce :data:`MAX_LASTING_LINKS`. Concurrent requests can each take the last place."""
+        count = 0
+        async for link in self._unexpired(user):
+            count += is_lasting(link.terms, self.lifetime.end_of(link) - link.created_at)
+        if count >= MAX_LASTING_LINKS:
+            raise Conflict(
+                f"you already have {MAX_LASTING_LINKS:,} links that last more than a day or have unlimited uses; "
+                "revoke some first"
+            )
+
     async def find(self, token: str) -> FoundLink:
         """
         Find a link without consuming it.
 
-        :raises callfs.errors.LinkNotFound: the link is unknown or forged, or its creator no longer exists or can
-            no longer read its target.
+        :raises callfs.errors.LinkNotFound: the link is unknown or forged, or its creator's account or key has
+            ended, or its creator could no longer create it.
         :raises callfs.errors.LinkExpired: the link has expired.
         :raises callfs.errors.LinkUsed: the link has been redeemed.
         """
@@ -120,18 +156,22 @@ class SharedLinks:
         :raises callfs.errors.LinkUsed: other transfers have claimed all remaining uses.
         """
         terms, now = found.link.terms, self._context.now()
+        if terms.max_uses == UNLIMITED_USES:
+            return
         active = [claim for claim in terms.claims if claim.until_at > now]
         if is_overbooked(terms, (*active, Claim("", "", now)), found.inode.size):
             raise LinkUsed("the link is currently in use")
 
-    async def begin_use(self, found: FoundLink, delivery: Delivery | None = None) -> LinkUse:
+    async def begin_use(self, found: FoundLink, delivery: Delivery | None = None) -> LinkUse | None:
         """
-        Claim one of the link's uses for a transfer.
+        Claim one of the link's uses for a transfer. Return ``None`` if its uses are unlimited, and so not counted.
 
         :param delivery: see :class:`LinkUse`.
         :raises callfs.errors.LinkUsed: all uses are consumed or claimed.
         :raises callfs.errors.CallFSError: as for :class:`callfs.metadata.commands.ClaimLink`.
         """
+        if found.link.terms.max_uses == UNLIMITED_USES:
+            return None
         use = LinkUse(self._context, found.link.token_hash, delivery)
         await use.begin()
         return use
@@ -147,11 +187,25 @@ class SharedLinks:
         context.metrics.file_operation("read", backend_type(opened.inode))
         return opened
 
+    async def locate(self, found: FoundLink, relative: str) -> Sequence[Inode]:
+        """See :func:`callfs.fs.links.browsing.locate`."""
+        return await browsing.locate(self._context, found, relative)
+
+    async def list_entries(self, found: FoundLink, chain: Sequence[Inode], after: str, limit: int) -> list[Inode]:
+        """See :func:`callfs.fs.links.browsing.list_entries`."""
+        return await browsing.list_entries(self._context, found, chain, after, limit)
+
+    async def open_entry(self, found: FoundLink, relative: str) -> OpenFile:
+        """Open a file below the link's directory, as :meth:`open` opens the link's own file."""
+        opened = await browsing.open_entry(self._context, found, relative)
+        self._context.metrics.file_operation("read", backend_type(opened.inode))
+        return opened
+
     async def usable_links(
         self, principal: Principal, of_everyone: bool = False, after: tuple[int, bytes] = (0, b"")
     ) -> AsyncIterator[ListedLink]:
         """
-        Yield the principal's links that are neither used up nor expired, ordered by expiry.
+        Yield the links that the principal can revoke and that are neither used up nor expired, ordered by expiry.
 
         :param of_everyone: whether to yield the links of all users.
         :param after: the expiry and token hash of the last link on the previous page.
@@ -160,11 +214,23 @@ class SharedLinks:
         if of_everyone and not principal.is_admin:
             raise PermissionDenied("only administrators can list the links of all users")
         context = self._context
-        async for link in self._stored(ANY_CREATOR if of_everyone else principal.user, after):
-            inode = None if link.used_at is not None else await context.metadata.get_by_id(link.inode_id)
-            if inode is not None:
-                readable = await links.as_seen_by(context, principal, inode)
-                yield ListedLink(link, inode.type, None if readable is None else readable.path)
+        async for link in self._unexpired(ANY_CREATOR if of_everyone else principal.user, after):
+            inode = await context.metadata.get_by_id(link.inode_id)
+            if inode is not None and _key_covers(principal, link, inode.path):
+                readable = await as_seen_by(context, principal, inode)
+                path = None if readable is None else readable.path
+                yield ListedLink(link, self.lifetime.end_of(link), inode.type, path)
+
+    async def _unexpired(self, user: str, after: tuple[int, bytes] = (0, b"")) -> AsyncIterator[Link]:
+        """Yield the links that have uses left, and that have ended neither by time nor with their key."""
+        context, now = self._context, self._context.now()
+        has_key: dict[str | None, bool] = {None: True}
+        async for link in self._stored(user, after):
+            key_id = link.terms.key_id
+            if key_id not in has_key:
+                has_key[key_id] = await context.users.resolve(link.created_by, key_id) is not None
+            if has_key[key_id] and link.used_at is None and now < self.lifetime.end_of(link):
+                yield link
 
     async def _stored(self, user: str, after: tuple[int, bytes] = (0, b"")) -> AsyncIterator[Link]:
         after = max(after, (self._context.now(), b""))
@@ -203,9 +269,15 @@ class SharedLinks:
 
         :param link_id: the ID returned by :func:`link_id`.
         :raises callfs.errors.LinkNotFound: the user has no link with this ID.
+        :raises callfs.errors.PermissionDenied: the link is beyond the limits of the principal's key.
         """
         if not self.counts_uses:
             raise ServiceUnavailable(_UPGRADE_REQUIRED, 60.0)
+        if principal.is_limited:
+            link = await self._context.metadata.get_link(_token_hash_of(link_id))
+            is_own = link is not None and link.created_by == principal.user
+            if link is not None and is_own and not _key_covers(principal, link, await self.path_for_log(link_id)):
+                raise PermissionDenied("revoking a link of another key requires a write key for the link's target")
         command = RevokeLink(at=self._context.now(), principal=principal, token_hash=_token_hash_of(link_id))
         await self._context.metadata.apply(command)
 
@@ -215,6 +287,13 @@ class SharedLinks:
         link = await metadata.get_link(_token_hash_of(link_id))
         inode = None if link is None else await metadata.get_by_id(link.inode_id)
         return None if inode is None else inode.path
+
+
+def _key_covers(principal: Principal, link: Link, path: str | None) -> bool:
+    """Return whether the principal's key may list and revoke one of its user's links, whose target is ``path``."""
+    if principal.key_id is not None and principal.key_id == link.terms.key_id:
+        return True
+    return principal.level >= Level.WRITE and paths.is_within(path or paths.ROOT, principal.scope)
 
 
 def _token_hash_of(link_id: str) -> bytes:

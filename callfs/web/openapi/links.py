@@ -3,10 +3,20 @@
 from __future__ import annotations
 
 from callfs.web.openapi.operations import Operation
-from callfs.web.openapi.schemas import BYTES, BYTES_BODY, header, json_body, json_content, ref, text
+from callfs.web.openapi.schemas import (
+    BYTES,
+    BYTES_BODY,
+    header,
+    integer,
+    json_body,
+    json_content,
+    object_schema,
+    ref,
+    text,
+)
 
 _LINKS, _LINK = "/v1/links", "/v1/links/{id}"
-_DOWNLOAD, _UPLOAD = "/download/{token}", "/download/{token}/{path}"
+_DOWNLOAD, _BELOW = "/download/{token}", "/download/{token}/{path}"
 _NOTE = "The token of the link."
 _PAGE = {"text/html": {"schema": text()}}
 _FORM = {
@@ -15,14 +25,36 @@ _FORM = {
     }
 }
 
+_PATH_NOTE = "The token of the link, and the path of the file relative to the link's directory."
+_RANGE_HEADERS = (
+    header("Range", "Resumes an interrupted download."),
+    header("If-Range", "Apply Range only if this entity tag or date is current."),
+)
+_ENTRY = object_schema(
+    {"name": text(), "type": text(enum=["file", "directory"]), "size": integer(), "mtime": text(format="date-time")}
+)
+_LISTING = object_schema(
+    {
+        "path": text("The directory's path, in which / is the link's directory."),
+        "items": {"type": "array", "items": _ENTRY},
+        "next_cursor": text("Present if there are more."),
+    },
+    required=("path", "items"),
+)
+_BROWSED = (
+    "A directory's listing or archive, a file, or a page for browsers.",
+    json_content(_LISTING) | BYTES | _PAGE,
+)
+
 LINK_OPERATIONS: dict[tuple[str, str], Operation] = {
     (f"{_LINKS}/generate", "POST"): Operation(
         id="generateLink",
         tag="links",
         summary="Create a link that works without credentials",
-        description="By default, the link allows one download of a file.",
+        description="By default, the link allows one download of a file. A link that lasts more than a day or has "
+        "unlimited uses requires the write level on its target.",
         results={"201": ("The link. Location is the URL for revoking it with DELETE.", json_content(ref("Link")))},
-        errors=("400", "403", "404", "429"),
+        errors=("400", "403", "404", "409", "429"),
         body=json_body(ref("LinkOrder"), "At most 4 KiB."),
     ),
     (_LINKS, "GET"): Operation(
@@ -38,7 +70,7 @@ LINK_OPERATIONS: dict[tuple[str, str], Operation] = {
         summary="Revoke a link",
         description="Administrators can revoke any user's link. Transfers in progress are allowed to finish.",
         results={"204": ("The link was revoked.", {})},
-        errors=("404",),
+        errors=("403", "404"),
         path_description="The ID of the link, as returned by GET /v1/links.",
     ),
     (_DOWNLOAD, "GET"): Operation(
@@ -53,10 +85,7 @@ LINK_OPERATIONS: dict[tuple[str, str], Operation] = {
             "206": ("The requested range.", BYTES),
         },
         errors=("400", "403", "404", "410", "416", "429"),
-        parameters=(
-            header("Range", "Resumes an interrupted download."),
-            header("If-Range", "Apply Range only if this entity tag or date is current."),
-        ),
+        parameters=_RANGE_HEADERS,
         path_description=_NOTE,
     ),
     (_DOWNLOAD, "HEAD"): Operation(
@@ -81,7 +110,35 @@ LINK_OPERATIONS: dict[tuple[str, str], Operation] = {
         body={"required": True, "content": _FORM},
         path_description=_NOTE,
     ),
-    (_UPLOAD, "PUT"): Operation(
+    (_BELOW, "GET"): Operation(
+        id="browseLink",
+        tag="links",
+        summary="List a directory or download a file below the directory of a link",
+        description="Listings are free. Each file or archive is one use of the link.",
+        results={"200": _BROWSED, "206": ("The requested range.", BYTES)},
+        errors=("400", "403", "404", "410", "416", "429"),
+        parameters=_RANGE_HEADERS,
+        path_description=_PATH_NOTE,
+    ),
+    (_BELOW, "HEAD"): Operation(
+        id="headBelowLink",
+        tag="links",
+        summary="Get the headers that GET would send, without consuming a use",
+        results={"200": ("The entry exists.", {})},
+        errors=("400", "403", "404", "410", "429"),
+        path_description=_PATH_NOTE,
+    ),
+    (_BELOW, "POST"): Operation(
+        id="unlockBelowLink",
+        tag="links",
+        summary="Submit a link's password, and get what GET would return",
+        description="The response sets a cookie that replaces the password in further requests.",
+        results={"200": _BROWSED, "303": ("For a browser: redirects to the page.", {})},
+        errors=("400", "403", "404", "410", "429"),
+        body={"required": True, "content": _FORM},
+        path_description=_PATH_NOTE,
+    ),
+    (_BELOW, "PUT"): Operation(
         id="uploadByLink",
         tag="links",
         summary="Upload a new file to the directory of a link",
@@ -89,6 +146,6 @@ LINK_OPERATIONS: dict[tuple[str, str], Operation] = {
         results={"201": ("Stored.", {})},
         errors=("400", "403", "404", "409", "410", "413", "415", "429", "507"),
         body=BYTES_BODY,
-        path_description="The token of the link, and the path of the file relative to the link's directory.",
+        path_description=_PATH_NOTE,
     ),
 }

@@ -128,8 +128,10 @@ SCHEMAS: dict[str, Schema] = {
     "LinkOrder": object_schema(
         {
             "path": text("The path of a file, or of a directory if kind is set."),
-            "expiry_seconds": integer(minimum=1, maximum=86_400),
-            "max_uses": _or_null(integer("Defaults to 1, or to 10,000 for uploads.", minimum=1, maximum=10_000)),
+            "expiry_seconds": integer("At most limits.max_link_expiry.", minimum=1, maximum=31_536_000),
+            "max_uses": _or_null(
+                integer("0 means unlimited. Defaults to 1, or to 10,000 for uploads.", minimum=0, maximum=10_000)
+            ),
             "password": _or_null(
                 text("Required before anything about the target is revealed.", minLength=1, maxLength=1000)
             ),
@@ -153,8 +155,8 @@ SCHEMAS: dict[str, Schema] = {
             "kind": text(enum=_LINK_KINDS),
             "created_at": _TIME,
             "expires_at": _TIME,
-            "max_uses": integer(),
-            "uses": integer("The number of completed transfers."),
+            "max_uses": integer("0 means unlimited."),
+            "uses": integer("The number of completed transfers. It stays 0 if they are unlimited."),
             "has_password": boolean(),
         }
     ),

@@ -15,6 +15,7 @@ from callfs.web.resources.files.directories import DirectoryResource
 from callfs.web.resources.files.resource import FileResource
 from callfs.web.resources.files.search import SearchResource
 from callfs.web.resources.files.shards import ShardResource
+from callfs.web.resources.links.browse import BrowseResource
 from callfs.web.resources.links.download import DownloadResource
 from callfs.web.resources.links.resource import LinkResource
 from callfs.web.resources.links.upload import LinkUploadResource
@@ -34,6 +35,7 @@ RESOURCES = (
     SearchResource,
     LinkResource,
     DownloadResource,
+    BrowseResource,
     LinkUploadResource,
     UploadResource,
     UserResource,

@@ -7,14 +7,15 @@ mistakes it for a complete one.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 
 from callfs import paths
 from callfs.backends.interfaces import prepare_read
 from callfs.errors import BadRequest, FileNotFound, PeerUnavailable
 from callfs.fs.filesystem import Filesystem, OpenFile
 from callfs.fs.tree_reader import TreeReader
-from callfs.model import Principal
+from callfs.model import Inode, Principal
+from callfs.permissions import may_read_entry
 from callfs.web.messages import Policy, Request, Response
 from callfs.web.semantics.representation import attachment
 from callfs.web.semantics.zip_stream import ZipStream
@@ -44,13 +45,19 @@ def is_requested(request: Request) -> bool:
 
 
 async def archive_response(
-    filesystem: Filesystem, request: Request, principal: Principal, path: str, inode_id: str | None = None
+    filesystem: Filesystem,
+    request: Request,
+    principal: Principal,
+    path: str,
+    inode_id: str | None = None,
+    names_closed: bool = True,
 ) -> Response:
     """
     Build the response to a GET or HEAD request for the archive of a directory.
 
     :param principal: the user whose permissions determine which files are included.
     :param inode_id: the ID that the directory must have, if the caller has already looked it up.
+    :param names_closed: whether directories that the principal cannot read are included, empty.
     :raises callfs.errors.FileNotFound: the path does not exist.
     :raises callfs.errors.NotADirectory: the path is a file.
     """
@@ -62,11 +69,13 @@ async def archive_response(
         "Content-Disposition": attachment(archive_name(path)),
         "Cache-Control": "no-store",
     }
-    body = b"" if request.method == "HEAD" else archive(filesystem, principal, path)
+    body = b"" if request.method == "HEAD" else archive(filesystem, principal, path, names_closed)
     return Response(headers=headers, body=body, policy=Policy.STORED)
 
 
-async def archive(filesystem: Filesystem, principal: Principal, directory: str) -> AsyncIterator[bytes]:
+async def archive(
+    filesystem: Filesystem, principal: Principal, directory: str, names_closed: bool = True
+) -> AsyncIterator[bytes]:
     """
     Stream a ZIP archive of everything in a directory that the principal may read.
 
@@ -79,7 +88,9 @@ async def archive(filesystem: Filesystem, principal: Principal, directory: str) 
     stream, tree = ZipStream(), filesystem.read_tree(principal, directory)
     # Batch small files into larger writes.
     buffered, buffered_bytes = [], 0
-    async for chunk in _entry_chunks(stream, tree, directory):
+    async for chunk in _entry_chunks(
+        stream, tree, directory, lambda each: names_closed or may_read_entry(principal, each)
+    ):
         buffered.append(chunk)
         buffered_bytes += len(chunk)
         if buffered_bytes >= _FLUSH_BYTES:
@@ -91,13 +102,15 @@ async def archive(filesystem: Filesystem, principal: Principal, directory: str) 
         yield chunk
 
 
-async def _entry_chunks(stream: ZipStream, tree: TreeReader, directory: str) -> AsyncIterator[bytes]:
+async def _entry_chunks(
+    stream: ZipStream, tree: TreeReader, directory: str, is_named: Callable[[Inode], bool]
+) -> AsyncIterator[bytes]:
     prefix_length = 1 if directory == paths.ROOT else len(paths.subtree_start(paths.parent(directory)))
     async for entry in tree:
         if isinstance(entry, OpenFile):
             async for chunk in _file_entry(stream, entry, prefix_length):
                 yield chunk
-        elif entry.path != paths.ROOT:
+        elif entry.path != paths.ROOT and is_named(entry):
             yield stream.add_directory(f"{entry.path[prefix_length:]}/", entry.mode, entry.mtime / _SECOND)
 
 

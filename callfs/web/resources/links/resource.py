@@ -34,7 +34,6 @@ MAX_BODY_BYTES = 4096
 """Maximum size of a request body, excluding the path in it."""
 _MAX_ESCAPE_BYTES = 6
 """Maximum number of bytes that one byte of a path can take up when escaped in JSON."""
-MAX_EXPIRY_SECONDS = 86_400
 
 _NO_STORE = {"Cache-Control": "no-store"}
 _LISTING = "links"
@@ -49,8 +48,8 @@ class LinkRequest(msgspec.Struct, frozen=True, kw_only=True):
     """
     The JSON body of a request to create a link.
 
-    :param max_uses: the maximum number of transfers. The default is one for downloads and the highest allowed value
-        for uploads.
+    :param max_uses: the maximum number of transfers, or 0 for no limit. The default is one for downloads and the
+        highest limit for uploads.
     :param kind: the purpose of a link to a directory. A link to a file is always a download link.
     """
 
@@ -91,6 +90,7 @@ class LinkResource:
         self._limits.check_create(request.client_address)
         options = await _read_options(request)
         path = request.audit.path = paths.canonical(options.path)
+        self._links.lifetime.check(options.expiry_seconds)
         _validate(options)
         if options.kind is None and (path == paths.ROOT or paths.indicates_directory(options.path)):
             raise NotAFile(_KIND_REQUIRED)
@@ -116,15 +116,16 @@ class LinkResource:
         )
 
     async def _terms(self, request: Request, options: LinkRequest, path: str) -> LinkTerms:
-        uses = 1 if options.max_uses is None else options.max_uses
+        default_uses = MAX_LINK_USES if options.kind == "upload" else 1
+        uses = default_uses if options.max_uses is None else options.max_uses
         if options.kind is None:
             return LinkTerms(max_uses=uses)
         inode = await self._filesystem.stat(request.principal, path, paths.indicates_directory(options.path))
         if options.kind == "upload":
-            return LinkTerms(kind=LinkKind.UPLOAD, max_uses=options.max_uses or MAX_LINK_USES)
+            return LinkTerms(kind=LinkKind.UPLOAD, max_uses=uses)
         if not inode.is_directory:
             return LinkTerms(max_uses=uses)
-        return LinkTerms(kind=LinkKind.FOLDER, max_uses=uses, as_admin=request.principal.is_admin)
+        return LinkTerms(kind=LinkKind.FOLDER, max_uses=uses)
 
     @route(router, "/v1/links", methods=("GET",), parameters=_LIST_PARAMETERS)
     async def list_links(self, request: Request) -> Response:
@@ -153,10 +154,8 @@ _KIND_REQUIRED = (
 
 
 def _validate(options: LinkRequest) -> None:
-    if not 1 <= options.expiry_seconds <= MAX_EXPIRY_SECONDS:
-        raise BadRequest(f"expiry_seconds must be a whole number from 1 to {MAX_EXPIRY_SECONDS}")
-    if options.max_uses is not None and not 1 <= options.max_uses <= MAX_LINK_USES:
-        raise BadRequest(f"max_uses must be a whole number from 1 to {MAX_LINK_USES}")
+    if options.max_uses is not None and not 0 <= options.max_uses <= MAX_LINK_USES:
+        raise BadRequest(f"max_uses must be a whole number from 1 to {MAX_LINK_USES}, or 0 for unlimited uses")
     if options.password is not None and not 1 <= len(options.password) <= MAX_PASSWORD_LENGTH:
         raise BadRequest(f"password must be 1 to {MAX_PASSWORD_LENGTH} characters long")
 
@@ -200,7 +199,7 @@ def _entry(listed: ListedLink) -> dict[str, object]:
         "kind": "upload" if terms.kind is LinkKind.UPLOAD else "download",
         "type": listed.type.value,
         "created_at": rfc3339(link.created_at),
-        "expires_at": rfc3339(link.expires_at),
+        "expires_at": rfc3339(listed.expires_at),
         "max_uses": terms.max_uses,
         "uses": terms.uses,
         "has_password": terms.password is not None,

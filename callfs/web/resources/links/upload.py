@@ -23,7 +23,7 @@ from callfs.web.messages import Request, Response
 from callfs.web.openapi.schemas import boolean
 from callfs.web.query import Parameter
 from callfs.web.resources.bodies import reject_form
-from callfs.web.resources.links.download import link_cookie
+from callfs.web.resources.links.gate import link_cookie
 from callfs.web.resources.links.guard import LinkLimits, masked_errors
 from callfs.web.resources.parameters import parse_boolean
 from callfs.web.routing import Access, route
@@ -102,7 +102,8 @@ class LinkUploadResource:
         except Conflict:
             raise Conflict("the directory changed during the upload; send the file again") from None
         finally:
-            use.end(completed=stored)
+            if use is not None:
+                use.end(completed=stored)
         self._metrics.link_consumed("success")
         return Response(status=201)
 

@@ -4,9 +4,12 @@ import { request, urlOf } from "./api.js";
 import { showDialog } from "./dialogs.js";
 import { countText, dateText, make } from "./dom.js";
 
-const UNLIMITED = "10000";
-const LIFETIMES = [["1 hour", 3600], ["8 hours", 28_800], ["1 day", 86_400]];
-const USES = [["once", 1], ["5 times", 5], ["50 times", 50], ["any number of times", UNLIMITED]];
+const UNLIMITED = 0;
+// The most that a user without write permission can choose.
+const MAX_USES = 10_000;
+const DAY = 86_400;
+const LIFETIMES = [["1 hour", 3600], ["8 hours", 28_800], ["1 day", DAY], ["1 week", 7 * DAY], ["30 days", 30 * DAY], ["1 year", 365 * DAY]];
+const USES = [["once", 1], ["5 times", 5], ["50 times", 50], ["10,000 times", MAX_USES], ["any number of times", UNLIMITED]];
 
 function choice(label, options, value) {
   const select = make("select", {}, ...options.map(([text, each]) => new Option(text, each)));
@@ -18,15 +21,16 @@ function choice(label, options, value) {
 export async function shareEntry(entry) {
   const isFolder = entry.type === "directory";
   const kind = choice("Others can", [["download", "download"], ["upload files", "upload"]], "download");
-  const lifetime = choice("Expires in", LIFETIMES, 86_400);
+  const lifetime = choice("Expires in", LIFETIMES, DAY);
   const uses = choice("Can be used", USES, 1);
   const password = make("input", { type: "text", placeholder: "none", autocomplete: "off", spellcheck: false, maxLength: 1000 });
   const passwordRow = make("label", {}, make("span", {}, "Password"), password);
-  kind.select.onchange = () => (uses.select.value = kind.select.value === "upload" ? UNLIMITED : 1);
+  kind.select.onchange = () => (uses.select.value = kind.select.value === "upload" ? MAX_USES : 1);
   const rows = [isFolder ? kind.row : "", lifetime.row, uses.row, passwordRow].filter(Boolean);
   const fields = make("div", { className: "fields" }, ...rows);
-  const details = make("p", {}, "Anyone with the link can use it without an API key.");
-  if (!(await showDialog(`Share ${entry.name}`, [details, fields], [["Create link", "yes"]]))) return;
+  const details = make("p", {}, "Anyone with the link can use it without signing in.");
+  const rule = make("p", { className: "hint" }, "More than a day, or any number of uses, requires permission to change the item.");
+  if (!(await showDialog(`Share ${entry.name}`, [details, fields, rule], [["Create link", "yes"]]))) return;
   const payload = { path: entry.path, expiry_seconds: Number(lifetime.select.value), max_uses: Number(uses.select.value) };
   if (isFolder) payload.kind = kind.select.value;
   if (password.value) payload.password = password.value;
@@ -74,6 +78,7 @@ function rowOf(link) {
 }
 
 function usesText({ uses, max_uses: max }) {
+  if (max === UNLIMITED) return "unlimited uses";
   if (!uses) return "not used yet";
-  return `used ${String(max) === UNLIMITED ? countText(uses, "time") : `${uses} of ${max} times`}`;
+  return `used ${max === MAX_USES ? countText(uses, "time") : `${uses} of ${max} times`}`;
 }

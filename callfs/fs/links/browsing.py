@@ -1,0 +1,71 @@
+"""Lookups and listings below the directory of a download link. They reveal only what its creator can read."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from callfs import paths
+from callfs.errors import FileNotFound, NotADirectory, PermissionDenied
+from callfs.fs.content.read import open_with_retry, require_blob
+from callfs.fs.context import FileContext
+from callfs.fs.listing import list_page
+from callfs.fs.types import FoundLink, OpenFile
+from callfs.metadata.interfaces import StoredFile
+from callfs.model import Inode, Level
+from callfs.permissions import Access
+
+_MIN_PAGE_SIZE = 200
+
+
+async def locate(context: FileContext, found: FoundLink, relative: str) -> Sequence[Inode]:
+    """
+    Return an entry and its ancestors, starting with the root.
+
+    :param relative: a canonical path, in which ``/`` stands for the link's directory.
+    :raises callfs.errors.FileNotFound: the entry does not exist, or the creator cannot read it.
+    """
+    path = paths.canonical(f"{found.inode.path}/{relative}")
+    chain = await context.metadata.get_chain(path)
+    # Another directory may have taken the path since the link was looked up.
+    is_inside = any(each.id == found.inode.id for each in chain)
+    if not is_inside or not _may_read(found, chain, path):
+        raise FileNotFound(f"{relative} does not exist")
+    return chain
+
+
+def _may_read(found: FoundLink, chain: Sequence[Inode], path: str) -> bool:
+    return Access.along(found.creator, chain).level_at(path) >= Level.READ
+
+
+async def list_entries(
+    context: FileContext, found: FoundLink, chain: Sequence[Inode], after: str, limit: int
+) -> list[Inode]:
+    """
+    Return the first readable entries of a directory whose names sort after ``after``.
+
+    :param chain: the result of :func:`locate` for the directory.
+    """
+    directory, entries = chain[-1], list[Inode]()
+    position: str | None = paths.join(directory.path, after) if after else ""
+    while position is not None and len(entries) < limit:
+        size = max(limit, _MIN_PAGE_SIZE)
+        try:
+            page = await list_page(context, found.creator, directory.path, False, None, position, size)
+        except (PermissionDenied, NotADirectory):
+            page = None
+        if page is None or page.directory.id != directory.id:
+            raise FileNotFound("the directory has been moved or closed")
+        entries += (each for each in page.entries if _may_read(found, (*chain, each), each.path))
+        position = page.after
+    return entries[:limit]
+
+
+async def open_entry(context: FileContext, found: FoundLink, relative: str) -> OpenFile:
+    """Open a file. See :func:`locate` for the parameters."""
+
+    async def stored() -> StoredFile:
+        inode = (await locate(context, found, relative))[-1]
+        require_blob(inode)
+        return StoredFile(inode)
+
+    return await open_with_retry(context, stored)

@@ -1,0 +1,74 @@
+"""
+The permissions of a link, which are those that its creator has at the time of each request.
+
+A link never has more than its creator had when creating it: it keeps the limits of the key that was used, and it
+does not gain administrator permissions later.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from callfs.fs.content.read import MAX_LOOKUP_ATTEMPTS
+from callfs.fs.context import FileContext, microseconds
+from callfs.model import (
+    ROOT_USER,
+    SHORT_LINK_SECONDS,
+    UNLIMITED_USES,
+    Inode,
+    Level,
+    Link,
+    LinkKind,
+    LinkTerms,
+    Principal,
+)
+from callfs.paths import ELLIPSIS
+from callfs.permissions import Access
+
+
+def is_lasting(terms: LinkTerms, lifetime: int) -> bool:
+    """Return whether a link has unlimited uses or a lifetime, in microseconds, of more than a day."""
+    return terms.max_uses == UNLIMITED_USES or lifetime > microseconds(SHORT_LINK_SECONDS)
+
+
+def without_admin(principal: Principal) -> Principal:
+    """Return the principal without administrator permissions. Its groups, quota and key stay the same."""
+    return replace(principal, is_admin=False, is_limited_admin=False)
+
+
+async def creator_of(context: FileContext, link: Link) -> Principal | None:
+    """Return the creator's current principal, or ``None`` if their account or key has ended."""
+    creator = await context.users.resolve(link.created_by, link.terms.key_id)
+    # Older versions did not always record that root is an administrator.
+    was_admin = link.terms.as_admin or link.created_by == ROOT_USER
+    return creator if creator is None or was_admin else without_admin(creator)
+
+
+async def as_seen_by(
+    context: FileContext, principal: Principal, inode: Inode, level: Level = Level.READ
+) -> Inode | None:
+    """Return the inode with its current path, or ``None`` if the principal lacks ``level`` on it."""
+    found: Inode | None = inode
+    if principal.is_admin or not context.metadata.enforces_mode:
+        return inode
+    for _ in range(MAX_LOOKUP_ATTEMPTS):
+        if found is None or found.path.startswith(ELLIPSIS):
+            break
+        chain = await context.metadata.get_chain(found.path)
+        if chain[-1].id == inode.id:
+            return chain[-1] if Access.along(principal, chain).level_at(found.path) >= level else None
+        found = await context.metadata.get_by_id(inode.id)  # it was renamed between the two lookups
+    return None
+
+
+async def linkable(
+    context: FileContext, creator: Principal, inode: Inode, terms: LinkTerms, lasting: bool
+) -> Inode | None:
+    """Return a link's target with its current path, or ``None`` if the creator may not share it on these terms."""
+    # Anonymous uploads never use administrator permissions.
+    if (
+        terms.kind is LinkKind.UPLOAD
+        and await as_seen_by(context, without_admin(creator), inode, Level.APPEND) is None
+    ):
+        return None
+    return await as_seen_by(context, creator, inode, Level.WRITE if lasting else Level.READ)

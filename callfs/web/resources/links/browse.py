@@ -1,0 +1,152 @@
+"""
+Browsing of a directory link, ``/download/{token}/{path}``.
+
+Responses show only names, sizes and times. Listings are free; each file or archive is one use of the link.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from urllib.parse import quote
+
+from klein import Klein
+
+from callfs import paths
+from callfs.errors import FileNotFound, NotFound, PermissionDenied
+from callfs.fs.filesystem import Filesystem
+from callfs.fs.links.shared import SharedLinks
+from callfs.fs.types import FoundLink
+from callfs.model import UNLIMITED_USES, Inode, LinkKind
+from callfs.telemetry.metrics import Metrics
+from callfs.web.messages import Request, Response
+from callfs.web.openapi.schemas import text
+from callfs.web.query import Parameter
+from callfs.web.resources.files import directory_archive
+from callfs.web.resources.files.cursors import MAX_LIMIT, PAGE_PARAMETERS, decode_cursor, encode_cursor
+from callfs.web.resources.links.gate import (
+    DOWNLOAD_PARAMETER,
+    NO_STORE,
+    LinkGate,
+    html_response,
+    site_root,
+    wants_page,
+)
+from callfs.web.resources.links.guard import LinkLimits
+from callfs.web.resources.links.transfers import LinkTransfers
+from callfs.web.resources.parameters import parse_integer
+from callfs.web.resources.responses import json_response
+from callfs.web.routing import Access, route
+from callfs.web.semantics.dates import rfc3339
+from callfs.web.ui import link_page
+
+PATTERN = "/download/{token}/{path}"
+DEFAULT_LIMIT = 1000
+
+_PARAMETERS = (
+    DOWNLOAD_PARAMETER,
+    Parameter("archive", "Return a directory as an archive instead of listing it.", text(enum=["zip"])),
+    *PAGE_PARAMETERS,
+)
+
+
+class BrowseResource:
+    """
+    Routes that list and serve the entries below the directory of a download link.
+
+    :param base_path: the path of ``server.external_url``, such as ``/store``, which prefixes every URL.
+    """
+
+    router = Klein()
+
+    def __init__(
+        self, filesystem: Filesystem, *, limits: LinkLimits, metrics: Metrics, base_path: str = ""
+    ) -> None:
+        self._links = filesystem.links
+        self._gate = LinkGate(filesystem.links, limits, metrics, base_path)
+        self._transfers = LinkTransfers(filesystem, metrics)
+
+    @route(router, PATTERN, methods=("GET", "HEAD"), access=Access.PUBLIC, parameters=_PARAMETERS)
+    async def browse(self, request: Request) -> Response:
+        """Return a file or the listing of a directory. Browsers get a page."""
+        return await self._gate.serve(request, self._serve)
+
+    @route(router, PATTERN, methods=("POST",), access=Access.PUBLIC, parameters=_PARAMETERS)
+    async def unlock(self, request: Request) -> Response:
+        """Submit the link's password as a form. Browsers are redirected; programs get what GET would return."""
+        return await self._gate.serve(request, self._serve)
+
+    async def _serve(self, request: Request, found: FoundLink) -> Response:
+        if found.link.terms.kind is not LinkKind.FOLDER:
+            raise PermissionDenied(
+                "only download links for a directory can be browsed; remove the path from the URL"
+            )
+        # The route has canonicalized the path on its own, so ".." cannot leave the link's directory.
+        missing = NotFound(f"the shared directory has no entry {request.path}")
+        try:
+            chain = await self._links.locate(found, request.path)
+        except FileNotFound:
+            raise missing from None
+        inode = chain[-1]
+        if request.directory_expected and not inode.is_directory:
+            raise missing
+        if inode.is_directory and not directory_archive.is_requested(request):
+            if wants_page(request):
+                return await directory_page(self._links, request, found, chain)
+            return await self._listing(request, found, chain)
+        if wants_page(request) and not inode.is_directory:
+            return file_page(request, found, inode)
+        return await self._transfers.send(request, found, inode)
+
+    async def _listing(self, request: Request, found: FoundLink, chain: Sequence[Inode]) -> Response:
+        entries, cursor = await _page(self._links, request, found, chain)
+        items = [
+            {
+                "name": paths.name(each.path),
+                "type": each.type.value,
+                "size": each.size,
+                "mtime": rfc3339(each.mtime),
+            }
+            for each in entries
+        ]
+        listing = {"path": request.path, "items": items} | ({} if cursor is None else {"next_cursor": cursor})
+        return json_response(request, listing, headers={"Vary": "Accept", **NO_STORE})
+
+
+async def _page(
+    links: SharedLinks, request: Request, found: FoundLink, chain: Sequence[Inode]
+) -> tuple[list[Inode], str | None]:
+    """Return the requested entries and the next cursor. A cursor is readable, so it holds only a listed name."""
+    cursor = request.query("cursor")
+    limit = parse_integer("limit", request.query("limit") or str(DEFAULT_LIMIT), 1, MAX_LIMIT)
+    after = "" if cursor is None else decode_cursor(cursor, request.path, False)
+    entries = await links.list_entries(found, chain, after and paths.valid_name(after), limit + 1)
+    if len(entries) <= limit:
+        return entries, None
+    return entries[:limit], encode_cursor(request.path, False, paths.name(entries[limit - 1].path))
+
+
+async def directory_page(
+    links: SharedLinks, request: Request, found: FoundLink, chain: Sequence[Inode]
+) -> Response:
+    """Return the page that lists a directory. ``chain`` is the result of :meth:`SharedLinks.locate`."""
+    entries, cursor = await _page(links, request, found, chain)
+    trail = [paths.name(found.inode.path) or "Files", *filter(None, request.path.split("/"))]
+    token = quote(request.captured["token"])
+    return html_response(
+        link_page.directory_page(site_root(request), token, trail, entries, cursor, _uses_note(found))
+    )
+
+
+def file_page(request: Request, found: FoundLink, inode: Inode) -> Response:
+    """Return the page with a file's download button."""
+    page = link_page.download_page(site_root(request), paths.name(inode.path), inode.size, _uses_note(found))
+    return html_response(page)
+
+
+def _uses_note(found: FoundLink) -> str:
+    terms = found.link.terms
+    if terms.max_uses == UNLIMITED_USES:
+        return ""
+    remaining = terms.max_uses - terms.uses
+    note = "This link can be used once." if remaining == 1 else f"This link can be used {remaining:,} more times."
+    return note + " Each download of a file or a ZIP archive is one use." * found.inode.is_directory
