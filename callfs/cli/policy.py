@@ -1,4 +1,4 @@
-"""``callfs policy``: shows and changes the storage policies of directories, from any machine or on a node."""
+"""``callfs policy``: shows and changes storage policies and quotas, from any machine or on a node."""
 
 from __future__ import annotations
 
@@ -16,10 +16,13 @@ from callfs.cli.files.failures import STATUS_HELP, UsageFailure, report_failures
 from callfs.cli.files.find import parse_size
 from callfs.cli.options import config_option
 from callfs.cli.output import count_text, size_text, table
+from callfs.cli.quotas import parse_quota, quota_options
 from callfs.client import Client, Policy, PolicyPreview
 from callfs.client.policies import PolicyValue
 
 FIELDS = ("survive", "min_survive", "shards", "shards_from", "s3_after")
+QUOTA_FIELDS = {"quota": "bytes", "quota_files": "files"}
+"""The names of a quota's limits on the command line and in the API."""
 PREVIEW_SECONDS = 5.0
 """How long a change examines files for its estimate. A dry run examines all."""
 
@@ -33,7 +36,7 @@ _dry_run_option = click.option("--dry-run", is_flag=True, help="Only show the re
 @config_option
 def policy() -> None:
     """
-    Show or set how the files below a directory are stored. Only administrators can change a policy.
+    Show or set a directory's quota and how its files are stored. Only administrators can change a policy.
 
     The commands use the same server as `callfs ls`. With -c, or if you have not logged in to a server, they use the
     running daemon of this machine's configuration and need no API key.
@@ -61,6 +64,7 @@ def show(path: str, server: str, as_json: bool) -> None:
 @click.option("--shards", metavar="K+M|none", help="Erasure-code large files, such as 4+2, or keep whole copies.")
 @click.option("--shards-from", metavar="SIZE", help="Size from which files are erasure-coded, such as 16MiB.")
 @click.option("--s3-after", metavar="AGE|never", help="Move content to S3 at this age, such as 90d or 12h.")
+@quota_options
 @_dry_run_option
 @server_options
 @json_option
@@ -71,6 +75,8 @@ def set_command(
     shards: str | None,
     shards_from: str | None,
     s3_after: str | None,
+    quota: str | None,
+    quota_files: str | None,
     dry_run: bool,
     server: str,
     as_json: bool,
@@ -78,14 +84,16 @@ def set_command(
     """
     Set fields of a directory's policy, and show the space that its files will need.
 
-    Subdirectories inherit each field unless they set it. Existing files follow in the background.
+    Subdirectories inherit each storage field unless they set it. Existing files follow in the background. A quota
+    limits the directory and all its subdirectories together.
     """
     with _directory("set", path, server) as (client, directory):
         values = (survive, min_survive, shards, parse_size(shards_from), _parse_age(s3_after))
         fields = {name: value for name, value in zip(FIELDS, values, strict=True) if value is not None}
-        if not fields:
-            raise UsageFailure("specify at least one field, such as --survive 1")
-        _change(client, directory, fields, dry_run, as_json)
+        limits = parse_quota(quota, quota_files)
+        if not fields and not limits:
+            raise UsageFailure("specify at least one field, such as --survive 1 or --quota 10GiB")
+        _change(client, directory, fields, limits, dry_run, as_json)
 
 
 @policy.command(epilog=STATUS_HELP)
@@ -96,12 +104,15 @@ def set_command(
 @server_options
 @json_option
 def unset(path: str, fields: tuple[str, ...], unset_all: bool, dry_run: bool, server: str, as_json: bool) -> None:
-    """Make a directory inherit fields again: survive, min-survive, shards, shards-from or s3-after."""
+    """Unset fields: survive, min-survive, shards, shards-from, s3-after, quota or quota-files."""
     with _directory("unset", path, server) as (client, directory):
+        known = (*FIELDS, *QUOTA_FIELDS)
         names = [name.replace("-", "_") for name in fields]
-        if bool(names) == unset_all or not set(names) <= set(FIELDS):
-            raise UsageFailure(f"specify either --all, or some of {', '.join(FIELDS).replace('_', '-')}")
-        _change(client, directory, dict.fromkeys(names or FIELDS), dry_run, as_json)
+        if bool(names) == unset_all or not set(names) <= set(known):
+            raise UsageFailure(f"specify either --all, or some of {', '.join(known).replace('_', '-')}")
+        storage = dict.fromkeys(name for name in names or known if name in FIELDS)
+        limits = dict.fromkeys(QUOTA_FIELDS[name] for name in names or known if name in QUOTA_FIELDS)
+        _change(client, directory, storage, limits, dry_run, as_json)
 
 
 @contextmanager
@@ -114,16 +125,31 @@ def _directory(command: str, path: str, server: str) -> Iterator[tuple[Client, s
             yield client, remote.path
 
 
-def _change(client: Client, path: str, fields: Mapping[str, PolicyValue], dry_run: bool, as_json: bool) -> None:
-    preview = client.preview_policy(path, storage=fields, max_seconds=None if dry_run else PREVIEW_SECONDS)
-    result = preview.policy if dry_run else client.set_policy(path, storage=fields)
+def _change(
+    client: Client,
+    path: str,
+    fields: Mapping[str, PolicyValue],
+    limits: Mapping[str, int | None],
+    dry_run: bool,
+    as_json: bool,
+) -> None:
+    # Only a change of the storage policy has a cost to estimate.
+    preview = None
+    if fields or dry_run:
+        max_seconds = 0.0 if not fields else None if dry_run else PREVIEW_SECONDS
+        preview = client.preview_policy(path, storage=fields, quota=limits, max_seconds=max_seconds)
+    result = preview.policy if preview and dry_run else client.set_policy(path, storage=fields, quota=limits)
     if as_json:
-        estimate = {name: value for name, value in asdict(preview).items() if name != "policy"}
+        estimate = None
+        if preview and fields:
+            estimate = {name: value for name, value in asdict(preview).items() if name != "policy"}
         print_json(**asdict(result), estimate=estimate, dry_run=dry_run)
         return
     _print_policy(result)
-    _print_cost(preview)
-    click.echo("Nothing was changed." if dry_run else "Existing files follow in the background.")
+    if preview and fields:
+        _print_cost(preview)
+    if dry_run or fields:
+        click.echo("Nothing was changed." if dry_run else "Existing files follow in the background.")
 
 
 def _print_policy(found: Policy) -> None:
@@ -131,6 +157,11 @@ def _print_policy(found: Policy) -> None:
         (name.replace("_", "-"), _value_text(name, value), found.storage_sources[name] or "default")
         for name, value in found.effective_storage.items()
     ]
+    for source, limits in found.effective_quotas.items():
+        if limits["bytes"] is not None:
+            rows.append(("quota", size_text(limits["bytes"]), source))
+        if limits["files"] is not None:
+            rows.append(("quota-files", str(limits["files"]), source))
     click.echo("\n".join(table(("FIELD", "VALUE", "FROM"), rows)))
     for warning in found.warnings:
         click.echo(printable(f"Warning: {warning}."), err=True)

@@ -28,6 +28,8 @@ class Policy:
     :ivar effective_storage: the value in effect for every field.
     :ivar storage_sources: the directory that each of those values comes from, or ``None`` for a default.
     :ivar warnings: the parts of the policy that the cluster is too small for.
+    :ivar quota: the limits that the directory sets itself, as ``bytes`` and ``files``.
+    :ivar effective_quotas: the limits of the directory and of the ancestors that you may read, by path.
     """
 
     path: str
@@ -35,6 +37,8 @@ class Policy:
     effective_storage: Mapping[str, PolicyValue]
     storage_sources: Mapping[str, str | None]
     warnings: tuple[str, ...]
+    quota: Mapping[str, int]
+    effective_quotas: Mapping[str, Mapping[str, int | None]]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -68,16 +72,28 @@ class PolicyMethods(ABC):
         """Return the policy of a directory."""
         return _parse(self._json(Request(method="GET", target=_target(path), repeatable=True)))
 
-    def set_policy(self, path: ServerPath, *, storage: Mapping[str, PolicyValue]) -> Policy:
+    def set_policy(
+        self,
+        path: ServerPath,
+        *,
+        storage: Mapping[str, PolicyValue] | None = None,
+        quota: Mapping[str, int | None] | None = None,
+    ) -> Policy:
         """
         Change the policy of a directory. Only administrators can do this.
 
         :param storage: the fields to change, such as ``{"survive": 1, "shards": "4+2"}``. ``None`` unsets a field.
+        :param quota: the limits to change, such as ``{"bytes": 2**30, "files": 1000}``. ``None`` removes a limit.
         """
-        return _parse(self._json(_change(_target(path), storage)))
+        return _parse(self._json(_change(_target(path), storage=storage, quota=quota)))
 
     def preview_policy(
-        self, path: ServerPath, *, storage: Mapping[str, PolicyValue], max_seconds: float | None = None
+        self,
+        path: ServerPath,
+        *,
+        storage: Mapping[str, PolicyValue] | None = None,
+        quota: Mapping[str, int | None] | None = None,
+        max_seconds: float | None = None,
     ) -> PolicyPreview:
         """
         Return what :meth:`set_policy` would do, without changing anything.
@@ -86,7 +102,7 @@ class PolicyMethods(ABC):
         """
         began_seconds, sums, query = time.monotonic(), Counter[str](), {"dry_run": "true"}
         while True:
-            response = self._json(_change(f"{_target(path)}?{urlencode(query)}", storage))
+            response = self._json(_change(f"{_target(path)}?{urlencode(query)}", storage=storage, quota=quota))
             page = response["estimate"]
             sums.update({name: page[name] for name in _SUMS})
             is_complete = "next_cursor" not in page
@@ -101,8 +117,8 @@ def _target(path: ServerPath) -> str:
     return "/v1/policy" + quote(path_text(path), errors="surrogateescape")
 
 
-def _change(target: str, storage: Mapping[str, PolicyValue]) -> Request:
-    body = body_of(json.dumps({"storage": dict(storage)}).encode())
+def _change(target: str, **parts: Mapping[str, PolicyValue] | None) -> Request:
+    body = body_of(json.dumps({name: dict(part) for name, part in parts.items() if part}).encode())
     headers = {"Content-Type": "application/json"}
     return Request(method="PATCH", target=target, headers=headers, body=body, repeatable=True)
 
@@ -115,4 +131,6 @@ def _parse(response: Mapping[str, Any]) -> Policy:
         effective_storage={name: each["value"] for name, each in effective.items()},
         storage_sources={name: each["source"] for name, each in effective.items()},
         warnings=tuple(response["warnings"]),
+        quota=response["quota"],
+        effective_quotas={each.pop("source"): each for each in response["effective"]["quotas"]},
     )

@@ -1,4 +1,4 @@
-"""Reads and changes the storage policies of directories, and estimates what a change would cost."""
+"""Reads and changes the policies of directories, and estimates what a change would cost."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 
 import msgspec
 
-from callfs import paths
+from callfs import paths, permissions
 from callfs.errors import BadRequest, FileNotFound, NotADirectory, PermissionDenied
 from callfs.fs.context import StorageContext
 from callfs.fs.placement.cluster import Cluster, NodeState
@@ -16,6 +16,7 @@ from callfs.fs.placement.rules import S3_BACKEND
 from callfs.fs.redundancy.planner import Planner
 from callfs.fs.tree_walk import with_deep_descendants
 from callfs.metadata.features import Feature, require
+from callfs.metadata.quotas import NO_QUOTA, changed_quota, own_quota, quotas_along, with_quota
 from callfs.metadata.storage.commands import SetDirectory
 from callfs.metadata.storage.layout import BUCKET, Layout
 from callfs.metadata.storage.policy import (
@@ -27,7 +28,7 @@ from callfs.metadata.storage.policy import (
     with_policy,
 )
 from callfs.metadata.storage.stored import COPIES, Goal, shard_counts, stored_of, written_at
-from callfs.model import Inode, Principal
+from callfs.model import Inode, Level, Principal, Quota
 
 ESTIMATE_PAGE_SIZE = 2000
 
@@ -50,11 +51,15 @@ class PolicyView:
     The policy of a directory.
 
     :param warnings: the parts of the effective policy that the cluster is too small for.
+    :param quota: the directory's own quota.
+    :param quotas: the quotas that apply, by path, except those of ancestors that the principal may not read.
     """
 
     own: StoragePolicy
     effective: dict[str, EffectiveValue]
     warnings: list[str]
+    quota: Quota
+    quotas: dict[str, Quota]
 
 
 @dataclass
@@ -77,21 +82,22 @@ class Estimate:
 
 @dataclass(frozen=True)
 class PolicyChange:
-    """The fields to set, and the names of those to inherit again."""
+    """The arguments of :class:`callfs.metadata.storage.commands.SetDirectory`."""
 
     storage: StoragePolicy = field(default_factory=StoragePolicy)
     unset: tuple[str, ...] = ()
+    quota: dict[str, int | None] = field(default_factory=dict)
 
 
 class Policies:
-    """The storage policies. For anything but a directory, the methods raise an error."""
+    """The policies. For anything but a directory, the methods raise an error."""
 
     def __init__(self, context: StorageContext) -> None:
         self._context = context
 
-    async def read(self, path: str) -> PolicyView:
+    async def read(self, principal: Principal, path: str) -> PolicyView:
         """Return the policy of a directory. The caller must have checked access to it."""
-        return _view(await self._chain(path), await read_cluster(self._context))
+        return _view(principal, await self._chain(path), await read_cluster(self._context))
 
     async def change(self, principal: Principal, path: str, change: PolicyChange) -> PolicyView:
         """Change a policy. Raises the errors of :meth:`preview`."""
@@ -99,10 +105,15 @@ class Policies:
         self._check(principal, change)
         await context.metadata.apply(
             SetDirectory(
-                at=context.now(), principal=principal, path=path, storage=change.storage, unset=change.unset
+                at=context.now(),
+                principal=principal,
+                path=path,
+                storage=change.storage,
+                unset=change.unset,
+                quota=change.quota,
             )
         )
-        return await self.read(path)
+        return await self.read(principal, path)
 
     async def preview(
         self, principal: Principal, path: str, change: PolicyChange, after: str = ""
@@ -118,14 +129,16 @@ class Policies:
         *ancestors, directory = await self._chain(path)
         policy = change.storage.over(msgspec.structs.replace(own_policy(directory), **dict.fromkeys(change.unset)))
         policy.check()
-        changed, cluster = with_policy(directory, policy), await read_cluster(self._context)
-        return _view([*ancestors, changed], cluster), await self._estimate(changed, cluster, after)
+        changed = with_quota(with_policy(directory, policy), changed_quota(own_quota(directory), change.quota))
+        cluster = await read_cluster(self._context)
+        return _view(principal, [*ancestors, changed], cluster), await self._estimate(changed, cluster, after)
 
     def _check(self, principal: Principal, change: PolicyChange) -> None:
         if not principal.is_admin:
-            raise PermissionDenied("only administrators may change a storage policy")
-        require(self._context.metadata, Feature.FORMAT_3, "changing a storage policy")
+            raise PermissionDenied("only administrators may change a policy")
+        require(self._context.metadata, Feature.FORMAT_3, "changing a policy")
         change.storage.check()
+        changed_quota(NO_QUOTA, change.quota)
         if change.storage.s3_after and S3_BACKEND not in self._context.backends:
             raise BadRequest("s3_after needs a bucket, and this node has none; configure the S3 backend first")
 
@@ -189,7 +202,7 @@ def _space(layout: Layout, size: int) -> tuple[int, int]:
     return piece_size * (sum(layout.intact.values()) - in_bucket), piece_size * in_bucket
 
 
-def _view(chain: Sequence[Inode], cluster: Cluster) -> PolicyView:
+def _view(principal: Principal, chain: Sequence[Inode], cluster: Cluster) -> PolicyView:
     policy = policy_of(chain)
     defaults = StoragePolicy(
         min_survive=min(DEFAULT_MIN_SURVIVE, policy.survive or 0), shards_from=DEFAULT_SHARDS_FROM
@@ -200,7 +213,12 @@ def _view(chain: Sequence[Inode], cluster: Cluster) -> PolicyView:
         effective |= {
             name: EffectiveValue(value, directory.path) for name, value in own.items() if value is not None
         }
-    return PolicyView(own_policy(chain[-1]), effective, shortcomings(policy, cluster))
+    quotas = {
+        part[-1].path: quota
+        for part, quota in quotas_along(chain)
+        if permissions.Access.along(principal, part).level_at(part[-1].path) >= Level.READ
+    }
+    return PolicyView(own_policy(chain[-1]), effective, shortcomings(policy, cluster), own_quota(chain[-1]), quotas)
 
 
 def shortcomings(policy: StoragePolicy, cluster: Cluster) -> list[str]:

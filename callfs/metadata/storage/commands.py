@@ -11,10 +11,13 @@ from callfs.model import BlobRef, Inode, Principal
 
 class SetDirectory(Command[Inode], omit_defaults=True, frozen=True, kw_only=True, tag="set_directory"):
     """
-    Change the policy of a directory, which may be the root, and request a walk that updates its files' goals.
+    Change the policy of a directory, which may be the root.
+
+    A new storage policy also requests a walk that updates the goals of the directory's files.
 
     :param storage: the fields of the storage policy to set.
     :param unset: the names of the fields to inherit again.
+    :param quota: the limits of the quota to set, by name. ``None`` removes a limit.
     :raises callfs.errors.PermissionDenied: the principal is not an administrator.
     :raises callfs.errors.FileNotFound: the path does not exist.
     :raises callfs.errors.NotADirectory: the path is a file.
@@ -25,6 +28,7 @@ class SetDirectory(Command[Inode], omit_defaults=True, frozen=True, kw_only=True
     path: str
     storage: StoragePolicy = NO_POLICY
     unset: tuple[str, ...] = ()
+    quota: dict[str, int | None] = {}
 
     since = Feature.FORMAT_3
 

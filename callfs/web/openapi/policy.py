@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from callfs.metadata.quotas import MAX_LIMIT
 from callfs.metadata.storage.policy import MAX_S3_AFTER, MAX_SHARDS_FROM, MAX_SURVIVE
 from callfs.web.openapi.operations import Operation
 from callfs.web.openapi.schemas import Schema, integer, json_body, json_content, object_schema, ref, text
@@ -19,6 +20,12 @@ _STORAGE: dict[str, Schema] = {
         "The age in seconds at which content moves to S3, or 0 for never.", minimum=0, maximum=MAX_S3_AFTER
     ),
 }
+
+_QUOTA: dict[str, Schema] = {
+    "bytes": integer("The maximum total size of the files.", minimum=0, maximum=MAX_LIMIT),
+    "files": integer("The maximum number of files.", minimum=0, maximum=MAX_LIMIT),
+}
+QUOTA_LIMITS: dict[str, Schema] = {name: each | {"type": ["integer", "null"]} for name, each in _QUOTA.items()}
 
 _EFFECTIVE_VALUE = object_schema(
     {
@@ -38,7 +45,13 @@ POLICY_SCHEMAS: dict[str, Schema] = {
                 (),
                 additionalProperties=False,
                 description="null unsets a field, and omitted fields are unchanged.",
-            )
+            ),
+            "quota": object_schema(
+                QUOTA_LIMITS,
+                (),
+                additionalProperties=False,
+                description="null removes a limit, and omitted limits are unchanged.",
+            ),
         },
         (),
         additionalProperties=False,
@@ -47,11 +60,21 @@ POLICY_SCHEMAS: dict[str, Schema] = {
         {
             "path": text(),
             "storage": object_schema(_STORAGE, (), description="The fields that the directory sets itself."),
-            "effective": object_schema({"storage": object_schema(dict.fromkeys(_STORAGE, _EFFECTIVE_VALUE))}),
+            "quota": object_schema(_QUOTA, (), description="The limits that the directory sets itself."),
+            "effective": object_schema(
+                {
+                    "storage": object_schema(dict.fromkeys(_STORAGE, _EFFECTIVE_VALUE)),
+                    "quotas": {
+                        "type": "array",
+                        "description": "The quotas of the directory and of the ancestors that you may read.",
+                        "items": object_schema({"source": text("The directory that sets it."), **QUOTA_LIMITS}),
+                    },
+                }
+            ),
             "warnings": {"type": "array", "items": text("A part of the policy that the cluster is too small for.")},
             "estimate": ref("PolicyEstimate"),
         },
-        ("path", "storage", "effective", "warnings"),
+        ("path", "storage", "quota", "effective", "warnings"),
     ),
     "PolicyEstimate": object_schema(
         {
@@ -79,7 +102,7 @@ POLICY_OPERATIONS: dict[tuple[str, str], Operation] = {
         id="changePolicy",
         tag="directories",
         summary="Change the policy of a directory, for administrators only",
-        description="Existing files follow the new policy in the background.",
+        description="Existing files follow a new storage policy in the background.",
         results={"200": ("The new policy, and with dry_run an estimate.", json_content(ref("Policy")))},
         errors=("400", "403", "404", "409", "413", "504", "507"),
         body=json_body(ref("PolicyChange"), "At most 16 KiB."),

@@ -31,6 +31,7 @@ _PARAMETERS = (
 
 class _Body(msgspec.Struct, frozen=True):
     storage: dict[str, Any] = {}
+    quota: dict[str, int | None] = {}
 
 
 class PolicyResource:
@@ -47,7 +48,9 @@ class PolicyResource:
         """Return the fields that a directory sets, and the values in effect."""
         await self._filesystem.list_page(request.principal, request.path, limit=1)  # requires read permission
         return json_response(
-            request, _describe(request.path, await self._policies.read(request.path)), headers=_NO_STORE
+            request,
+            _describe(request.path, await self._policies.read(request.principal, request.path)),
+            headers=_NO_STORE,
         )
 
     @route(router, "/v1/policy/{path}", methods=("PATCH",), parameters=_PARAMETERS)
@@ -71,8 +74,15 @@ class PolicyResource:
 
 def _parse(body: _Body) -> PolicyChange:
     storage = decode(msgspec.json.encode(body.storage), StoragePolicy)
-    return PolicyChange(storage, tuple(name for name, value in body.storage.items() if value is None))
+    return PolicyChange(storage, tuple(name for name, value in body.storage.items() if value is None), body.quota)
 
 
 def _describe(path: str, view: PolicyView) -> dict[str, Any]:
-    return {"path": path, "storage": view.own, "effective": {"storage": view.effective}, "warnings": view.warnings}
+    quotas = [{"source": source, **msgspec.structs.asdict(quota)} for source, quota in view.quotas.items()]
+    return {
+        "path": path,
+        "storage": view.own,
+        "quota": view.quota,
+        "effective": {"storage": view.effective, "quotas": quotas},
+        "warnings": view.warnings,
+    }

@@ -13,6 +13,7 @@ from callfs.metadata.decisions.effects import ChangeInode, Decision, Effect, Rep
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.placement.index import reindex
 from callfs.metadata.decisions.tree.lookup import existing_inode
+from callfs.metadata.quotas import changed_quota, own_quota, with_quota
 from callfs.metadata.storage.commands import SetDirectory, UpdateGoal
 from callfs.metadata.storage.layout import BUCKET, Layout, placement_at
 from callfs.metadata.storage.policy import StoragePolicy, own_policy, policy_of, with_policy
@@ -40,7 +41,7 @@ _MAX_WALKS_READ = 100
 def set_directory(command: SetDirectory, facts: Facts) -> Decision:
     """Decide :class:`SetDirectory`."""
     if not command.principal.is_admin:
-        raise PermissionDenied("only administrators may change a storage policy")
+        raise PermissionDenied("only administrators may change a policy")
     directory, _ = existing_inode(facts, command.path, command.principal)
     if not directory.is_directory:
         raise NotADirectory(f"{command.path} is a file; a policy belongs to a directory")
@@ -49,9 +50,12 @@ def set_directory(command: SetDirectory, facts: Facts) -> Decision:
     old = own_policy(directory)
     new = command.storage.over(replace(old, **dict.fromkeys(command.unset)))
     new.check()
-    if new == old:
+    changed = with_quota(with_policy(directory, new), changed_quota(own_quota(directory), command.quota))
+    if changed == directory:
         return Decision(directory)
-    changed = replace(with_policy(directory, new), ctime=command.at, generation=directory.generation + 1)
+    changed = replace(changed, ctime=command.at, generation=directory.generation + 1)
+    if new == old:
+        return Decision(changed, (ChangeInode(changed),))
     tiering = restart(TIERING, directory.id, command.at) if new.s3_after else ()
     return Decision(changed, (ChangeInode(changed), *restart(WALKS, directory.id, command.at), *tiering))
 

@@ -1,0 +1,62 @@
+"""The quotas of directories, and the user to whom a file is charged."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from functools import lru_cache
+
+import msgspec
+
+from callfs.errors import BadRequest
+from callfs.metadata.system_attributes import QUOTA, WRITER, with_attribute
+from callfs.model import Inode, Quota
+
+MAX_LIMIT = 2**53 - 1
+"""The largest integer that all JSON parsers represent exactly."""
+
+NO_QUOTA = Quota()
+
+_decode = lru_cache(maxsize=256)(msgspec.json.Decoder(Quota).decode)
+
+
+def changed_quota(quota: Quota, limits: Mapping[str, int | None]) -> Quota:
+    """
+    Return a quota with some limits replaced. ``None`` removes a limit.
+
+    :raises callfs.errors.BadRequest: a limit is unknown or out of range.
+    """
+    for name, limit in limits.items():
+        if name not in Quota.__struct_fields__:
+            raise BadRequest(f"a quota has no limit {name[:64]!r}; use bytes or files")
+        if not 0 <= (limit or 0) <= MAX_LIMIT:
+            raise BadRequest(f"a quota's {name} must be from 0 to {MAX_LIMIT}, or null for no limit")
+    return msgspec.structs.replace(quota, **limits)
+
+
+def own_quota(directory: Inode) -> Quota:
+    """Return the quota that is set on a directory itself."""
+    text = directory.headers.get(QUOTA) if directory.headers else None
+    return NO_QUOTA if text is None else _decode(text)
+
+
+def with_quota(directory: Inode, quota: Quota) -> Inode:
+    """Return the directory with its quota replaced."""
+    return with_attribute(directory, QUOTA, None if quota == NO_QUOTA else msgspec.json.encode(quota).decode())
+
+
+def quotas_along(chain: Sequence[Inode]) -> Iterator[tuple[Sequence[Inode], Quota]]:
+    """Yield each quota in a chain of inodes, topmost first, after the part that ends at its directory."""
+    for length, inode in enumerate(chain, 1):
+        if inode.headers and QUOTA in inode.headers:
+            yield chain[:length], own_quota(inode)
+
+
+def writer_of(file: Inode) -> str | None:
+    """Return the user who wrote a file's content, or ``None`` if it is charged to the owner."""
+    return file.headers.get(WRITER) if file.headers else None
+
+
+def charged_to(file: Inode, user: str) -> Inode:
+    """Return the file with its content charged to ``user``."""
+    writer = None if user == file.owner else user
+    return file if writer == writer_of(file) else with_attribute(file, WRITER, writer)
