@@ -70,9 +70,9 @@ class TestGenerate:
             assert [len(part) for part in parts] == [16, 32]
             assert re.fullmatch(r"[A-Za-z0-9_-]+\.[A-Za-z0-9_-]+", token)
 
-    @pytest.mark.parametrize("expiry", [0, -1, 86_401, 1.5, "abc", True, [], 10**30])
+    @pytest.mark.parametrize("expiry", [0, -1, 31_536_001, 1.5, "abc", True, [], 10**30])
     def test_bad_expiry(self, alice: Client, path: str, expiry: Any) -> None:
-        """An expiry outside 1 to 86,400 seconds is 400."""
+        """An expiry outside 1 second to a year is 400."""
         alice.link(path, expiry).refused(400, "BAD_REQUEST")
 
     @pytest.mark.parametrize("expiry", [1, 86_400])

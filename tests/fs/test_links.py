@@ -122,7 +122,7 @@ class TestIssue(LinkCase):
         """Nothing there, a directory, an expiry that isn't allowed."""
         await self.refused(FileNotFound, self.filesystem.links.issue(ALICE, "/x", 60))
         await self.refused(NotAFile, self.filesystem.links.issue(ALICE, "/", 60))
-        for seconds in (-1, 0, 86_401):
+        for seconds in (-1, 0, 31_536_001):
             await self.refused(BadRequest, self.filesystem.links.issue(ALICE, "/f", seconds))
         for seconds in (1, 86_400):
             await self.filesystem.links.issue(ALICE, "/f", seconds)

@@ -20,21 +20,22 @@ from callfs.metadata.commands import ClaimLink, ConsumeLink, IssueLink, RevokeLi
 from callfs.metadata.decisions.effects import AddLink, ChangeLink, Decision, RemoveLink, UseLink
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.link_uses import count_bytes, count_use, is_overbooked
-from callfs.metadata.decisions.tree.lookup import existing_entry, existing_inode
+from callfs.metadata.decisions.tree.lookup import existing_entry
 from callfs.model import DEFAULT_LINK_TERMS, MAX_LINK_CLAIMS, Claim, Delivery, Link, LinkKind
 
 
 def issue_link(command: IssueLink, facts: Facts) -> Decision:
     """Decide :class:`callfs.metadata.commands.IssueLink`."""
     terms = DEFAULT_LINK_TERMS if isinstance(command.more, msgspec.UnsetType) else command.more
-    inode, _ = existing_inode(facts, command.path, command.principal)
+    access = existing_entry(facts, command.path, command.principal)
+    inode = access.inode
     if inode.id != command.inode_id:
         raise FileNotFound(f"{command.path} has been replaced by a different file")
     if inode.is_directory and terms.kind is LinkKind.FILE:
         raise NotAFile(f"{command.path} is a directory, but this type of link requires a file")
     if not inode.is_directory and terms.kind is not LinkKind.FILE:
         raise NotADirectory(f"{command.path} is a file, but this type of link requires a directory")
-    if not existing_entry(facts, command.path, command.principal).level:
+    if not access.level:
         raise PermissionDenied(f"{command.path} belongs to another user")
     if facts.link(command.token_hash) is not None:
         raise Conflict("this link already exists")

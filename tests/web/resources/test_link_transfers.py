@@ -258,7 +258,7 @@ class TestFolders(TransferCase):
         await self.send("PUT", "/v1/files/d/hidden", b"x", principal=BOB)
         await self.send("PATCH", "/v1/files/d/hidden", {"mode": "0600"}, principal=BOB)
         token = await self.token("/d", kind="download")
-        assert b"d.zip" in (await self.fetch(token, **HTML)).body
+        assert b"Download all as ZIP" in (await self.fetch(token, **HTML)).body
         for taken, status in ((False, 200), (True, 200), (True, 410)):
             answer = await self.fetch(token, taken=taken)
             assert answer.status == status
@@ -365,7 +365,7 @@ class TestOwnLinks(TransferCase):
         """What can't be is refused."""
         path = "/d/a <b>.txt"
         for order in (
-            {"path": path, "max_uses": 0},
+            {"path": path, "max_uses": -1},
             {"path": path, "max_uses": 10_001},
             {"path": path, "password": ""},
             {"path": path, "kind": "x"},

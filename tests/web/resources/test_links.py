@@ -65,7 +65,7 @@ class TestGenerate(LinkCase):
         assert (await self.order({"path": "/../a", "expiry_seconds": 60})).code == "INVALID_PATH"
 
     async def test_orders_that_are_none(self) -> None:
-        """400: no JSON, no path, an expiry outside 1 to 86,400, unknown fields, over 4 KiB."""
+        """400: no JSON, no path, an expiry outside 1 s to a year, unknown fields, over 4 KiB."""
         path = "/docs/ä b.txt"
         for body in (
             b"",
@@ -76,7 +76,7 @@ class TestGenerate(LinkCase):
             {"path": 1, "expiry_seconds": 60},
             {"path": path, "expiry_seconds": 0},
             {"path": path, "expiry_seconds": -1},
-            {"path": path, "expiry_seconds": 86_401},
+            {"path": path, "expiry_seconds": 31_536_001},
             {"path": path, "expiry_seconds": 10**30},
             {"path": path, "expiry_seconds": "60"},
             {"path": path, "expiry_seconds": 1.5},
