@@ -305,6 +305,8 @@ def build(
     authenticator = Authenticator(
         keys,
         wall_clock,
+        users=filesystem.users,
+        clock=reactor,
         limit=limits.auth_failures,
         seconds=reactor.seconds,
         metrics=metrics,

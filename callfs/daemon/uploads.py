@@ -24,5 +24,5 @@ def upload_resources(
     forwarder = PeerRequestForwarder(peer_clients.peers, config.server.file_op_timeout)
     return (
         UploadResource(local, RemoteUploads(filesystem, forwarder)),
-        InternalUploadResource(local, placements.instance_id),
+        InternalUploadResource(local, filesystem.users, placements.instance_id),
     )

@@ -65,6 +65,7 @@ class Users:
         seconds: Callable[[], float] = time.monotonic,
     ) -> None:
         self._configured = {principal.user: principal for principal in principals}
+        self._once_configured = set(self._configured)
         self._metadata = metadata
         self._now = now
         self._seconds = seconds
@@ -90,6 +91,7 @@ class Users:
     def replace(self, principals: Iterable[Principal]) -> set[str]:
         """Replace the users in the configuration after a reload, and return the IDs of those that were removed."""
         before, self._configured = self._configured, {principal.user: principal for principal in principals}
+        self._once_configured.update(self._configured)
         self._clear()
         return before.keys() - self._configured.keys()
 
@@ -115,11 +117,15 @@ class Users:
         return store is not None and is_name(name) and await GROUPS.read(store, name) is not None
 
     async def account_id(self, user: str) -> str | None:
-        """Return what distinguishes a user from earlier ones with that name, or ``None`` if there is no user."""
-        if user in self._configured:
-            return ""
+        """
+        Return what distinguishes a stored user from earlier ones with the same name, or ``None`` if there is none.
+
+        :raises callfs.errors.ServiceUnavailable: this node cannot read accounts yet.
+        """
+        if self._metadata is not None:
+            require(self._metadata, Feature.FORMAT_3, "reading stored users")
         record = await self.record(user)
-        return None if record is None else record.id
+        return None if record is None or record.configured_on is not None else record.id
 
     def cached_principal(self, user: str) -> Principal | None:
         """Return the result of :meth:`resolve` for a user if it is cached, and otherwise ``None``."""
@@ -129,6 +135,10 @@ class Users:
         """Return the result of :meth:`credential` if it is cached, and otherwise ``None``."""
         found = self._credentials.get(key_id) if self._seconds() < self._trusted_until else None
         return None if found is None or found.key.is_expired(self._now()) else found
+
+    def has_seen(self, key_id: str) -> bool:
+        """Return whether a key is in the cache, even if the cache must be validated before it is used."""
+        return key_id in self._credentials
 
     async def resolve(self, user: str, key_id: str | None = None) -> Principal | None:
         """
@@ -170,11 +180,11 @@ class Users:
         """
         Return a principal with the permissions that it has now, at the end of a long request.
 
-        A principal without a stored key is returned unchanged unless the configuration names its user.
+        A principal without a stored key is returned unchanged unless its user is or was in the configuration.
 
-        :raises AuthenticationFailed: the stored key or its user is no longer valid.
+        :raises AuthenticationFailed: the key or its user is no longer valid.
         """
-        if principal.key_id is None and principal.user not in self._configured:
+        if principal.key_id is None and principal.user not in self._once_configured:
             return principal
         current = await self.resolve(principal.user, principal.key_id)
         if current is None:

@@ -22,6 +22,7 @@ _FIELDS = (
     "client_address",
     "request_id",
     "link_of",
+    "key_id",
     "origin_user",
     "origin_request_id",
 )

@@ -49,6 +49,7 @@ class AuditDetails(msgspec.Struct, omit_defaults=True):
     :param source: the origin of a copy to ``path``.
     :param destination: the target of a move or copy of ``path``.
     :param link_of: the user whose link authorized the request.
+    :param key_id: the stored key or session that authenticated the request.
     :param close_code: the WebSocket close code that the server sent, which is the result of an upload.
     """
 
@@ -56,6 +57,7 @@ class AuditDetails(msgspec.Struct, omit_defaults=True):
     source: str | None = None
     destination: str | None = None
     link_of: str | None = None
+    key_id: str | None = None
     close_code: int | None = None
 
 

@@ -6,7 +6,7 @@ Protocols that differ from it in only a few respects subclass it.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Awaitable, Mapping
 
 from msgspec.structs import replace
 
@@ -117,7 +117,7 @@ class RestFrontEnd(FrontEnd):
             if access is Access.INTERNAL:
                 incoming.route = NO_INTERNAL_ROUTE
             if access is not Access.PUBLIC:
-                incoming.user = self.authenticate(incoming, access).user
+                incoming.user = (await self.authenticate(incoming, access)).user
             raise
         entry = route.entry
         incoming.route = entry.pattern
@@ -128,7 +128,7 @@ class RestFrontEnd(FrontEnd):
                 incoming.audit.path = route.target().path
             except BadRequest:
                 pass  # raised again after authentication
-        principal = ANONYMOUS if is_public else self.authenticate(incoming, entry.access)
+        principal = ANONYMOUS if is_public else await self.authenticate(incoming, entry.access)
         incoming.user = principal.user
         request = incoming.request(principal, route.target())
         if request.parameters:
@@ -137,7 +137,7 @@ class RestFrontEnd(FrontEnd):
             incoming.begin_long_poll()
         return await route.call(request)
 
-    def authenticate(self, incoming: Incoming, access: Access) -> Principal:
+    def authenticate(self, incoming: Incoming, access: Access) -> Awaitable[Principal]:
         """Return the sender of a request for a route that is not public."""
         return incoming.site.authenticate(incoming.head, incoming.client_address, incoming.secure, access)
 

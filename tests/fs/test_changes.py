@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.defer import CancelledError, Deferred, succeed
 
 from callfs.errors import CursorExpired, MetadataUnavailable, ServiceUnavailable
 from callfs.fs.changes import feed as feed_module
@@ -27,7 +27,7 @@ class FeedCase(EngineCase):
         self.start = await self.feed.present(ALICE, "/")
 
     def poll(self, path, seconds=60, cursor=None):
-        return Deferred.fromCoroutine(self.feed.poll(lambda: ALICE, path, cursor or self.start, seconds))
+        return Deferred.fromCoroutine(self.feed.poll(lambda: succeed(ALICE), path, cursor or self.start, seconds))
 
     async def paths(self, cursor):
         return [each.path for each in (await self.feed.read(ADMIN, "/", cursor)).events]
@@ -106,7 +106,7 @@ class TestReading(FeedCase):
         self.patch_limit("BATCH_ENTRIES", 2)
         for number in range(5):
             await self.put(f"/{number}")
-        first = await self.feed.poll(lambda: ALICE, "/4", self.start, 60)
+        first = await self.feed.poll(lambda: succeed(ALICE), "/4", self.start, 60)
         assert (first.events, first.cursor.position, first.more) == ([], 4, True)
         assert len((await self.feed.read(ALICE, "/4", first.cursor)).events) == 1
 

@@ -114,10 +114,10 @@ class TestUploads(EngineCase):
     async def test_administrators_list_and_delete(self):
         uploads = self.make_uploads()
         upload = await uploads.create(ALICE, plan(3, "/f"))
-        assert [uploads.unfinished(user) for user in (ALICE, BOB, ADMIN)] == [[upload], [], []]
-        assert uploads.unfinished(ADMIN, of_everyone=True) == [upload]
+        assert [await uploads.unfinished(user) for user in (ALICE, BOB, ADMIN)] == [[upload], [], []]
+        assert await uploads.unfinished(ADMIN, of_everyone=True) == [upload]
         with pytest.raises(PermissionDenied):
-            uploads.unfinished(BOB, of_everyone=True)
+            await uploads.unfinished(BOB, of_everyone=True)
         await self.refused(FileNotFound, uploads.remove(BOB, upload.id))
         await self.refused(FileNotFound, uploads.receive(ADMIN, upload.id, 0, MemoryBody(b"abc")))
         await uploads.remove(ADMIN, upload.id)
@@ -227,7 +227,7 @@ class TestUploads(EngineCase):
         part = await uploads.create(ALICE, plan(3))
         await uploads.receive(ALICE, part.id, 0, MemoryBody(b"abc"))
         with pytest.raises(BadRequest):
-            uploads.part(BOB, part.id)
+            await uploads.part(BOB, part.id)
 
     async def test_lock_token_of_another_user_is_refused_before_any_data(self):
         uploads = self.make_uploads()

@@ -59,7 +59,7 @@ def routes_of(site: CallFSSite) -> tuple[RouteEntry, ...]:
     return site._context.application.table
 
 
-def authenticate(head: RequestHead, client_address: str, secure: bool, access: Access) -> Principal:
+async def authenticate(head: RequestHead, client_address: str, secure: bool, access: Access) -> Principal:
     """Two keys: ``user`` and ``internal``."""
     authorization = head.headers.get("authorization")
     allowed = {Access.USER: ("Bearer user",), Access.INTERNAL: ("Bearer internal",)}[access]

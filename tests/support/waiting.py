@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
-from typing import TypeVar
+from collections.abc import Callable, Coroutine
+from typing import Any, TypeVar, cast
 
 from tests.support.stopwatch import seconds_since
 
@@ -54,3 +54,13 @@ def stays(probe: Callable[[], bool], *, for_seconds: float = 0.5) -> bool:
 def pace(seconds: float) -> None:
     """Let time pass where time itself is what is tested: a slow peer between two of its bytes."""
     time.sleep(seconds)
+
+
+def completed(work: Coroutine[Any, Any, T]) -> T:
+    """Return the result of a coroutine that must finish without waiting."""
+    try:
+        work.send(None)
+    except StopIteration as stop:
+        return cast(T, stop.value)
+    work.close()
+    raise AssertionError("the coroutine had to wait")

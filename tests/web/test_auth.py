@@ -11,6 +11,7 @@ from callfs.web.access.browser_session import cookie_name
 from callfs.web.access.rate_limit import RateLimiter
 from callfs.web.http.request_head import RequestHead
 from callfs.web.routing import Access
+from tests.support.waiting import completed
 
 SECRET = "internal-secret-of-the-peers"
 PEPPER = b"p" * 32
@@ -33,7 +34,7 @@ def keys() -> ApiKeys:
 
 def whose(authorization: str | None, access: Access = Access.USER, known: ApiKeys | None = None) -> Principal:
     """Who sends this header."""
-    return Authenticator(known or keys()).authenticate(authorization, access)
+    return completed(Authenticator(known or keys()).authenticate(authorization, access))
 
 
 class TestUsers:
@@ -148,7 +149,7 @@ class TestWrongKeys:
         headers = {} if authorization is None else {"authorization": authorization}
         head = RequestHead(method="GET", path="/", query="", host="x", headers=headers, body_length=0)
         try:
-            return self.authenticator.authenticate_request(head, "192.0.2.1", False, access).user
+            return completed(self.authenticator.authenticate_request(head, "192.0.2.1", False, access)).user
         except CallFSError as error:
             return error.code
 
@@ -176,9 +177,9 @@ class TestCookies:
     def authenticate(self, method, access):
         known = keys()
         known.replace({"alice": ["key"]}, session_secrets=[b"secret"])
-        headers = {"cookie": f"{cookie_name('x', True)}={known.sessions.cookie('alice', 'key', 0)}"}
+        headers = {"cookie": f"{cookie_name('x', True)}={known.sessions.cookie(Principal('alice'), 'key', 0)}"}
         head = RequestHead(method=method, path="/v1/files/a", query="", host="x", headers=headers, body_length=0)
-        return Authenticator(known, now=lambda: 0).authenticate_request(head, "192.0.2.1", True, access)
+        return completed(Authenticator(known, now=lambda: 0).authenticate_request(head, "192.0.2.1", True, access))
 
     def test_reads_with_the_role_of_its_user(self):
         assert self.authenticate("GET", Access.USER) == Principal("alice", is_admin=False)

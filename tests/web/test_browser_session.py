@@ -29,7 +29,7 @@ def sessions(*secrets: bytes, keys: list[tuple[Principal, str]] = KEYS) -> Brows
 
 def test_every_node_knows_it_until_its_end() -> None:
     """Another node with the same secret finds the same user, for twelve hours."""
-    cookie = sessions(b"one").cookie("alice", "alice-2", NOW)
+    cookie = sessions(b"one").cookie(ALICE, "alice-2", NOW)
     other = sessions(b"two", b"one")
     assert other.principal(f"a=b; name={cookie}; c", "name", NOW) == ALICE
     assert other.principal(f"name={cookie}", "name", END - 1_000_000) == ALICE
@@ -39,7 +39,7 @@ def test_every_node_knows_it_until_its_end() -> None:
 
 def test_ends_with_the_key() -> None:
     """When the key or the secret is taken back, the cookie is none any more."""
-    cookie = f"name={sessions(b'one').cookie('alice', 'alice-2', NOW)}"
+    cookie = f"name={sessions(b'one').cookie(ALICE, 'alice-2', NOW)}"
     assert sessions(b"one", keys=[KEYS[0], KEYS[2]]).principal(cookie, "name", NOW) is None
     assert sessions(b"two").principal(cookie, "name", NOW) is None
     assert sessions(b"one", keys=[(Principal("alice", is_admin=True), "alice-2")]).principal(cookie, "name", NOW)
@@ -47,7 +47,7 @@ def test_ends_with_the_key() -> None:
 
 def test_who_has_no_key_has_none() -> None:
     """Another node, which comes with the internal secret, gets no cookie."""
-    assert sessions(b"one").cookie("internal-proxy", "secret", NOW) is None
+    assert sessions(b"one").cookie(Principal("internal-proxy"), "secret", NOW) is None
 
 
 @pytest.mark.parametrize("value", ["", ".", "..", "a.b.c", "YWxpY2U.99999999999.", "YWxpY2U..x", "ä.1.2", "=.1.2"])

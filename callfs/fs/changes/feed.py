@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 
 from twisted.internet.interfaces import IReactorTime
@@ -86,7 +86,7 @@ class ChangeFeed:
 
     async def poll(
         self,
-        principal: Callable[[], Principal],
+        principal: Callable[[], Awaitable[Principal]],
         path: str,
         cursor: Cursor,
         seconds: float,
@@ -99,7 +99,7 @@ class ChangeFeed:
         """
         deadline = self._clock.seconds() + seconds
         while True:
-            page = await self.read(principal(), path, cursor, limit)
+            page = await self.read(await principal(), path, cursor, limit)
             remaining = deadline - self._clock.seconds()
             if page.events or page.more or remaining <= 0 or self._tail.is_stopped:
                 return page

@@ -213,7 +213,10 @@ async def _write(
                 raise
             failed = error
     upload, chain, existing = await check(context, principal, path, upload)
-    write = _Write(context, path, upload, factory(context, principal, path, upload, content_id))
+    command = factory(context, principal, path, upload, content_id)
+    if not isinstance(upload.body, bytes):
+        upload, command = _reauthorized(context, principal, upload, command)
+    write = _Write(context, path, upload, command)
     # A conflict is never final, because the file may since have been relocated to the guessed location.
     is_final = failed is not None and not isinstance(failed, Conflict)
     if is_inline and may_be_inline(context, upload, existing):
@@ -224,6 +227,20 @@ async def _write(
     if failed is not None and is_final and not is_inline and _is_only_here(context, plan):
         raise failed
     return await write.store(plan)
+
+
+def _reauthorized(
+    context: FileContext, principal: Principal, upload: Upload, command: Callable[[BlobRef], PublishCommand]
+) -> tuple[Upload, Callable[[BlobRef], PublishCommand]]:
+    """Return an upload and its command factory, which use the principal as it is when the body has arrived."""
+
+    async def body() -> AsyncIterator[bytes]:
+        nonlocal principal
+        async for chunk in upload.chunks():
+            yield chunk
+        principal = await context.users.current(principal)
+
+    return replace(upload, body=body()), lambda blob: replace(command(blob), principal=principal)
 
 
 def _is_only_here(context: FileContext, plan: BlobPlan) -> bool:

@@ -67,7 +67,7 @@ async def _concatenate(
 
 async def _read_part(uploads: UnfinishedUploads, principal: Principal, part: Part) -> AsyncIterator[bytes]:
     if not part.blob_id:
-        async for chunk in iter_chunks(uploads.part(principal, part.id)):
+        async for chunk in iter_chunks(await uploads.part(principal, part.id)):
             yield chunk
         return
     reader = await (await uploads.context.peers.blobs(part.instance_id)).open(part.blob_id)

@@ -6,7 +6,8 @@ import msgspec
 
 from callfs.errors import BadRequest, PayloadTooLarge
 from callfs.fs.types import Coding, ExpectedDigest
-from callfs.model import NO_PRECONDITIONS, Preconditions
+from callfs.model import NO_PRECONDITIONS, Level, Preconditions, Principal
+from callfs.paths import ROOT, is_within
 
 PARTIAL = "partial"
 
@@ -16,6 +17,8 @@ class UploadPlan(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     The parameters that a client specified when it created an upload.
 
     :param user: the user who created the upload. No other user can append to it.
+    :param account: the :meth:`~callfs.fs.users.Users.account_id` of that user, if it is a stored user.
+    :param key_id: the stored key that created the upload.
     :param length: the total size in bytes, or the maximum size if ``deferred`` is true.
     :param deferred: whether the client has yet to declare the length.
     :param path: the path of the new file, or empty for a part that will be concatenated with others.
@@ -34,6 +37,8 @@ class UploadPlan(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     length: int
     path: str
     content_id: str
+    account: str | None = None
+    key_id: str | None = None
     deferred: bool = False
     mtime: int | None = None
     said: str = ""
@@ -50,6 +55,19 @@ class UploadPlan(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     def is_part(self) -> bool:
         """Whether this is a part for concatenation, which does not become a file on its own."""
         return not self.path
+
+    def is_open_to(self, principal: Principal, account: str | None) -> bool:
+        """
+        Return whether a principal may see, continue and delete the upload.
+
+        A limited key may use its own uploads, and those of its user's other keys only where it may write.
+
+        :param account: the principal's :attr:`account`.
+        """
+        if (self.user, self.account) != (principal.user, account):
+            return False
+        may_write = principal.level >= Level.WRITE and is_within(self.path or ROOT, principal.scope)
+        return may_write or (principal.key_id is not None and self.key_id == principal.key_id)
 
 
 def with_length(plan: UploadPlan, length: int, offset: int) -> UploadPlan:

@@ -18,6 +18,7 @@ from twisted.logger import Logger
 
 from callfs.backends.interfaces import IPartialUpload, IPartialUploadStore
 from callfs.errors import (
+    AuthenticationFailed,
     BadRequest,
     CallFSError,
     Conflict,
@@ -45,7 +46,7 @@ from callfs.fs.uploads.plan import Progress, StoredFile, UploadPlan, with_length
 from callfs.fs.uploads.publish import check_upload, publish_upload
 from callfs.fs.uploads.takeover_lock import TAKEOVER_TIMEOUT_SECONDS, TakeoverLock
 from callfs.ids import new_blob_id
-from callfs.model import Principal
+from callfs.model import Level, Principal
 from callfs.runtime.deferreds import Signal, returns_deferred, with_timeout
 from callfs.runtime.periodic_job import PeriodicJob
 
@@ -148,7 +149,7 @@ class UnfinishedUploads:
         upload = self._open.get(upload_id)
         return None if upload is None or (if_complete and not upload.is_complete) else upload.plan.path or None
 
-    def unfinished(self, principal: Principal, of_everyone: bool = False) -> list[Progress]:
+    async def unfinished(self, principal: Principal, of_everyone: bool = False) -> list[Progress]:
         """
         Return the principal's unfinished uploads, oldest first, without interrupting them.
 
@@ -156,8 +157,9 @@ class UnfinishedUploads:
         """
         if of_everyone and not principal.is_admin:
             raise PermissionDenied("only administrators can list the uploads of all users")
+        account = await self._account(principal)
         uploads = (upload for _, upload in sorted(self._open.items()))
-        return [self._progress(upload) for upload in uploads if of_everyone or upload.plan.user == principal.user]
+        return [self._progress(each) for each in uploads if of_everyone or each.plan.is_open_to(principal, account)]
 
     async def create(self, principal: Principal, plan: UploadPlan) -> Progress:
         """
@@ -170,6 +172,9 @@ class UnfinishedUploads:
         """
         if self._contents is None:
             raise FileNotFound("this node has no disk for resumable uploads; PUT the whole file instead")
+        if plan.is_part and principal.level < Level.APPEND:
+            raise PermissionDenied("this key can only read")
+        plan = msgspec.structs.replace(plan, account=await self._account(principal), key_id=principal.key_id)
         if not plan.is_part:
             try:
                 plan = await check_upload(self.context, principal, plan)
@@ -201,10 +206,9 @@ class UnfinishedUploads:
         :raises callfs.errors.FileNotFound: the upload does not exist.
         :raises callfs.errors.ResourceLocked: the progress cannot be determined at the moment.
         """
-        upload = self._open.get(upload_id)
+        upload = await self._find(principal, upload_id)
         if upload is None:
             return await self._finished_progress(principal, upload_id)
-        _check_user(principal, upload.plan)
 
         async def query() -> Progress:
             await upload.content.checkpoint()
@@ -244,13 +248,12 @@ class UnfinishedUploads:
         :raises callfs.errors.PayloadTooLarge: the body is longer than the rest of the upload.
         :raises callfs.errors.CallFSError: the completed file was rejected.
         """
-        upload = self._open.get(upload_id)
+        upload = await self._find(principal, upload_id)
         if upload is None:
             finished = await self._finished_progress(principal, upload_id)
             if offset != finished.offset:
                 raise offset_mismatch(finished.offset)
             return finished
-        _check_user(principal, upload.plan)
 
         async def add() -> Progress:
             stored_bytes = await upload.content.checkpoint()
@@ -276,13 +279,23 @@ class UnfinishedUploads:
         :raises callfs.errors.FileNotFound: the upload does not exist.
         :raises callfs.errors.ResourceLocked: the upload is being published.
         """
-        upload = self._open.get(upload_id)
+        upload = self._open.get(upload_id) if principal.is_admin else await self._find(principal, upload_id)
         if upload is None:
             await self._finished_progress(principal, upload_id)
             return
-        if not principal.is_admin:
-            _check_user(principal, upload.plan)
         await self._terminate(upload)
+
+    async def _account(self, principal: Principal) -> str | None:
+        """Return the :attr:`UploadPlan.account` of the principal's uploads."""
+        return None if principal.key_id is None else await self.context.users.account_id(principal.user)
+
+    async def _find(self, principal: Principal, upload_id: str) -> _Upload | None:
+        """Return an unfinished upload. One that the principal may not use is reported as not found."""
+        account = await self._account(principal)
+        upload = self._open.get(upload_id)
+        if upload is not None and not upload.plan.is_open_to(principal, account):
+            raise upload_not_found()
+        return upload
 
     async def _terminate(self, upload: _Upload) -> None:
         async def end() -> None:
@@ -294,14 +307,15 @@ class UnfinishedUploads:
 
     # Methods used for concatenation.
 
-    def part(self, principal: Principal, upload_id: str) -> IPartialUpload:
+    async def part(self, principal: Principal, upload_id: str) -> IPartialUpload:
         """
         Return the content of a finished part.
 
         :raises callfs.errors.BadRequest: the part does not exist or is unfinished.
         """
+        account = await self._account(principal)
         upload = self._open.get(upload_id)
-        if upload is None or upload.plan.user != principal.user or not upload.plan.is_part:
+        if upload is None or not upload.plan.is_open_to(principal, account) or not upload.plan.is_part:
             raise BadRequest("the part does not exist or has expired")
         if not upload.is_complete:
             raise BadRequest(f"a part isn't finished: it is at byte {upload.content.size}")
@@ -314,7 +328,7 @@ class UnfinishedUploads:
         :raises callfs.errors.PeerUnavailable: this node's disk does not support that.
         """
         blob_id = new_blob_id(self.context.now(), self.context.token_bytes)
-        committed = await self.part(principal, upload_id).as_blob(blob_id)
+        committed = await (await self.part(principal, upload_id)).as_blob(blob_id)
         if committed is None:
             raise PeerUnavailable("a part cannot be transferred to another node")
         return blob_id, committed.size
@@ -380,7 +394,8 @@ class UnfinishedUploads:
         if result is None:
             raise upload_not_found()
         stored = msgspec.json.decode(result, type=StoredFile)
-        _check_user(principal, stored.plan)
+        if not stored.plan.is_open_to(principal, await self._account(principal)):
+            raise upload_not_found()
         return Progress(
             id=upload_id,
             plan=stored.plan,
@@ -404,11 +419,14 @@ class UnfinishedUploads:
     async def _publish(self, principal: Principal, upload: _Upload) -> None:
         """Publish an upload. This never fails, because the result or error is stored on the upload."""
         try:
+            principal = await self.context.users.current(principal)
             if not await self._was_replaced(upload):
                 await publish_upload(self.context, principal, upload.plan, upload.content)
             stored = StoredFile(plan=upload.plan, etag=f'"{upload.plan.content_id}"')
             await self._store_result(upload, stored)
             upload.stored = stored
+        except AuthenticationFailed as error:
+            upload.error = error  # another key of the user can finish the upload
         except _TRANSIENT_ERRORS as error:
             upload.error = error
             if not isinstance(error, OutcomeUnknown | InternalError):
@@ -461,7 +479,7 @@ class UnfinishedUploads:
         assert self._contents is not None
         now = self.context.now()
         for upload in list(self._open.values()):
-            if self.context.users.get(upload.plan.user) is None:
+            if await self._is_orphaned(upload.plan):
                 with suppress(ResourceLocked):  # the next run tries again
                     await self._terminate(upload)
                     _log.info(
@@ -477,6 +495,15 @@ class UnfinishedUploads:
                 await self._delete(upload)
         await self._contents.purge_results(now - microseconds(_RESULT_RETENTION_SECONDS))
 
+    async def _is_orphaned(self, plan: UploadPlan) -> bool:
+        """Return whether an upload's user is known to have been removed."""
+        if plan.account is None:
+            return self.context.users.configured(plan.user) is None
+        try:
+            return await self.context.users.account_id(plan.user) != plan.account
+        except RetryableError:
+            return False
+
     def _on_expiry_failure(self, error: Exception) -> None:
         self.context.metrics.error("uploads", type(error).__name__)
         _log.failure("expired uploads could not be removed", event="uploads_not_cleared")
@@ -485,8 +512,3 @@ class UnfinishedUploads:
 def _cancel_idle_timer(upload: _Upload) -> None:
     if upload.idle_timer is not None and upload.idle_timer.active():
         upload.idle_timer.cancel()
-
-
-def _check_user(principal: Principal, plan: UploadPlan) -> None:
-    if plan.user != principal.user:
-        raise upload_not_found()

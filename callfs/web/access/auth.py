@@ -1,23 +1,31 @@
 """
 Authentication: mapping bearer tokens and other credentials to principals.
 
-Keys are stored in one dictionary as BLAKE2b digests, keyed with a random per-process pepper. A lookup takes
-constant time regardless of the number of keys, and its timing leaks nothing. The timing depends only on the digest
-of the submitted key, which a client can neither choose nor compute without the pepper, so a nearly correct guess
-behaves like any other.
+The keys in the configuration are held in one dictionary as BLAKE2b digests, keyed with a random per-process pepper.
+A lookup takes constant time regardless of the number of keys, and its timing leaks nothing. The timing depends only
+on the digest of the submitted key, which a client can neither choose nor compute without the pepper, so a nearly
+correct guess behaves like any other.
+
+A stored key is found by the ID that it contains, through the cache in :mod:`callfs.fs.users`.
 """
 
 from __future__ import annotations
 
 import base64
 import hashlib
+import hmac
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Protocol
 
+from twisted.internet.interfaces import IReactorTime
+
 from callfs.errors import AuthenticationFailed, RateLimited
+from callfs.fs.accounts.records import digest_of, key_id_of
+from callfs.fs.users import Users
 from callfs.model import INTERNAL_USER, ROOT_USER, Principal
-from callfs.web.access.browser_session import BrowserSessions, cookie_name, may_read_by_cookie
+from callfs.web.access.browser_session import BrowserSessions, cookie_name, may_read_by_cookie, stored_key_cookie
+from callfs.web.access.key_lookups import KeyLookups
 from callfs.web.access.rate_limit import RateLimiter
 from callfs.web.http.request_head import RequestHead
 from callfs.web.routing import Access
@@ -28,6 +36,7 @@ INTERNAL = Principal(INTERNAL_USER, is_admin=True)
 PEPPER_BYTES = 32
 
 _AUTHORIZATION_HINT = "send the header Authorization: Bearer <api key>"
+_ROUTES_WITHOUT_METADATA = ("/metrics", "/v1/whoami", "/v1/session", "/v1/openapi.json")
 
 _BASIC = re.compile(r"basic[ \t]+([A-Za-z0-9+/=]*)", re.IGNORECASE | re.ASCII)
 _BEARER = re.compile(r"bearer[ \t]+(.+)", re.IGNORECASE | re.ASCII | re.DOTALL)
@@ -109,6 +118,8 @@ class Authenticator:
 
     :param keys: the accepted keys, updated in place when the configuration is reloaded.
     :param now: returns the current wall-clock timestamp.
+    :param users: the accounts in the metadata store. Without them, only ``keys`` are accepted.
+    :param clock: the clock that delays lookups of unknown keys.
     :param limit: the rate limit on invalid keys, per client address.
     :param seconds: a monotonic clock for the rate limit.
     """
@@ -118,17 +129,21 @@ class Authenticator:
         keys: ApiKeys,
         now: Callable[[], int] = lambda: 0,
         *,
+        users: Users | None = None,
+        clock: IReactorTime | None = None,
         limit: RateLimiter | None = None,
         seconds: Callable[[], float] = lambda: 0.0,
         metrics: FailureMetrics | None = None,
     ) -> None:
         self._keys = keys
         self._now = now
+        self._users = users or Users()
+        self._lookups = KeyLookups(self._users, clock)
         self._limit = limit
         self._seconds = seconds
         self._metrics = metrics
 
-    def authenticate_request(
+    async def authenticate_request(
         self, head: RequestHead, client_address: str, secure: bool, access: Access
     ) -> Principal:
         """
@@ -147,25 +162,28 @@ class Authenticator:
             name = cookie_name(head.host, secure)
             reader = self._keys.sessions.principal(head.headers["cookie"], name, self._now())
             if reader is not None:
+                return await self._with_account(reader)
+            reader = await self._stored_reader(head.headers["cookie"], name, client_address)
+            if reader is not None:
                 return reader
         authorization = head.headers.get("authorization")
         try:
-            return self.authenticate(authorization, access)
+            return await self.authenticate(authorization, access, client_address, head)
         except AuthenticationFailed:
             if authorization is not None and has_key(authorization):
                 self._count_failure(client_address, access)
             raise
 
-    def verify_key(self, user: str, key: str, client_address: str) -> Principal | None:
+    async def verify_key(self, user: str, key: str, client_address: str) -> Principal | None:
         """
         Return the owner of a key that was sent with a user ID, or ``None`` if either is wrong.
 
         :param user: the user ID, or empty to accept any.
         :raises RateLimited: see :meth:`authenticate_request`.
         """
-        principal = self._keys.principal(key)
+        principal = self._keys.principal(key) or await self._stored_principal(key, client_address)
         if principal is not None and user in ("", principal.user):
-            return principal
+            return principal if principal.key_id else await self._with_account(principal)
         if key:
             self._count_failure(client_address, Access.USER)
         return None
@@ -178,18 +196,23 @@ class Authenticator:
             return
         wait_seconds = self._limit.take(client_address, self._seconds())
         if wait_seconds:
+            self._lookups.suspect(client_address)
             raise RateLimited(
                 "too many invalid API keys from this address; try again later", retry_after_seconds=wait_seconds
             )
 
-    def authenticate(self, authorization: str | None, access: Access) -> Principal:
+    async def authenticate(
+        self, authorization: str | None, access: Access, client_address: str = "", head: RequestHead | None = None
+    ) -> Principal:
         """
         Return the principal identified by an ``Authorization`` header.
 
         :param authorization: the header value, or ``None`` if the header is absent.
         :param access: the route's access level. The header is ignored on public routes.
+        :param head: the request, if it may be one that must work without the metadata store.
         :raises AuthenticationFailed: the credentials are missing, malformed, empty or unknown. The message
             describes the problem with the header but reveals nothing about any key.
+        :raises callfs.errors.MetadataUnavailable: the account cannot be read at the moment.
         """
         if access is Access.PUBLIC:
             return ANONYMOUS
@@ -200,9 +223,47 @@ class Authenticator:
             raise AuthenticationFailed(_describe_malformed(authorization))
         internal = access is Access.INTERNAL
         principal = self._keys.internal_principal(token) if internal else self._keys.principal(token)
+        if principal is not None:
+            return self._users.cached_principal(principal.user) or await self._with_account(principal, head)
+        principal = None if internal else await self._stored_principal(token, client_address)
         if principal is None:
             raise AuthenticationFailed("the credentials aren't valid")
         return principal
+
+    async def _with_account(self, principal: Principal, head: RequestHead | None = None) -> Principal:
+        """Return a user in the configuration with their groups and quota, unless the request needs neither."""
+        if principal is INTERNAL or (head is not None and _works_without_metadata(head)):
+            return principal
+        return await self._users.resolve(principal.user) or principal
+
+    async def _stored_principal(self, token: str, client_address: str) -> Principal | None:
+        key_id = key_id_of(token)
+        if key_id is None:
+            return None
+        credential = self._users.cached_credential(key_id) or await self._lookups.find(key_id, client_address)
+        if credential is not None:
+            digest = digest_of(token)
+            for stored in credential.key.digests:
+                if hmac.compare_digest(digest, stored):
+                    return credential.principal
+        return None
+
+    async def _stored_reader(self, cookies: str, name: str, client_address: str) -> Principal | None:
+        """Return the principal of a cookie that was issued for a stored key."""
+        cookie = stored_key_cookie(cookies, name, self._now())
+        if cookie is None:
+            return None
+        key_id = cookie.key_id
+        credential = self._users.cached_credential(key_id) or await self._lookups.find(key_id, client_address)
+        if credential is not None and self._keys.sessions.is_signed(cookie, credential.key.digests):
+            return credential.principal
+        self._count_failure(client_address, Access.USER)
+        return None
+
+
+def _works_without_metadata(head: RequestHead) -> bool:
+    """Return whether a request is served during a metadata outage. An upload reads the account when it commits."""
+    return head.path in _ROUTES_WITHOUT_METADATA or (head.path.startswith("/v1/uploads") and head.method != "POST")
 
 
 def has_key(authorization: str) -> bool:

@@ -4,6 +4,8 @@ The session cookie that lets a browser load files directly, such as images, vide
 The cookie holds the user ID, an expiry time, and a signature derived in part from the user's API key. Any node can
 therefore verify it, and revoking the key invalidates it. The cookie authorizes only file reads, and only from pages
 of the same site.
+
+For a stored key, the cookie holds the key's ID instead of the user's, so that the key's limits apply.
 """
 
 from __future__ import annotations
@@ -12,8 +14,11 @@ import base64
 import binascii
 import hashlib
 import hmac
-from collections.abc import Iterable, Mapping
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from typing import NamedTuple
 
+from callfs.fs.accounts.records import KEY_ID_PATTERN, digest_of
 from callfs.model import Principal
 from callfs.web.http.request_head import RequestHead, tokens
 
@@ -21,6 +26,31 @@ LIFETIME_SECONDS = 12 * 3600
 _SECOND = 1_000_000
 _FILES_PATH = "/v1/files"
 _ALLOWED_FETCH_SITES = (None, "same-origin", "none")
+_STORED_KEY_COOKIE = re.compile(rf"(~({KEY_ID_PATTERN})\.([0-9]{{1,12}}))\.([A-Za-z0-9_-]{{43}})")
+
+
+class StoredKeyCookie(NamedTuple):
+    """An unexpired cookie for a stored key, whose signature has not been checked."""
+
+    key_id: str
+    content: str
+    signature: str
+
+
+def stored_key_cookie(cookies: str, name: str, now: int) -> StoredKeyCookie | None:
+    """Return the cookie for a stored key in a ``Cookie`` header, if there is one."""
+    for value in _values(cookies, name):
+        match = _STORED_KEY_COOKIE.fullmatch(value)
+        if match is not None and now // _SECOND < int(match[3]):
+            return StoredKeyCookie(match[2], match[1], match[4])
+    return None
+
+
+def _values(cookies: str, name: str) -> Iterator[str]:
+    for cookie in cookies.split(";"):
+        key, _, value = cookie.strip(" \t").partition("=")
+        if key == name:
+            yield value
 
 
 def cookie_name(host: str, secure: bool) -> str:
@@ -70,7 +100,7 @@ class BrowserSessions:
             )
         self._signing_keys = signing
 
-    def cookie(self, user: str, key: str, now: int) -> str | None:
+    def cookie(self, principal: Principal, key: str, now: int) -> str | None:
         """
         Return a new cookie value.
 
@@ -78,24 +108,34 @@ class BrowserSessions:
         :param now: the current timestamp.
         :return: ``None`` for a user who cannot have a session, such as a peer node.
         """
-        if user not in self._signing_keys or not self._secrets:
+        if not self._secrets:
             return None
-        content = f"{_base64url(user.encode())}.{now // _SECOND + LIFETIME_SECONDS}"
+        if principal.key_id is not None:
+            subject, key = f"~{principal.key_id}", digest_of(key).hex()
+        elif principal.user in self._signing_keys:
+            subject = _base64url(principal.user.encode())
+        else:
+            return None
+        content = f"{subject}.{now // _SECOND + LIFETIME_SECONDS}"
         return f"{content}.{_signature(_derive_signing_key(self._secrets[0], key), content)}"
 
     def principal(self, cookies: str, name: str, now: int) -> Principal | None:
         """
-        Return the principal of the session cookie in a ``Cookie`` header.
+        Return the user in the configuration whose session cookie is in a ``Cookie`` header.
 
         :param cookies: the header value.
         :param name: the cookie name, from :func:`cookie_name`.
         :return: ``None`` if there is no valid cookie.
         """
-        for cookie in cookies.split(";"):
-            key, _, value = cookie.strip(" \t").partition("=")
-            if key == name and (found := self._verify(value, now)) is not None:
+        for value in _values(cookies, name):
+            if (found := self._verify(value, now)) is not None:
                 return found
         return None
+
+    def is_signed(self, cookie: StoredKeyCookie, digests: Iterable[bytes]) -> bool:
+        """Return whether a cookie was issued for a stored key that has one of these digests."""
+        keys = [_derive_signing_key(secret, digest.hex()) for digest in digests for secret in self._secrets]
+        return any(hmac.compare_digest(_signature(key, cookie.content), cookie.signature) for key in keys)
 
     def _verify(self, value: str, now: int) -> Principal | None:
         content, _, signature = value.rpartition(".")

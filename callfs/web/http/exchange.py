@@ -193,6 +193,7 @@ class Exchange:
         """See :class:`callfs.web.http.front_end.Incoming`."""
         head = self.head
         self._trace(principal)
+        self.audit.key_id = principal.key_id
         return Request(
             method=head.method,
             path=target.path,

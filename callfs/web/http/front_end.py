@@ -8,7 +8,7 @@ streams bodies, cancels work and writes the access log, and knows nothing about 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -22,7 +22,7 @@ from callfs.web.http.request_head import RequestHead
 from callfs.web.messages import AuditDetails, Body, Request, Response
 from callfs.web.routing import Access, RouteEntry
 
-Authenticate = Callable[[RequestHead, str, bool, Access], Principal]
+Authenticate = Callable[[RequestHead, str, bool, Access], Awaitable[Principal]]
 """
 A function that returns the principal for a request head, client address, TLS flag and required access level. It
 raises :class:`callfs.errors.CallFSError` on failure.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 
 from klein import Klein
 
@@ -47,7 +47,7 @@ class ChangeResource:
 
     router = Klein()
 
-    def __init__(self, feed: ChangeFeed, authenticate: Callable[[str | None], Principal]) -> None:
+    def __init__(self, feed: ChangeFeed, authenticate: Callable[[str | None], Awaitable[Principal]]) -> None:
         self._feed = feed
         self._authenticate = authenticate
 

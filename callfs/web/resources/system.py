@@ -9,6 +9,8 @@ import msgspec
 from klein import Klein
 from twisted.internet.defer import Deferred
 
+from callfs.errors import PermissionDenied
+from callfs.paths import ROOT
 from callfs.web.messages import Request, Response
 from callfs.web.openapi.document import document
 from callfs.web.resources.responses import json_response, small_response
@@ -64,6 +66,8 @@ class MetricsResource:
     @route(router, "/metrics", methods=("GET", "HEAD"))
     async def metrics(self, request: Request) -> Response:
         """Return all metrics in the Prometheus text format."""
+        if request.principal.scope != ROOT:
+            raise PermissionDenied("a key that is limited to a path cannot read the metrics")
         return await _exposition(request, self._render)
 
 

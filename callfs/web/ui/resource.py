@@ -77,7 +77,7 @@ class SessionResource:
     async def begin(self, request: Request) -> Response:
         """Set a cookie that grants read access to files as the API key's user for 12 hours."""
         key = bearer_token(request.header("authorization") or "") or ""
-        cookie = self._sessions.cookie(request.principal.user, key, self._now())
+        cookie = self._sessions.cookie(request.principal, key, self._now())
         if cookie is None:
             raise PermissionDenied("sessions are only available to users with an API key")
         return Response(status=204, headers=session_headers(request.host, request.secure, self._base_path, cookie))

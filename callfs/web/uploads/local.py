@@ -71,7 +71,7 @@ class LocalUploads:
         """Return whether the last segment of an upload's URL names this node."""
         return upload.partition(".")[2] == self._placements.instance_id
 
-    def describe(self, principal: Principal, of_everyone: bool) -> list[dict[str, object]]:
+    async def describe(self, principal: Principal, of_everyone: bool) -> list[dict[str, object]]:
         """Return the JSON entries of the unfinished uploads."""
         return [
             {
@@ -82,7 +82,7 @@ class LocalUploads:
                 "length": None if progress.plan.deferred else progress.plan.length,
                 "expires": rfc3339(progress.expires_at),
             }
-            for progress in self._uploads.unfinished(principal, of_everyone)
+            for progress in await self._uploads.unfinished(principal, of_everyone)
         ]
 
     async def create(self, request: Request, remote: RemoteParts) -> Response:
@@ -206,7 +206,8 @@ class LocalUploads:
 
     async def _is_final(self, request: Request, upload_id: str) -> bool:
         """Return whether an upload is a concatenation, without interrupting a request that appends to it."""
-        found = next((each for each in self._uploads.unfinished(request.principal) if each.id == upload_id), None)
+        unfinished = await self._uploads.unfinished(request.principal)
+        found = next((each for each in unfinished if each.id == upload_id), None)
         progress = found or await self._uploads.progress(request.principal, upload_id)
         return progress.plan.concat.startswith("final;")
 

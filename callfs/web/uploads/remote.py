@@ -14,6 +14,7 @@ from callfs.web.messages import Request, Response
 from callfs.web.uploads.local import BLOB_HEADER
 
 ADMIN_HEADER = "X-CallFS-Admin"
+KEY_HEADER = "X-CallFS-Key-ID"
 
 _FORWARDED_REQUEST_HEADERS = ("Content-Type", "Tus-Resumable", "Upload-Checksum", "Upload-Length", "Upload-Offset")
 _FORWARDED_RESPONSE_HEADERS = (
@@ -86,12 +87,13 @@ class RemoteUploads:
         if not is_blob_id(upload_id) or not await self._filesystem.api_endpoint(instance_id):
             raise FileNotFound("the upload does not exist or has expired; start a new one")
         admin_header = {ADMIN_HEADER: "true"} if request.principal.is_admin else {}
+        key_header = {} if request.principal.key_id is None else {KEY_HEADER: request.principal.key_id}
         has_body = method == "PATCH"
         reply = await self._forwarder.forward(
             instance_id,
             method,
             f"/v1/internal/uploads/{upload}",
-            {**headers, **admin_header},
+            {**headers, **admin_header, **key_header},
             aiter(request.body) if has_body else None,
             request.body.declared_length if has_body else None,
         )

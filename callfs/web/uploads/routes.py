@@ -3,11 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable
+from contextlib import suppress
 
 from klein import Klein
 from msgspec.structs import replace
 
-from callfs.errors import BadRequest, CallFSError, ChecksumMismatch, PreconditionFailed
+from callfs.errors import (
+    AuthenticationFailed,
+    BadRequest,
+    CallFSError,
+    ChecksumMismatch,
+    PermissionDenied,
+    PreconditionFailed,
+)
+from callfs.fs.users import Users
 from callfs.model import Principal
 from callfs.telemetry import tracing
 from callfs.web.errors import error_response
@@ -22,7 +31,7 @@ from callfs.web.routing import Access, route
 from callfs.web.semantics import tus
 from callfs.web.uploads.front_end import to_tus_error
 from callfs.web.uploads.local import COLLECTION, LocalUploads
-from callfs.web.uploads.remote import ADMIN_HEADER, RemoteUploads
+from callfs.web.uploads.remote import ADMIN_HEADER, KEY_HEADER, RemoteUploads
 
 CHECKSUM_MISMATCH = 460
 
@@ -56,7 +65,7 @@ class UploadResource:
     )
     async def list_uploads(self, request: Request) -> Response:
         """List the unfinished uploads on this node."""
-        uploads = self._local.describe(request.principal, parse_boolean("all", request.query("all")))
+        uploads = await self._local.describe(request.principal, parse_boolean("all", request.query("all")))
         return json_response(request, {"uploads": uploads}, headers={"Cache-Control": "no-store"})
 
     @route(router, COLLECTION + "/{id}", methods=(*_METHODS, "POST"))
@@ -82,20 +91,29 @@ class InternalUploadResource:
 
     router = Klein()
 
-    def __init__(self, local: LocalUploads, instance_id: str) -> None:
+    def __init__(self, local: LocalUploads, users: Users, instance_id: str) -> None:
         self._local = local
+        self._users = users
         self._instance_id = instance_id
 
     @route(router, "/v1/internal/uploads/{id}", methods=(*_METHODS, "POST"), access=Access.INTERNAL)
     async def handle(self, request: Request) -> Response:
         """Query, append to or terminate an upload, or convert it to a blob, on behalf of a user of another node."""
-        origin = tracing.from_headers(request.headers)
-        user = Principal(origin.user if origin else "", request.header(ADMIN_HEADER) == "true")
-        forwarded = replace(request, principal=user)
-        response = await tus_response(
-            forwarded, self._local.handle(forwarded, request.method, request.captured["id"])
-        )
+        response = await tus_response(request, self._handle(request))
         return replace(response, headers={**response.headers, INSTANCE_HEADER: self._instance_id})
+
+    async def _handle(self, request: Request) -> Response:
+        origin = tracing.from_headers(request.headers)
+        user: Principal | None = Principal(origin.user if origin else "", request.header(ADMIN_HEADER) == "true")
+        if (key_id := request.header(KEY_HEADER)) is not None:
+            user = await self._users.resolve(origin.user if origin else "", key_id)
+        if user is not None:
+            with suppress(AuthenticationFailed):
+                return await self._local.handle(
+                    replace(request, principal=user), request.method, request.captured["id"]
+                )
+        # The other node would take a 401 to mean that the internal secrets differ.
+        raise PermissionDenied("the credentials are no longer valid")
 
 
 async def tus_response(request: Request, work: Awaitable[Response], method: str = "") -> Response:

@@ -71,7 +71,7 @@ class WebdavFrontEnd(RestFrontEnd):
                     await incoming.body.read(length)
             raise
 
-    def authenticate(self, incoming: Incoming, access: Access) -> Principal:
+    async def authenticate(self, incoming: Incoming, access: Access) -> Principal:
         """
         Authenticate with a bearer token, or with Basic credentials that hold the user ID and API key.
 
@@ -82,7 +82,7 @@ class WebdavFrontEnd(RestFrontEnd):
         credentials = basic_credentials(authorization)
         if credentials is None and has_key(authorization):
             try:
-                return super().authenticate(incoming, access)
+                return await super().authenticate(incoming, access)
             except AuthenticationFailed as error:
                 raise NotSignedIn(error.message) from None
         if not (self._basic_over_http or incoming.client_uses_tls() or _is_loopback(address)):
@@ -92,7 +92,7 @@ class WebdavFrontEnd(RestFrontEnd):
             )
         if credentials is None:
             raise NotSignedIn("sign in with your user ID as the name and your API key as the password")
-        principal = self._authenticator.verify_key(*credentials, address)
+        principal = await self._authenticator.verify_key(*credentials, address)
         if principal is None:
             raise NotSignedIn("incorrect user ID or API key")
         return principal

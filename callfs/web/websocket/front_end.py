@@ -52,7 +52,7 @@ class WebSocketFrontEnd(RestFrontEnd):
         with suppress(BadRequest):  # raised again after authentication
             if query_parameters(incoming.head.query).get("mode") != Mode.DOWNLOAD.value:
                 incoming.audit.path = from_url(raw_path)[0]
-        principal = self.authenticate(incoming, ENTRY.access)
+        principal = await self.authenticate(incoming, ENTRY.access)
         incoming.user = principal.user
         request = incoming.request(principal, Target(*from_url(raw_path), {}))
         mode = request.query("mode")
@@ -62,7 +62,7 @@ class WebSocketFrontEnd(RestFrontEnd):
             incoming.audit.path = None
         return upgraded
 
-    def authenticate(self, incoming: Incoming, access: Access) -> Principal:
+    def authenticate(self, incoming: Incoming, access: Access) -> Awaitable[Principal]:
         """Authenticate with the ``Authorization`` header or, for browsers, with a key in a subprotocol."""
         head = incoming.head
         if (credentials := authorization(head.headers)) is not None:

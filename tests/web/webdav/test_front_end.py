@@ -14,6 +14,7 @@ from callfs.web.access.rate_limit import RateLimiter
 from callfs.web.http.request_head import RequestHead
 from callfs.web.routing import Access
 from callfs.web.webdav.front_end import WebdavFrontEnd
+from tests.support.waiting import completed
 
 
 def basic(credentials: str) -> str:
@@ -34,7 +35,9 @@ def attempts(*headers: str | None, address="192.0.2.1", secure=True, basic_over_
             client_uses_tls=lambda: secure,
         )
         try:
-            results.append(WebdavFrontEnd(authenticator, basic_over_http).authenticate(incoming, Access.USER).user)
+            results.append(
+                completed(WebdavFrontEnd(authenticator, basic_over_http).authenticate(incoming, Access.USER)).user
+            )
         except CallFSError as error:
             results.append(error.code)
     return results
