@@ -20,7 +20,15 @@ MODULES = {
     for path in sorted(PACKAGE.rglob("*.py"))
 }
 
-VALUES = ("callfs", "callfs.model", "callfs.errors", "callfs.paths", "callfs.permissions", "callfs.ids")
+VALUES = (
+    "callfs",
+    "callfs.model",
+    "callfs.errors",
+    "callfs.paths",
+    "callfs.permissions",
+    "callfs.grants",
+    "callfs.ids",
+)
 ADAPTERS = ("metadata", "backends", "locks", "cluster")
 """The packages behind an interface; another part of the program knows one by its interface and its values."""
 LEVELS = (

@@ -78,11 +78,13 @@ from callfs.client.errors import (
     UnsupportedMediaType,
     UriTooLong,
 )
+from callfs.client.grants import Access, Grant, PrivateEntry, SharedDirectory
 from callfs.client.policies import Policy, PolicyPreview
 from callfs.client.values import Entry, Link, OwnLink, Stored, UnfinishedUpload, User
 from callfs.client.webhooks import Webhook, WebhookTest
 
 __all__ = [
+    "Access",
     "ApiError",
     "AuthenticationFailed",
     "BadRequest",
@@ -102,6 +104,7 @@ __all__ = [
     "Entry",
     "FileAlreadyExists",
     "FileNotFound",
+    "Grant",
     "HeadersTooLarge",
     "InsufficientShards",
     "InsufficientStorage",
@@ -126,12 +129,14 @@ __all__ = [
     "Policy",
     "PolicyPreview",
     "PreconditionFailed",
+    "PrivateEntry",
     "RangeNotSatisfiable",
     "RateLimited",
     "RequestTimeout",
     "ResourceLocked",
     "ServiceUnavailable",
     "ShardNotFound",
+    "SharedDirectory",
     "Stored",
     "Unavailable",
     "UnfinishedUpload",

@@ -36,6 +36,7 @@ from callfs.client.errors import (
     PreconditionFailed,
     parse_error_response,
 )
+from callfs.client.grants import GrantMethods
 from callfs.client.policies import PolicyMethods
 from callfs.client.retries import Retries, may_retry
 from callfs.client.values import (
@@ -67,9 +68,11 @@ _LINKS = "/v1/links"
 _SEARCH = "/v1/search"
 _WEBHOOKS = "/v1/webhooks"
 _MUST_EXIST = {"If-Match": "*"}
+_STORED_KEY = re.compile(r"cfs_\w+_[0-9a-f]{40}")
+_CREATE_MODE, _SET_MTIME = "X-CallFS-Create-Mode", "X-CallFS-Set-MTime"
 
 
-class Client(PolicyMethods):
+class Client(GrantMethods, PolicyMethods):
     """
     A client for one server and one API key. It can be shared between threads.
 
@@ -105,6 +108,8 @@ class Client(PolicyMethods):
         self._retries = Retries(patience_seconds)
         self.url = self._connections.url
         self._stores_attributes = False
+        # Older servers would ignore the headers that set a mode or mtime, but they do not accept such a key.
+        self._sets_initial_attributes = _STORED_KEY.fullmatch(key) is not None
 
     def __enter__(self) -> Self:
         return self
@@ -339,7 +344,7 @@ class Client(PolicyMethods):
         """
         Write a file that is private before it receives its content.
 
-        The API creates every file readable by all users. A new file is therefore created empty under a temporary
+        An older server creates every file readable by all users. A new file is then created empty under a temporary
         name, made private, filled and then renamed.
 
         :param send: writes the content to a path, with the given precondition headers.
@@ -358,6 +363,8 @@ class Client(PolicyMethods):
             return send(path, {**_MUST_EXIST, **conditions})
         if "If-Match" in conditions:
             raise PreconditionFailed(f"{path} does not exist")
+        if self._sets_initial_attributes:
+            return send(path, {_CREATE_MODE: "0600", "If-None-Match": "*"})
         temporary = f"{path.rpartition('/')[0]}/.{token}{local_files.PARTIAL_SUFFIX}"
         # Never reuse a file that an interrupted attempt left, because another user could have created it instead.
         with suppress(FileNotFound):
@@ -429,16 +436,27 @@ class Client(PolicyMethods):
             if stat.S_ISREG(status.st_mode) and status.st_size
             else body_of(iter(lambda: file.read(CHUNK_BYTES), b""), progress)
         )
+        if self._sets_initial_attributes:
+            return self._write(path, body, media_type, {**conditions, _SET_MTIME: mtime.isoformat()})
         stored = self._write(path, body, media_type, conditions)
         # If another client has already replaced the file, leave the mtime of its content alone.
         with suppress(PreconditionFailed):
             self.change(path, mtime=mtime, if_match=stored.etag)
         return stored
 
-    def mkdir(self, path: ServerPath) -> bool:
-        """Create a directory and any missing parents. Return whether the directory was created."""
-        request = Request(method="POST", target=_target(path).rstrip("/") + "/", repeatable=True)
-        return self._execute(request).status == HTTPStatus.CREATED
+    def mkdir(self, path: ServerPath, *, private: bool = False) -> bool:
+        """
+        Create a directory and any missing parents. Return whether the directory was created.
+
+        :param private: whether to make a new directory private.
+        """
+        is_atomic = private and self._sets_initial_attributes
+        headers = {_CREATE_MODE: "0700"} if is_atomic else {}
+        request = Request(method="POST", target=_target(path).rstrip("/") + "/", headers=headers, repeatable=True)
+        is_created = self._execute(request).status == HTTPStatus.CREATED
+        if is_created and private and not is_atomic:
+            self.change(path, mode=0o700)
+        return is_created
 
     def copy(self, source: ServerPath, path: ServerPath, *, overwrite: bool = False) -> Stored:
         """Copy a file on the server."""

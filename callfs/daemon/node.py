@@ -60,12 +60,14 @@ from callfs.web.resources.files.placement_options import PlacementValidator
 from callfs.web.resources.files.resource import FileResource
 from callfs.web.resources.files.search import SearchResource
 from callfs.web.resources.files.shards import ShardResource
+from callfs.web.resources.grants import GrantResource
 from callfs.web.resources.internal.blobs import InternalBlobResource
 from callfs.web.resources.internal.cluster import ClusterResource
 from callfs.web.resources.internal.nodes import NodeResource
 from callfs.web.resources.internal.redundancy import RedundancyResource
 from callfs.web.resources.links.guard import LinkLimits
 from callfs.web.resources.policy import PolicyResource
+from callfs.web.resources.public import PublicResource
 from callfs.web.resources.system import (
     HealthResource,
     MetricsResource,
@@ -417,6 +419,8 @@ def _resources(
         ChangeResource(changes.feed, lambda authorization: authenticator.authenticate(authorization, Access.USER)),
         WebhookResource(changes.webhooks),
         PolicyResource(filesystem, Policies(storage)),
+        GrantResource(filesystem.grants),
+        PublicResource(filesystem, base_path),
         HealthResource(readiness),
         MetricsResource(render),
         InternalBlobResource(

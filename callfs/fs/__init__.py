@@ -6,9 +6,11 @@ The operations are built on the metadata store, the blob backends and the lock s
 - ``filesystem``: the entry point, :class:`callfs.fs.filesystem.Filesystem`
 - ``types``: its arguments and results
 - ``context``, ``settings``: the dependencies and settings of every operation
-- ``namespace``: directories, listings, removal and moves
+- ``namespace``: directories, removal and moves
+- ``access``: permission checks for reads, and navigation to shared directories
+- ``grants``: changes grants and explains access
 - ``search``: finds entries by name, size, date and tag
-- ``listing``: iterates over a listing
+- ``listing``: directory listings
 - ``write_locks``: WebDAV locks
 - ``replace``: replaces files and keeps their mode, owner and links
 - ``users``: the configured users

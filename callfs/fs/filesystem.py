@@ -310,10 +310,14 @@ class Filesystem:
         await Copy(self._context, principal, request).run(shallow)
 
     async def create_directory(
-        self, principal: Principal, path: str, preconditions: Preconditions = NO_PRECONDITIONS
+        self,
+        principal: Principal,
+        path: str,
+        preconditions: Preconditions = NO_PRECONDITIONS,
+        mode: int | None = None,
     ) -> Written:
         """Create a directory. Raises the errors of :class:`callfs.metadata.commands.CreateDirectory`."""
-        return await namespace.create_directory(self._context, principal, path, preconditions)
+        return await namespace.create_directory(self._context, principal, path, preconditions, mode=mode)
 
     async def move(self, principal: Principal, request: MoveRequest) -> Inode:
         """

@@ -2,21 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from callfs import paths
 from callfs.errors import BadRequest
 from callfs.fs.access import access_to, checked, entry_points
 from callfs.fs.context import FileContext
-from callfs.grants import GROUP, USER, check_subject, settings_of
+from callfs.grants import GROUP, USER, check_subject, settings_of, subjects_of
 from callfs.metadata.decisions.tree.grants import SetAccess
 from callfs.metadata.features import Feature, require
 from callfs.model import Inode, Level, Principal
 from callfs.permissions import OTHERS_MAY_READ, Access
-
-_CLAIMED_GROUP = GROUP + "oidc:"
-"""Such a group exists only in the claims of its members, who may not have signed in yet."""
 
 
 @dataclass(frozen=True)
@@ -25,14 +22,14 @@ class Grant:
     A grant on a path or on one of its ancestors.
 
     :param directory: the path of the directory that has the grant.
-    :param blocked_by: the closed entries between that directory and the path. The grant applies only to a user who
-        owns all of them.
+    :param blocked_by: the first closed entry between that directory and the path that stops the grant, if any. A
+        closed entry's own owner is exempt.
     """
 
     subject: str
     level: Level
     directory: str
-    blocked_by: Sequence[Inode]
+    blocked_by: Inode | None
 
 
 @dataclass(frozen=True)
@@ -40,15 +37,20 @@ class Explanation:
     """
     Everything that determines the access to a path.
 
-    :param access: the access of the user in question.
-    :param closed: the closed inodes along the path, root first.
+    :param user: the user that ``level`` and ``reasons`` are about.
+    :param owner_level: the level that ownership gives to the inode's owner.
     :param others_level: the level of unrestricted users who own nothing on the path and have no grant.
+    :param closed: the closed inodes along the path, root first.
     """
 
-    access: Access
+    inode: Inode
+    user: str
+    level: Level
+    reasons: Sequence[str]
+    owner_level: Level
+    others_level: Level
     grants: Sequence[Grant]
     closed: Sequence[Inode]
-    others_level: Level
 
 
 async def change_grants(
@@ -79,9 +81,9 @@ class Grants:
     def __init__(self, context: FileContext) -> None:
         self._context = context
 
-    async def change(self, principal: Principal, path: str, grants: Mapping[str, Level]) -> None:
+    async def change(self, principal: Principal, path: str, grants: Mapping[str, Level]) -> Explanation:
         """
-        Set or revoke grants. Raises the errors of :class:`SetAccess`.
+        Set or revoke grants, and explain the result. Raises the errors of :class:`SetAccess`.
 
         :raises callfs.errors.BadRequest: a user or group that would get a grant does not exist.
         """
@@ -91,13 +93,15 @@ class Grants:
             check_subject(subject)
             if level:
                 await self._check_exists(subject)
-        await change_grants(self._context, principal, path, grants)
+        changed = await change_grants(self._context, principal, path, grants)
+        ancestors = access.whole_chain[: paths.depth(path)]
+        return await self._explain(principal, (*ancestors, changed))
 
     async def _check_exists(self, subject: str) -> None:
         users, name = self._context.users, subject.partition(":")[2]
         if subject.startswith(USER) and not await users.has_user(name):
             raise BadRequest(f"there is no user {name!r}; for a group, write group:NAME")
-        if subject.startswith(GROUP) and not subject.startswith(_CLAIMED_GROUP) and not await users.has_group(name):
+        if subject.startswith(GROUP) and not await users.has_group(name):
             raise BadRequest(f"there is no group {name!r}; an administrator can create it with 'callfs group add'")
 
     async def set_others_may_create(self, principal: Principal, path: str, value: bool | None) -> None:
@@ -112,21 +116,65 @@ class Grants:
         """
         access = await access_to(self._context.metadata, principal, path)
         checked(access, path, Level.READ if user in (None, principal.user) else Level.MANAGE)
-        chain = access.whole_chain
-        if user is not None and user != principal.user:
-            other = await self._context.users.resolve(user)
-            if other is None:
-                raise BadRequest(f"there is no user {user[:80]!r}, or the user is disabled")
-            access = Access.along(other, chain)
-        closed = [inode for inode in chain if not inode.mode & OTHERS_MAY_READ]
+        if user is None or user == principal.user:
+            return await self._explain(principal, access.whole_chain)
+        other = await self._context.users.resolve(user)
+        if other is None:
+            raise BadRequest(f"there is no user {user[:80]!r}, or the user is disabled")
+        return await self._explain(other, access.whole_chain)
+
+    async def _explain(self, principal: Principal, chain: Sequence[Inode]) -> Explanation:
+        inode, closed = chain[-1], [each for each in chain if not each.mode & OTHERS_MAY_READ]
+        owner = await self._context.users.resolve(inode.owner)
         grants = [
-            Grant(subject, level, inode.path, [each for each in closed if len(each.path) > len(inode.path)])
-            for inode in chain
-            for subject, level in settings_of(inode).grants.items()
+            Grant(subject, level, directory.path, _blocker(subject, directory, closed))
+            for directory in chain
+            for subject, level in settings_of(directory).grants.items()
         ]
-        others = Access.along(Principal(""), chain)
-        return Explanation(access, grants, closed, others.by_ownership if others.inode.path == path else Level.NONE)
+        access = Access.along(principal, chain)
+        return Explanation(
+            inode=inode,
+            user=principal.user,
+            level=access.level_at(inode.path),
+            reasons=list(_reasons(access, grants, closed)),
+            owner_level=Level.NONE if owner is None else _by_ownership(owner, chain),
+            others_level=_by_ownership(Principal(""), chain),
+            grants=grants,
+            closed=closed,
+        )
 
     async def shared_with(self, principal: Principal) -> list[Access]:
         """Return the access to each directory that has a grant for the principal, and to their key's path."""
         return [access async for access in entry_points(self._context.metadata, principal, paths.ROOT)]
+
+
+def _by_ownership(principal: Principal, chain: Sequence[Inode]) -> Level:
+    access = Access.along(principal, chain)
+    return access.by_ownership if len(access.chain) == len(chain) else Level.NONE
+
+
+def _blocker(subject: str, directory: Inode, closed: Sequence[Inode]) -> Inode | None:
+    below = (each for each in closed if len(each.path) > len(directory.path))
+    return next((each for each in below if USER + each.owner != subject), None)
+
+
+def _reasons(access: Access, grants: Sequence[Grant], closed: Sequence[Inode]) -> Iterator[str]:
+    """Describe each rule that raises or limits one principal's level."""
+    principal, inode = access.principal, access.whole_chain[-1]
+    by_ownership = _by_ownership(principal, access.whole_chain)
+    if principal.is_admin or principal.is_limited_admin:
+        yield "administrator"
+    elif principal.is_restricted:
+        yield "restricted, so only grants count"
+    elif by_ownership:
+        yield "owner" if inode.owner == principal.user else f"other users have {by_ownership.label}"
+    elif (first := _blocker(USER + principal.user, access.whole_chain[0], closed)) is not None:
+        yield f"{first.path} is private to {first.owner}"
+    subjects, by_path = subjects_of(principal), {each.path: each for each in access.whole_chain}
+    for grant in grants:
+        if grant.subject in subjects:
+            blocker = _blocker(USER + principal.user, by_path[grant.directory], closed)
+            text = f"{grant.subject} has {grant.level.label} on {grant.directory}"
+            yield text if blocker is None else f"{text}, but {blocker.path} is private to {blocker.owner}"
+    if principal.level < Level.MANAGE:
+        yield f"this key allows only {principal.level.label}"

@@ -11,6 +11,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, cast
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from callfs.errors import FileNotFound
@@ -38,14 +39,26 @@ from callfs.runtime.deferreds import returns_deferred
 
 
 async def create_directory(
-    context: FileContext, principal: Principal, path: str, preconditions: Preconditions, inode_id: str = ""
+    context: FileContext,
+    principal: Principal,
+    path: str,
+    preconditions: Preconditions,
+    inode_id: str = "",
+    mode: int | None = None,
 ) -> Written:
-    return await context.background.shield(_create(context, principal, path, preconditions, inode_id))
+    if mode is not None:
+        require(context.metadata, Feature.FORMAT_3, "creating a directory with a mode")
+    return await context.background.shield(_create(context, principal, path, preconditions, inode_id, mode))
 
 
 @returns_deferred
 async def _create(
-    context: FileContext, principal: Principal, path: str, preconditions: Preconditions, inode_id: str
+    context: FileContext,
+    principal: Principal,
+    path: str,
+    preconditions: Preconditions,
+    inode_id: str,
+    mode: int | None,
 ) -> Written:
     async with locked(context, path):
         written = await context.metadata.apply(
@@ -56,6 +69,7 @@ async def _create(
                 inode_id=inode_id or context.new_inode_id(),
                 parent_ids=context.parent_ids(path),
                 preconditions=preconditions,
+                mode=UNSET if mode is None else mode,
             )
         )
     if written.created:

@@ -50,9 +50,8 @@ class Replacements:
         backup = await self._find_backup(principal, path, search_all=False)
         if backup is None:
             return await put_file(self._context, principal, path, upload)
-        written = await put_file(
-            self._context, principal, path, replace(upload, mode=backup.mode, succeeds=backup.id)
-        )
+        mode = backup.mode if upload.mode is None else restricted(upload.mode, backup)
+        written = await put_file(self._context, principal, path, replace(upload, mode=mode, succeeds=backup.id))
         if written.inode.owner == backup.owner or not principal.is_admin:
             return written
         # An administrator saved another user's file. A write cannot set the owner.

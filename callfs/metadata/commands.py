@@ -208,6 +208,7 @@ class CreateDirectory(Command[Written], frozen=True, kw_only=True, tag="create_d
     """
     Create a directory and its missing parents. An existing directory is left unchanged (``created`` is false).
 
+    :param mode: the mode of the new directory, if not the default. The store must support format 3.
     :raises callfs.errors.FileAlreadyExists: the path is a file.
     :raises callfs.errors.ParentNotADirectory: an ancestor is a file.
     """
@@ -217,8 +218,12 @@ class CreateDirectory(Command[Written], frozen=True, kw_only=True, tag="create_d
     inode_id: str
     parent_ids: tuple[str, ...]
     preconditions: Preconditions = NO_PRECONDITIONS
+    mode: int | msgspec.UnsetType = msgspec.UNSET
 
     needs_space = True
+
+    def required_feature(self) -> Feature:
+        return Feature.BASIC if self.mode is msgspec.UNSET else Feature.FORMAT_3
 
     def locks(self) -> tuple[str, ...]:
         return (self.path,)

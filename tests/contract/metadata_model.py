@@ -38,7 +38,7 @@ from callfs.model import (
     Replication,
     ReplicationTask,
 )
-from callfs.permissions import may_read
+from callfs.permissions import may_read_entry
 
 
 def check(condition: bool, error: type[errors.CallFSError]) -> None:
@@ -234,7 +234,7 @@ class MetadataModel:
         """A new link."""
         inode = self.existing(command.path, command.principal)
         check(not inode.is_directory, errors.NotAFile)
-        check(not self.enforces_mode or may_read(command.principal, inode), errors.PermissionDenied)
+        check(not self.enforces_mode or may_read_entry(command.principal, inode), errors.PermissionDenied)
         link = self.links[command.token_hash] = Link(
             token_hash=command.token_hash,
             inode_id=inode.id,
@@ -271,7 +271,7 @@ class MetadataModel:
     def closed_above(self, path: str, principal: Principal) -> str | None:
         """The highest directory above a path that is closed to the principal."""
         above = (self.inodes[ancestor] for ancestor in paths.ancestors(path) if ancestor in self.inodes)
-        closed = (each.path for each in above if each.is_directory and not may_read(principal, each))
+        closed = (each.path for each in above if each.is_directory and not may_read_entry(principal, each))
         return next(closed, None) if self.enforces_mode else None
 
     def check_open(self, path: str, principal: Principal) -> None:

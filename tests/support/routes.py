@@ -23,11 +23,13 @@ from callfs.web.resources.files.placement_options import PlacementValidator
 from callfs.web.resources.files.resource import FileResource
 from callfs.web.resources.files.search import SearchResource
 from callfs.web.resources.files.shards import ShardResource
+from callfs.web.resources.grants import GrantResource
 from callfs.web.resources.links.browse import BrowseResource
 from callfs.web.resources.links.download import DownloadResource
 from callfs.web.resources.links.guard import LinkLimits
 from callfs.web.resources.links.resource import LinkResource
 from callfs.web.resources.links.upload import LinkUploadResource
+from callfs.web.resources.public import PublicResource
 from callfs.web.resources.system import HealthResource, MetricsResource
 from callfs.web.routing import Access
 from tests.support.engine import ALICE, NODE, EngineCase
@@ -139,6 +141,8 @@ class RouteCase(EngineCase):
                     "https://files.example" + self.base_path,
                 ),
                 ShardResource(self.filesystem),
+                GrantResource(self.filesystem.grants),
+                PublicResource(self.filesystem, self.base_path),
                 DirectoryResource(self.filesystem, NODE),
                 SearchResource(self.filesystem, NODE),
                 LinkResource(

@@ -9,6 +9,7 @@ They use :mod:`callfs.client` and import no server code, so that they start quic
 ``change.py``         ``callfs cp``, ``mv``, ``rm`` and ``mkdir``
 ``attributes.py``     ``callfs chmod``, ``chown`` and ``tag``
 ``find.py``           ``callfs find``
+``grants.py``         ``callfs grant``, ``revoke`` and ``access``
 ``share.py``          ``callfs share``
 ``uploads.py``        ``callfs upload list`` and ``delete``
 ``watch.py``          ``callfs watch``
@@ -50,6 +51,9 @@ COMMANDS = {
     "chmod": (f"{_PACKAGE}.attributes", "chmod", "Change modes, for example to make files private."),
     "chown": (f"{_PACKAGE}.attributes", "chown", "Change the owner of files and directories."),
     "tag": (f"{_PACKAGE}.attributes", "tag", "Show, set and remove the tags of files."),
+    "grant": (f"{_PACKAGE}.grants", "grant", "Give a user or group access to a directory."),
+    "revoke": (f"{_PACKAGE}.grants", "revoke", "Remove a grant from a directory."),
+    "access": (f"{_PACKAGE}.grants", "access", "Show who can do what with a path, and why."),
     "share": (f"{_PACKAGE}.share", "share", "Create, list and revoke share links."),
     "watch": (f"{_PACKAGE}.watch", "watch", "Print changes as they happen."),
     "upload": (f"{_PACKAGE}.uploads", "upload", "List and delete unfinished uploads."),

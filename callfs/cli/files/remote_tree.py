@@ -77,12 +77,13 @@ class RemoteTree(Tree):
         return self.client.stat(self.locate(item.path)).sha256
 
     def mkdir(self, path: str, private: bool) -> None:
-        self.client.mkdir(self.locate(path))
+        self.client.mkdir(self.locate(path), private=private)
 
     def restrict(self, item: Item) -> bool:
         if self._prefix + item.path == "/":
             return False
-        if not item.private:
+        # A new directory is usually private already, and an append key could not change it.
+        if not item.private and (item.entry is not None or not self.client.stat(self.locate(item.path)).is_private):
             self.client.change(self.locate(item.path), mode=0o700 if item.is_directory else 0o600)
         return True
 

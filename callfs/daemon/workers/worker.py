@@ -57,11 +57,13 @@ from callfs.web.resources.files.directories import DirectoryResource
 from callfs.web.resources.files.resource import FileResource
 from callfs.web.resources.files.search import SearchResource
 from callfs.web.resources.files.shards import ShardResource
+from callfs.web.resources.grants import GrantResource
 from callfs.web.resources.internal.blobs import InternalBlobResource
 from callfs.web.resources.links.browse import BrowseResource
 from callfs.web.resources.links.download import DownloadResource
 from callfs.web.resources.links.resource import LinkResource
 from callfs.web.resources.links.upload import LinkUploadResource
+from callfs.web.resources.public import PublicResource
 from callfs.web.resources.system import OpenAPIResource
 from callfs.web.ui.resource import SessionResource, WebUIResource
 from callfs.web.webdav.locks import LockResource
@@ -75,6 +77,8 @@ _WORKER_RESOURCES = (
     ShardResource,
     DirectoryResource,
     SearchResource,
+    GrantResource,
+    PublicResource,
     ChangeResource,
     LinkResource,
     DownloadResource,

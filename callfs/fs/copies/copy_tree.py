@@ -135,8 +135,9 @@ class Copy:
     async def _copy_file(self, source: Inode, path: str, mode: int, conditions: Preconditions) -> Inode:
         written = await copy_file(self._context, self._principal, source.path, path, conditions, None, None, False)
         if written.inode.mode != mode and source.etag is not None:
-            # The mode belongs to the content that the source had when it was looked up.
-            with suppress(PreconditionFailed):
+            # The mode belongs to the content that the source had when it was looked up. With only ``append``, the
+            # copy keeps its initial mode, which is at least as private.
+            with suppress(PreconditionFailed, PermissionDenied):
                 await self._set(path, AttributeChanges(mode=mode), (source.etag,))
         return written.inode
 

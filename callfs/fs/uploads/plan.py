@@ -50,6 +50,7 @@ class UploadPlan(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     preconditions: Preconditions = NO_PRECONDITIONS
     backend: str | None = None
     coding: Coding | None = None
+    mode: int | None = None
 
     @property
     def is_part(self) -> bool:

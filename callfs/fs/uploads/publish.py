@@ -41,6 +41,7 @@ def upload_of(plan: UploadPlan) -> Upload:
         backend=plan.backend,
         coding=plan.coding,
         mtime=plan.mtime,
+        mode=plan.mode,
     )
 
 

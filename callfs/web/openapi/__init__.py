@@ -7,6 +7,7 @@ The OpenAPI 3.1 description of the API.
 ``links.py``       The operations for share links
 ``changes.py``     The operations for the change feed and webhooks
 ``policy.py``      The operations for directory policies
+``grants.py``      The operations for grants and public files
 ``schemas.py``     JSON schemas and reusable components
 =================  ===============================================
 """

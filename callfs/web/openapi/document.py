@@ -6,6 +6,7 @@ from collections.abc import Iterable
 
 from callfs import __version__
 from callfs.web.openapi.changes import CHANGE_OPERATIONS, CHANGE_SCHEMAS
+from callfs.web.openapi.grants import GRANT_OPERATIONS, GRANT_SCHEMAS
 from callfs.web.openapi.links import LINK_OPERATIONS
 from callfs.web.openapi.operations import OPERATIONS, SYSTEM_OPERATIONS, UPLOAD_OPERATIONS, Operation
 from callfs.web.openapi.policy import POLICY_OPERATIONS, POLICY_SCHEMAS
@@ -13,7 +14,13 @@ from callfs.web.openapi.schemas import ERRORS, SCHEMAS, Schema, json_content, pa
 from callfs.web.routing import Access, RouteEntry
 
 ALL_OPERATIONS = (
-    OPERATIONS | LINK_OPERATIONS | UPLOAD_OPERATIONS | CHANGE_OPERATIONS | POLICY_OPERATIONS | SYSTEM_OPERATIONS
+    OPERATIONS
+    | LINK_OPERATIONS
+    | UPLOAD_OPERATIONS
+    | CHANGE_OPERATIONS
+    | POLICY_OPERATIONS
+    | GRANT_OPERATIONS
+    | SYSTEM_OPERATIONS
 )
 
 _COMMON_ERRORS = ("503",)
@@ -44,7 +51,7 @@ def document(rows: Iterable[RouteEntry], external_url: str) -> Schema:
         "tags": [{"name": name} for name in ("files", "uploads", "directories", "links", "changes", "system")],
         "paths": _paths(rows),
         "components": {
-            "schemas": SCHEMAS | CHANGE_SCHEMAS | POLICY_SCHEMAS,
+            "schemas": SCHEMAS | CHANGE_SCHEMAS | POLICY_SCHEMAS | GRANT_SCHEMAS,
             "securitySchemes": {"bearer": {"type": "http", "scheme": "bearer", "description": "An API key."}},
             "responses": {status: _error(description) for status, description in ERRORS.items()},
         },

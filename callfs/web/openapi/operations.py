@@ -62,6 +62,10 @@ _PLACEMENT_HEADERS = (
     header("X-CallFS-Erasure-Parity-Shards", "Overrides the parity_shards parameter.", integer(minimum=1)),
     header("X-CallFS-Erasure-Instances", "Overrides the instances parameter."),
 )
+_INITIAL = (
+    header("X-CallFS-Create-Mode", "The mode of a new file or directory, such as 0600. An existing one keeps it."),
+    header("X-CallFS-Set-MTime", "The modification time of the written file, in RFC 3339."),
+)
 _TAGS = header("X-CallFS-Tags", "Tags, as a query string. X-CallFS-Meta-* headers set user metadata.")
 _READ_ERRORS = ("400", "404", "412")
 
@@ -106,7 +110,7 @@ OPERATIONS: dict[tuple[str, str], Operation] = {
             "200": ("The directory already exists.", {}),
         },
         errors=("400", *_WRITE_ERRORS, "413", "415", "507"),
-        parameters=(*_PLACEMENT_HEADERS, *_DIGESTS, *_CONDITIONS, _TAGS),
+        parameters=(*_PLACEMENT_HEADERS, *_DIGESTS, *_CONDITIONS, _TAGS, *_INITIAL),
         body=BYTES_BODY,
     ),
     (_FILES, "PUT"): Operation(
@@ -119,7 +123,7 @@ OPERATIONS: dict[tuple[str, str], Operation] = {
             "200": ("Replaced. Returns Location and ETag.", {}),
         },
         errors=("400", "403", *_WRITE_ERRORS, "413", "415", "507"),
-        parameters=(*_PLACEMENT_HEADERS, *_DIGESTS, *_CONDITIONS, _TAGS),
+        parameters=(*_PLACEMENT_HEADERS, *_DIGESTS, *_CONDITIONS, _TAGS, *_INITIAL),
         body=BYTES_BODY,
     ),
     (_FILES, "PATCH"): Operation(
@@ -228,6 +232,7 @@ UPLOAD_OPERATIONS: dict[tuple[str, str], Operation] = {
             *_PLACEMENT_HEADERS,
             *_CONDITIONS,
             _TAGS,
+            *_INITIAL,
         ),
         body=BYTES_BODY,
     ),

@@ -46,16 +46,17 @@ def download_page(root: str, name: str, size: int, note: str) -> bytes:
 
 
 def directory_page(
-    root: str, token: str, trail: Sequence[str], entries: Sequence[Inode], cursor: str | None, note: str
+    root: str, url: str, trail: Sequence[str], entries: Sequence[Inode], cursor: str | None, note: str | None = None
 ) -> bytes:
     """
     Render one page of a directory's entries.
 
-    :param trail: the names of the link's directory and of its descendants down to the listed one.
+    :param url: the URL of the shared directory, with a trailing slash.
+    :param trail: the names of the shared directory and of its descendants down to the listed one.
     :param cursor: the cursor of the next page, if there is one.
-    :param note: a sentence about the link's remaining uses.
+    :param note: a sentence about the link's remaining uses, or ``None`` for a public directory, which has no ZIP.
     """
-    urls = [f"{root}download/{token}/"]
+    urls = [url]
     for name in trail[1:]:
         urls.append(f"{urls[-1]}{quote(name)}/")
     here = urls.pop()
@@ -70,14 +71,15 @@ def directory_page(
 {rows}
 </tbody>
 </table>"""
+    archive = f"""<p><a class="main" href="{here}?archive=zip&amp;download=true">Download all as ZIP</a></p>
+<p class="quiet">{escape(note or "")}</p>"""
     more = "" if cursor is None else f'<p><a rel="next" href="{here}?cursor={cursor}">Next page</a></p>'
     return _page(
         root,
         trail[-1],
         f"""{navigation}
 <h1><bdi>{escape(trail[-1])}</bdi></h1>
-<p><a class="main" href="{here}?archive=zip&amp;download=true">Download all as ZIP</a></p>
-<p class="quiet">{escape(note)}</p>
+{"" if note is None else archive}
 {table if entries else "<p>This folder is empty.</p>"}
 {more}""",
         is_wide=True,

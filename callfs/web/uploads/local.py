@@ -26,7 +26,7 @@ from callfs.web.messages import Request, Response
 from callfs.web.resources.bodies import has_empty_body
 from callfs.web.resources.files.placement_options import PlacementValidator
 from callfs.web.resources.parameters import parse_boolean
-from callfs.web.semantics import conditional, digests, tus, user_headers
+from callfs.web.semantics import conditional, digests, initial_attributes, tus, user_headers
 from callfs.web.semantics.dates import http_date, rfc3339
 from callfs.web.semantics.representation import content_type_to_store
 
@@ -175,13 +175,15 @@ class LocalUploads:
         given = await conditional.commit_preconditions(
             request.headers, partial(stat, self._uploads.context, request.principal, path or "/")
         )
+        mtime = initial_attributes.mtime_of(request.headers)
         return UploadPlan(
             user=request.principal.user,
             length=self._max_upload_bytes if length is None else length,
             deferred=length is None,
             path=path,
             content_id=new_content_id(self._token_bytes),
-            mtime=tus.parse_mtime(metadata.get("mtime")),
+            mtime=tus.parse_mtime(metadata.get("mtime")) if mtime is None else mtime,
+            mode=initial_attributes.mode_of(request.headers),
             said=raw_metadata,
             concat=concat,
             content_type=content_type_to_store(metadata.get("filetype") or metadata.get("type")),

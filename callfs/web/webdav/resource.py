@@ -28,7 +28,7 @@ from callfs.web.messages import Request, Response
 from callfs.web.resources.bodies import has_empty_body
 from callfs.web.resources.files.resource import FileResource
 from callfs.web.routing import route
-from callfs.web.semantics import conditional
+from callfs.web.semantics import conditional, initial_attributes
 from callfs.web.semantics.representation import tolerance_header, validators
 from callfs.web.webdav import headers, listing, proppatch
 from callfs.web.webdav.headers import PATTERN
@@ -96,7 +96,8 @@ class WebdavResource:
         """Create a file in an existing directory, or replace its content."""
         path, conditions = await self._resolver.put_target(request)
         mtime = proppatch.parse_unix_time(request.header("x-oc-mtime"))
-        upload = replace(self._files.upload(request, conditions.target), mtime=mtime)
+        upload = self._files.upload(request, conditions.target)
+        upload = upload if mtime is None else replace(upload, mtime=mtime)
         if conditions.others:
             upload = replace(upload, body=self._rechecking(request, upload, conditions))
         try:
@@ -135,7 +136,8 @@ class WebdavResource:
         conditions = await self._resolver.check_conditions(request, existing)
         if existing is None:
             path = await self._resolver.new_path(request, request.path)
-            if (await self._filesystem.create_directory(request.principal, path, conditions.target)).created:
+            mode = initial_attributes.mode_of(request.headers)
+            if (await self._filesystem.create_directory(request.principal, path, conditions.target, mode)).created:
                 return Response(status=201)
         raise MethodNotAllowed("the path already exists", ("PROPFIND", "DELETE", "MOVE", "COPY"))
 

@@ -16,7 +16,7 @@ from callfs.metadata.sqlite.activity import COUNTER_BYTES, WriterActivity
 from callfs.metadata.sqlite.shared_store import SharedSqliteStore
 from callfs.metadata.sqlite.store import SqliteStore
 from callfs.model import INLINE, Principal
-from callfs.permissions import visible
+from callfs.permissions import Access
 from callfs.runtime.shared_memory import shared_memory
 from tests.contract.metadata_machine import MachineContract, MetadataMachine
 from tests.metadata.sqlite.binding import TMPFS, SqliteBinding
@@ -34,7 +34,7 @@ class FileMachine(MetadataMachine):
         """A file is found as the chain of directories above it and its bytes say."""
         for path in WATCHED:
             for user in (ALICE, BOB):
-                inode = visible(user, self.call(self.store.get_chain, path))[-1]
+                inode = Access.along(user, self.call(self.store.get_chain, path)).inode
                 expected = None
                 if inode.path == path:
                     blob = inode.blob

@@ -15,11 +15,13 @@ from callfs.web.resources.files.directories import DirectoryResource
 from callfs.web.resources.files.resource import FileResource
 from callfs.web.resources.files.search import SearchResource
 from callfs.web.resources.files.shards import ShardResource
+from callfs.web.resources.grants import GrantResource
 from callfs.web.resources.links.browse import BrowseResource
 from callfs.web.resources.links.download import DownloadResource
 from callfs.web.resources.links.resource import LinkResource
 from callfs.web.resources.links.upload import LinkUploadResource
 from callfs.web.resources.policy import PolicyResource
+from callfs.web.resources.public import PublicResource
 from callfs.web.resources.system import HealthResource, MetricsResource, OpenAPIResource, PublicMetricsResource
 from callfs.web.resources.users import UserResource
 from callfs.web.resources.webhooks import WebhookResource
@@ -42,6 +44,8 @@ RESOURCES = (
     ChangeResource,
     WebhookResource,
     PolicyResource,
+    GrantResource,
+    PublicResource,
     SessionResource,
     HealthResource,
     MetricsResource,

@@ -18,11 +18,10 @@ from callfs.model import Inode, Preconditions, Principal
 from callfs.web.messages import Request
 from callfs.web.resources.bodies import decode
 from callfs.web.resources.files.placement_options import PlacementValidator
-from callfs.web.semantics.dates import parse_rfc3339
+from callfs.web.semantics.initial_attributes import parse_mode, parse_mtime
 from callfs.web.semantics.representation import STORED_HEADERS, storable_content_type, storable_header
 
 MAX_BODY_BYTES = 1024 * 1024
-_MODE = re.compile(r"[0-7]{3,4}")
 _USER = re.compile(r"[A-Za-z0-9._@-]{1,64}")
 
 
@@ -115,8 +114,8 @@ def _destination(change: Change, source: Inode) -> str:
 def _attributes(change: Change, principal: Principal) -> AttributeChanges:
     of_user = user_attributes.to_headers(change.tags, change.metadata)
     return AttributeChanges(
-        mode=None if change.mode is UNSET else _mode(change.mode),
-        mtime=None if change.mtime is UNSET else _mtime(change.mtime),
+        mode=None if change.mode is UNSET else parse_mode(change.mode),
+        mtime=None if change.mtime is UNSET else parse_mtime(change.mtime),
         content_type=None if change.content_type is UNSET else _content_type(change.content_type),
         owner=None if change.owner is UNSET else _owner(change.owner, principal),
         headers=(of_user or None) if change.headers is UNSET else _headers(change.headers) | of_user,
@@ -132,19 +131,6 @@ def _headers(changes: dict[str, str]) -> dict[str, str]:
             f"{', '.join(STORED_HEADERS)}"
         )
     return {name: storable_header(name, value) for name, value in normalized.items()}
-
-
-def _mode(text: str) -> int:
-    if _MODE.fullmatch(text) is None:
-        raise BadRequest('mode must be a string of three or four octal digits, for example "0644"')
-    return int(text, 8)
-
-
-def _mtime(text: str) -> int:
-    timestamp = parse_rfc3339(text)
-    if timestamp is None:
-        raise BadRequest('mtime must be an RFC 3339 date and time, for example "2026-01-31T08:15:00Z"')
-    return timestamp
 
 
 def _content_type(text: str) -> str:

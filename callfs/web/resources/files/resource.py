@@ -38,7 +38,7 @@ from callfs.web.resources.files.shards import build_manifest
 from callfs.web.resources.parameters import parse_boolean, parse_integer
 from callfs.web.resources.responses import json_response
 from callfs.web.routing import route
-from callfs.web.semantics import conditional, digests, user_headers
+from callfs.web.semantics import conditional, digests, initial_attributes, user_headers
 from callfs.web.semantics.representation import (
     JSON,
     common_headers,
@@ -132,9 +132,13 @@ class FileResource:
             await reject_body(request, "a request that creates a directory must not have a body")
             if user_headers.from_request(request.headers):
                 raise BadRequest("a directory can't have tags or user metadata")
-            return await self._filesystem.create_directory(
-                request.principal, request.path, conditional.write_preconditions(request.headers)
+            if initial_attributes.mtime_of(request.headers) is not None:
+                raise BadRequest(f"{initial_attributes.SET_MTIME} applies only to files")
+            conditions, mode = (
+                conditional.write_preconditions(request.headers),
+                initial_attributes.mode_of(request.headers),
             )
+            return await self._filesystem.create_directory(request.principal, request.path, conditions, mode)
         conditions = conditional.write_preconditions(request.headers)  # dates don't apply to a new file
         if source is not None:
             return await self._copy(request, source, conditions, placement)
@@ -277,6 +281,11 @@ class FileResource:
         await reject_body(request, "a request with copy_from must not have a body")
         if user_headers.from_request(request.headers):
             raise BadRequest("a copy has the tags and user metadata of its source; change them with PATCH")
+        if (initial_attributes.mode_of(request.headers), initial_attributes.mtime_of(request.headers)) != (
+            None,
+            None,
+        ):
+            raise BadRequest("a copy can't be given a mode or modification time; change them with PATCH")
         if path == paths.ROOT or paths.indicates_directory(source):
             raise NotADirectory("copy_from must be the path of a file, without a trailing slash")
         backend, coding = placement
@@ -305,6 +314,8 @@ class FileResource:
             backend=placement[0],
             coding=placement[1],
             stores_checksums="oc-checksum" in request.headers,
+            mode=initial_attributes.mode_of(request.headers),
+            mtime=initial_attributes.mtime_of(request.headers),
         )
 
 

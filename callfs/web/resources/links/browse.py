@@ -6,7 +6,8 @@ Responses show only names, sizes and times. Listings are free; each file or arch
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from urllib.parse import quote
 
 from klein import Klein
@@ -92,34 +93,32 @@ class BrowseResource:
         if inode.is_directory and not directory_archive.is_requested(request):
             if wants_page(request):
                 return await directory_page(self._links, request, found, chain)
-            return await self._listing(request, found, chain)
+            return listing_response(
+                request, *await read_page(request, partial(self._links.list_entries, found, chain))
+            )
         if wants_page(request) and not inode.is_directory:
             return file_page(request, found, inode)
         return await self._transfers.send(request, found, inode)
 
-    async def _listing(self, request: Request, found: FoundLink, chain: Sequence[Inode]) -> Response:
-        entries, cursor = await _page(self._links, request, found, chain)
-        items = [
-            {
-                "name": paths.name(each.path),
-                "type": each.type.value,
-                "size": each.size,
-                "mtime": rfc3339(each.mtime),
-            }
-            for each in entries
-        ]
-        listing = {"path": request.path, "items": items} | ({} if cursor is None else {"next_cursor": cursor})
-        return json_response(request, listing, headers={"Vary": "Accept", **NO_STORE})
+
+def listing_response(request: Request, entries: Sequence[Inode], cursor: str | None) -> Response:
+    """Return a page of a listing as JSON."""
+    items = [
+        {"name": paths.name(each.path), "type": each.type.value, "size": each.size, "mtime": rfc3339(each.mtime)}
+        for each in entries
+    ]
+    listing = {"path": request.path, "items": items} | ({} if cursor is None else {"next_cursor": cursor})
+    return json_response(request, listing, headers={"Vary": "Accept", **NO_STORE})
 
 
-async def _page(
-    links: SharedLinks, request: Request, found: FoundLink, chain: Sequence[Inode]
+async def read_page(
+    request: Request, list_entries: Callable[[str, int], Awaitable[list[Inode]]]
 ) -> tuple[list[Inode], str | None]:
     """Return the requested entries and the next cursor. A cursor is readable, so it holds only a listed name."""
     cursor = request.query("cursor")
     limit = parse_integer("limit", request.query("limit") or str(DEFAULT_LIMIT), 1, MAX_LIMIT)
     after = "" if cursor is None else decode_cursor(cursor, request.path, False)
-    entries = await links.list_entries(found, chain, after and paths.valid_name(after), limit + 1)
+    entries = await list_entries(after and paths.valid_name(after), limit + 1)
     if len(entries) <= limit:
         return entries, None
     return entries[:limit], encode_cursor(request.path, False, paths.name(entries[limit - 1].path))
@@ -129,12 +128,11 @@ async def directory_page(
     links: SharedLinks, request: Request, found: FoundLink, chain: Sequence[Inode]
 ) -> Response:
     """Return the page that lists a directory. ``chain`` is the result of :meth:`SharedLinks.locate`."""
-    entries, cursor = await _page(links, request, found, chain)
+    entries, cursor = await read_page(request, partial(links.list_entries, found, chain))
     trail = [paths.name(found.inode.path) or "Files", *filter(None, request.path.split("/"))]
-    token = quote(request.captured["token"])
-    return html_response(
-        link_page.directory_page(site_root(request), token, trail, entries, cursor, _uses_note(found))
-    )
+    root = site_root(request)
+    url = f"{root}download/{quote(request.captured['token'])}/"
+    return html_response(link_page.directory_page(root, url, trail, entries, cursor, _uses_note(found)))
 
 
 def file_page(request: Request, found: FoundLink, inode: Inode) -> Response:

@@ -1,0 +1,131 @@
+"""The grants of directories: the values that describe access, and the client's methods."""
+
+from __future__ import annotations
+
+import json
+from abc import ABC, abstractmethod
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+from urllib.parse import quote, urlencode
+
+from callfs.client.arguments import ServerPath, path_text
+from callfs.client.bodies import body_of
+from callfs.client.connections import Request
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PrivateEntry:
+    """A file or directory whose mode denies access to other users."""
+
+    path: str
+    owner: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Grant:
+    """
+    A grant on a path or on one of its ancestors.
+
+    :ivar subject: ``user:NAME``, ``group:NAME`` or ``anyone``.
+    :ivar directory: the directory that has the grant.
+    :ivar blocked_by: the private entry that keeps the grant from reaching the path, except for that entry's owner.
+    """
+
+    subject: str
+    level: str
+    directory: str
+    blocked_by: PrivateEntry | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Access:
+    """
+    The access to a path. A level is ``none``, ``read``, ``append``, ``write`` or ``manage``.
+
+    :ivar user: the user that ``level`` and ``reasons`` are about.
+    :ivar owner_level: the level that ownership gives to the owner.
+    :ivar others_level: the level of unrestricted users without a grant.
+    :ivar private: the private entries among the path and its ancestors.
+    """
+
+    path: str
+    type: str
+    owner: str
+    user: str
+    level: str
+    reasons: tuple[str, ...]
+    owner_level: str
+    others_level: str
+    private: tuple[PrivateEntry, ...]
+    grants: tuple[Grant, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SharedDirectory:
+    """A directory that is shared with you, and your level on it."""
+
+    path: str
+    owner: str
+    level: str
+
+
+class GrantMethods(ABC):
+    """The methods of :class:`~callfs.client.Client` for grants."""
+
+    @abstractmethod
+    def _json(self, request: Request) -> Any:
+        """Send a request and return the decoded response."""
+
+    def access(self, path: ServerPath, *, user: str | None = None) -> Access:
+        """
+        Return who has access to a file or directory, and why.
+
+        :param user: the user whose level to report instead of your own. You must manage the path.
+        """
+        query = "" if user is None else "?" + urlencode({"user": user}, errors="surrogateescape")
+        return _parse(self._json(Request(method="GET", target=_target(path) + query, repeatable=True)))
+
+    def set_grants(self, path: ServerPath, grants: Mapping[str, str | None]) -> Access:
+        """
+        Change grants of a directory that you manage. The grants of other subjects stay.
+
+        :param grants: the level of each subject, such as ``{"group:team": "write"}``. ``None`` revokes a grant.
+        """
+        body, headers = body_of(json.dumps({"grants": dict(grants)}).encode()), {"Content-Type": "application/json"}
+        request = Request(method="PATCH", target=_target(path), headers=headers, body=body, repeatable=True)
+        return _parse(self._json(request))
+
+    def shared(self) -> list[SharedDirectory]:
+        """Return the directories that have a grant for you, ordered by path."""
+        items = self._json(Request(method="GET", target="/v1/shared", repeatable=True))["items"]
+        return [SharedDirectory(path=each["path"], owner=each["owner"], level=each["level"]) for each in items]
+
+
+def _target(path: ServerPath) -> str:
+    return "/v1/grants" + quote(path_text(path), errors="surrogateescape")
+
+
+def _private(item: Mapping[str, str]) -> PrivateEntry:
+    return PrivateEntry(path=item["path"], owner=item["owner"])
+
+
+def _parse(response: Mapping[str, Any]) -> Access:
+    grants = (
+        Grant(
+            subject=each["subject"],
+            level=each["level"],
+            directory=each["directory"],
+            blocked_by=each["blocked_by"] and _private(each["blocked_by"]),
+        )
+        for each in response["grants"]
+    )
+    return Access(
+        **{
+            name: response[name]
+            for name in ("path", "type", "owner", "user", "level", "owner_level", "others_level")
+        },
+        reasons=tuple(response["reasons"]),
+        private=tuple(map(_private, response["private"])),
+        grants=tuple(grants),
+    )

@@ -1,0 +1,94 @@
+"""Directories that are granted to ``anyone``, without credentials: ``/public/{path}``."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import aclosing
+from urllib.parse import quote
+
+from klein import Klein
+from msgspec.structs import replace
+
+from callfs import paths
+from callfs.errors import FileNotFound, NotADirectory, NotAFile, NotFound, PermissionDenied
+from callfs.fs.filesystem import Filesystem
+from callfs.grants import ANYONE, settings_of
+from callfs.model import Inode, Level, Principal
+from callfs.permissions import may_read_entry
+from callfs.web.messages import Request, Response
+from callfs.web.resources.files import download
+from callfs.web.resources.files.cursors import PAGE_PARAMETERS
+from callfs.web.resources.links.browse import listing_response, read_page
+from callfs.web.resources.links.gate import DOWNLOAD_PARAMETER, html_response, wants_page
+from callfs.web.resources.parameters import parse_boolean
+from callfs.web.routing import Access, route
+from callfs.web.ui import link_page
+
+VISITOR = Principal("", is_restricted=True, level=Level.READ)
+"""A client without credentials. Only grants to ``anyone`` apply to it."""
+
+
+class PublicResource:
+    """
+    The route that serves public directories. Like a link, it shows only names, sizes and times.
+
+    :param base_path: the path of ``server.external_url``, such as ``/store``, which prefixes every URL.
+    """
+
+    router = Klein()
+
+    def __init__(self, filesystem: Filesystem, base_path: str = "") -> None:
+        self._filesystem = filesystem
+        self._root = base_path.rstrip("/") + "/"
+
+    @route(
+        router,
+        "/public/{path}",
+        methods=("GET", "HEAD"),
+        access=Access.PUBLIC,
+        parameters=(DOWNLOAD_PARAMETER, *PAGE_PARAMETERS),
+    )
+    async def read(self, request: Request) -> Response:
+        """Return a public file, or the listing of a public directory. Browsers get a page."""
+        try:
+            access = await self._filesystem.access(VISITOR, request.path)
+            if not access.level_at(request.path):
+                raise FileNotFound(request.path)
+            if access.inode.is_directory:
+                return await self._list(request, access.chain)
+            return await self._file(request, access.inode)
+        except (FileNotFound, PermissionDenied, NotADirectory, NotAFile):
+            raise NotFound(f"{request.path} does not exist or is not public") from None
+
+    async def _file(self, request: Request, inode: Inode) -> Response:
+        as_attachment = parse_boolean("download", request.query("download"))
+        if request.directory_expected:
+            raise NotADirectory(request.path)
+        if request.method == "HEAD":
+            response = download.head_response(request, inode, "", as_attachment=as_attachment)
+        elif (unchanged := download.not_modified_response(request, inode)) is not None:
+            response = unchanged
+        else:
+            opened = await self._filesystem.open(VISITOR, request.path)
+            response = download.get_response(request, opened, "", as_attachment=as_attachment)
+        headers = {name: value for name, value in response.headers.items() if not name.startswith("X-CallFS-")}
+        return replace(response, headers=headers)
+
+    async def _list(self, request: Request, chain: Sequence[Inode]) -> Response:
+        async def readable_entries(after: str, limit: int) -> list[Inode]:
+            found: list[Inode] = []
+            listing = await self._filesystem.listing(VISITOR, request.path, after=after)
+            async with aclosing(listing.pages()) as pages:
+                async for page in pages:
+                    found += [entry for entry in page.entries if may_read_entry(VISITOR, entry)]
+                    if len(found) >= limit:
+                        break
+            return found[:limit]
+
+        entries, cursor = await read_page(request, readable_entries)
+        if not wants_page(request):
+            return listing_response(request, entries, cursor)
+        top = next(each.path for each in reversed(chain) if ANYONE in settings_of(each).grants)
+        trail = [paths.name(each.path) or "Files" for each in chain[paths.depth(top) :]]
+        url = f"{self._root}public{quote(paths.subtree_start(top))}"
+        return html_response(link_page.directory_page(self._root, url, trail, entries, cursor))
