@@ -299,6 +299,12 @@ class InsufficientStorage(CallFSError):
     code = "INSUFFICIENT_STORAGE"
 
 
+class QuotaExceeded(CallFSError):
+    """The change would exceed the quota of a directory or user."""
+
+    code = "QUOTA_EXCEEDED"
+
+
 class StartupError(Exception):
     """
     A fatal error that prevents a node or a command from running. Retrying does not help.

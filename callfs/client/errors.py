@@ -256,6 +256,12 @@ class InsufficientStorage(ApiError):
     code = "INSUFFICIENT_STORAGE"
 
 
+class QuotaExceeded(InsufficientStorage):
+    """The change would exceed the quota of a directory or user. Nothing was changed."""
+
+    code = "QUOTA_EXCEEDED"
+
+
 class ContentLost(ApiError):
     """The file's content has been lost."""
 

@@ -199,6 +199,12 @@ class Metrics(MetricRegistry):
         self._webhooks_disabled = self._gauge(
             "callfs_webhooks_disabled", "Webhooks that their receivers disabled with status 410."
         )
+        self._usage_lag = self._gauge(
+            "callfs_usage_lag_seconds", "Age of the oldest change that the stored usage totals do not include."
+        )
+        self._usage_recounting = self._gauge(
+            "callfs_usage_recounting", "1 while the usage is being recounted and quotas are inactive."
+        )
         self._job_finished = self._gauges(
             "callfs_job_last_finished_timestamp_seconds",
             "Unix time at which a background job last finished.",
@@ -425,6 +431,13 @@ class Metrics(MetricRegistry):
         self._webhook_backlog.set(waiting)
         self._webhook_age.set(oldest_age_seconds)
         self._webhooks_disabled.set(disabled)
+
+    # Usage
+
+    def usage_progress(self, lag_seconds: float, is_recounting: bool) -> None:
+        """Set how far the stored usage totals lag behind the change feed, and whether they are incomplete."""
+        self._usage_lag.set(lag_seconds)
+        self._usage_recounting.set(int(is_recounting))
 
     # The node
 

@@ -57,6 +57,7 @@ STATUS: Mapping[str, int] = MappingProxyType(
         "SERVICE_UNAVAILABLE": 503,
         "OUTCOME_UNKNOWN": 504,
         "INSUFFICIENT_STORAGE": 507,
+        "QUOTA_EXCEEDED": 507,
     }
 )
 

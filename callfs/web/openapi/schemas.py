@@ -237,5 +237,5 @@ ERRORS: dict[str, str] = {
     "503": "METADATA_UNAVAILABLE, PEER_UNAVAILABLE, INSUFFICIENT_SHARDS or SERVICE_UNAVAILABLE: nothing was "
     "changed; retry later. CONTENT_LOST, without Retry-After: the file's content is lost.",
     "504": "OUTCOME_UNKNOWN: the change may or may not have been applied; check before retrying.",
-    "507": "INSUFFICIENT_STORAGE: not enough free space; nothing was stored.",
+    "507": "INSUFFICIENT_STORAGE: not enough free space; QUOTA_EXCEEDED: over a quota. Nothing was stored.",
 }
