@@ -9,6 +9,7 @@ daemon's imports.
 - ``backups/``, ``fsck/``, ``metadata/``: back up, check and migrate the data
 - ``doctor``, ``where``: diagnose problems
 - ``files/``: ``callfs ls``, ``get``, ``put``, ``sync`` and the other file commands, for any server
+- ``quotas``: the quota options of ``policy`` and ``user``
 - ``completion``: shell completion
 - ``connect``, ``administrator``, ``running_daemon``, ``store_job``: reach a daemon or its metadata store
 - ``options``, ``output``, ``interrupt``: configuration loading, formatting and signals
@@ -40,7 +41,7 @@ COMMANDS = {
         "Manage the metadata cluster: join, status, remove, recover.",
     ),
     "node": ("callfs.cli.node", "node", "List, stop, drain and remove nodes."),
-    "policy": ("callfs.cli.policy", "policy", "Show or set how the files below a directory are stored."),
+    "policy": ("callfs.cli.policy", "policy", "Show or set a directory's quota and how its files are stored."),
     "redundancy": ("callfs.cli.redundancy.commands", "redundancy", "Check that files survive the loss of a node."),
     "rebalance": ("callfs.cli.redundancy.rebalance", "rebalance", "Even out the usage of the nodes' disks."),
     "replication": ("callfs.cli.replication", "replication", "Show pending replicas and create missing ones."),
@@ -71,6 +72,7 @@ _SYNONYMS = {
     "ls": ("list", "dir", "stat"),
     "get": ("download", "pull"),
     "put": ("push",),
+    "du": ("df", "usage", "quota"),
     "share": ("link", "links"),
     "login --forget": ("logout",),
     "config init": ("init",),

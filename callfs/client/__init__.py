@@ -15,6 +15,7 @@ The package depends only on the standard library and imports no server code.
 ``changes.py``           The change feed: :class:`Change`, :class:`ChangePage` and :class:`Watch`
 ``webhooks.py``          :class:`Webhook` and :class:`WebhookTest`
 ``policies.py``          :class:`Policy`, :class:`PolicyPreview` and their methods
+``usage.py``             :class:`Usage`, :class:`UsageByUser` and their methods
 ``arguments.py``         Validates paths, modes and times
 ``errors.py``            Exceptions: one class for each API error code
 ``downloads.py``         :class:`Download`: a file as a stream that survives dropped connections
@@ -81,6 +82,7 @@ from callfs.client.errors import (
 )
 from callfs.client.grants import Access, Grant, PrivateEntry, SharedDirectory
 from callfs.client.policies import Policy, PolicyPreview
+from callfs.client.usage import Usage, UsageByUser
 from callfs.client.values import Entry, Link, OwnLink, Stored, UnfinishedUpload, User
 from callfs.client.webhooks import Webhook, WebhookTest
 
@@ -144,6 +146,8 @@ __all__ = [
     "UnfinishedUpload",
     "UnsupportedMediaType",
     "UriTooLong",
+    "Usage",
+    "UsageByUser",
     "User",
     "Watch",
     "Webhook",

@@ -1,4 +1,4 @@
-"""Construction of the change feed, the webhooks and their background jobs."""
+"""Construction of the change feed, the webhooks, and the background jobs that read the feed."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from callfs.daemon.process import wall_clock
 from callfs.daemon.settings import encode_secrets
 from callfs.fs.changes.feed import ChangeFeed
 from callfs.fs.changes.trimming import MAX_BYTES, MAX_ENTRIES, MAX_REDIS_BYTES, MAX_REDIS_ENTRIES, FeedTrimmer
+from callfs.fs.usage.job import UsageJob
 from callfs.fs.webhooks.addresses import AddressGuard
 from callfs.fs.webhooks.delivery import DeliveryContext
 from callfs.fs.webhooks.dispatcher import Dispatcher
@@ -32,11 +33,13 @@ class ChangeServices:
     sender: Sender
     dispatcher: Dispatcher
     trimmer: FeedTrimmer
+    usage: UsageJob
 
     def start(self) -> None:
         """Start the background jobs."""
         self.trimmer.startService()
         self.dispatcher.startService()
+        self.usage.startService()
 
     def reload(self, config: Config) -> None:
         """Apply the secrets and the allowed networks of a configuration."""
@@ -45,7 +48,7 @@ class ChangeServices:
 
     def stop(self) -> Deferred[None]:
         """End all long polls and deliveries immediately. The result fires once the jobs have ended."""
-        jobs = [self.dispatcher.stopService(), self.trimmer.stopService()]
+        jobs = [self.dispatcher.stopService(), self.trimmer.stopService(), self.usage.stopService()]
         self.feed.stop()
         return gatherResults(jobs, consumeErrors=True).addCallback(lambda _: None)
 
@@ -73,6 +76,7 @@ def build_change_services(config: Config, reactor: Any, store: IMetadataStore, m
         sender,
         dispatcher,
         FeedTrimmer(store, max_entries, max_bytes, wall_clock, reactor, metrics),
+        UsageJob(config.instance_discovery.instance_id, store, wall_clock, reactor, metrics),
     )
 
 

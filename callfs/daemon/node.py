@@ -76,6 +76,7 @@ from callfs.web.resources.system import (
     Readiness,
     Render,
 )
+from callfs.web.resources.usage import UsageResource
 from callfs.web.resources.users import UserResource
 from callfs.web.resources.webhooks import WebhookResource
 from callfs.web.routing import Access, route_table
@@ -421,6 +422,7 @@ def _resources(
         PolicyResource(filesystem, Policies(storage)),
         GrantResource(filesystem.grants),
         PublicResource(filesystem, base_path),
+        UsageResource(filesystem.usage),
         HealthResource(readiness),
         MetricsResource(render),
         InternalBlobResource(

@@ -22,6 +22,7 @@ The operations are built on the metadata store, the blob backends and the lock s
 - ``links/``: share links
 - ``uploads/``: resumable uploads
 - ``changes/``: the change feed
+- ``usage/``: usage totals and quotas
 - ``webhooks/``: webhooks
 - ``erasure/``: erasure coding
 - ``maintenance/``: background jobs and repairs

@@ -21,6 +21,7 @@ from callfs.fs.links.lifetime import LinkLifetime
 from callfs.fs.placement.cluster import Cluster
 from callfs.fs.placement.rules import backend_of
 from callfs.fs.settings import EngineSettings
+from callfs.fs.usage.reader import UsageReader
 from callfs.fs.users import Users
 from callfs.ids import TokenBytes, new_inode_id, new_inode_ids
 from callfs.locks.interfaces import ILease, ILockService
@@ -119,6 +120,7 @@ class StorageContext:
     on_replication_queued: Callable[[], None] = do_nothing
     has_disk: Callable[[], Deferred[bool]] = disk_is_present
     cache: ClusterCache = field(default_factory=ClusterCache)
+    usage: UsageReader = field(default_factory=UsageReader)
 
     def own_backend(self, placement: Placement) -> IBlobBackend | None:
         """Return this node's backend for a placement, or ``None`` if it has none."""

@@ -33,6 +33,7 @@ from callfs.fs.settings import EngineSettings
 from callfs.fs.tree_reader import TreeReader
 from callfs.fs.types import NOT_CODED, Coding, ExpectedDigest, MoveRequest, OpenFile, Page, Replacement, Upload
 from callfs.fs.uploads.unfinished import UnfinishedUploads
+from callfs.fs.usage.reports import UsageReports
 from callfs.fs.users import Users
 from callfs.ids import TokenBytes
 from callfs.locks.interfaces import ILockService
@@ -126,6 +127,7 @@ class Filesystem:
     :ivar links: the service that issues, finds, lists and revokes links.
     :ivar grants: the access settings of directories.
     :ivar replacements: the writes and moves that keep the identity of the file that they replace.
+    :ivar usage: the usage of directories and users.
     """
 
     def __init__(
@@ -177,6 +179,7 @@ class Filesystem:
         self.uploads = UnfinishedUploads(self._context, upload_store, upload_expiry_seconds)
         self.links = SharedLinks(self._context, tokens)
         self.replacements = Replacements(self._context)
+        self.usage = UsageReports(self._context)
         self.grants = Grants(self._context)
         self.accounts = Accounts(self._context, self.links.revoke_of, self.uploads.remove_expired_soon)
 

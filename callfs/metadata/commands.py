@@ -20,6 +20,7 @@ from callfs.metadata.export.format import (
     feature_of,
 )
 from callfs.metadata.features import Feature
+from callfs.metadata.quotas import Usage
 from callfs.metadata.records import DropRecords, SetRecord
 from callfs.metadata.storage.stored import Goal
 from callfs.metadata.storage.topology import NodeReport
@@ -87,7 +88,7 @@ def _feature_of_headers(headers: dict[str, str] | None) -> Feature:
 
 
 def _feature_of_write(command: CreateFile | PutFile) -> Feature:
-    if command.goal is not None:
+    if command.goal is not None or command.usage is not None:
         return Feature.FORMAT_3
     if command.mtime is not None or command.succeeds is not None or command.preconditions.inside is not None:
         return Feature.FORMAT_3
@@ -126,6 +127,8 @@ class CreateFile(Command[Written], omit_defaults=True, frozen=True, kw_only=True
         set, the blob must have the tolerance that the policy requires. The store must support format 3.
     :param is_guess: whether the blob was stored without looking at the policy or at an existing file. It must then
         be all that the goal asks for.
+    :param usage: the totals of the quotas that apply; see :mod:`callfs.metadata.decisions.tree.quotas`.
+    :raises callfs.errors.QuotaExceeded: the file does not fit within a quota.
     :raises callfs.errors.ContentMoved: the blob does not satisfy the policy, or is on a forgotten node.
     :raises callfs.errors.FileAlreadyExists: the path exists. ``details`` describes the existing entry.
     :raises callfs.errors.ParentNotADirectory: an ancestor is a file.
@@ -148,6 +151,7 @@ class CreateFile(Command[Written], omit_defaults=True, frozen=True, kw_only=True
     succeeds: str | None = None
     goal: Goal | None = None
     is_guess: bool = False
+    usage: Usage | None = None
 
     needs_space = True
 
@@ -194,6 +198,7 @@ class PutFile(Command[Written], omit_defaults=True, frozen=True, kw_only=True, t
     succeeds: str | None = None
     goal: Goal | None = None
     is_guess: bool = False
+    usage: Usage | None = None
 
     needs_space = True
 
@@ -315,6 +320,8 @@ class Move(Command[Moved], omit_defaults=True, frozen=True, kw_only=True, tag="m
     :param succeeds: see :class:`CreateFile`. If the move may overwrite, the links and locks of the file
         that it actually overwrites pass instead.
     :param destination_if_match: entity tags, one of which the overwritten file must have.
+    :param usage: see :class:`CreateFile`.
+    :raises callfs.errors.QuotaExceeded: the source does not fit within a quota of the destination.
     :raises callfs.errors.FileNotFound: the source does not exist.
     :raises callfs.errors.NotADirectory: ``directory_expected`` is set and the source is a file.
     :raises callfs.errors.BadRequest: either path is the root, a directory would move into itself, nothing would
@@ -342,9 +349,10 @@ class Move(Command[Moved], omit_defaults=True, frozen=True, kw_only=True, tag="m
     preconditions: Preconditions = NO_PRECONDITIONS
     succeeds: str | None = None
     destination_if_match: tuple[str, ...] | None = None
+    usage: Usage | None = None
 
     def required_feature(self) -> Feature:
-        if self.succeeds is not None or self.destination_if_match is not None:
+        if self.succeeds is not None or self.destination_if_match is not None or self.usage is not None:
             return Feature.FORMAT_3
         of_overwrite = Feature.WRITE_LOCKS if self.overwrite_tree else Feature.BASIC
         return max(of_overwrite, _feature_of_headers(self.attributes.headers))

@@ -38,6 +38,7 @@ class EntryState(msgspec.Struct, frozen=True, array_like=True):
         principals who may list all of these directories may see this state.
     :param shared_ids: the IDs of the ancestors that had grants.
     :param subjects: the subjects of the directory's own grants.
+    :param writer: the user to whom a file is charged, if not the owner.
     """
 
     path: str
@@ -48,6 +49,7 @@ class EntryState(msgspec.Struct, frozen=True, array_like=True):
     owner: str
     shared_ids: tuple[str, ...] = ()
     subjects: tuple[str, ...] = ()
+    writer: str | None = None
 
 
 class Change(msgspec.Struct, frozen=True, array_like=True):

@@ -1,4 +1,8 @@
-"""The quotas of directories, and the user to whom a file is charged."""
+"""
+The quotas of directories, and the accounts to which a file is charged.
+
+An *account* is a directory's ID, or a user's name after :data:`USER_PREFIX`.
+"""
 
 from __future__ import annotations
 
@@ -8,6 +12,7 @@ from functools import lru_cache
 import msgspec
 
 from callfs.errors import BadRequest
+from callfs.metadata.records import key_part
 from callfs.metadata.system_attributes import QUOTA, WRITER, with_attribute
 from callfs.model import Inode, Quota
 
@@ -15,8 +20,33 @@ MAX_LIMIT = 2**53 - 1
 """The largest integer that all JSON parsers represent exactly."""
 
 NO_QUOTA = Quota()
+USER_PREFIX = "@"
 
 _decode = lru_cache(maxsize=256)(msgspec.json.Decoder(Quota).decode)
+
+
+class Totals(msgspec.Struct, frozen=True, array_like=True):
+    """The number and total size of some files, or a change in them."""
+
+    files: int = 0
+    bytes: int = 0
+
+    def __add__(self, other: Totals) -> Totals:
+        return Totals(self.files + other.files, self.bytes + other.bytes)
+
+    def __neg__(self) -> Totals:
+        return Totals(-self.files, -self.bytes)
+
+
+NOTHING = Totals()
+
+Usage = dict[str, Totals | None]
+"""The totals of some accounts. ``None`` means that they are being recounted, which suspends the account's quota."""
+
+
+def user_account(user: str) -> str:
+    """Return the account of a user."""
+    return USER_PREFIX + key_part(user)
 
 
 def changed_quota(quota: Quota, limits: Mapping[str, int | None]) -> Quota:

@@ -31,6 +31,7 @@ from callfs.web.resources.links.resource import LinkResource
 from callfs.web.resources.links.upload import LinkUploadResource
 from callfs.web.resources.public import PublicResource
 from callfs.web.resources.system import HealthResource, MetricsResource
+from callfs.web.resources.usage import UsageResource
 from callfs.web.routing import Access
 from tests.support.engine import ALICE, NODE, EngineCase
 
@@ -163,6 +164,7 @@ class RouteCase(EngineCase):
                     metrics=self.counted,
                     max_upload_bytes=MAX_UPLOAD_BYTES,
                 ),
+                UsageResource(self.filesystem.usage),
                 HealthResource(lambda: succeed(self.parts)),
                 MetricsResource(self.counted.render),
             ]

@@ -10,6 +10,7 @@ They use :mod:`callfs.client` and import no server code, so that they start quic
 ``attributes.py``     ``callfs chmod``, ``chown`` and ``tag``
 ``find.py``           ``callfs find``
 ``grants.py``         ``callfs grant``, ``revoke`` and ``access``
+``du.py``             ``callfs du``
 ``share.py``          ``callfs share``
 ``uploads.py``        ``callfs upload list`` and ``delete``
 ``watch.py``          ``callfs watch``
@@ -40,6 +41,7 @@ COMMANDS = {
     "ls": (f"{_PACKAGE}.browse", "ls", "List directories."),
     "tree": (f"{_PACKAGE}.browse", "tree", "Show a directory as a tree."),
     "find": (f"{_PACKAGE}.find", "find", "Search by name, size, date and tag."),
+    "du": (f"{_PACKAGE}.du", "du", "Show the space that directories and users take up."),
     "cat": (f"{_PACKAGE}.browse", "cat", "Write files to standard output."),
     "get": (f"{_PACKAGE}.transfer", "get", "Download files and directories."),
     "put": (f"{_PACKAGE}.transfer", "put", "Upload files and directories."),

@@ -19,6 +19,7 @@ from callfs.backends.localfs.backend import LocalBackend
 from callfs.backends.localfs.identity import Verdict, check_identity
 from callfs.backends.localfs.root import DataDirectory, RootUnusable
 from callfs.cli.fsck.adoption import adopt, adopt_at_first_start, has_not_joined
+from callfs.cli.fsck.recount import recount_usage
 from callfs.cli.interrupt import exit_on_signals
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.output import count_text, os_error_text
@@ -234,6 +235,11 @@ class Findings:
     is_flag=True,
     help="Serve this stopped node's disk to --rebuild-metadata on another node, and exit when that has finished.",
 )
+@click.option(
+    "--recount",
+    is_flag=True,
+    help="Instead of a check, count the usage of all directories and users again. The daemon must be running.",
+)
 def fsck(
     deep: bool,
     repair: bool,
@@ -244,6 +250,7 @@ def fsck(
     rebuild_metadata: bool,
     nodes: tuple[str, ...],
     serve_disk: bool,
+    recount: bool,
 ) -> None:
     """
     Check that metadata and content are consistent.
@@ -263,7 +270,12 @@ def fsck(
         raise click.UsageError("--node requires --rebuild-metadata")
     if rebuild_metadata + serve_disk + any(astuple(options)) > 1:
         raise click.UsageError("--rebuild-metadata and --serve-disk cannot be combined with each other or a check")
+    if recount and (rebuild_metadata or serve_disk or any(astuple(options))):
+        raise click.UsageError("--recount cannot be combined with other options")
     config: Config = load_configuration(config_path()).config
+    if recount:
+        recount_usage(config)
+        return
     if rebuild_metadata or serve_disk:
         from callfs.cli.fsck.rebuild import rebuild, serve
 

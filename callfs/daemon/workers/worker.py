@@ -65,6 +65,7 @@ from callfs.web.resources.links.resource import LinkResource
 from callfs.web.resources.links.upload import LinkUploadResource
 from callfs.web.resources.public import PublicResource
 from callfs.web.resources.system import OpenAPIResource
+from callfs.web.resources.usage import UsageResource
 from callfs.web.ui.resource import SessionResource, WebUIResource
 from callfs.web.webdav.locks import LockResource
 from callfs.web.webdav.resource import WebdavResource
@@ -77,6 +78,7 @@ _WORKER_RESOURCES = (
     ShardResource,
     DirectoryResource,
     SearchResource,
+    UsageResource,
     GrantResource,
     PublicResource,
     ChangeResource,

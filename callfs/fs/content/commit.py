@@ -17,6 +17,7 @@ from callfs.fs.placement.rules import (
     backend_type,
     lacks_replica,
 )
+from callfs.fs.usage.admission import apply_with_usage
 from callfs.metadata.commands import Command, CreateFile, PutFile, Written
 from callfs.metadata.storage.stored import form_of, recorded
 from callfs.model import INLINE, BlobRef
@@ -51,7 +52,7 @@ async def apply_publishing(context: StorageContext, path: str, blob_ids: Sequenc
     :raises callfs.errors.CallFSError: the command was rejected.
     """
     try:
-        return await context.metadata.apply(command)
+        return await apply_with_usage(context, command)
     except (OutcomeUnknown, InternalError) as fault:
         error: Exception = fault
     except CallFSError:

@@ -11,6 +11,7 @@ from callfs.errors import BadRequest, NotAFile, ParentNotADirectory, PayloadTooL
 from callfs.fs.access import access_to
 from callfs.fs.context import FileContext
 from callfs.fs.types import Upload
+from callfs.fs.usage.admission import within_quota
 from callfs.metadata.decisions.tree.lookup import already_exists_error
 from callfs.metadata.decisions.tree.preconditions import check_inside, check_preconditions
 from callfs.model import Inode, Level, Principal
@@ -47,6 +48,7 @@ async def check_create(context: FileContext, principal: Principal, path: str, up
     _check_parent(access, path)
     check_preconditions(None, upload.preconditions)
     check_upload(context, upload)
+    upload = await within_quota(context, principal, chain, None, upload)
     return CheckedWrite(_confined(upload, chain), chain, None)
 
 
@@ -66,6 +68,7 @@ async def check_put(context: FileContext, principal: Principal, path: str, uploa
         raise access.refusal(Level.WRITE, path, f"{principal.user} is not allowed to write {path}")
     check_preconditions(existing, upload.preconditions)
     check_upload(context, upload)
+    upload = await within_quota(context, principal, chain, existing, upload)
     return CheckedWrite(_confined(upload, chain), chain, existing)
 
 

@@ -28,6 +28,7 @@ from callfs.errors import (
     OutcomeUnknown,
     PeerUnavailable,
     PermissionDenied,
+    QuotaExceeded,
     RateLimited,
     ResourceLocked,
     RetryableError,
@@ -44,6 +45,7 @@ from callfs.fs.uploads.errors import (
 from callfs.fs.uploads.intake import Source, append_body
 from callfs.fs.uploads.plan import Progress, StoredFile, UploadPlan, with_length
 from callfs.fs.uploads.publish import check_upload, publish_upload
+from callfs.fs.uploads.reservations import Reservation
 from callfs.fs.uploads.takeover_lock import TAKEOVER_TIMEOUT_SECONDS, TakeoverLock
 from callfs.ids import new_blob_id
 from callfs.model import Level, Principal
@@ -61,7 +63,7 @@ _EXPIRY_INTERVAL_SECONDS = 900.0
 _RESULT_RETENTION_SECONDS = 24 * 3600.0
 """How long the result of a finished upload is kept, for clients that missed the final response."""
 
-_TRANSIENT_ERRORS = (RetryableError, OutcomeUnknown, InternalError, InsufficientStorage)
+_TRANSIENT_ERRORS = (RetryableError, OutcomeUnknown, InternalError, InsufficientStorage, QuotaExceeded)
 """Errors that a later attempt may overcome, so the upload's data is kept."""
 
 _log = Logger()
@@ -168,6 +170,7 @@ class UnfinishedUploads:
         :raises callfs.errors.PreconditionFailed: a conflict or a lock prevents the file from being written.
         :raises callfs.errors.RateLimited: the user has too many unfinished uploads.
         :raises callfs.errors.InsufficientStorage: there is not enough free space for the upload.
+        :raises callfs.errors.QuotaExceeded: the upload and the user's other ones do not fit within a quota.
         :raises callfs.errors.CallFSError: as for :meth:`callfs.fs.filesystem.Filesystem.put_file`.
         """
         if self._contents is None:
@@ -180,6 +183,7 @@ class UnfinishedUploads:
                 plan = await check_upload(self.context, principal, plan)
             except (Conflict, ResourceLocked) as error:
                 raise to_precondition_failed(error) from error
+        await self._reservation(principal, plan).check(0 if plan.deferred else plan.length)
         open_count = sum(upload.plan.user == principal.user for upload in self._open.values())
         if open_count + self._being_created[principal.user] >= MAX_OPEN_UPLOADS:
             raise RateLimited(
@@ -261,11 +265,15 @@ class UnfinishedUploads:
             if offset != stored_bytes:
                 raise offset_mismatch(stored_bytes)
             if length is not None and (plan := with_length(upload.plan, length, stored_bytes)) != upload.plan:
+                await self._reservation(principal, upload.plan).check(length)
                 await upload.change_plan(plan)
             remaining = upload.plan.length - stored_bytes
             if body.declared_length is not None and body.declared_length > remaining:
                 raise length_exceeded(remaining)
-            await append_body(upload.content, remaining, body, checksum)
+            if upload.plan.deferred:
+                await self._reservation(principal, upload.plan).append(upload.content, body, checksum)
+            else:
+                await append_body(upload.content, remaining, body, checksum)
             if not upload.is_complete or upload.plan.is_part:
                 return self._progress(upload)
             return await self._publish_and_wait(principal, upload)
@@ -296,6 +304,10 @@ class UnfinishedUploads:
         if upload is not None and not upload.plan.is_open_to(principal, account):
             raise upload_not_found()
         return upload
+
+    def _reservation(self, principal: Principal, plan: UploadPlan) -> Reservation:
+        others = ((each.plan, each.content.size) for each in self._open.values() if each.plan is not plan)
+        return Reservation(self.context, principal, plan, others)
 
     async def _terminate(self, upload: _Upload) -> None:
         async def end() -> None:

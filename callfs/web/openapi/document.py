@@ -11,6 +11,7 @@ from callfs.web.openapi.links import LINK_OPERATIONS
 from callfs.web.openapi.operations import OPERATIONS, SYSTEM_OPERATIONS, UPLOAD_OPERATIONS, Operation
 from callfs.web.openapi.policy import POLICY_OPERATIONS, POLICY_SCHEMAS
 from callfs.web.openapi.schemas import ERRORS, SCHEMAS, Schema, json_content, parameter, query, ref
+from callfs.web.openapi.usage import USAGE_OPERATIONS, USAGE_SCHEMAS
 from callfs.web.routing import Access, RouteEntry
 
 ALL_OPERATIONS = (
@@ -20,6 +21,7 @@ ALL_OPERATIONS = (
     | CHANGE_OPERATIONS
     | POLICY_OPERATIONS
     | GRANT_OPERATIONS
+    | USAGE_OPERATIONS
     | SYSTEM_OPERATIONS
 )
 
@@ -51,7 +53,7 @@ def document(rows: Iterable[RouteEntry], external_url: str) -> Schema:
         "tags": [{"name": name} for name in ("files", "uploads", "directories", "links", "changes", "system")],
         "paths": _paths(rows),
         "components": {
-            "schemas": SCHEMAS | CHANGE_SCHEMAS | POLICY_SCHEMAS | GRANT_SCHEMAS,
+            "schemas": SCHEMAS | CHANGE_SCHEMAS | POLICY_SCHEMAS | USAGE_SCHEMAS | GRANT_SCHEMAS,
             "securitySchemes": {"bearer": {"type": "http", "scheme": "bearer", "description": "An API key."}},
             "responses": {status: _error(description) for status, description in ERRORS.items()},
         },

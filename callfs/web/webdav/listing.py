@@ -24,6 +24,7 @@ from callfs.web.webdav.properties import (
     property_name,
 )
 from callfs.web.webdav.request_xml import MAX_XML_BYTES, Element, parse
+from callfs.web.webdav.space import DirectorySpace
 
 __all__ = ["href", "multistatus", "propfind", "propfind_server_root"]
 
@@ -81,36 +82,42 @@ async def propfind(
         nearby = [lock for path in (*paths.ancestors(entry.path), entry.path) for lock in locks.get(path, ())]
         return active_locks(entry, nearby, now, base_path)
 
-    free, used = (None, None) if disk_space is None else map(str, disk_space)
-    # Quota properties (RFC 4331) apply only to directories.
+    space = DirectorySpace(filesystem.usage, request.principal, disk_space)
     extra: dict[str, PropertyGetter] = {
-        "{DAV:}quota-available-bytes": lambda inode: free if inode.is_directory else None,
-        "{DAV:}quota-used-bytes": lambda inode: used if inode.is_directory else None,
+        **space.getters(),
         LOCK_DISCOVERY: lock_discovery,
         SUPPORTED_LOCK: lambda _: SUPPORTED_LOCKS,
     }
     selection = await _parse_selection(request, base_path, extra)
+    await space.load(selection, [inode])
     target_response = selection.response(inode).encode()
     if depth == "0" or not inode.is_directory:
         return multistatus(target_response)
     if depth == "1":
         listing = await filesystem.listing(request.principal, inode.path)
         if listing.first.after is None:
+            await space.load(selection, listing.first.entries)
             chunks = _entries(selection, listing.first.entries)
             first_chunk = next(chunks, b"")
             if next(chunks, None) is None:
                 return multistatus(target_response + first_chunk)
-        return Response(status=207, headers=_XML_HEADERS, body=_pages(listing, selection, target_response))
-    return await _whole_tree(filesystem, request, inode, selection, target_response)
+        return Response(status=207, headers=_XML_HEADERS, body=_pages(listing, selection, space, target_response))
+    return await _whole_tree(filesystem, request, inode, selection, space, target_response)
 
 
 async def _whole_tree(
-    filesystem: Filesystem, request: Request, inode: Inode, selection: PropertySelection, target_response: bytes
+    filesystem: Filesystem,
+    request: Request,
+    inode: Inode,
+    selection: PropertySelection,
+    space: DirectorySpace,
+    target_response: bytes,
 ) -> Response:
     parts, count, size = [target_response], 0, 0
     listing = await filesystem.listing(request.principal, inode.path, recursive=True)
     async for page in listing.pages():
         count += len(page.entries)
+        await space.load(selection, page.entries)
         # The walk does not enter a directory whose path is too long.
         is_too_deep = any(each.is_directory and paths.is_too_long(each.path) for each in page.entries)
         for each in page.entries:
@@ -126,11 +133,14 @@ async def _whole_tree(
     return multistatus(b"".join(parts))
 
 
-async def _pages(listing: Listing, selection: PropertySelection, target_response: bytes) -> AsyncIterator[bytes]:
+async def _pages(
+    listing: Listing, selection: PropertySelection, space: DirectorySpace, target_response: bytes
+) -> AsyncIterator[bytes]:
     """Stream a directory listing. An error midway leaves the XML unterminated, so the client can detect it."""
     yield _BEGIN + target_response
     async with aclosing(listing.pages(read_ahead=True)) as pages:
         async for page in pages:
+            await space.load(selection, page.entries)
             for chunk in _entries(selection, page.entries):
                 yield chunk
     yield _END

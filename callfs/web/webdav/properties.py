@@ -37,6 +37,7 @@ WINDOWS_LAST_MODIFIED = "{urn:schemas-microsoft-com:}Win32LastModifiedTime"
 OWNCLOUD = "{http://owncloud.org/ns}"
 CHECKSUMS = f"{OWNCLOUD}checksums"
 LOCK_DISCOVERY, SUPPORTED_LOCK = f"{DAV}lockdiscovery", f"{DAV}supportedlock"
+QUOTA_AVAILABLE, QUOTA_USED = f"{DAV}quota-available-bytes", f"{DAV}quota-used-bytes"
 MAX_DEAD_PROPERTY_BYTES = 32 * 1024
 """The maximum total size of one file's dead properties."""
 
@@ -120,8 +121,8 @@ class PropertySelection:
     """
     The properties requested by a PROPFIND, and their serialization.
 
-    Entries without dead properties differ only in their type and in whether they have checksums. Their ``response``
-    element is therefore built once per kind, as a template.
+    Entries without dead properties differ only in their type and in whether they have checksums or quota
+    properties. Their ``response`` element is therefore built once per kind, as a template.
 
     :param names: the requested property names.
     :param principal: the user, who sees only the listing's standard properties of an entry that they cannot read.
@@ -151,7 +152,8 @@ class PropertySelection:
         self._reported_if_missing = frozenset(() if minimal else names)
         self._names_only = names_only
         self._values = {DAV + name: value_of for name, value_of in _LIVE.items()} | {**_VENDOR, **extra}
-        self._templates: dict[tuple[InodeType, bool], _Template] = {}
+        self._templates: dict[tuple[InodeType, bool, bool], _Template] = {}
+        self.includes_quota = QUOTA_USED in extra and (QUOTA_AVAILABLE in self._names or QUOTA_USED in self._names)
 
     def response(self, inode: Inode) -> str:
         """Return the ``response`` element for a file or directory."""
@@ -160,7 +162,8 @@ class PropertySelection:
         if inode.headers and property_names(inode.headers):
             text, values = self._build_template(inode)
         else:
-            kind = (inode.type, checksums_of(inode) is None)
+            has_quota = self.includes_quota and self._values[QUOTA_USED](inode) is not None
+            kind = (inode.type, checksums_of(inode) is None, has_quota)
             template = self._templates.get(kind)
             if template is None:
                 template = self._templates[kind] = self._build_template(inode)

@@ -23,6 +23,7 @@ from callfs.web.resources.links.upload import LinkUploadResource
 from callfs.web.resources.policy import PolicyResource
 from callfs.web.resources.public import PublicResource
 from callfs.web.resources.system import HealthResource, MetricsResource, OpenAPIResource, PublicMetricsResource
+from callfs.web.resources.usage import UsageResource
 from callfs.web.resources.users import UserResource
 from callfs.web.resources.webhooks import WebhookResource
 from callfs.web.routing import Access, RouteEntry, route_table
@@ -44,6 +45,7 @@ RESOURCES = (
     ChangeResource,
     WebhookResource,
     PolicyResource,
+    UsageResource,
     GrantResource,
     PublicResource,
     SessionResource,

@@ -10,6 +10,7 @@ from callfs.grants import settings_of
 from callfs.metadata.decisions.effects import AddInode, Append, Effect
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.feed import Change, ChangeKind, EntryState
+from callfs.metadata.quotas import writer_of
 from callfs.model import Inode
 from callfs.permissions import OTHERS_MAY_READ
 
@@ -52,5 +53,13 @@ def _state(inode: Inode, ancestors: Sequence[Inode]) -> EntryState:
             shared_ids += (ancestor.id,)
     subjects = tuple(sorted(settings_of(inode).grants)) if inode.headers else ()
     return EntryState(
-        inode.path, inode.parent_id, anchor_ids, inode.size, inode.mode, inode.owner, shared_ids, subjects
+        inode.path,
+        inode.parent_id,
+        anchor_ids,
+        inode.size,
+        inode.mode,
+        inode.owner,
+        shared_ids,
+        subjects,
+        writer_of(inode),
     )

@@ -32,6 +32,7 @@ from callfs.metadata.decisions.tree.lookup import (
 )
 from callfs.metadata.decisions.tree.preconditions import check_inside, check_preconditions
 from callfs.metadata.decisions.tree.properties import with_new_headers
+from callfs.metadata.decisions.tree.quotas import admit_write
 from callfs.metadata.decisions.tree.succession import pass_links
 from callfs.metadata.decisions.tree.write_locks import check_locks
 from callfs.metadata.feed import ChangeKind
@@ -132,6 +133,7 @@ def _new_file(command: CreateFile | PutFile, lookup: PathLookup, facts: Facts) -
         content_id=command.content_id,
         blob=command.blob,
     )
+    inode = admit_write(command, inode, None, lookup.ancestors, facts)
     inode = with_written_goal(command, inode, None, lookup.ancestors)
     replication = replication_effects(command.blob.id, inode.id, command.replicate, command.at)
     links = () if command.succeeds is None else pass_links(facts, command.principal, command.succeeds, inode)
@@ -152,6 +154,7 @@ def _replace_content(command: PutFile, old: Inode, old_blob: BlobRef, lookup: Pa
         content_id=command.content_id,
         blob=command.blob,
     )
+    inode = admit_write(command, inode, old, lookup.ancestors, facts)
     inode = with_written_goal(command, inode, old, lookup.ancestors)
     retention = Retention(command.at, command.garbage_not_before_at)
     replication = replication_effects(command.blob.id, inode.id, command.replicate, command.at)

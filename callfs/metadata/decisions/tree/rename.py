@@ -8,6 +8,7 @@ The checks run in this order:
 3. The attributes.
 4. The destination: parents, existence, type, permissions, emptiness and path length.
 5. The preconditions, which are ignored if the request would fail anyway (RFC 9110, section 13.2.1).
+6. The locks, and the quotas of the destination.
 """
 
 from __future__ import annotations
@@ -49,6 +50,7 @@ from callfs.metadata.decisions.tree.lookup import (
 )
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.metadata.decisions.tree.properties import property_names
+from callfs.metadata.decisions.tree.quotas import charged_after_move, check_move_fits
 from callfs.metadata.decisions.tree.succession import moved_links, pass_links
 from callfs.metadata.decisions.tree.write_locks import check_locks, end_locks
 from callfs.metadata.feed import ChangeKind
@@ -88,6 +90,7 @@ def move(command: Move, facts: Facts) -> Decision:
     _check_locks(
         command, lookup.chain, facts, lookup.missing[0] if lookup.missing else command.destination, renames=True
     )
+    check_move_fits(command, inode, lookup.inode, ancestors, lookup.ancestors)
     return _move_decision(command, inode, ancestors, lookup, facts)
 
 
@@ -262,7 +265,7 @@ def _foreign_count_effects(
 def _updated_inode(command: Move, inode: Inode, parent_id: str) -> Inode:
     """Return the inode with its new path and attributes. As in POSIX, a plain move does not change the mtime."""
     attributes = command.attributes
-    return msgspec.structs.replace(
+    updated = msgspec.structs.replace(
         inode,
         path=command.destination,
         parent_id=parent_id,
@@ -274,6 +277,7 @@ def _updated_inode(command: Move, inode: Inode, parent_id: str) -> Inode:
         ctime=command.at,
         generation=inode.generation + 1,
     )
+    return charged_after_move(command, inode, updated)
 
 
 def _with_headers(inode: Inode, updates: dict[str, str]) -> dict[str, str] | None:

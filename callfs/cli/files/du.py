@@ -1,0 +1,89 @@
+"""``callfs du``: shows the space that directories and users take up."""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+
+import click
+
+from callfs.cli.files.common import implied_option, json_option, print_json, printable
+from callfs.cli.files.failures import STATUS_HELP, UsageFailure, report_failures
+from callfs.cli.files.remote_paths import Servers, parse
+from callfs.cli.output import count_text, size_text
+from callfs.cli.quotas import quota_text
+from callfs.client import CallFSError, Client, Usage
+
+_PROBLEMS = {
+    "behind": "the figures lack recent changes because the server is catching up; try again in a moment",
+    "recounting": "the figures are incomplete because the server is recounting its files; try again later",
+}
+
+
+@click.command(epilog=STATUS_HELP, context_settings={"help_option_names": ["--help"]})
+@click.argument("paths", nargs=-1, metavar="[[NAME:]PATH]...")
+@click.option("--me", is_flag=True, help="Show your own usage and quota instead.")
+@click.option("--user", "users", multiple=True, metavar="USER", help="Show a user's usage instead. Repeatable.")
+@click.option("--users", "all_users", is_flag=True, help="Show all users who have files (administrators only).")
+@click.option("-b", "--bytes", "in_bytes", is_flag=True, help="Show sizes in bytes.")
+@implied_option("-s", "--summarize", help="Show one total per path (always on).")
+@implied_option("-h", "--human-readable", help="Show sizes with units (the default).")
+@json_option
+def du(
+    paths: tuple[str, ...], me: bool, users: tuple[str, ...], all_users: bool, in_bytes: bool, as_json: bool
+) -> None:
+    """
+    Show the total size and number of the files at or below each PATH, and its quota.
+
+    PATH defaults to the root and can contain the wildcards '*' and '?'. With --me, --user or --users, the only
+    allowed argument is NAME:, which selects the server. The command fails if a figure is incomplete.
+    """
+
+    def show(kind: str, name: str, usage: Usage) -> None:
+        if as_json:
+            print_json(**{kind: name}, **asdict(usage))
+            return
+        size = str(usage.bytes) if in_bytes else size_text(usage.bytes)
+        has_quota = usage.quota_bytes is not None or usage.quota_files is not None
+        quota = f"  (quota: {quota_text(usage.quota_bytes, usage.quota_files)})" if has_quota else ""
+        click.echo(f"{size:>10}  {count_text(usage.files, 'file'):>13}  {printable(name)}{quota}")
+
+    with report_failures("du") as failures:
+        servers = Servers()
+        if not (me or users or all_users):
+            for remote in servers.glob_all(paths or ("/",), failures, unique=False):
+                with failures.continuing(remote.path):
+                    usage = servers.client(remote).usage(remote.path)
+                    show(
+                        "path",
+                        f"{remote.server}:{remote.path}" if remote.server and not as_json else remote.path,
+                        usage,
+                    )
+                    _check(usage.accuracy)
+            return
+        if me + bool(users) + all_users > 1:
+            raise UsageFailure("specify only one of --me, --user and --users")
+        client = _selected_client(servers, paths)
+        if all_users:
+            found = client.usage_by_user()
+            for user, usage in found.users.items():
+                show("user", user, usage)
+            _check(found.accuracy)
+        for user in (client.whoami().name,) if me else users:
+            with failures.continuing(user):
+                usage = client.user_usage(None if me else user)
+                show("user", user, usage)
+                _check(usage.accuracy)
+
+
+def _selected_client(servers: Servers, arguments: tuple[str, ...]) -> Client:
+    remote = parse(arguments[0] if arguments else "/")
+    if len(arguments) > 1 or (arguments and (not remote.server or remote.path != "/")):
+        raise UsageFailure(
+            "a user's usage covers the whole server; specify no path, or only NAME: to select a server"
+        )
+    return servers.client(remote)
+
+
+def _check(accuracy: str) -> None:
+    if accuracy != "current":
+        raise CallFSError(_PROBLEMS.get(accuracy, "the figures may be incomplete"))

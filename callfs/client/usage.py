@@ -1,0 +1,77 @@
+"""The usage of directories and users: the values that describe it, and the client's methods."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+from urllib.parse import quote
+
+from callfs.client.arguments import ServerPath, path_text
+from callfs.client.connections import Request
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Usage:
+    """
+    The files at or below a path, or those that are charged to a user.
+
+    :ivar bytes: the sum of the files' sizes.
+    :ivar quota_bytes: the limit that is set on the directory or user itself, if any. Likewise ``quota_files``.
+    :ivar accuracy: ``current``, ``behind`` if recent changes are missing, or ``recounting`` if a part of the tree
+        has not been counted yet.
+    """
+
+    files: int
+    bytes: int
+    quota_bytes: int | None
+    quota_files: int | None
+    accuracy: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class UsageByUser:
+    """
+    The usage of all users who have files.
+
+    :ivar accuracy: as in :class:`Usage`. Unless it is ``current``, users can be missing.
+    """
+
+    users: Mapping[str, Usage]
+    accuracy: str
+
+
+class UsageMethods(ABC):
+    """The methods of :class:`~callfs.client.Client` for usage."""
+
+    @abstractmethod
+    def _json(self, request: Request) -> Any:
+        """Send a request and return the decoded response."""
+
+    def usage(self, path: ServerPath = "/") -> Usage:
+        """Return the usage of a directory or file, in a time that does not depend on the number of files."""
+        return _parse(self._get_usage("/v1/usage" + quote(path_text(path), errors="surrogateescape")))
+
+    def user_usage(self, user: str | None = None) -> Usage:
+        """Return your own usage and quota. Administrators can specify any user."""
+        return _parse(self._get_usage("/v1/me/usage" if user is None else f"/v1/users/{quote(user, '')}/usage"))
+
+    def usage_by_user(self) -> UsageByUser:
+        """Return the usage of all users who have files. Only administrators can do this."""
+        response = self._get_usage("/v1/user-usage")
+        users = {each["user"]: _parse(each) for each in response["users"]}
+        return UsageByUser(users=users, accuracy=response["accuracy"])
+
+    def _get_usage(self, target: str) -> Any:
+        return self._json(Request(method="GET", target=target, repeatable=True))
+
+
+def _parse(response: Mapping[str, Any]) -> Usage:
+    return Usage(
+        files=response["files"],
+        bytes=response["bytes"],
+        quota_bytes=response["quota"]["bytes"],
+        quota_files=response["quota"]["files"],
+        accuracy=response["accuracy"],
+    )

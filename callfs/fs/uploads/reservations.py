@@ -1,0 +1,66 @@
+"""Checks resumable uploads against quotas, together with their user's other unfinished uploads on this node."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from callfs.backends.interfaces import IPartialUpload
+from callfs.errors import MetadataUnavailable, PayloadTooLarge, QuotaExceeded
+from callfs.fs.context import FileContext
+from callfs.fs.types import ExpectedDigest
+from callfs.fs.uploads.intake import Source, append_body
+from callfs.fs.uploads.plan import UploadPlan
+from callfs.fs.usage.admission import check_size
+from callfs.model import Principal
+
+
+class Reservation:
+    """
+    One upload's claim on the quotas.
+
+    :param others: the plan and the received bytes of each other unfinished upload on this node.
+    """
+
+    def __init__(
+        self, context: FileContext, principal: Principal, plan: UploadPlan, others: Iterable[tuple[UploadPlan, int]]
+    ) -> None:
+        self._context = context
+        self._principal = principal
+        self._plan = plan
+        # A concatenation replaces its parts.
+        is_concatenation = bool(plan.concat) and not plan.is_part
+        self._reserved = [
+            (other.path, received if other.deferred else other.length)
+            for other, received in others
+            if other.user == plan.user and not (is_concatenation and other.is_part)
+        ]
+
+    async def check(self, size: int) -> int | None:
+        """Check that the upload may have this size. See :func:`callfs.fs.usage.admission.check_size`."""
+        context, path = self._context, self._plan.path
+        try:
+            principal = await context.users.current(self._principal)
+            chain = await context.metadata.get_chain(path) if path else ()
+        except MetadataUnavailable:
+            return None  # uploads continue during an outage, and the command that publishes them checks again
+        existing = chain[-1] if chain and chain[-1].path == path else None
+        try:
+            return await check_size(context, principal, chain, existing, size, self._reserved)
+        except QuotaExceeded as error:
+            if not self._reserved:
+                raise
+            raise QuotaExceeded(
+                f"{error.message}; your unfinished uploads count too, see 'callfs upload list'"
+            ) from None
+
+    async def append(self, content: IPartialUpload, body: Source, checksum: ExpectedDigest | None) -> None:
+        """Append a body to an upload whose length is not known yet, and stop once it cannot fit."""
+        offset = content.size
+        max_size = await self.check(offset + (body.declared_length or 0))
+        limit = self._plan.length if max_size is None else min(max_size, self._plan.length)
+        try:
+            await append_body(content, limit - offset, body, checksum)
+        except PayloadTooLarge:
+            if limit < self._plan.length:
+                await self.check(limit + 1)
+            raise

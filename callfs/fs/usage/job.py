@@ -1,0 +1,151 @@
+"""
+The job that stores the usage totals.
+
+Each step writes the totals and the feed's cursor in one compare-and-set, so every entry counts exactly once even if
+a node is killed or several processes take a step concurrently. The lease only avoids duplicate work.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+
+from twisted.internet.interfaces import IReactorTime
+from twisted.logger import Logger
+
+from callfs.errors import Conflict, CursorExpired, InsufficientStorage, MetadataUnavailable, OutcomeUnknown
+from callfs.fs.changes.entries import Cursor, read_after
+from callfs.fs.usage.ledger import Ledger, RecountNeeded
+from callfs.fs.usage.records import STATE_NAME, STATES, UsageState
+from callfs.metadata.commands import MAX_RECORD_WRITES, WriteRecords
+from callfs.metadata.features import Feature
+from callfs.metadata.interfaces import IMetadataStore
+from callfs.metadata.records import Stored
+from callfs.runtime.failure_log import log_failed
+from callfs.runtime.periodic_job import HandledByAnotherNode, PeriodicJob, PeriodicService
+from callfs.telemetry.metrics import Metrics
+
+INTERVAL_SECONDS = 5.0
+"""Readers apply the rest of the feed themselves, so this affects only how much they have to apply."""
+
+LEASE_SECONDS = 9.0
+"""How long the holder may leave work undone before another node takes over."""
+
+MAX_CHANGES = MAX_RECORD_WRITES // 2
+
+_log = Logger()
+
+
+async def take_step(
+    metadata: IMetadataStore, at: int, stored: Stored[UsageState] | None, holder: str = "", recount: bool = False
+) -> bool:
+    """
+    Advance the stored totals by one command, and return whether they are now up to date.
+
+    :param stored: the current state, or ``None`` if the store has never been counted.
+    :param holder: the node that takes or renews the lease, or empty to leave the lease as it is.
+    :param recount: whether to discard the totals and start a recount.
+    :raises callfs.errors.Conflict: another process took a step first.
+    """
+    reason = "it was requested" if recount else ""
+    ledger = None if stored is None or recount else Ledger(metadata, stored.value, MAX_CHANGES)
+    while True:
+        ledger = ledger or await Ledger.for_recount(metadata, at, MAX_CHANGES)
+        try:
+            await ledger.recount()
+            is_current = await ledger.catch_up()
+            is_released = await ledger.release_removed()
+            break
+        except RecountNeeded as needed:
+            ledger, reason = None, str(needed)
+    state = ledger.state(holder or (stored.value.holder if stored else ""))
+    progress = STATES.create(STATE_NAME, state) if stored is None else stored.replace(state)
+    if (writes := ledger.records.writes()) or progress.new != progress.old:
+        await metadata.apply(WriteRecords(at=at, lock=STATE_NAME, writes=(*writes, progress)))
+    if stored is None and ledger.is_recounting:
+        reason = "the store has no totals yet"
+    if reason:
+        _log.info(
+            "recounting the usage because {reason}; quotas are inactive until that has finished",
+            event="usage_recount_started",
+            reason=reason,
+        )
+    if not ledger.is_recounting and (reason or (stored and stored.value.recount_started_at is not None)):
+        _log.info("the usage has been recounted", event="usage_recount_finished")
+    return is_current and is_released and not ledger.is_recounting
+
+
+async def start_recount(metadata: IMetadataStore, at: int) -> None:
+    """Discard the totals and take the first step of a recount."""
+    while True:
+        with suppress(Conflict):
+            await take_step(metadata, at, await STATES.read(metadata, STATE_NAME), recount=True)
+            return
+
+
+class UsageJob(PeriodicService):
+    """The job that applies the change feed to the stored totals. It writes nothing while the feed is unchanged."""
+
+    def __init__(
+        self,
+        instance_id: str,
+        metadata: IMetadataStore,
+        now: Callable[[], int],
+        clock: IReactorTime,
+        metrics: Metrics,
+    ) -> None:
+        super().__init__(
+            PeriodicJob(
+                "usage",
+                self._run,
+                interval_seconds=INTERVAL_SECONDS,
+                clock=clock,
+                metrics=metrics,
+                on_failure=self._failed,
+            )
+        )
+        self._instance_id = instance_id
+        self._metadata = metadata
+        self._now = now
+        self._clock = clock
+        self._metrics = metrics
+        self._observed = (b"", 0.0)
+        """Another node's state, and when it was first seen with work to do."""
+
+    async def _run(self) -> None:
+        metadata = self._metadata
+        while metadata.supports(Feature.FORMAT_3) and not self.job.should_stop():
+            stored = await STATES.read(metadata, STATE_NAME)
+            if stored is not None and not await self._has_work(stored.value):
+                return
+            if stored is not None and self._is_leased_to_another(stored):
+                raise HandledByAnotherNode
+            with suppress(Conflict):
+                if await take_step(metadata, self._now(), stored, self._instance_id):
+                    self._metrics.usage_progress(0.0, is_recounting=False)
+                    return
+
+    async def _has_work(self, state: UsageState) -> bool:
+        """Return whether a step would change anything, and update the metrics."""
+        try:
+            entries = await read_after(self._metadata, Cursor.parse(state.cursor), 1)
+        except CursorExpired:
+            self._metrics.usage_progress(0.0, is_recounting=True)
+            return True
+        is_recounting = state.recount_started_at is not None
+        lag = max(0, self._now() - entries[0].value.at) if entries else 0
+        self._metrics.usage_progress(lag / 1e6, is_recounting)
+        return bool(entries or is_recounting or state.has_removed or state.carries)
+
+    def _is_leased_to_another(self, stored: Stored[UsageState]) -> bool:
+        if stored.value.holder in ("", self._instance_id):
+            return False
+        if stored.data != self._observed[0]:
+            self._observed = stored.data, self._clock.seconds()
+        return self._clock.seconds() < self._observed[1] + LEASE_SECONDS
+
+    def _failed(self, error: Exception) -> None:
+        self._metrics.error("usage", type(error).__name__)
+        # The store logs its own outages, and a full disk.
+        if not isinstance(error, MetadataUnavailable | OutcomeUnknown | InsufficientStorage):
+            log_failed(_log, "cannot update the usage totals", error, event="usage_update_failed")

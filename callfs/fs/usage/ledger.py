@@ -1,0 +1,294 @@
+"""
+Brings the usage totals up to date in memory. The job stores the result, and readers only look at it.
+
+A feed entry costs constant time: a change adds a *carry* to its directory, and the carries are later merged and
+passed up to the root. Moving a tree carries its totals from one parent to another. A removed tree is then released
+from its users' totals, one directory at a time.
+
+A recount starts without records and counts the tree page by page, while the feed keeps the counted part up to date.
+A tree that moves into the counted part is counted from the start, and one that leaves it is treated as removed.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
+from callfs import paths
+from callfs.errors import CursorExpired
+from callfs.fs.changes.entries import Cursor, cursor_of, latest_cursor, read_after
+from callfs.fs.usage.overlay import Overlay
+from callfs.fs.usage.pages import Page, read_page
+from callfs.fs.usage.records import (
+    DIRECTORIES,
+    REMOVED,
+    TOTALS,
+    UNCOUNTED,
+    DirectoryUsage,
+    UsageState,
+    member_name,
+)
+from callfs.metadata.feed import Change, ChangeKind, EntryState
+from callfs.metadata.interfaces import IMetadataStore
+from callfs.metadata.quotas import NOTHING, USER_PREFIX, Totals, user_account
+from callfs.model import ROOT_INODE_ID
+
+# Each call does a bounded amount of work. That also ends it if a concurrent commit has made the records that it has
+# read inconsistent, which the caller detects afterwards.
+BATCH_ENTRIES = 2000
+_MAX_CARRIES = 300
+_MAX_CARRY_STEPS = 5000
+_MAX_RELEASE_STEPS = 500
+_MAX_RECOUNTED_ENTRIES = 5000
+_ENTRIES_PER_PAGE_READ = 20
+"""The cost of reading a page, in entries."""
+
+
+ALL_USERS = USER_PREFIX
+"""Stands for the accounts of all users in :meth:`Ledger.totals`."""
+
+
+class RecountNeeded(Exception):
+    """The feed cannot bring the stored totals up to date. The argument is the reason."""
+
+
+class Ledger:
+    """
+    The usage totals at a position of the feed. After an exception, a ledger must be discarded.
+
+    :param max_changes: the approximate number of changed records at which the methods stop.
+    :ivar records: the records, with the changes since ``state``.
+    """
+
+    def __init__(
+        self, metadata: IMetadataStore, state: UsageState, max_changes: int = sys.maxsize, is_cleared: bool = False
+    ) -> None:
+        self._metadata = metadata
+        self._max_changes = max_changes
+        self._cursor = Cursor.parse(state.cursor)
+        self._recount_started_at = state.recount_started_at
+        self._has_removed = state.has_removed
+        self._carries = dict(state.carries)
+        self._files: dict[tuple[str, str], list[int]] = {}
+        """The changes in the number and size of files that are not in ``records`` yet, by directory and user."""
+        self.records = Overlay(metadata, is_cleared)
+
+    @classmethod
+    async def for_recount(cls, metadata: IMetadataStore, at: int, max_changes: int) -> Ledger:
+        """Return a ledger in which nothing has been counted."""
+        state = UsageState(str(await latest_cursor(metadata)), recount_started_at=at)
+        ledger = cls(metadata, state, max_changes, is_cleared=True)
+        ledger._add_directory(ROOT_INODE_ID, None, is_empty=False)
+        return ledger
+
+    @property
+    def is_recounting(self) -> bool:
+        """Whether a part of the tree has not been counted."""
+        return self._recount_started_at is not None
+
+    def state(self, holder: str) -> UsageState:
+        """Return the state to store together with the changes to the records."""
+        return UsageState(str(self._cursor), holder, self._recount_started_at, self._has_removed, self._carries)
+
+    async def totals(self, accounts: Iterable[str]) -> dict[str, Totals]:
+        """Return the totals of some accounts; see :mod:`callfs.metadata.quotas`."""
+        found: dict[str, Totals] = {}
+        for account in accounts:
+            if account == ALL_USERS:
+                found |= await self.records.user_totals()
+            if account.startswith(USER_PREFIX):
+                found[account] = await self.records.get(TOTALS, account) or NOTHING
+            else:
+                directory = await self.records.get(DIRECTORIES, account)
+                found[account] = NOTHING if directory is None else directory.totals
+        return found
+
+    async def catch_up(self) -> bool:
+        """
+        Apply a batch of the feed, and return whether the directories' totals are now current.
+
+        :raises RecountNeeded: entries are missing, or do not match the records.
+        """
+        has_followed = await self._follow(None)
+        return await self._pass_carries() and has_followed
+
+    async def release_removed(self) -> bool:
+        """Subtract some removed directories from their users' totals, and return whether none are left."""
+        records = self.records
+        for _ in range(_MAX_RELEASE_STEPS):
+            if not self._has_removed or not self._has_room():
+                break
+            if (directory_id := await records.any_member(REMOVED)) is None:
+                self._has_removed = False
+            elif (member := await records.any_member(directory_id)) is None:
+                await self._forget(directory_id)
+            elif member.startswith(USER_PREFIX):
+                await self._charge(member, -(await records.pop_member(directory_id, member) or NOTHING))
+            else:
+                await self._unlink(member)
+                records.put_member(REMOVED, member, NOTHING)
+        return not self._has_removed
+
+    async def recount(self) -> None:
+        """
+        Continue the recount, if there is one, by a few pages.
+
+        :raises RecountNeeded: as for :meth:`catch_up`.
+        """
+        counted = 0
+        while self.is_recounting and counted < _MAX_RECOUNTED_ENTRIES and not self._is_full():
+            if (directory_id := await self.records.any_member(UNCOUNTED)) is None:
+                self._recount_started_at = None
+                return
+            page = await read_page(self._metadata, directory_id, (await self._directory(directory_id)).mark or "")
+            if not await self._follow(page) or not await self.release_removed():
+                return
+            directory = await self.records.get(DIRECTORIES, directory_id)
+            if directory is not None and directory.mark == page.after:
+                await self._count(page, directory)
+            counted += len(page.children) + _ENTRIES_PER_PAGE_READ
+
+    async def _count(self, page: Page, directory: DirectoryUsage) -> None:
+        """Add the entries of a page, and advance the directory's mark."""
+        mark: str | None = page.after
+        for name, child in sorted(page.children.items()):
+            if self._is_full():
+                break
+            mark = name
+            if child.is_directory:
+                self._add_directory(child.inode_id, page.directory_id, is_empty=False)
+            else:
+                self._add_file(page.directory_id, child.user, 1, child.size)
+        else:
+            mark = page.until
+        self.records.put(page.directory_id, replace(directory, mark=mark))
+        if mark is None:
+            await self.records.pop_member(UNCOUNTED, page.directory_id)
+        await self._flush_files()
+
+    async def _follow(self, page: Page | None) -> bool:
+        """Apply a batch of the feed to the records and to a page, and return whether it reached the end."""
+        try:
+            entries = await read_after(self._metadata, self._cursor, BATCH_ENTRIES)
+        except CursorExpired:
+            raise RecountNeeded("the change feed no longer has the entries that follow the totals") from None
+        applied, is_recounting = 0, self.is_recounting
+        for entry in entries:
+            # During a recount, a tree that counts as removed can come back. Its old records must be gone by then.
+            if self._is_full() or (is_recounting and not await self.release_removed()):
+                break
+            change = entry.value
+            if change.content_id is None:
+                await self._apply_to_directory(change)
+            else:
+                for sign, state in ((-1, change.before), (1, change.after)):
+                    if state is not None and (not is_recounting or await self._is_counted(state)):
+                        self._add_file(state.parent_id, state.writer or state.owner, sign, state.size)
+            if page is not None:
+                page.apply(change)
+            applied += 1
+        if applied:
+            self._cursor = cursor_of(entries[applied - 1])
+        await self._flush_files()
+        return applied == len(entries) < BATCH_ENTRIES
+
+    async def _apply_to_directory(self, change: Change) -> None:
+        if change.kind is ChangeKind.RESCAN:
+            raise RecountNeeded("metadata was imported")
+        if change.kind is ChangeKind.ATTRIBUTES:
+            return
+        await self._flush_files()
+        old, new, directory_id = change.before, change.after, change.inode_id
+        parent_id = new.parent_id if new is not None and await self._is_counted(new) else None
+        if old is None or not await self._is_counted(old):
+            if parent_id is not None:
+                self._add_directory(directory_id, parent_id, is_empty=old is None)
+            return
+        directory = await self._unlink(directory_id)
+        self._carry(old.parent_id, -directory.totals)
+        if parent_id is None:
+            self.records.put_member(REMOVED, directory_id, NOTHING)
+            self._has_removed = True
+        else:
+            self.records.put(directory_id, replace(directory, parent_id=parent_id))
+            self.records.put_member(parent_id, directory_id, NOTHING)
+            self._carry(parent_id, directory.totals)
+
+    async def _is_counted(self, state: EntryState) -> bool:
+        if not self.is_recounting:
+            return (await self._directory(state.parent_id)).mark is None
+        parent = await self.records.get(DIRECTORIES, state.parent_id)
+        return parent is not None and (parent.mark is None or paths.name(state.path) <= parent.mark)
+
+    async def _directory(self, directory_id: str) -> DirectoryUsage:
+        directory = await self.records.get(DIRECTORIES, directory_id)
+        if directory is None:
+            raise RecountNeeded(f"the directory {directory_id} has no totals")
+        return directory
+
+    def _add_directory(self, directory_id: str, parent_id: str | None, is_empty: bool) -> None:
+        self.records.put(directory_id, DirectoryUsage(parent_id, NOTHING, None if is_empty else ""))
+        if parent_id is not None:
+            self.records.put_member(parent_id, directory_id, NOTHING)
+        if not is_empty:
+            self.records.put_member(UNCOUNTED, directory_id, NOTHING)
+
+    async def _unlink(self, directory_id: str) -> DirectoryUsage:
+        """Detach a directory from its parent, without changing any totals, and return its record."""
+        directory = await self._directory(directory_id)
+        if directory.parent_id is not None:
+            await self.records.pop_member(directory.parent_id, directory_id)
+        self.records.put(directory_id, replace(directory, parent_id=None))
+        return directory
+
+    async def _forget(self, directory_id: str) -> None:
+        """Delete the last records of a removed directory."""
+        if (await self._directory(directory_id)).mark is not None:
+            await self.records.pop_member(UNCOUNTED, directory_id)
+        await self.records.pop_member(REMOVED, directory_id)
+        self.records.put(directory_id, None)
+        self._carries.pop(directory_id, None)
+
+    def _add_file(self, directory_id: str, user: str, sign: int, size: int) -> None:
+        sums = self._files.setdefault((directory_id, user), [0, 0])
+        sums[0] += sign
+        sums[1] += sign * size
+
+    async def _flush_files(self) -> None:
+        files, self._files = self._files, {}
+        for (directory_id, user), sums in files.items():
+            if (growth := Totals(*sums)) != NOTHING:
+                account = user_account(user)
+                totals = (await self.records.get(TOTALS, member_name(directory_id, account)) or NOTHING) + growth
+                self.records.put_member(directory_id, account, None if totals == NOTHING else totals)
+                await self._charge(account, growth)
+                self._carry(directory_id, growth)
+
+    async def _charge(self, account: str, growth: Totals) -> None:
+        totals = (await self.records.get(TOTALS, account) or NOTHING) + growth
+        self.records.put(account, None if totals == NOTHING else totals)
+
+    def _carry(self, directory_id: str, growth: Totals) -> None:
+        # A carry moves to the end of the queue, so that others can catch up and merge with it.
+        if (carry := self._carries.pop(directory_id, NOTHING) + growth) != NOTHING:
+            self._carries[directory_id] = carry
+
+    async def _pass_carries(self) -> bool:
+        for _ in range(_MAX_CARRY_STEPS):
+            if not self._carries or not self._has_room():
+                break
+            directory_id = next(iter(self._carries))
+            directory, carry = await self._directory(directory_id), self._carries.pop(directory_id)
+            self.records.put(directory_id, replace(directory, totals=directory.totals + carry))
+            if directory.parent_id is not None:
+                self._carry(directory.parent_id, carry)
+        return not self._carries
+
+    def _has_room(self) -> bool:
+        return self.records.change_count + 2 * len(self._files) < self._max_changes
+
+    def _is_full(self) -> bool:
+        """Return whether another entry could make the changes or the state too large to store."""
+        return len(self._carries) + len(self._files) >= _MAX_CARRIES or not self._has_room()

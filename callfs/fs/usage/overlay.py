@@ -1,0 +1,109 @@
+"""A write buffer over the ``usage/`` records."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from typing import Any, TypeVar, cast
+
+import msgspec
+
+from callfs.fs.usage.records import TOTALS, member_name
+from callfs.metadata.interfaces import IMetadataStore
+from callfs.metadata.quotas import USER_PREFIX, Totals
+from callfs.metadata.records import DropRecords, RecordKind, SetRecord, prefix_range
+
+V = TypeVar("V")
+
+_PAGE_SIZE = 200
+_encode = msgspec.msgpack.Encoder().encode
+
+
+class Overlay:
+    """
+    The usage records with buffered changes. Each record is read at most once.
+
+    The reads form one consistent view only if ``job/usage`` has not changed since the first.
+
+    :param is_cleared: whether to start without records, and to delete all stored ones.
+    :ivar reads: the number of queries so far.
+    """
+
+    def __init__(self, metadata: IMetadataStore, is_cleared: bool) -> None:
+        self._metadata = metadata
+        self._is_cleared = is_cleared
+        self._stored: dict[str, bytes] = {}
+        self._values: dict[str, Any] = {}
+        """The current values, where ``None`` is a record that does not exist."""
+        self._changed: set[str] = set()
+        self._members: defaultdict[str, dict[str, None]] = defaultdict(dict)
+        """The existing members of each group that have been added or listed."""
+        self._listed_until: dict[str, str | None] = {}
+        """The last name that was listed in each group, or ``None`` after its last page."""
+        self.reads = 0
+
+    @property
+    def change_count(self) -> int:
+        """The maximum length of :meth:`writes`."""
+        return len(self._changed) + self._is_cleared
+
+    async def get(self, kind: RecordKind[V], name: str) -> V | None:
+        """Return the current value of a record."""
+        if name not in self._values and not self._is_cleared:
+            self.reads += 1
+            found = await kind.read(self._metadata, name)
+            self._values[name] = found and found.value
+            if found is not None:
+                self._stored[name] = found.data
+        return cast("V | None", self._values.get(name))
+
+    def put(self, name: str, value: object) -> None:
+        """Set a record that has been read or is known not to exist. ``None`` deletes it."""
+        self._values[name] = value
+        self._changed.add(name)
+
+    def put_member(self, group: str, member: str, totals: Totals | None) -> None:
+        """Set a group member, as :meth:`put` does."""
+        self.put(member_name(group, member), totals)
+        if totals is None:
+            self._members[group].pop(member, None)
+        else:
+            self._members[group][member] = None
+
+    async def pop_member(self, group: str, member: str) -> Totals | None:
+        """Delete a group member, and return its value."""
+        totals = await self.get(TOTALS, member_name(group, member))
+        self.put_member(group, member, None)
+        return totals
+
+    async def any_member(self, group: str) -> str | None:
+        """Return a member of a group, or ``None`` if it is empty."""
+        members, prefix = self._members[group], member_name(group)
+        while not members and not self._is_cleared and (after := self._listed_until.get(group, "")) is not None:
+            self.reads += 1
+            page = await TOTALS.read_page(self._metadata, prefix, after or None, _PAGE_SIZE)
+            self._listed_until[group] = page[-1].name if len(page) == _PAGE_SIZE else None
+            for record in page:
+                self._stored.setdefault(record.name, record.data)
+                if self._values.setdefault(record.name, record.value) is not None:
+                    members[record.name.removeprefix(prefix)] = None
+        return next(reversed(members), None)
+
+    async def user_totals(self) -> dict[str, Totals]:
+        """Return the records of all users."""
+        self.reads += 1
+        async for record in TOTALS.read_all(self._metadata, USER_PREFIX):
+            self._stored.setdefault(record.name, record.data)
+            self._values.setdefault(record.name, record.value)
+        return {name: value for name, value in self._values.items() if name.startswith(USER_PREFIX) and value}
+
+    def writes(self) -> list[SetRecord | DropRecords]:
+        """Return the effects that store the changes."""
+        writes: list[SetRecord | DropRecords] = []
+        if self._is_cleared:
+            writes.append(DropRecords(*prefix_range(TOTALS.prefix)))
+        for name in sorted(self._changed):
+            value = self._values[name]
+            old, new = self._stored.get(name), None if value is None else _encode(value)
+            if old != new:
+                writes.append(SetRecord(TOTALS.prefix + name, old, new))
+        return writes

@@ -1,0 +1,148 @@
+"""
+Reads usage totals that include every acknowledged change.
+
+The stored totals lag by a few seconds. A process therefore applies the rest of the feed to a ledger of its own,
+which it keeps until the job stores newer totals. Reading writes nothing, so it also works on a full disk.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Collection
+from contextlib import suppress
+from dataclasses import dataclass
+
+from twisted.internet.defer import DeferredLock
+from twisted.internet.interfaces import IReactorTime
+
+from callfs.errors import Conflict, InsufficientStorage, OutcomeUnknown
+from callfs.fs.usage.job import take_step
+from callfs.fs.usage.ledger import ALL_USERS, Ledger, RecountNeeded
+from callfs.fs.usage.records import STATE_NAME, STATES, UsageState
+from callfs.metadata.interfaces import IMetadataStore
+from callfs.metadata.quotas import NOTHING, USER_PREFIX, Totals
+from callfs.metadata.records import Stored
+
+MAX_SECONDS = 2.0
+"""How long a read keeps working before it settles for older totals."""
+
+_SHORT_RECOUNT = 2_000_000
+"""For this many microseconds after a recount has started, reads help to finish it instead of reporting it."""
+
+
+class Accuracy(enum.Enum):
+    """How far totals can be trusted. The values are published."""
+
+    CURRENT = "current"
+    BEHIND = "behind"
+    """Some recent changes are missing."""
+    RECOUNTING = "recounting"
+    """A part of the tree has not been counted."""
+
+
+@dataclass(frozen=True)
+class Reading:
+    """The totals of some accounts; see :func:`callfs.metadata.quotas.user_account`."""
+
+    totals: dict[str, Totals]
+    accuracy: Accuracy
+
+
+class UsageReader:
+    """
+    One process's view of the totals. Concurrent reads share their queries.
+
+    :ivar hints: the accounts of the directories that recently had a quota, by path.
+    :ivar hints_expire_seconds: the time at which to forget all of them.
+    """
+
+    def __init__(self) -> None:
+        self.hints: dict[str, str] = {}
+        self.hints_expire_seconds = 0.0
+        self._lock = DeferredLock()
+        self._cached: tuple[bytes, Ledger] | None = None
+        """The stored state, and the ledger that continues from it."""
+        self._wanted: set[str] = set()
+        self._rounds = 0
+        self._latest = (0, Reading({}, Accuracy.BEHIND))
+        """The last round that has finished, and its result."""
+
+    async def read(
+        self, metadata: IMetadataStore, clock: IReactorTime, now: int, accounts: Collection[str]
+    ) -> Reading:
+        """Return the totals of some accounts. An unknown account has no files."""
+        arrival = self._rounds
+        self._wanted.update(accounts)
+        await self._lock.acquire()
+        try:
+            finished, reading = self._latest
+            if finished <= arrival or not reading.totals.keys() >= set(accounts):
+                self._rounds += 1
+                wanted, self._wanted = self._wanted.union(accounts), set()
+                reading = await self._read(metadata, clock, now, wanted)
+                self._latest = self._rounds, reading
+        finally:
+            self._lock.release()
+        if ALL_USERS in accounts:
+            accounts = {*accounts, *(each for each in reading.totals if each.startswith(USER_PREFIX))}
+        return Reading({account: reading.totals[account] for account in accounts}, reading.accuracy)
+
+    async def _read(self, metadata: IMetadataStore, clock: IReactorTime, now: int, accounts: set[str]) -> Reading:
+        deadline, may_write = clock.seconds() + MAX_SECONDS, True
+        stored = await STATES.read(metadata, STATE_NAME)
+        while True:
+            is_late = clock.seconds() >= deadline
+            started_at = now if stored is None else stored.value.recount_started_at
+            if stored is not None and started_at is None:
+                reading, latest = await self._follow(metadata, stored, accounts)
+                if latest != stored:
+                    if is_late:
+                        return await _stored_totals(metadata, latest, accounts, Accuracy.BEHIND)
+                    stored = latest
+                    continue
+                if reading is not None and (is_late or reading.accuracy is Accuracy.CURRENT):
+                    return reading
+                if reading is not None:
+                    continue
+            if is_late or not may_write or (started_at is not None and abs(now - started_at) > _SHORT_RECOUNT):
+                return await _stored_totals(metadata, stored, accounts, Accuracy.RECOUNTING)
+            try:
+                with suppress(Conflict):
+                    await take_step(metadata, now, stored)
+            except (InsufficientStorage, OutcomeUnknown):
+                may_write = False
+            stored = await STATES.read(metadata, STATE_NAME)
+
+    async def _follow(
+        self, metadata: IMetadataStore, stored: Stored[UsageState], accounts: set[str]
+    ) -> tuple[Reading | None, Stored[UsageState] | None]:
+        """
+        Apply a batch of the feed.
+
+        :return: the totals, or ``None`` if a recount is needed, and the state afterwards. The first is valid only if
+            the state has not changed.
+        """
+        cached, self._cached = self._cached, None
+        ledger = cached[1] if cached is not None and cached[0] == stored.data else Ledger(metadata, stored.value)
+        reads = ledger.records.reads
+        try:
+            is_current = await ledger.catch_up()
+            if any(account.startswith(USER_PREFIX) for account in accounts):
+                is_current &= await ledger.release_removed()
+        except RecountNeeded:
+            return None, await STATES.read(metadata, STATE_NAME)
+        totals = await ledger.totals(accounts)
+        latest = stored if ledger.records.reads == reads else await STATES.read(metadata, STATE_NAME)
+        if latest == stored:
+            self._cached = stored.data, ledger
+        return Reading(totals, Accuracy.CURRENT if is_current else Accuracy.BEHIND), latest
+
+
+async def _stored_totals(
+    metadata: IMetadataStore, stored: Stored[UsageState] | None, accounts: set[str], accuracy: Accuracy
+) -> Reading:
+    if stored is None:
+        return Reading(dict.fromkeys(accounts, NOTHING), Accuracy.RECOUNTING)
+    ledger = Ledger(metadata, stored.value)
+    totals = await ledger.totals(accounts)
+    return Reading(totals, Accuracy.RECOUNTING if ledger.is_recounting else accuracy)

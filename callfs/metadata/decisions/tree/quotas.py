@@ -1,0 +1,128 @@
+"""
+Refuses writes and moves that would exceed a quota, and charges content to its writer.
+
+The stored totals lag behind the change feed, which a decision cannot read. A command therefore carries the current
+totals of the accounts whose quotas it affects. If any are missing, the decision rejects the command and names them;
+see :mod:`callfs.fs.usage.admission`. Commands that run concurrently do not see each other's growth.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+from callfs.errors import Conflict, QuotaExceeded
+from callfs.metadata.commands import CreateFile, Move, PutFile
+from callfs.metadata.decisions.facts import Facts
+from callfs.metadata.quotas import NOTHING, Totals, Usage, charged_to, quotas_along, user_account, writer_of
+from callfs.model import Inode, Level, Principal, Quota
+from callfs.permissions import Access
+
+NEEDED_ACCOUNTS = "needed_accounts"
+"""The detail of a ``Conflict`` that lists the missing accounts, each with its directory's path if it has a quota."""
+
+
+class Demand(NamedTuple):
+    """
+    The growth of an account that has a quota.
+
+    :param chain: the inodes from the root to the account's directory, or nothing for a user.
+    """
+
+    account: str
+    quota: Quota
+    growth: Totals
+    chain: Sequence[Inode] = ()
+
+    def is_visible_to(self, principal: Principal) -> bool:
+        """Return whether the principal may know the account's quota and totals."""
+        return not self.chain or Access.along(principal, self.chain).level_at(self.chain[-1].path) >= Level.READ
+
+
+def write_demands(principal: Principal, chain: Sequence[Inode], old: Inode | None, size: int) -> list[Demand]:
+    """Return the demands of writing ``size`` bytes to a file below ``chain``, replacing the content of ``old``."""
+    quotas = list(quotas_along(chain))
+    if not quotas and principal.quota is None:
+        return []
+    growth = Totals(1, size) if old is None else Totals(0, size - old.size)
+    demands = [Demand(part[-1].id, quota, growth, part) for part, quota in quotas]
+    if principal.quota is not None:
+        is_own = old is not None and (writer_of(old) or old.owner) == principal.user
+        demands.append(Demand(user_account(principal.user), principal.quota, growth if is_own else Totals(1, size)))
+    return demands
+
+
+def admit_write(
+    command: CreateFile | PutFile, inode: Inode, old: Inode | None, ancestors: Sequence[Inode], facts: Facts
+) -> Inode:
+    """Check a write against the quotas, and return the written file, charged to its writer."""
+    if facts.rules < 3:
+        return inode
+    if demands := write_demands(command.principal, ancestors, old, inode.size):
+        check_demands(command.principal, demands, command.usage or {})
+    return charged_to(inode, command.principal.user)
+
+
+def check_move_fits(
+    command: Move, inode: Inode, replaced: Inode | None, source: Sequence[Inode], destination: Sequence[Inode]
+) -> None:
+    """
+    Check a move against the quotas of the directories that it enters.
+
+    :param source: the old ancestors, root first. ``destination`` holds the new ones.
+    """
+    old_ids = {ancestor.id for ancestor in source}
+    entered = [(part, quota) for part, quota in quotas_along(destination) if part[-1].id not in old_ids]
+    if not entered:
+        return
+    usage = command.usage or {}
+    trees = {each.id: "" for each in (inode, replaced) if each is not None and each.is_directory}
+    _require(usage, trees | {part[-1].id: part[-1].path for part, _ in entered})
+    growth = _totals_of(inode, usage) + -_totals_of(replaced, usage)
+    check_demands(command.principal, [Demand(part[-1].id, quota, growth, part) for part, quota in entered], usage)
+
+
+def charged_after_move(command: Move, old: Inode, moved: Inode) -> Inode:
+    """Return a moved inode, charged to its new owner if an administrator gave it one, and otherwise as before."""
+    if moved.owner == old.owner or moved.is_directory:
+        return moved
+    principal = command.principal
+    is_handover = principal.is_admin or principal.is_limited_admin
+    return charged_to(moved, moved.owner if is_handover else writer_of(old) or old.owner)
+
+
+def check_demands(principal: Principal, demands: Sequence[Demand], usage: Usage) -> None:
+    """
+    Check that no limit is exceeded by a total that grows.
+
+    :raises callfs.errors.Conflict: ``usage`` lacks an account; see :data:`NEEDED_ACCOUNTS`.
+    :raises callfs.errors.QuotaExceeded: a limit would be exceeded.
+    """
+    growing = [each for each in demands if each.growth.files > 0 or each.growth.bytes > 0]
+    _require(usage, {each.account: each.chain[-1].path if each.chain else "" for each in growing})
+    for demand in growing:
+        if (used := usage[demand.account]) is None:
+            continue
+        for unit in Totals.__struct_fields__:
+            limit, total, growth = (getattr(each, unit) for each in (demand.quota, used, demand.growth))
+            if limit is not None and growth > 0 and total + growth > limit:
+                figures = f": {total} of {limit} {unit} are in use, and the request needs {growth} more"
+                raise _exceeded(principal, demand, figures if demand.is_visible_to(principal) else "")
+
+
+def _exceeded(principal: Principal, demand: Demand, figures: str) -> QuotaExceeded:
+    holder = f"the directory {demand.chain[-1].path}" if demand.chain else f"the user {principal.user}"
+    return QuotaExceeded(
+        f"the quota of {holder} would be exceeded{figures}; delete files, or ask an administrator to raise the quota"
+    )
+
+
+def _require(usage: Usage, accounts: Mapping[str, str]) -> None:
+    if not accounts.keys() <= usage.keys():
+        raise Conflict("the usage of a quota has not been read", **{NEEDED_ACCOUNTS: dict(accounts)})
+
+
+def _totals_of(inode: Inode | None, usage: Usage) -> Totals:
+    if inode is None:
+        return NOTHING
+    return (usage[inode.id] or NOTHING) if inode.is_directory else Totals(1, inode.size)
