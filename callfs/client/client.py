@@ -39,6 +39,7 @@ from callfs.client.errors import (
 from callfs.client.grants import GrantMethods
 from callfs.client.policies import PolicyMethods
 from callfs.client.retries import Retries, may_retry
+from callfs.client.sign_in import SignInMethods
 from callfs.client.usage import UsageMethods
 from callfs.client.values import (
     METADATA_PREFIX,
@@ -73,7 +74,7 @@ _STORED_KEY = re.compile(r"cfs_\w+_[0-9a-f]{40}")
 _CREATE_MODE, _SET_MTIME = "X-CallFS-Create-Mode", "X-CallFS-Set-MTime"
 
 
-class Client(GrantMethods, PolicyMethods, UsageMethods):
+class Client(GrantMethods, SignInMethods, PolicyMethods, UsageMethods):
     """
     A client for one server and one API key. It can be shared between threads.
 

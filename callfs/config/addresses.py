@@ -168,6 +168,17 @@ def is_localhost(url: str) -> bool:
     return urlsplit(url).hostname == "localhost"
 
 
+def is_secure_url(url: str) -> bool:
+    """Return whether requests to a URL are safe from the network, because they use TLS or stay on this machine."""
+    try:
+        parts = urlsplit(url)
+        if parts.scheme != "http":
+            return parts.scheme == "https"
+        return parts.hostname == "localhost" or ipaddress.ip_address(parts.hostname or "").is_loopback
+    except ValueError:
+        return False
+
+
 def tcp_address(listen_addr: str) -> HostPort | None:
     """Return the host and port of a ``listen_addr``, or ``None`` if it is not a TCP address."""
     if not is_endpoint_string(listen_addr):

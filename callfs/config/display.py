@@ -26,16 +26,17 @@ def render_config(config: Config, sources: Mapping[str, str] | None = None) -> s
 def _lines(config: Config, sources: Mapping[str, str] | None) -> Iterator[str]:
     last = None
     for key, value in config.items():
-        section, _, name = key.partition(".")
-        if section != last:
-            yield f"{section}:"
-            last = section
+        *groups, name = key.split(".")
+        if groups != last:
+            yield f"{'  ' * (len(groups) - 1)}{groups[-1]}:"  # a section's nested keys come after its own
+            last = groups
+        indent = "  " * len(groups)
         if isinstance(value, Mapping) and value:
-            yield f"  {name}:"
+            yield f"{indent}{name}:"
             for entry, content in value.items():
-                yield f"    {json.dumps(entry)}: {_text(content)}{_comment(f'{key}.{entry}', sources)}"
+                yield f"{indent}  {json.dumps(entry)}: {_text(content)}{_comment(f'{key}.{entry}', sources)}"
         else:
-            yield f"  {name}: {_text(_with_units(VALUE_TYPES[key], value))}{_comment(key, sources)}"
+            yield f"{indent}{name}: {_text(_with_units(VALUE_TYPES[key], value))}{_comment(key, sources)}"
 
 
 def _comment(key: str, sources: Mapping[str, str] | None) -> str:

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import replace
+from dataclasses import is_dataclass, replace
 from pathlib import Path
 from typing import Any
 
 from callfs.config.environment import EnvironmentValues
-from callfs.config.schema import SECTIONS, VALUE_TYPES, Config
+from callfs.config.schema import GROUPS, SECTIONS, VALUE_TYPES, Config
 from callfs.config.sources import ConfigurationError, Origin, Problem, RawValue, type_name
 from callfs.config.types import MapOf
 from callfs.config.unknown_keys import unknown_key
@@ -24,21 +24,21 @@ def flatten_tree(tree: Mapping[Any, Any], origin: Origin) -> tuple[dict[str, Raw
     """
     values: dict[str, RawValue] = {}
     problems = []
-    for section, content in tree.items():
-        section_origin = origin.child(section)
-        if section not in SECTIONS:
-            problems.append(unknown_key(str(section), SECTIONS, section_origin))
-        elif content is not None and not isinstance(content, dict):
-            problems.append(
-                Problem(section, f"{type_name(content)} given, allowed: a map of keys", str(section_origin))
-            )
-        else:
-            for name, value in (content or {}).items():
-                key = f"{section}.{name}"
-                if key in VALUE_TYPES and isinstance(name, str):
-                    values[key] = RawValue(value, section_origin.child(name))
+
+    def read(content: Mapping[Any, Any], prefix: str, origin: Origin) -> None:
+        for name, value in content.items():
+            key, place = f"{prefix}{name}", origin.child(name)
+            if key in (GROUPS if prefix else SECTIONS):
+                if value is None or isinstance(value, dict):
+                    read(value or {}, f"{key}.", place)
                 else:
-                    problems.append(unknown_key(key, VALUE_TYPES, section_origin.child(name)))
+                    problems.append(Problem(key, f"{type_name(value)} given, allowed: a map of keys", str(place)))
+            elif prefix and key in VALUE_TYPES:
+                values[key] = RawValue(value, place)
+            else:
+                problems.append(unknown_key(key, VALUE_TYPES if prefix else SECTIONS, place))
+
+    read(tree, "", origin)
     return values, problems
 
 
@@ -69,7 +69,7 @@ def assemble(
                 parsed[key] = kind.read(key, whole.value, whole.origin)
         except ConfigurationError as error:
             problems += error.problems
-    return _build_config(parsed, base), sources, problems
+    return _with_values(Config(), "", parsed, base), sources, problems
 
 
 def with_implied(config: Config, sources: Mapping[str, str]) -> tuple[Config, Sources]:
@@ -110,13 +110,12 @@ def _read_map(
     return parsed, problems
 
 
-def _build_config(parsed: Mapping[str, Any], base: Path) -> Config:
-    sections = {}
-    for section, cls in SECTIONS.items():
-        given = {key.partition(".")[2]: value for key, value in parsed.items() if key.startswith(section + ".")}
-        sections[section] = cls(**{**_absolute_defaults(cls(), base), **given})
-    return Config(**sections)
-
-
-def _absolute_defaults(section: Any, base: Path) -> dict[str, Any]:
-    return {name: base / value for name, value in vars(section).items() if isinstance(value, Path)}
+def _with_values(defaults: Any, prefix: str, parsed: Mapping[str, Any], base: Path) -> Any:
+    """Return the configuration or a part of it, with the parsed values and with absolute default paths."""
+    values = {}
+    for name, default in vars(defaults).items():
+        if is_dataclass(default):
+            values[name] = _with_values(default, f"{prefix}{name}.", parsed, base)
+        else:
+            values[name] = parsed.get(prefix + name, base / default if isinstance(default, Path) else default)
+    return replace(defaults, **values)

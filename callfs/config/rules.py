@@ -6,7 +6,7 @@ import hmac
 import re
 from collections.abc import Callable, Iterator, Mapping
 
-from callfs.config.addresses import addresses_conflict
+from callfs.config.addresses import addresses_conflict, is_secure_url
 from callfs.config.schema import AUTO, Config
 from callfs.config.secret import Secret
 from callfs.config.sources import Problem
@@ -24,6 +24,7 @@ RESERVED_USERS = frozenset((ROOT_USER, INTERNAL_USER))
 _LEGACY_USER = re.compile(r"api-user-[0-9]+")
 _USED_WHEN: Mapping[str, tuple[str, Callable[[Config], bool]]] = {
     "server.quic_listen_addr": ("server.enable_quic is true", lambda config: config.server.enable_quic),
+    "auth.oidc.": ("auth.oidc.issuer is set", lambda config: config.auth.oidc.issuer is not None),
     "backend.s3_": ("backend.s3_bucket_name is set", lambda config: config.backend.s3_bucket_name is not None),
     "metadata_store.dsn": (
         "metadata_store.type is postgres",
@@ -180,6 +181,18 @@ def _strength(name: str, secret: Secret, examples: frozenset[str]) -> Iterator[P
         yield Problem(name, f"too short: at least {MIN_SECRET_LENGTH} characters are needed")
 
 
+def _oidc(config: Config) -> Iterator[Problem]:
+    oidc = config.auth.oidc
+    if oidc.issuer is None:
+        return
+    if not is_secure_url(oidc.issuer):
+        yield Problem("auth.oidc.issuer", "must start with https://, unless the provider runs on this machine")
+    if oidc.client_id is None:
+        yield Problem("auth.oidc.client_id", "missing: needed with auth.oidc.issuer")
+    if not config.server.page:
+        yield Problem("auth.oidc.issuer", "signing in needs the web UI: remove this, or set server.page: true")
+
+
 def _link_expiry(config: Config) -> Iterator[Problem]:
     if not 1 <= config.limits.max_link_expiry <= MAX_LINK_SECONDS:
         yield Problem("limits.max_link_expiry", "must be from 1s to 365d")
@@ -322,6 +335,7 @@ _RULES: tuple[Callable[[Config], Iterator[Problem]], ...] = (
     _users,
     _api_keys,
     _secrets,
+    _oidc,
     _link_expiry,
     _certificates,
     _raft_certificates,

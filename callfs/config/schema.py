@@ -9,7 +9,8 @@ defaults. It has no API keys or secrets, so it does not pass validation.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field, is_dataclass
+from operator import attrgetter
 from pathlib import Path
 from typing import Annotated, Any, get_type_hints
 
@@ -91,6 +92,23 @@ class ServerConfig:
 
 
 @dataclass(frozen=True, kw_only=True)
+class OidcConfig:
+    """The keys below ``auth.oidc``: the OpenID Connect provider for signing in to the web UI."""
+
+    issuer: Annotated[str | None, Optional(BaseUrl())] = None
+    client_id: OptionalText = None
+    client_secret: OptionalSecret = None
+    name: Annotated[str, Text()] = "single sign-on"
+    scopes: Annotated[tuple[str, ...], ListOf(Matching(r"[!#-\[\]-~]+", "a scope like groups"))] = (
+        "profile",
+        "email",
+    )
+    create_users: Flag = False
+    name_claim: Annotated[str, Text()] = "preferred_username"
+    groups_claim: Annotated[str, Text()] = "groups"
+
+
+@dataclass(frozen=True, kw_only=True)
 class AuthConfig:
     """
     The ``auth`` section: API keys, administrators and secrets.
@@ -106,6 +124,7 @@ class AuthConfig:
     internal_proxy_secret: Annotated[Keys, Optional(OneOrMore(SecretText(bearer=True)), empty_value=())] = ()
     single_use_link_secret: Annotated[Keys, Optional(OneOrMore(SecretText()), empty_value=())] = ()
     key_secret: Annotated[Keys, Optional(OneOrMore(SecretText()), empty_value=())] = ()
+    oidc: OidcConfig = field(default_factory=OidcConfig)
 
     def keys_by_user(self) -> dict[str, Keys]:
         """Return all API keys by user. Key n of the legacy list, counting from 0, belongs to ``api-user-<n>``."""
@@ -354,10 +373,7 @@ class Config:
 
     def items(self) -> Iterator[tuple[str, Any]]:
         """Yield every full key with its value."""
-        for section in fields(self):
-            values = getattr(self, section.name)
-            for option in fields(values):
-                yield f"{section.name}.{option.name}", getattr(values, option.name)
+        return ((key, attrgetter(key)(self)) for key in VALUE_TYPES)
 
 
 def _secrets_in(value: object) -> Iterator[Secret]:
@@ -374,11 +390,16 @@ def _secrets_in(value: object) -> Iterator[Secret]:
 SECTIONS: Mapping[str, type] = get_type_hints(Config)
 
 
-def _value_types() -> Iterator[tuple[str, ValueType]]:
-    for section, cls in SECTIONS.items():
-        for name, hint in get_type_hints(cls, include_extras=True).items():
-            yield f"{section}.{name}", next(extra for extra in hint.__metadata__ if isinstance(extra, ValueType))
+def _value_types(cls: Any = Config, prefix: str = "") -> Iterator[tuple[str, ValueType]]:
+    for name, hint in get_type_hints(cls, include_extras=True).items():
+        if is_dataclass(hint):
+            yield from _value_types(hint, f"{prefix}{name}.")
+        else:
+            yield prefix + name, next(extra for extra in hint.__metadata__ if isinstance(extra, ValueType))
 
 
 VALUE_TYPES: Mapping[str, ValueType] = dict(_value_types())
 """The value type of every full key, in the order of the configuration reference."""
+
+GROUPS = frozenset(key.rpartition(".")[0] for key in VALUE_TYPES)
+"""The sections, and the maps of keys inside them, such as ``auth.oidc``."""

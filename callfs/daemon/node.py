@@ -20,6 +20,7 @@ from callfs.daemon.links import link_resources
 from callfs.daemon.metadata import Locks, build_locks, build_store, inline_space_check
 from callfs.daemon.process import random_source, wall_clock
 from callfs.daemon.settings import configured_users, encode_secrets, engine_settings, load_keys, scrub_settings
+from callfs.daemon.sign_in import SignIn
 from callfs.daemon.storage import (
     LocalDisk,
     PeerClients,
@@ -80,6 +81,7 @@ from callfs.web.resources.usage import UsageResource
 from callfs.web.resources.users import UserResource
 from callfs.web.resources.webhooks import WebhookResource
 from callfs.web.routing import Access, route_table
+from callfs.web.sign_in.front_end import PasswordFrontEnd
 from callfs.web.ui import link_files, page_files
 from callfs.web.ui.resource import SessionResource, WebUIResource
 from callfs.web.uploads.front_end import TusFrontEnd
@@ -171,6 +173,7 @@ class Node:
     filesystem: Filesystem
     keys: ApiKeys
     limits: RateLimits
+    sign_in: SignIn
     transfers: WebSocketTransfers
     site: CallFSSite
     metrics_site: CallFSSite
@@ -316,6 +319,7 @@ def build(
     )
     changes = build_change_services(config, reactor, store, metrics)
     render = processes.metrics_renderer(metrics)
+    sign_in = SignIn(config, reactor, filesystem, storage)
     resources = _resources(
         config,
         filesystem,
@@ -330,6 +334,7 @@ def build(
         render,
         changes,
         authenticator,
+        sign_in,
     )
     resources.append(NodeResource(filesystem, store, partial(read_cluster, storage), reconciler.retry_now))
     resources.append(RedundancyResource(storage, monitor, reconciler, scrubber))
@@ -357,6 +362,7 @@ def build(
         WebSocketFrontEnd(transfers.upgrade),
         TusFrontEnd(config.server.max_upload_bytes),
         WebdavFrontEnd(authenticator, config.server.basic_over_http),
+        PasswordFrontEnd(config.server.basic_over_http),
     ]
     api = site(resources, front_ends, certificates.server)
     return Node(
@@ -381,6 +387,7 @@ def build(
         filesystem=filesystem,
         keys=keys,
         limits=limits,
+        sign_in=sign_in,
         transfers=transfers,
         site=api,
         metrics_site=site([PublicMetricsResource(render)], []),
@@ -401,6 +408,7 @@ def _resources(
     render: Render,
     changes: ChangeServices,
     authenticator: Authenticator,
+    sign_in: SignIn,
 ) -> list[object]:
     instance_id = config.instance_discovery.instance_id
     base_path = urlsplit(config.external_url).path
@@ -418,6 +426,7 @@ def _resources(
         SessionResource(keys.sessions, wall_clock, base_path),
         UserResource(filesystem.users.with_api_keys),
         ChangeResource(changes.feed, lambda authorization: authenticator.authenticate(authorization, Access.USER)),
+        *sign_in.resources,
         WebhookResource(changes.webhooks),
         PolicyResource(filesystem, Policies(storage)),
         GrantResource(filesystem.grants),

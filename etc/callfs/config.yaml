@@ -68,6 +68,19 @@ auth:
   #single_use_link_secret: null
   # The secret from which webhook secrets are derived; a list during rotation. Defaults to single_use_link_secret.
   #key_secret: null
+  # Sign in to the web UI with OpenID Connect. Register server.external_url, followed by /, as the redirect URI.
+  #oidc:
+    #issuer: null
+    #client_id: null
+    #client_secret: null
+    # The button reads "Sign in with <name>"
+    #name: single sign-on
+    # Requested in addition to openid
+    #scopes: [profile, email]
+    # Create a restricted user at a person's first sign-in, named by name_claim
+    #create_users: false
+    #name_claim: preferred_username
+    #groups_claim: groups
 
 log:
   # debug, info, warn or error

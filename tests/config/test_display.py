@@ -11,7 +11,7 @@ import yaml
 from callfs.config.display import render_config
 from callfs.config.environment import variable_name
 from callfs.config.files import read_value
-from callfs.config.schema import VALUE_TYPES, Config
+from callfs.config.schema import GROUPS, VALUE_TYPES, Config
 from callfs.config.sources import Origin
 from tests.config.support import AUTH, Folder
 
@@ -19,11 +19,19 @@ SAMPLE = Path(__file__).parents[2] / "etc/callfs/config.yaml"
 REFERENCE = Path(__file__).parents[2] / "docs/configuration.rst"
 
 
+def by_key(tree, prefix=""):
+    """Return the values of nested maps by their full keys."""
+    found = {}
+    for name, value in tree.items():
+        found |= by_key(value, f"{prefix}{name}.") if prefix + name in GROUPS else {prefix + name: value}
+    return found
+
+
 class TestShown:
     def test_every_key(self, folder: Folder) -> None:
         """Every key is shown, as YAML, with its value."""
         tree = yaml.safe_load(render_config(folder.load(CALLFS_SERVER__READ_TIMEOUT="90").config))
-        assert {f"{section}.{name}" for section, keys in tree.items() for name in keys} == set(VALUE_TYPES)
+        assert set(by_key(tree)) == set(VALUE_TYPES)
         assert tree["server"]["read_timeout"] == "90s"
         assert tree["server"]["max_upload_bytes"] == "10GiB"
 
@@ -106,8 +114,8 @@ class TestSample:
     def test_has_every_key_with_its_default(self) -> None:
         """Every key is there, and what it says of the default is true."""
         tree = yaml.safe_load(re.sub(r"^( *)#(\w+:)", r"\1\2", SAMPLE.read_text(), flags=re.MULTILINE))
-        assert [f"{section}.{name}" for section, keys in tree.items() for name in keys] == list(VALUE_TYPES)
-        sampled = {f"{section}.{name}": value for section, keys in tree.items() for name, value in keys.items()}
+        sampled = by_key(tree)
+        assert list(sampled) == list(VALUE_TYPES)
         default = dict(Config().items())
         for key, value in sampled.items():
             parsed = VALUE_TYPES[key].read(key, value, Origin("sample", Path(), read_value))

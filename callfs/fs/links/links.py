@@ -78,19 +78,22 @@ async def find(context: FileContext, tokens: LinkTokens, token: str) -> FoundLin
     if link is None or not tokens.is_authentic(random, signature, link):
         raise LinkNotFound(NOT_FOUND)
     inode = await _link_target(context, link)
-    expires_at = context.link_lifetime.end_of(link)
-    if context.now() >= expires_at:
+    if context.now() >= context.link_lifetime.end_of(link):
         raise LinkExpired("the link has expired")
     if link.used_at is not None:
         raise LinkUsed("the link has been used")
+    creator, readable = await authorize(context, link, inode)
+    return FoundLink(link, readable, random, creator)
+
+
+async def authorize(context: FileContext, link: Link, inode: Inode) -> tuple[Principal, Inode]:
+    """Return the principal for requests through a link, and its target with the current path."""
     creator = await creator_of(context, link)
-    lasting = is_lasting(link.terms, expires_at - link.created_at)
+    lasting = is_lasting(link.terms, context.link_lifetime.end_of(link) - link.created_at)
     readable = None if creator is None else await linkable(context, creator, inode, link.terms, lasting)
     if creator is None or readable is None:
         raise LinkNotFound(NOT_FOUND)
-    return FoundLink(
-        link, readable, random, without_admin(creator) if link.terms.kind is LinkKind.UPLOAD else creator
-    )
+    return without_admin(creator) if link.terms.kind is LinkKind.UPLOAD else creator, readable
 
 
 async def _link_target(context: FileContext, link: Link) -> Inode:

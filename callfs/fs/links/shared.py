@@ -132,6 +132,10 @@ class SharedLinks:
         """
         return await links.find(self._context, self._tokens, token)
 
+    async def check_creator(self, found: FoundLink) -> None:
+        """Raise :class:`callfs.errors.LinkNotFound` if the link's creator has lost access since it was found."""
+        await links.authorize(self._context, found.link, found.inode)
+
     async def accepts_password(self, found: FoundLink, password: str) -> bool:
         """Return whether the password is correct, or the link has none."""
         password_hash = found.link.terms.password

@@ -11,6 +11,7 @@ from callfs.web.openapi.links import LINK_OPERATIONS
 from callfs.web.openapi.operations import OPERATIONS, SYSTEM_OPERATIONS, UPLOAD_OPERATIONS, Operation
 from callfs.web.openapi.policy import POLICY_OPERATIONS, POLICY_SCHEMAS
 from callfs.web.openapi.schemas import ERRORS, SCHEMAS, Schema, json_content, parameter, query, ref
+from callfs.web.openapi.sign_in import SIGN_IN_OPERATIONS
 from callfs.web.openapi.usage import USAGE_OPERATIONS, USAGE_SCHEMAS
 from callfs.web.routing import Access, RouteEntry
 
@@ -22,6 +23,7 @@ ALL_OPERATIONS = (
     | POLICY_OPERATIONS
     | GRANT_OPERATIONS
     | USAGE_OPERATIONS
+    | SIGN_IN_OPERATIONS
     | SYSTEM_OPERATIONS
 )
 
@@ -50,7 +52,9 @@ def document(rows: Iterable[RouteEntry], external_url: str) -> Schema:
         },
         "servers": [{"url": external_url.rstrip("/") or "/"}],
         "security": [{"bearer": []}],
-        "tags": [{"name": name} for name in ("files", "uploads", "directories", "links", "changes", "system")],
+        "tags": [
+            {"name": name} for name in ("files", "uploads", "directories", "links", "changes", "sign-in", "system")
+        ],
         "paths": _paths(rows),
         "components": {
             "schemas": SCHEMAS | CHANGE_SCHEMAS | POLICY_SCHEMAS | USAGE_SCHEMAS | GRANT_SCHEMAS,

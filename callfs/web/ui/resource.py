@@ -10,6 +10,7 @@ from callfs.errors import NotFound, PermissionDenied
 from callfs.web.access.auth import bearer_token
 from callfs.web.access.browser_session import BrowserSessions, session_headers
 from callfs.web.messages import Policy, Request, Response
+from callfs.web.query import Parameter
 from callfs.web.routing import Access, route
 from callfs.web.semantics.conditional import ReadOutcome, evaluate_read
 from callfs.web.semantics.representation import JSON, prefers
@@ -17,6 +18,20 @@ from callfs.web.ui import INDEX_FILE, PageFile
 
 HTML = "text/html"
 _NOT_FOUND_MESSAGE = "no resource at this URL; file paths begin with /v1/files/"
+_CALLBACK = tuple(
+    Parameter(name, "Added by the OpenID Connect provider.", is_reserved=False)
+    for name in (
+        "code",
+        "state",
+        "session_state",
+        "iss",
+        "scope",
+        "authuser",
+        "prompt",
+        "error",
+        "error_description",
+    )
+)
 
 
 class WebUIResource:
@@ -31,7 +46,7 @@ class WebUIResource:
     def __init__(self, files: Mapping[str, PageFile]) -> None:
         self._files = files
 
-    @route(router, "/", methods=("GET", "HEAD"), access=Access.PUBLIC)
+    @route(router, "/", methods=("GET", "HEAD"), access=Access.PUBLIC, parameters=_CALLBACK)
     async def index(self, request: Request) -> Response:
         """Return the web UI's index page if the client prefers HTML."""
         if not prefers(request.header("accept"), HTML, JSON):

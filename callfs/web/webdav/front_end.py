@@ -85,7 +85,7 @@ class WebdavFrontEnd(RestFrontEnd):
                 return await super().authenticate(incoming, access)
             except AuthenticationFailed as error:
                 raise NotSignedIn(error.message) from None
-        if not (self._basic_over_http or incoming.client_uses_tls() or _is_loopback(address)):
+        if not (self._basic_over_http or is_confidential(incoming)):
             raise PermissionDenied(
                 "Basic authentication from another machine is not accepted over plain HTTP, which exposes the "
                 "key: use https://, or set server.basic_over_http"
@@ -98,9 +98,9 @@ class WebdavFrontEnd(RestFrontEnd):
         return principal
 
 
-def _is_loopback(address: str) -> bool:
-    """Return whether an address is local. A non-IP address, as on a UNIX socket, counts as local."""
+def is_confidential(incoming: Incoming) -> bool:
+    """Return whether a client uses TLS or is local. A non-IP address, as on a UNIX socket, counts as local."""
     try:
-        return ip_address(address).is_loopback
+        return incoming.client_uses_tls() or ip_address(incoming.client_address).is_loopback
     except ValueError:
         return True

@@ -15,6 +15,7 @@ from callfs.fs.types import MoveRequest
 from callfs.metadata.features import Feature
 from callfs.model import Level, Principal, Quota
 from tests.support.engine import ADMIN, ALICE, BOB, settled
+from tests.support.routes import MemoryBody
 from tests.web.resources.test_link_transfers import HTML, TransferCase
 
 DAY = 86_400
@@ -164,6 +165,20 @@ class TestLevels(LinkCase):
                 (await self.send("DELETE", f"/v1/links/{each}", principal=key)).status for each in (ids[0], own)
             ]
             assert revoked == [403, 204]
+
+    async def test_creator_disabled_during_an_upload(self):
+        case, accounts = self, self.filesystem.accounts
+        await accounts.add("dora")
+        token = await self.token("/d", await self.filesystem.users.resolve("dora"), kind="upload")
+
+        class Body(MemoryBody):
+            async def __anext__(self):
+                if not self.taken:
+                    await case.settle(accounts.change("dora", lambda user: replace(user, is_disabled=True)))
+                return await super().__anext__()
+
+        assert (await self.send("PUT", f"/download/{token}/new", Body(b"late"))).status == 404
+        assert (await self.get("/d/new")).status == 404
 
     async def test_uploads_keep_the_creators_quota(self):
         quota = Quota(bytes=5)

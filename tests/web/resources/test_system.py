@@ -27,6 +27,8 @@ from callfs.web.resources.usage import UsageResource
 from callfs.web.resources.users import UserResource
 from callfs.web.resources.webhooks import WebhookResource
 from callfs.web.routing import Access, RouteEntry, route_table
+from callfs.web.sign_in.oidc_routes import OidcResource
+from callfs.web.sign_in.password_routes import PasswordResource
 from callfs.web.ui.resource import SessionResource
 from callfs.web.uploads.routes import UploadResource
 from tests.support.routes import RouteCase, made_request
@@ -39,6 +41,8 @@ RESOURCES = (
     LinkResource,
     DownloadResource,
     BrowseResource,
+    OidcResource,
+    PasswordResource,
     LinkUploadResource,
     UploadResource,
     UserResource,

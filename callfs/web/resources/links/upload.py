@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator
+
 from klein import Klein
 
 from callfs import paths
@@ -121,13 +123,19 @@ class LinkUploadResource:
             path = f"{parent}/{stem} ({number}){dot}{extension}"
         return path
 
+    async def _body(self, request: Request, found: FoundLink) -> AsyncIterator[bytes]:
+        """Yield the body. Then check again that the creator may add files, because an upload can take hours."""
+        async for chunk in request.body:
+            yield chunk
+        await self._links.check_creator(found)
+
     def _upload(self, request: Request, found: FoundLink) -> Upload:
         reject_form(request)
         declared = request.body.declared_length
         if declared is not None and declared > self._max_upload_bytes:
             raise PayloadTooLarge(f"the body exceeds the limit of {self._max_upload_bytes} bytes")
         return Upload(
-            body=aiter(request.body),
+            body=self._body(request, found),
             max_size=self._max_upload_bytes,
             declared_size=declared,
             preconditions=Preconditions(inside=found.inode.id),

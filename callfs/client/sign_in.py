@@ -1,0 +1,46 @@
+"""The client's methods for the passwords and identities with which users sign in to the web UI."""
+
+from __future__ import annotations
+
+import json
+from abc import ABC, abstractmethod
+from typing import Any
+from urllib.parse import quote
+
+from callfs.client.bodies import body_of
+from callfs.client.connections import Request
+
+
+class SignInMethods(ABC):
+    """The methods of :class:`~callfs.client.Client` for passwords and identities."""
+
+    @abstractmethod
+    def _execute(self, request: Request) -> Any:
+        """Send a request whose response has no body."""
+
+    def set_password(self, user: str, password: str | None, *, current: str | None = None) -> None:
+        """
+        Set a user's password, and end their sessions.
+
+        :param password: the new password, or ``None`` to remove it, which only administrators can do.
+        :param current: the current password, if there is one. Administrators do not need it.
+        """
+        self._change_sign_in(
+            user, "password", None if password is None else {"password": password, "current_password": current}
+        )
+
+    def set_identity(self, user: str, subject: str | None) -> None:
+        """
+        Let a person at the OpenID Connect provider sign in as this user. Only administrators can do this.
+
+        :param subject: the person's ID at the provider, or ``None`` to detach the user's identity.
+        """
+        self._change_sign_in(user, "identity", None if subject is None else {"subject": subject})
+
+    def _change_sign_in(self, user: str, part: str, value: dict[str, Any] | None) -> None:
+        target = f"/v1/users/{quote(user, safe='')}/{part}"
+        if value is None:
+            self._execute(Request(method="DELETE", target=target, repeatable=True))
+        else:
+            headers, body = {"Content-Type": "application/json"}, body_of(json.dumps(value).encode())
+            self._execute(Request(method="PUT", target=target, headers=headers, body=body))

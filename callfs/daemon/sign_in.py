@@ -1,0 +1,38 @@
+"""Construction of the resources for signing in with a password or OpenID Connect."""
+
+from __future__ import annotations
+
+import time
+from typing import Any
+
+from callfs.config.schema import Config
+from callfs.fs.context import StorageContext
+from callfs.fs.filesystem import Filesystem
+from callfs.web.sign_in.attempts import Attempts
+from callfs.web.sign_in.identities import Identities
+from callfs.web.sign_in.oidc_routes import OidcResource
+from callfs.web.sign_in.password_routes import PasswordResource
+from callfs.web.sign_in.passwords import Passwords
+from callfs.web.sign_in.provider import Provider
+
+
+class SignIn:
+    """
+    The sign-in components of a node.
+
+    :ivar resources: the resources to serve.
+    """
+
+    def __init__(self, config: Config, reactor: Any, filesystem: Filesystem, storage: StorageContext) -> None:
+        self._reactor = reactor
+        self._attempts = Attempts(storage.metadata, filesystem.accounts.keys, storage.metrics, time.monotonic)
+        self._oidc = OidcResource(filesystem.accounts, Identities(filesystem, storage.metadata), self._attempts)
+        passwords = Passwords(storage.jobs, storage.background)
+        self.resources = (PasswordResource(filesystem, passwords, self._attempts), self._oidc)
+        self.reload(config)
+
+    def reload(self, config: Config) -> None:
+        """Apply the provider and the rate limit of a configuration."""
+        self._attempts.set_limit(config.limits.auth_failures)
+        oidc, web_ui = config.auth.oidc, f"{config.external_url}/"
+        self._oidc.provider = None if oidc.issuer is None else Provider(self._reactor, oidc.issuer, oidc, web_ui)

@@ -1,0 +1,36 @@
+"""The front end for the requests that carry a user's password, which must not cross a network unencrypted."""
+
+from __future__ import annotations
+
+from callfs.errors import PermissionDenied
+from callfs.web.http.front_end import Incoming, Upgraded
+from callfs.web.http.request_head import RequestHead
+from callfs.web.messages import Response
+from callfs.web.rest import RestFrontEnd
+from callfs.web.webdav.front_end import is_confidential
+
+
+class PasswordFrontEnd(RestFrontEnd):
+    """
+    The REST front end, with the rule that also applies to Basic authentication.
+
+    :param basic_over_http: whether to accept passwords from remote hosts without TLS.
+    """
+
+    def __init__(self, basic_over_http: bool) -> None:
+        self._basic_over_http = basic_over_http
+
+    def claims(self, head: RequestHead) -> bool:
+        """Claim the requests with a password, and the one that asks whether a password may be sent."""
+        if head.path == "/v1/login":
+            return head.method in ("GET", "POST")
+        return head.method == "PUT" and head.path.startswith("/v1/users/") and head.path.endswith("/password")
+
+    async def respond(self, incoming: Incoming) -> Response | Upgraded:
+        """See :class:`FrontEnd`."""
+        if not (self._basic_over_http or is_confidential(incoming)):
+            raise PermissionDenied(
+                "passwords from another machine are not accepted over plain HTTP, which exposes them: use "
+                "https://, or set server.basic_over_http"
+            )
+        return await super().respond(incoming)

@@ -1,0 +1,92 @@
+"""Maps the claims of an ID token to a user. The issuer and the subject identify the user, never a name."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Mapping
+from typing import Any
+
+from msgspec.structs import replace
+
+from callfs.config.schema import OidcConfig
+from callfs.errors import BadRequest, Conflict, PermissionDenied
+from callfs.fs.accounts.groups import with_groups
+from callfs.fs.accounts.records import OIDC_PREFIX, Identity, User, check_name, is_oidc_group
+from callfs.fs.filesystem import Filesystem
+from callfs.grants import USER
+from callfs.metadata.decisions.tree.grants import SHARED
+from callfs.metadata.interfaces import IMetadataStore
+from callfs.metadata.records import SEPARATOR
+
+
+def with_claimed_groups(name: str, user: User, claimed: list[str]) -> User:
+    """Return a record whose ``oidc:`` groups are exactly ``claimed``. Its other groups stay."""
+    return with_groups(name, user, [*(each for each in user.groups if not is_oidc_group(each)), *claimed])
+
+
+class Identities:
+    """A lookup of users by their identity, which creates them if the settings allow it."""
+
+    def __init__(self, filesystem: Filesystem, metadata: IMetadataStore) -> None:
+        self._users = filesystem.users
+        self._accounts = filesystem.accounts
+        self._metadata = metadata
+
+    async def user_of(self, issuer: str, claims: Mapping[str, Any], settings: OidcConfig) -> tuple[str, User]:
+        """
+        Return the name and the record of the user who has signed in, after updating their ``oidc:`` groups.
+
+        :raises PermissionDenied: no user has this identity, and none can be created.
+        :raises Conflict: the user would be in too many groups.
+        """
+        identity, groups = Identity(issuer, claims["sub"]), _groups(claims.get(settings.groups_claim))
+        name = await self._accounts.find(identity)
+        if name is None:
+            if not settings.create_users:
+                raise _unknown(identity, "you have no account on this server")
+            name = await self._create(identity, claims.get(settings.name_claim), settings.name_claim)
+        user = await self._users.record(name)
+
+        def update(current: User) -> User:
+            return with_claimed_groups(name, current, groups) if current.identity == identity else current
+
+        # A change takes over a second to reach all nodes, so most sign-ins should make none.
+        if user is not None and update(user) != user:
+            user = await self._accounts.change(name, update)
+        if user is None or user.identity != identity:
+            raise _unknown(identity, "you have no account on this node")
+        return name, user
+
+    async def _create(self, identity: Identity, name: object, claim: str) -> str:
+        """Create a restricted user, and return their name."""
+        name = name if isinstance(name, str) else ""
+        try:
+            check_name("user", name)
+        except BadRequest as error:
+            raise _unknown(identity, f"the claim {claim} is missing or unusable: {error.message}") from None
+        taken = _unknown(identity, f"the user name {name} is taken")
+        # Many providers let people choose their names, and a removed user's grants stay under theirs.
+        if not await SHARED.read_page(self._metadata, USER + name + SEPARATOR, limit=1):
+            try:
+                await self._accounts.add(
+                    name, lambda user: replace(user, is_restricted=True, identity=identity), False
+                )
+            except Conflict:
+                pass  # a concurrent sign-in may have created the user
+        created = await self._accounts.find(identity)
+        if created is None:
+            raise taken
+        return created
+
+
+def _groups(claim: object) -> list[str]:
+    """Return the groups in a claim, which is a list of names or one name. Unusable names are ignored."""
+    names = (
+        OIDC_PREFIX + each for each in (claim if isinstance(claim, list) else [claim]) if isinstance(each, str)
+    )
+    return [each for each in names if is_oidc_group(each)]
+
+
+def _unknown(identity: Identity, problem: str) -> PermissionDenied:
+    command = f"callfs user identity NAME {shlex.quote(identity.subject)}"
+    return PermissionDenied(f"{problem}; an administrator can connect you to an account with: {command}")

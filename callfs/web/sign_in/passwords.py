@@ -1,0 +1,83 @@
+"""Hashing of users' passwords with Argon2id."""
+
+from __future__ import annotations
+
+import unicodedata
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from twisted.internet.defer import Deferred, DeferredSemaphore
+
+from callfs.errors import BadRequest, ServiceUnavailable
+from callfs.fs.erasure.interfaces import JobRunner
+from callfs.runtime.deferreds import BackgroundTasks
+
+if TYPE_CHECKING:
+    from argon2 import PasswordHasher
+
+T = TypeVar("T")
+
+MIN_LENGTH, MAX_LENGTH = 8, 1000
+MAX_CONCURRENT = 2
+MAX_WAITING = 50
+
+
+class Passwords:
+    """
+    A hasher that works in threads, :data:`MAX_CONCURRENT` at a time.
+
+    The coroutines raise :class:`callfs.errors.ServiceUnavailable` if :data:`MAX_WAITING` others are waiting.
+    """
+
+    def __init__(self, jobs: JobRunner, background: BackgroundTasks) -> None:
+        self._jobs = jobs
+        self._background = background
+        self._slots = DeferredSemaphore(MAX_CONCURRENT)
+
+    async def hash(self, password: str) -> str:
+        """
+        Return the hash of a new password.
+
+        :raises BadRequest: the password is too short or too long.
+        """
+        if not MIN_LENGTH <= len(password) <= MAX_LENGTH:
+            raise BadRequest(f"a password must be {MIN_LENGTH} to {MAX_LENGTH} characters long")
+        return await self._run(_hash, password)
+
+    async def matches(self, password: str, stored: str | None) -> bool:
+        """Return whether a password is correct. This takes equally long if there is no stored hash."""
+        return await self._run(_matches, password, stored)
+
+    def _run(self, job: Callable[..., T], *arguments: Any) -> Deferred[T]:
+        if len(self._slots.waiting) >= MAX_WAITING:
+            raise ServiceUnavailable("too many passwords are being checked; try again", 5.0)
+        # A thread cannot be canceled, so a client that disconnects must not free its slot.
+        return self._background.shield(self._slots.run(self._jobs.run, job, *arguments))
+
+
+def _hasher() -> PasswordHasher:
+    from argon2 import PasswordHasher
+
+    # The second recommendation of RFC 9106, section 4, but in one thread.
+    return PasswordHasher(time_cost=3, memory_cost=64 * 1024, parallelism=1)
+
+
+def _normalized(password: str) -> str:
+    """Return the same text however a keyboard encodes accents and wide letters."""
+    return unicodedata.normalize("NFKC", password)
+
+
+def _hash(password: str) -> str:
+    return _hasher().hash(_normalized(password))
+
+
+def _matches(password: str, stored: str | None) -> bool:
+    from argon2.exceptions import VerifyMismatchError
+
+    if stored is None:
+        _hash(password)
+        return False
+    try:
+        return _hasher().verify(stored, _normalized(password))
+    except VerifyMismatchError:
+        return False
