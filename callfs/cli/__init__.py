@@ -50,7 +50,9 @@ COMMANDS = {
     "restore": ("callfs.cli.backups.restore", "restore", "Restore this node from a backup."),
     "fsck": ("callfs.cli.fsck.command", "fsck", "Check that metadata and content are consistent."),
     "serve": ("callfs.cli.serve", "serve", "Try CallFS: create a configuration in a new directory and run it."),
-    "user": ("callfs.cli.user", "user", "Manage users and API keys: add, rotate, remove, list."),
+    "user": ("callfs.cli.accounts.user", "user", "Manage users: add, set, rotate, remove, list."),
+    "group": ("callfs.cli.accounts.group", "group", "Manage groups: add, remove, list."),
+    "key": ("callfs.cli.accounts.key", "key", "Manage API keys with limits: create, list, revoke."),
     "webhook": ("callfs.cli.webhook", "webhook", "Post changes to other services: add, list, test, remove."),
     "where": ("callfs.cli.where", "where", "Show where a file is stored, or which file owns a blob."),
     "doctor": ("callfs.cli.doctor", "doctor", "Diagnose problems and suggest fixes."),
@@ -59,7 +61,7 @@ COMMANDS = {
 }
 """The node commands. Each maps to its module, its attribute name in that module, and its summary in the help."""
 
-_SETUP_COMMANDS = ("serve", "server", "config", "user", "webhook", "tls", "doctor", "completion")
+_SETUP_COMMANDS = ("serve", "server", "config", "user", "group", "key", "webhook", "tls", "doctor", "completion")
 _SECTIONS = {
     "File commands (for any server)": tuple(files.COMMANDS),
     "Set up and run a node": _SETUP_COMMANDS,

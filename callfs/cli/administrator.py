@@ -16,6 +16,9 @@ from callfs.cli.files.failures import UsageFailure, hint, report_failures
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.client import AuthenticationFailed, CallFSError, Client, PermissionDenied
 from callfs.config.files import find_file
+from callfs.config.schema import Config
+
+_ADVICE = "log in with an administrator's key, or run the command on a node with -c FILE"
 
 
 def server_options(function: F) -> F:
@@ -36,24 +39,39 @@ def _uses_configuration(server: str) -> bool:
 
 
 @contextmanager
-def connected(command: str, server: str) -> Iterator[Client]:
-    """Provide a client for the selected server, and report any error in the block."""
+def connected(command: str, server: str, advice: str = _ADVICE) -> Iterator[Client]:
+    """
+    Provide a client for the selected server, and report any error in the block.
+
+    :param advice: added to the message if a server denies permission.
+    """
     with report_failures(command):
         if _uses_configuration(server):
-            with administrator_client(load_configuration(config_path(), warn=False).config) as client:
-                try:
-                    yield client
-                except AuthenticationFailed:
-                    raise CallFSError(
-                        f"the daemon at {client.url} does not use this configuration; select its file with -c"
-                    ) from None
-            return
-        if not server and not os.environ.get("CALLFS_CLIENT_URL"):
-            saved = servers.load(servers.store_path(os.environ))
-            if len(saved) > 1 and servers.DEFAULT_NAME not in saved:
-                raise UsageFailure(f"specify a server with --server; saved servers: {', '.join(sorted(saved))}")
-        with (
-            hint(PermissionDenied, "log in with an administrator's key, or run the command on a node with -c FILE"),
-            servers.find_server(server, os.environ).client() as client,
-        ):
+            with local_client(load_configuration(config_path(), warn=False).config) as client:
+                yield client
+        else:
+            with server_client(server, advice) as client:
+                yield client
+
+
+@contextmanager
+def local_client(config: Config, timeout_seconds: float | None = None) -> Iterator[Client]:
+    """Provide a client for the daemon of a configuration. See :func:`callfs.cli.connect.administrator_client`."""
+    with administrator_client(config, timeout_seconds) as client:
+        try:
             yield client
+        except AuthenticationFailed:
+            raise CallFSError(
+                f"the daemon at {client.url} does not use this configuration; select its file with -c"
+            ) from None
+
+
+@contextmanager
+def server_client(server: str, advice: str = _ADVICE) -> Iterator[Client]:
+    """Provide a client for a server from ``callfs login``, or for that in the environment."""
+    if not server and not os.environ.get("CALLFS_CLIENT_URL"):
+        saved = servers.load(servers.store_path(os.environ))
+        if len(saved) > 1 and servers.DEFAULT_NAME not in saved:
+            raise UsageFailure(f"specify a server with --server; saved servers: {', '.join(sorted(saved))}")
+    with hint(PermissionDenied, advice), servers.find_server(server, os.environ).client() as client:
+        yield client

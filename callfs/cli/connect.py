@@ -57,14 +57,18 @@ def connect(
     return DaemonClient(base, secret, timeout_seconds, _tls_context(config, url is None, own_certificate))
 
 
-def administrator_client(config: Config) -> Client:
+def administrator_client(config: Config, timeout_seconds: float | None = None) -> Client:
     """
     Return a client for the public API of this configuration's daemon, with an administrator's permissions.
 
+    :param timeout_seconds: if given, requests fail after this time and are not retried.
     :raises DaemonFailure: the configured certificate is unusable.
     """
     url = default_base_url(config.server.listen_addr, "https" if config.tls else "http")
-    return Client(url, config.auth.internal_proxy_secret[0].reveal(), tls=_tls_context(config, True, False))
+    secret, tls = config.auth.internal_proxy_secret[0].reveal(), _tls_context(config, True, False)
+    if timeout_seconds is None:
+        return Client(url, secret, tls=tls)
+    return Client(url, secret, timeout_seconds=timeout_seconds, patience_seconds=0, tls=tls)
 
 
 def _tls_context(config: Config, is_local: bool, own_certificate: bool) -> ssl.SSLContext:

@@ -16,6 +16,7 @@ The package depends only on the standard library and imports no server code.
 ``webhooks.py``          :class:`Webhook` and :class:`WebhookTest`
 ``policies.py``          :class:`Policy`, :class:`PolicyPreview` and their methods
 ``usage.py``             :class:`Usage`, :class:`UsageByUser` and their methods
+``accounts.py``          Users, groups and keys: :class:`Account`, :class:`Key` and their methods
 ``arguments.py``         Validates paths, modes and times
 ``errors.py``            Exceptions: one class for each API error code
 ``downloads.py``         :class:`Download`: a file as a stream that survives dropped connections
@@ -31,6 +32,7 @@ The package depends only on the standard library and imports no server code.
 
 from __future__ import annotations
 
+from callfs.client.accounts import Account, Key, Me, NewUser
 from callfs.client.changes import Change, ChangePage, Watch
 from callfs.client.client import Client
 from callfs.client.downloads import Download
@@ -88,6 +90,7 @@ from callfs.client.webhooks import Webhook, WebhookTest
 
 __all__ = [
     "Access",
+    "Account",
     "ApiError",
     "AuthenticationFailed",
     "BadRequest",
@@ -113,12 +116,15 @@ __all__ = [
     "InsufficientStorage",
     "InternalError",
     "InvalidPath",
+    "Key",
     "Link",
     "LinkExpired",
     "LinkNotFound",
     "LinkUsed",
+    "Me",
     "MetadataUnavailable",
     "MethodNotAllowed",
+    "NewUser",
     "NotADirectory",
     "NotAFile",
     "NotCallFS",

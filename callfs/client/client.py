@@ -20,6 +20,7 @@ from typing import Any, BinaryIO, Self
 from urllib.parse import quote, unquote, urlencode
 
 from callfs.client import local_files, piped_uploads, resumed_uploads
+from callfs.client.accounts import AccountMethods
 from callfs.client.arguments import ServerPath, mode_text, path_text, time_text
 from callfs.client.bodies import CHUNK_BYTES, Body, Content, Progress, body_of, content_type_of, part_of
 from callfs.client.changes import ChangePage, Watch, parse_page
@@ -74,7 +75,7 @@ _STORED_KEY = re.compile(r"cfs_\w+_[0-9a-f]{40}")
 _CREATE_MODE, _SET_MTIME = "X-CallFS-Create-Mode", "X-CallFS-Set-MTime"
 
 
-class Client(GrantMethods, SignInMethods, PolicyMethods, UsageMethods):
+class Client(AccountMethods, GrantMethods, SignInMethods, PolicyMethods, UsageMethods):
     """
     A client for one server and one API key. It can be shared between threads.
 
@@ -651,7 +652,7 @@ class Client(GrantMethods, SignInMethods, PolicyMethods, UsageMethods):
         return parse_user(self._json(Request(method="GET", target="/v1/whoami", repeatable=True)))
 
     def users(self) -> Sequence[User]:
-        """Return all users that have an API key. Only administrators can list them."""
+        """Return the names and roles of all users. Only administrators can list them."""
         response = self._json(Request(method="GET", target="/v1/users", repeatable=True))
         return [parse_user(item) for item in response["users"]]
 

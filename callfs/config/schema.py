@@ -124,6 +124,7 @@ class AuthConfig:
     internal_proxy_secret: Annotated[Keys, Optional(OneOrMore(SecretText(bearer=True)), empty_value=())] = ()
     single_use_link_secret: Annotated[Keys, Optional(OneOrMore(SecretText()), empty_value=())] = ()
     key_secret: Annotated[Keys, Optional(OneOrMore(SecretText()), empty_value=())] = ()
+    stored_users: Flag = False
     oidc: OidcConfig = field(default_factory=OidcConfig)
 
     def keys_by_user(self) -> dict[str, Keys]:

@@ -55,6 +55,9 @@ from callfs.web.http.context import SiteSettings
 from callfs.web.http.forwarded import TrustedProxies
 from callfs.web.http.front_end import FrontEnd
 from callfs.web.http.site import CallFSSite
+from callfs.web.resources.accounts.groups import GroupResource
+from callfs.web.resources.accounts.keys import KeyResource
+from callfs.web.resources.accounts.users import UserResource
 from callfs.web.resources.changes import ChangeResource
 from callfs.web.resources.files.directories import DirectoryResource
 from callfs.web.resources.files.placement_options import PlacementValidator
@@ -78,7 +81,6 @@ from callfs.web.resources.system import (
     Render,
 )
 from callfs.web.resources.usage import UsageResource
-from callfs.web.resources.users import UserResource
 from callfs.web.resources.webhooks import WebhookResource
 from callfs.web.routing import Access, route_table
 from callfs.web.sign_in.front_end import PasswordFrontEnd
@@ -424,7 +426,9 @@ def _resources(
         SearchResource(filesystem, instance_id),
         *link_resources(config, filesystem, link_limits, metrics),
         SessionResource(keys.sessions, wall_clock, base_path),
-        UserResource(filesystem.users.with_api_keys),
+        UserResource(filesystem.users, filesystem.accounts, lambda user: keys.counts[user]),
+        GroupResource(filesystem.accounts.groups),
+        KeyResource(filesystem.accounts.keys),
         ChangeResource(changes.feed, lambda authorization: authenticator.authenticate(authorization, Access.USER)),
         *sign_in.resources,
         WebhookResource(changes.webhooks),

@@ -185,6 +185,7 @@ class NodeService(Service):
         await self._retry_until_available(self._identity_checks.check_advertised_url)
         await self._remove_staged_blobs()
         await self._node.filesystem.uploads.start()
+        await self._node.filesystem.accounts.forget_configured()
         if self._node.disk is not None:
             self._node.disk.watch.startService()
         self._node.janitor.startService()

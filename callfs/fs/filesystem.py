@@ -211,6 +211,7 @@ class Filesystem:
         if removed and clean_up:
             self.uploads.remove_expired_soon()
             self._context.background.shield(self.links.revoke_all(removed))
+            self._context.background.shield(self.accounts.forget_configured(removed))
 
     async def api_endpoint(self, instance_id: str) -> str | None:
         """

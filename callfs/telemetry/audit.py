@@ -23,6 +23,7 @@ _FIELDS = (
     "request_id",
     "link_of",
     "key_id",
+    "subject",
     "origin_user",
     "origin_request_id",
 )

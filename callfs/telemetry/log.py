@@ -39,7 +39,7 @@ _NOISY_NAMESPACES = ("twisted.", "log_legacy")
 _TWISTED_FIELDS = ("log_logger", "log_level", "log_namespace", "log_source", "log_format", "log_time")
 """Fields that :meth:`twisted.logger.Logger.emit` adds to an event."""
 
-_UNTRUSTED_FIELDS = ("user", "client_address", "link_of", "origin_request_id", "origin_user")
+_UNTRUSTED_FIELDS = ("user", "client_address", "link_of", "subject", "origin_request_id", "origin_user")
 """Fields of an access event whose values can be influenced from outside this server."""
 
 _MAX_TEXT = 16 * 1024

@@ -50,6 +50,7 @@ class AuditDetails(msgspec.Struct, omit_defaults=True):
     :param destination: the target of a move or copy of ``path``.
     :param link_of: the user whose link authorized the request.
     :param key_id: the stored key or session that authenticated the request.
+    :param subject: the account that the request changes: ``user:NAME``, ``group:NAME`` or ``key:ID``.
     :param close_code: the WebSocket close code that the server sent, which is the result of an upload.
     """
 
@@ -58,6 +59,7 @@ class AuditDetails(msgspec.Struct, omit_defaults=True):
     destination: str | None = None
     link_of: str | None = None
     key_id: str | None = None
+    subject: str | None = None
     close_code: int | None = None
 
 

@@ -68,6 +68,8 @@ auth:
   #single_use_link_secret: null
   # The secret from which webhook secrets are derived; a list during rotation. Defaults to single_use_link_secret.
   #key_secret: null
+  # Whether 'callfs user add' stores new users in the metadata, for all nodes, instead of in this file
+  #stored_users: false
   # Sign in to the web UI with OpenID Connect. Register server.external_url, followed by /, as the redirect URI.
   #oidc:
     #issuer: null

@@ -15,6 +15,8 @@ from callfs.metadata.records import DropRecords, Stored
 from callfs.model import Level
 
 SESSION_SECONDS = 12 * 3600
+MAX_KEY_SECONDS = 100 * 365 * 86_400
+MAX_LABEL_LENGTH = 100
 
 _SECRET_BYTES = 20
 

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
 
 from msgspec.structs import replace
+from twisted.logger import Logger
 
-from callfs.errors import Conflict
+from callfs.errors import CallFSError, Conflict
 from callfs.fs.accounts.groups import Groups
 from callfs.fs.accounts.homes import create_home
 from callfs.fs.accounts.keys import Keys, new_key
@@ -25,6 +26,9 @@ from callfs.fs.context import FileContext
 from callfs.metadata.decisions.tree import lock_records
 from callfs.metadata.features import Feature
 from callfs.metadata.records import Stored
+from callfs.runtime.deferreds import returns_deferred
+
+_log = Logger()
 
 
 @dataclass(frozen=True)
@@ -106,7 +110,7 @@ class Accounts:
             account = Account(name, blank, None) if old is None else Account(name, old.value, old.data)
             new = new_key(context, name, blank)
             user = replace(settings(blank), keys=(new.id,) if with_key else ())
-            await self._check_identity(account, user)
+            await self._check(account, user)
             writes = (*account.replace(user), *(KEYS.create(each, new.key) for each in user.keys))
             return Change((user, new.token if with_key else None), writes, invalidates=old is not None)
 
@@ -130,9 +134,7 @@ class Accounts:
                     f"{name} is defined in the configuration, which alone decides their role; "
                     "only their groups, quota and keys can be changed here"
                 )
-            if user.is_admin and user.is_restricted:
-                raise Conflict("an administrator cannot be restricted; choose one of the two")
-            await self._check_identity(account, user)
+            await self._check(account, user)
             is_stored = user == account.user and account.data is not None
             return Change(user, () if is_stored else tuple(account.replace(user)))
 
@@ -164,20 +166,38 @@ class Accounts:
         await self._delete(name, lambda user: user.id == user_id)
         self._on_removed()
 
-    async def forget_configured(self, name: str) -> None:
-        """Delete the record, keys and locks of a user who was removed from the configuration."""
-        stored = await self._read(name)
-        if stored is None or stored.value.configured_on is not None:
-            await self._delete(name, lambda user: user.configured_on is not None)
-            await self._release_locks(name)
+    @returns_deferred
+    async def forget_configured(self, names: Iterable[str] | None = None) -> None:
+        """
+        Delete the records, keys and locks of users who were removed from the configuration. Errors are logged.
 
-    async def forget_unconfigured(self) -> None:
-        """Forget the users who were removed from this node's configuration while it was stopped."""
+        :param names: the users, or ``None`` for those whose record this node created and no longer accepts.
+        """
         context = self._context
-        async for stored in USERS.read_all(context.metadata):
-            is_own = stored.value.configured_on == context.settings.instance_id
-            if is_own and context.users.configured(stored.name) is None:
-                await self.forget_configured(stored.name)
+        if not context.metadata.supports(Feature.FORMAT_3):
+            return
+        try:
+            if names is None:
+                names = [
+                    stored.name
+                    async for stored in USERS.read_all(context.metadata)
+                    if stored.value.configured_on == context.settings.instance_id
+                    and context.users.configured(stored.name) is None
+                ]
+                for name in names:
+                    await self._revoke_links(name)
+            for name in names:
+                stored = await self._read(name)
+                if stored is None or stored.value.configured_on is not None:
+                    await self._delete(name, lambda user: user.configured_on is not None)
+                    await self._release_locks(name)
+        except CallFSError as error:
+            _log.warn(
+                "the stored keys of users who were removed from the configuration could not be deleted: {reason}. "
+                "They do not work, but will again if the same name is added back",
+                event="accounts_not_removed",
+                reason=error.message,
+            )
 
     async def _read(self, name: str) -> Stored[User] | None:
         return await USERS.read(self._context.metadata, name) if is_name(name) else None
@@ -198,6 +218,8 @@ class Accounts:
 
         await commit(self._context, plan)
 
-    async def _check_identity(self, account: Account, new: User) -> None:
+    async def _check(self, account: Account, new: User) -> None:
+        if new.is_admin and new.is_restricted:
+            raise Conflict("an administrator cannot be restricted; choose one of the two")
         if new.identity is not None and (owner := await self.find(new.identity)) not in (None, account.name):
             raise Conflict(f"this identity already belongs to the user {owner}")

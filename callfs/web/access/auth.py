@@ -15,6 +15,7 @@ import base64
 import hashlib
 import hmac
 import re
+from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Protocol
 
@@ -51,6 +52,7 @@ class ApiKeys:
     :param legacy: unnamed keys. The n-th key, counting from 0, belongs to ``api-user-<n>``.
     :param admins: the user IDs of administrators.
     :param internal_secrets: the secrets that peers send. Each authenticates as the user ``internal-proxy``.
+    :ivar counts: the number of keys of each user.
     :ivar sessions: the browser sessions derived from these keys.
     """
 
@@ -84,6 +86,7 @@ class ApiKeys:
         named += [(f"api-user-{number}", key) for number, key in enumerate(legacy)]
         principals = {self._digest(key): Principal(user, user in administrators) for user, key in named}
         internal = {self._digest(secret): INTERNAL for secret in internal_secrets}
+        self.counts = Counter(user for user, _ in named)
         self._internal = internal
         self._principals = principals | internal
         self.sessions.replace(

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from callfs import __version__
+from callfs.web.openapi.accounts import ACCOUNT_OPERATIONS, ACCOUNT_SCHEMAS
 from callfs.web.openapi.changes import CHANGE_OPERATIONS, CHANGE_SCHEMAS
 from callfs.web.openapi.grants import GRANT_OPERATIONS, GRANT_SCHEMAS
 from callfs.web.openapi.links import LINK_OPERATIONS
@@ -24,6 +25,7 @@ ALL_OPERATIONS = (
     | GRANT_OPERATIONS
     | USAGE_OPERATIONS
     | SIGN_IN_OPERATIONS
+    | ACCOUNT_OPERATIONS
     | SYSTEM_OPERATIONS
 )
 
@@ -53,11 +55,12 @@ def document(rows: Iterable[RouteEntry], external_url: str) -> Schema:
         "servers": [{"url": external_url.rstrip("/") or "/"}],
         "security": [{"bearer": []}],
         "tags": [
-            {"name": name} for name in ("files", "uploads", "directories", "links", "changes", "sign-in", "system")
+            {"name": name}
+            for name in ("files", "uploads", "directories", "links", "changes", "users", "sign-in", "system")
         ],
         "paths": _paths(rows),
         "components": {
-            "schemas": SCHEMAS | CHANGE_SCHEMAS | POLICY_SCHEMAS | USAGE_SCHEMAS | GRANT_SCHEMAS,
+            "schemas": SCHEMAS | ACCOUNT_SCHEMAS | CHANGE_SCHEMAS | POLICY_SCHEMAS | USAGE_SCHEMAS | GRANT_SCHEMAS,
             "securitySchemes": {"bearer": {"type": "http", "scheme": "bearer", "description": "An API key."}},
             "responses": {status: _error(description) for status, description in ERRORS.items()},
         },

@@ -304,7 +304,7 @@ SYSTEM_OPERATIONS: dict[tuple[str, str], Operation] = {
     ("/v1/users", "GET"): Operation(
         id="listUsers",
         tag="system",
-        summary="List the users that have an API key, for administrators only",
+        summary="List the names and roles of all users, for administrators only",
         results={"200": ("The users, sorted by ID.", json_content(ref("Users")))},
         errors=("403",),
     ),

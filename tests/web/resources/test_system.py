@@ -10,6 +10,9 @@ from openapi_spec_validator import OpenAPIV31SpecValidator
 
 from callfs.web.application import Application
 from callfs.web.openapi.document import ALL_OPERATIONS, document
+from callfs.web.resources.accounts.groups import GroupResource
+from callfs.web.resources.accounts.keys import KeyResource
+from callfs.web.resources.accounts.users import UserResource
 from callfs.web.resources.changes import ChangeResource
 from callfs.web.resources.files.directories import DirectoryResource
 from callfs.web.resources.files.resource import FileResource
@@ -24,7 +27,6 @@ from callfs.web.resources.policy import PolicyResource
 from callfs.web.resources.public import PublicResource
 from callfs.web.resources.system import HealthResource, MetricsResource, OpenAPIResource, PublicMetricsResource
 from callfs.web.resources.usage import UsageResource
-from callfs.web.resources.users import UserResource
 from callfs.web.resources.webhooks import WebhookResource
 from callfs.web.routing import Access, RouteEntry, route_table
 from callfs.web.sign_in.oidc_routes import OidcResource
@@ -46,6 +48,8 @@ RESOURCES = (
     LinkUploadResource,
     UploadResource,
     UserResource,
+    GroupResource,
+    KeyResource,
     ChangeResource,
     WebhookResource,
     PolicyResource,

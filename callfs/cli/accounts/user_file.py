@@ -1,12 +1,11 @@
-"""``callfs user``: manages the users and API keys in the configuration file."""
+"""Changes the users and API keys in a configuration file."""
 
 from __future__ import annotations
 
 import fcntl
 import os
 import secrets
-import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -15,9 +14,8 @@ from typing import Any
 import click
 
 from callfs.cli.config import new_key
-from callfs.cli.options import config_option, config_path, load_configuration
-from callfs.cli.output import table
 from callfs.cli.running_daemon import reload_daemon
+from callfs.client import CallFSError
 from callfs.config.edit import CannotEdit, with_value
 from callfs.config.files import read_file, read_text
 from callfs.config.loader import LoadedConfig, load
@@ -25,16 +23,14 @@ from callfs.config.sources import ConfigurationError
 from callfs.config.types import is_file_reference
 from callfs.runtime.durable_files import sync_directory
 
-FAILURE_STATUS = 1
 
-
-class UserChangeError(Exception):
+class UserChangeError(CallFSError):
     """The change cannot be made. The message gives the reason."""
 
 
 class UserFile:
     """
-    The users in a configuration file.
+    The users in a configuration file. Every method raises :class:`UserChangeError` if it changes nothing.
 
     :param loaded: the loaded configuration.
     :raises UserChangeError: the configuration does not come from a file.
@@ -55,7 +51,34 @@ class UserFile:
         self.admins: list[str] = [str(name) for name in auth.get("admins") or []]
         self._admins_before = tuple(self.admins)
 
-    def require_user(self, name: str) -> str:
+    def add(self, name: str, is_admin: bool) -> str:
+        """Add a user, and return their key."""
+        if name in self.keys:
+            raise UserChangeError(f"user {name} already exists; 'callfs user rotate {name}' generates a new key")
+        self.keys[name] = key = new_key()
+        if is_admin:
+            self.admins.append(name)
+        self._write(name, key)
+        return key
+
+    def rotate(self, name: str, now: bool) -> str:
+        """Give a user a new key, and return it. Unless ``now`` is true, the previous key remains valid."""
+        before = self.keys[self._require_user(name)]
+        if isinstance(before, Mapping):
+            raise UserChangeError(f"the key of {name} is stored in the file {before.get('file')}; change it there")
+        last = before if isinstance(before, str) else before[0]
+        key = new_key()
+        self.keys[name] = key if now else [key, last]
+        self._write(name, key)
+        return key
+
+    def remove(self, name: str) -> None:
+        """Remove a user."""
+        del self.keys[self._require_user(name)]
+        self.admins = [admin for admin in self.admins if admin != name]
+        self._write(name, None)
+
+    def _require_user(self, name: str) -> str:
         """
         Return the name of an existing user.
 
@@ -65,7 +88,7 @@ class UserFile:
             raise UserChangeError(f"there is no user {name} in {self._path}; 'callfs user list' shows all users")
         return name
 
-    def write(self, name: str, key: str | None) -> None:
+    def _write(self, name: str, key: str | None) -> None:
         """
         Rewrite the file if the result is valid, and make a running daemon reload it.
 
@@ -127,91 +150,3 @@ def _lock_file(path: Path) -> int:
         if os.path.samestat(os.fstat(descriptor), path.stat()):
             return descriptor
         os.close(descriptor)
-
-
-def _change(command: str, name: str, change: Callable[[UserFile], str | None]) -> None:
-    try:
-        users = UserFile(load_configuration(config_path(), warn=False))
-        key = change(users)
-        users.write(name, key)
-    except UserChangeError as error:
-        click.echo(f"callfs user {command}: {error}", err=True)
-        sys.exit(FAILURE_STATUS)
-    if key is not None:
-        click.echo(key)
-
-
-@click.group()
-@config_option
-def user() -> None:
-    """
-    Manage users and their API keys in the configuration file.
-
-    A local daemon that uses this file reloads it immediately. In a cluster, repeat the change on each node or copy
-    the file.
-    """
-
-
-@user.command()
-@config_option
-@click.option("--admin", is_flag=True, help="Make the user an administrator, with full access to all files.")
-@click.argument("name")
-def add(name: str, admin: bool) -> None:
-    """Add the user NAME and print the new API key."""
-
-    def change(users: UserFile) -> str:
-        if name in users.keys:
-            raise UserChangeError(f"user {name} already exists; 'callfs user rotate {name}' generates a new key")
-        users.keys[name] = key = new_key()
-        if admin:
-            users.admins.append(name)
-        return key
-
-    _change("add", name, change)
-
-
-@user.command()
-@config_option
-@click.option("--now", is_flag=True, help="Revoke the previous keys immediately.")
-@click.argument("name")
-def rotate(name: str, now: bool) -> None:
-    """
-    Generate and print a new API key for the user NAME.
-
-    The previous key remains valid until the next rotation, so that clients have time to switch.
-    """
-
-    def change(users: UserFile) -> str:
-        before = users.keys[users.require_user(name)]
-        if isinstance(before, Mapping):
-            raise UserChangeError(f"the key of {name} is stored in the file {before.get('file')}; change it there")
-        last = before if isinstance(before, str) else before[0]
-        key = new_key()
-        users.keys[name] = key if now else [key, last]
-        return key
-
-    _change("rotate", name, change)
-
-
-@user.command()
-@config_option
-@click.argument("name")
-def remove(name: str) -> None:
-    """Remove the user NAME. The user's files are kept and remain owned by NAME."""
-
-    def change(users: UserFile) -> None:
-        del users.keys[users.require_user(name)]
-        users.admins = [admin for admin in users.admins if admin != name]
-
-    _change("remove", name, change)
-
-
-@user.command("list")
-@config_option
-def list_command() -> None:
-    """List the users from all configuration sources, without their keys."""
-    auth = load_configuration(config_path(), warn=False).config.auth
-    rows = [
-        (name, str(len(keys)), "yes" if name in auth.admins else "") for name, keys in auth.keys_by_user().items()
-    ]
-    click.echo("\n".join(table(("USER", "KEYS", "ADMINISTRATOR"), sorted(rows), right=(1,))))

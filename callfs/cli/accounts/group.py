@@ -1,0 +1,59 @@
+"""``callfs group``: manages groups and their members."""
+
+from __future__ import annotations
+
+import click
+
+from callfs.cli.administrator import connected, server_options
+from callfs.cli.files.common import json_option, print_json
+from callfs.cli.files.failures import STATUS_HELP
+from callfs.cli.options import config_option
+from callfs.cli.output import table
+
+
+@click.group(epilog=STATUS_HELP)
+@config_option
+def group() -> None:
+    """
+    Manage groups, to which `callfs grant` can give access. For administrators.
+
+    The commands use the same server as `callfs ls`. With -c, or if you have not logged in to a server, they use the
+    running daemon of this machine's configuration and need no API key.
+    """
+
+
+@group.command(epilog=STATUS_HELP)
+@click.argument("name")
+@click.argument("users", nargs=-1, metavar="[USER]...")
+@server_options
+def add(name: str, users: tuple[str, ...], server: str) -> None:
+    """Create the group NAME if it does not exist, and add each USER to it."""
+    with connected("group add", server) as client:
+        client.add_to_group(name, users)
+
+
+@group.command(epilog=STATUS_HELP)
+@click.argument("name")
+@click.argument("users", nargs=-1, metavar="[USER]...")
+@server_options
+def remove(name: str, users: tuple[str, ...], server: str) -> None:
+    """Remove each USER from the group NAME. Without a USER, remove the group itself."""
+    with connected("group remove", server) as client:
+        if users:
+            client.remove_from_group(name, users)
+        else:
+            client.remove_group(name)
+
+
+@group.command("list", epilog=STATUS_HELP)
+@server_options
+@json_option
+def list_command(server: str, as_json: bool) -> None:
+    """List the groups with their members."""
+    with connected("group list", server) as client:
+        groups = client.groups().items()
+        if not as_json:
+            click.echo("\n".join(table(("GROUP", "MEMBERS"), [(name, " ".join(users)) for name, users in groups])))
+            return
+        for name, users in groups:
+            print_json(group=name, members=users)

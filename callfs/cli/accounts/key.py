@@ -1,0 +1,116 @@
+"""``callfs key``: creates, lists and revokes stored API keys."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import asdict
+from datetime import UTC, datetime
+
+import click
+
+from callfs.cli.administrator import connected, server_options
+from callfs.cli.files.common import json_option, local_time, print_json, printable, utc_time
+from callfs.cli.files.failures import STATUS_HELP
+from callfs.cli.options import config_option
+from callfs.cli.output import table
+from callfs.client import Key
+
+_ADVICE = "log in with another key"
+_UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 604_800, "y": 365 * 86_400}
+_user_option = click.option("--user", metavar="NAME", help="Act for this user. For administrators.")
+
+
+@click.group(epilog=STATUS_HELP)
+@config_option
+def key() -> None:
+    """
+    Manage your API keys. This requires a key with the level manage and no path, such as your first one.
+
+    The commands use the same server as `callfs ls`. With -c, or if you have not logged in to a server, they use the
+    running daemon of this machine's configuration and need --user instead of an API key.
+    """
+
+
+def _parse_expiry(_ctx: click.Context, _parameter: click.Parameter, text: str) -> int | None:
+    if text == "never":
+        return None
+    match = re.fullmatch(r"([0-9]{1,10})([smhdwy])", text)
+    if match is None or not 1 <= int(match[1]) * _UNITS[match[2]] <= 100 * _UNITS["y"]:
+        raise click.BadParameter(f"{text} is not a duration from 1s to 100y, such as 90m, 12h or 30d, or never")
+    return int(match[1]) * _UNITS[match[2]]
+
+
+def _expiry(found: Key) -> str:
+    if found.expires_at is None:
+        return "never"
+    return local_time(found.expires_at) + (" (expired)" if found.expires_at <= datetime.now(UTC) else "")
+
+
+def _print(found: Key) -> None:
+    expires_at = None if found.expires_at is None else utc_time(found.expires_at)
+    fields = asdict(found) | {"created_at": utc_time(found.created_at), "expires_at": expires_at}
+    if found.key is None:
+        del fields["key"]
+    print_json(**fields)
+
+
+@key.command(epilog=STATUS_HELP)
+@click.option("--path", default="/", show_default=True, help="Limit the key to this path and everything below it.")
+@click.option(
+    "--level",
+    type=click.Choice(("read", "append", "write", "manage")),
+    default="write",
+    show_default=True,
+    help="The most that the key allows. An append key can only read and create new names.",
+)
+@click.option(
+    "--expires",
+    "seconds",
+    metavar="DURATION",
+    default="never",
+    show_default=True,
+    callback=_parse_expiry,
+    help="The key's lifetime, such as 12h or 30d.",
+)
+@click.option("--label", metavar="TEXT", default="", help="A note on what the key is for.")
+@_user_option
+@server_options
+@json_option
+def create(
+    path: str, level: str, seconds: int | None, label: str, user: str | None, server: str, as_json: bool
+) -> None:
+    """Create an API key and print it. It is shown only once, and never allows more than its user may do."""
+    with connected("key create", server, _ADVICE) as client:
+        new = client.create_key(level=level, path=path, expiry_seconds=seconds, label=label, user=user)
+        if as_json:
+            _print(new)
+            return
+        note = f"Created key {new.id} for {new.user}: {new.level} on {new.path}, expires {_expiry(new)}."
+        click.echo(printable(note), err=True)
+        click.echo(new.key)
+
+
+@key.command("list", epilog=STATUS_HELP)
+@_user_option
+@server_options
+@json_option
+def list_command(user: str | None, server: str, as_json: bool) -> None:
+    """List your stored keys, without their secrets. Keys in a configuration file are not included."""
+    with connected("key list", server, _ADVICE) as client:
+        keys = client.keys(user)
+        if as_json:
+            for each in keys:
+                _print(each)
+            return
+        rows = [(each.id, each.level, each.path, _expiry(each), each.label) for each in keys]
+        click.echo("\n".join(table(("ID", "LEVEL", "PATH", "EXPIRES", "LABEL"), rows)))
+
+
+@key.command(epilog=STATUS_HELP)
+@click.argument("key_id", metavar="ID")
+@server_options
+def revoke(key_id: str, server: str) -> None:
+    """Revoke the key with this ID on all nodes. Administrators can revoke any user's key."""
+    with connected("key revoke", server, _ADVICE) as client:
+        # Accept the key itself too, without sending its secret in a URL.
+        client.revoke_key(key_id.removeprefix("cfs_").partition("_")[0])

@@ -1,0 +1,230 @@
+"""``callfs user``: manages users, in the metadata store or in the local configuration file."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import asdict, replace
+
+import click
+
+from callfs.cli.accounts.target import Target, connected
+from callfs.cli.accounts.user_file import UserChangeError, UserFile
+from callfs.cli.administrator import server_options
+from callfs.cli.files.common import json_option, print_json, printable
+from callfs.cli.files.failures import STATUS_HELP, UsageFailure, format_error, report_failures
+from callfs.cli.options import config_option
+from callfs.cli.output import table
+from callfs.cli.quotas import parse_quota, quota_options, quota_text
+from callfs.client import Account, CallFSError, NotFound
+from callfs.config.loader import LoadedConfig
+
+
+@click.group(epilog=STATUS_HELP)
+@config_option
+def user() -> None:
+    """
+    Manage users. For administrators.
+
+    If -c is given or a configuration is found, the commands act on the local node and need no API key. Otherwise,
+    or with --server, they act on the same server as `callfs ls`.
+
+    A stored user exists on all nodes. For a user in the configuration file, repeat the change on each node or copy
+    the file.
+    """
+
+
+@user.command(epilog=STATUS_HELP)
+@click.argument("name")
+@click.option("--admin", is_flag=True, help="Make the user an administrator, with full access to all files.")
+@click.option("--restricted", is_flag=True, help="Give the user access only to their home and through grants.")
+@quota_options
+@server_options
+def add(name: str, admin: bool, restricted: bool, quota: str | None, quota_files: str | None, server: str) -> None:
+    """
+    Add the user NAME and print the new API key.
+
+    A stored user also gets the private directory /home/NAME. The user is added to the configuration file instead if
+    the local node is stopped or lacks auth.stored_users, unless --restricted or a quota is given.
+    """
+    with report_failures("user add"):
+        limits = parse_quota(quota, quota_files)
+        target = Target(server)
+        local = target.local
+        is_plain = not (restricted or limits)
+        if local is not None and is_plain and not (local.config.auth.stored_users and target.is_running()):
+            click.echo(_add_to_file(target, local, name, admin))
+            return
+        with target.client() as client:
+            new = client.add_user(name, admin=admin, restricted=restricted, quota=limits)
+        click.echo(new.key)
+        if new.warning is not None:
+            click.echo(printable(f"Warning: {new.warning}"), err=True)
+
+
+def _add_to_file(target: Target, local: LoadedConfig, name: str, is_admin: bool) -> str:
+    is_running, is_stored = target.is_running(), False
+    if is_running:
+        # The file can be changed even while the metadata is unavailable.
+        with suppress(CallFSError), target.probe() as client:
+            is_stored = not client.account(name).configured_keys
+    if is_stored:
+        raise UserChangeError(f"user {name} already exists; 'callfs user rotate {name}' generates a new key")
+    key = UserFile(local).add(name, is_admin)
+    reason = "auth.stored_users is not set" if not local.config.auth.stored_users else "no daemon is running"
+    click.echo(f"Added {name} to the configuration file, because {reason}.", err=True)
+    return key
+
+
+def _file_of(target: Target, name: str) -> UserFile | None:
+    """Return the local configuration file, unless the user is a stored one."""
+    local = target.local
+    if local is None:
+        return None
+    if name not in local.config.auth.keys_by_user():
+        if target.is_running():
+            with suppress(NotFound), target.client() as client:
+                if not client.account(name).configured_keys:
+                    return None
+        elif local.config.auth.stored_users:
+            raise UserChangeError(
+                f"there is no user {name} in the configuration; to change a stored user, start the daemon first"
+            )
+    return UserFile(local)
+
+
+@user.command(epilog=STATUS_HELP)
+@click.argument("name")
+@click.option("--now", is_flag=True, help="Revoke the previous keys immediately.")
+@server_options
+def rotate(name: str, now: bool, server: str) -> None:
+    """
+    Generate and print a new API key for the user NAME.
+
+    The previous key remains valid until the next rotation, so that clients have time to switch. Keys from `callfs
+    key create` are not affected.
+    """
+    with report_failures("user rotate"):
+        target = Target(server)
+        if (file := _file_of(target, name)) is not None:
+            click.echo(file.rotate(name, now))
+            return
+        with target.client() as client:
+            click.echo(client.rotate_user(name, now=now).key)
+
+
+@user.command(epilog=STATUS_HELP)
+@click.argument("name")
+@server_options
+def remove(name: str, server: str) -> None:
+    """Remove the user NAME. The user's files are kept and remain owned by NAME."""
+    with report_failures("user remove"):
+        target = Target(server)
+        if (file := _file_of(target, name)) is not None:
+            file.remove(name)
+            return
+        with target.client() as client:
+            client.remove_user(name)
+
+
+@user.command("set", epilog=STATUS_HELP)
+@click.argument("name")
+@click.option("--admin/--no-admin", default=None, help="Make the user an administrator, or an ordinary user.")
+@click.option("--restricted/--unrestricted", default=None, help="Whether only grants give the user access.")
+@click.option(
+    "--disable/--enable", "disabled", default=None, help="Refuse the user's keys and links, or allow them."
+)
+@quota_options
+@server_options
+def set_command(
+    name: str,
+    admin: bool | None,
+    restricted: bool | None,
+    disabled: bool | None,
+    quota: str | None,
+    quota_files: str | None,
+    server: str,
+) -> None:
+    """Change the role or the quota of the user NAME. A user in the configuration can only be given a quota."""
+    with report_failures("user set"):
+        limits = parse_quota(quota, quota_files)
+        if not limits and (admin, restricted, disabled) == (None, None, None):
+            raise UsageFailure("specify a setting, such as --quota 10GiB or --disable")
+    with connected("user set", server) as client:
+        _print_table([client.set_user(name, admin=admin, restricted=restricted, disabled=disabled, quota=limits)])
+
+
+@user.command("list", epilog=STATUS_HELP)
+@server_options
+@json_option
+def list_command(server: str, as_json: bool) -> None:
+    """List the stored users and those from all configuration sources, without their keys."""
+    with report_failures("user list") as failures:
+        target = Target(server)
+        if target.local is None:
+            with target.client() as client:
+                accounts = client.accounts()
+        else:
+            accounts, error = _local_accounts(target, target.local)
+            if error is not None:
+                failures.add(error)
+        if not as_json:
+            _print_table(accounts)
+            return
+        for account in accounts:
+            print_json(**asdict(account))
+
+
+def _local_accounts(target: Target, local: LoadedConfig) -> tuple[Sequence[Account], CallFSError | None]:
+    """Return the stored users and those in the configuration as it is now, and any error in reading the former."""
+    auth, known, failure = local.config.auth, dict[str, Account](), None
+    if target.is_running():
+        try:
+            with target.probe() as client:
+                known = {each.user: each for each in client.accounts()}
+        except NotFound:
+            pass  # the daemon is an older version
+        except CallFSError as error:
+            message = f"stored users cannot be listed: {format_error(error)}"
+            if auth.stored_users:
+                failure = CallFSError(message)
+            else:
+                click.echo(f"Warning: {message}", err=True)
+    elif auth.stored_users:
+        click.echo("No daemon is running here, so stored users are not listed.", err=True)
+    accounts = {name: each for name, each in known.items() if not each.configured_keys}
+    for name, keys in auth.keys_by_user().items():
+        account = known.get(name) or replace(_BLANK, user=name)
+        accounts[name] = replace(account, is_admin=name in auth.admins, configured_keys=len(keys))
+    return [accounts[name] for name in sorted(accounts)], failure
+
+
+_BLANK = Account(
+    user="",
+    is_admin=False,
+    is_restricted=False,
+    is_disabled=False,
+    groups=(),
+    quota={},
+    stored_keys=0,
+    configured_keys=0,
+)
+_REQUIRED_COLUMNS = 3
+
+
+def _print_table(accounts: Sequence[Account]) -> None:
+    """Print users. A column after the third is omitted if it is empty."""
+    headers = ("USER", "KEYS", "ADMINISTRATOR", "STATE", "QUOTA", "GROUPS")
+    rows = [
+        (
+            each.user,
+            str(each.stored_keys + each.configured_keys),
+            "yes" if each.is_admin else "",
+            "disabled" if each.is_disabled else "restricted" if each.is_restricted else "",
+            quota_text(each.quota.get("bytes"), each.quota.get("files")) if each.quota else "",
+            " ".join(each.groups),
+        )
+        for each in accounts
+    ]
+    shown = [n for n in range(len(headers)) if n < _REQUIRED_COLUMNS or any(row[n] for row in rows)]
+    click.echo("\n".join(table([headers[n] for n in shown], [[row[n] for n in shown] for row in rows], right=(1,))))

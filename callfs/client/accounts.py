@@ -1,0 +1,238 @@
+"""Users, groups and keys: the values that describe them, and the client's methods."""
+
+from __future__ import annotations
+
+import json
+from abc import ABC, abstractmethod
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, fields
+from datetime import datetime
+from typing import Any, TypeVar
+from urllib.parse import quote
+
+from callfs.client.arguments import ServerPath, path_text
+from callfs.client.bodies import body_of
+from callfs.client.connections import Request, Response
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Me:
+    """
+    The user of the client's key, and the limits of that key.
+
+    :ivar is_admin: false for an administrator's limited key.
+    :ivar quota: the limits that are set, as ``bytes`` and ``files``.
+    :ivar key_id: ``None`` for a key in the configuration.
+    """
+
+    user: str
+    is_admin: bool
+    is_restricted: bool
+    groups: Sequence[str]
+    quota: Mapping[str, int]
+    key_id: str | None
+    level: str
+    path: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Account:
+    """
+    A user and their settings.
+
+    :ivar is_restricted: whether only grants give the user access.
+    :ivar quota: the limits that are set, as ``bytes`` and ``files``.
+    :ivar configured_keys: the number of keys in the node's configuration. It is 0 for a stored user.
+    """
+
+    user: str
+    is_admin: bool
+    is_restricted: bool
+    is_disabled: bool
+    groups: Sequence[str]
+    quota: Mapping[str, int]
+    stored_keys: int
+    configured_keys: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NewUser:
+    """
+    A user who was just added.
+
+    :ivar key: the user's first API key.
+    :ivar home: the path of the home directory, or ``None`` if ``warning`` says why there is none.
+    """
+
+    user: str
+    key: str = field(repr=False)
+    home: str | None
+    warning: str | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Key:
+    """
+    A stored API key.
+
+    :ivar level: ``read``, ``append``, ``write`` or ``manage``.
+    :ivar path: the path to which the key is limited.
+    :ivar key: the key itself. It is known only for a key that was just created or rotated.
+    """
+
+    id: str
+    user: str
+    level: str
+    path: str
+    label: str
+    created_at: datetime
+    expires_at: datetime | None
+    key: str | None = field(default=None, repr=False)
+
+
+class AccountMethods(ABC):
+    """The methods of :class:`~callfs.client.Client` for users, groups and keys."""
+
+    @abstractmethod
+    def _json(self, request: Request) -> Any:
+        """Send a request and return the decoded response."""
+
+    @abstractmethod
+    def _execute(self, request: Request) -> Response:
+        """Send a request and discard the response body."""
+
+    def me(self) -> Me:
+        """Return the user's role, groups and quota, and the limits of the client's key."""
+        return _parse(Me, self._json(_get("/v1/me")))
+
+    def accounts(self) -> Sequence[Account]:
+        """Return all users with their settings. Only administrators can manage users and groups."""
+        return [_parse(Account, item) for item in self._json(_get("/v1/accounts"))["accounts"]]
+
+    def account(self, name: str) -> Account:
+        """Return a user's settings."""
+        return _parse(Account, self._json(_get(_target("users", name))))
+
+    def add_user(
+        self,
+        name: str,
+        *,
+        admin: bool = False,
+        restricted: bool = False,
+        quota: Mapping[str, int | None] | None = None,
+    ) -> NewUser:
+        """
+        Add a user with an API key and a home directory.
+
+        :param restricted: whether only grants give the user access.
+        :param quota: the limits, such as ``{"bytes": 2**30, "files": 1000}``.
+        """
+        request = _send(
+            "POST", "/v1/users", user=name, is_admin=admin, is_restricted=restricted, quota=dict(quota or {})
+        )
+        return _parse(NewUser, self._json(request))
+
+    def set_user(
+        self,
+        name: str,
+        *,
+        admin: bool | None = None,
+        restricted: bool | None = None,
+        disabled: bool | None = None,
+        quota: Mapping[str, int | None] | None = None,
+    ) -> Account:
+        """
+        Change the given settings of a user.
+
+        :param quota: the limits to change. ``None`` as a value removes that limit.
+        """
+        changes = {"is_admin": admin, "is_restricted": restricted, "is_disabled": disabled}
+        request = _send("PATCH", _target("users", name), True, quota=dict(quota or {}), **changes)
+        return _parse(Account, self._json(request))
+
+    def rotate_user(self, name: str, *, now: bool = False) -> Key:
+        """Give a user's first key a new secret. The previous secret remains valid, unless ``now`` is true."""
+        return _parse(Key, self._json(_send("POST", _target("users", name) + "/rotate", now=now)))
+
+    def remove_user(self, name: str) -> None:
+        """Remove a user with their keys, memberships, links, locks and uploads. Their files and grants stay."""
+        self._execute(Request(method="DELETE", target=_target("users", name)))
+
+    def groups(self) -> Mapping[str, Sequence[str]]:
+        """Return the members of every group."""
+        return {item["group"]: item["members"] for item in self._json(_get("/v1/groups"))["groups"]}
+
+    def add_to_group(self, name: str, members: Iterable[str] = ()) -> None:
+        """Create a group if it does not exist, and add members to it."""
+        self._execute(_send("POST", "/v1/groups", True, group=name, members=_names(members)))
+
+    def remove_from_group(self, name: str, members: Iterable[str]) -> None:
+        """Remove members from a group."""
+        self._execute(_send("POST", _target("groups", name) + "/remove-members", True, members=_names(members)))
+
+    def remove_group(self, name: str) -> None:
+        """Remove a group. Its grants stay, and apply again if the name is reused."""
+        self._execute(Request(method="DELETE", target=_target("groups", name)))
+
+    def create_key(
+        self,
+        *,
+        level: str = "write",
+        path: ServerPath = "/",
+        expiry_seconds: int | None = None,
+        label: str = "",
+        user: str | None = None,
+    ) -> Key:
+        """
+        Create an API key. Managing keys requires a key with the level ``manage`` and no path.
+
+        :param level: the most that the key allows: ``read``, ``append``, ``write`` or ``manage``.
+        :param path: the path to which the key is limited.
+        :param expiry_seconds: the key's lifetime, or ``None`` if it does not expire.
+        :param user: the key's user, if an administrator creates it for someone else.
+        """
+        limits = {"level": level, "path": path_text(path), "expiry_seconds": expiry_seconds}
+        return _parse(Key, self._json(_send("POST", "/v1/keys", False, label=label, user=user, **limits)))
+
+    def keys(self, user: str | None = None) -> Sequence[Key]:
+        """Return your stored keys, or as an administrator those of ``user``."""
+        query = "" if user is None else f"?user={_quote(user)}"
+        return [_parse(Key, item) for item in self._json(_get(f"/v1/keys{query}"))["keys"]]
+
+    def revoke_key(self, key_id: str) -> None:
+        """Revoke a key. Once this returns, no node accepts it."""
+        self._execute(Request(method="DELETE", target=_target("keys", key_id)))
+
+
+def _names(members: Iterable[str]) -> list[str]:
+    if isinstance(members, str):
+        raise TypeError("members must be a list of names, not one string")
+    return list(members)
+
+
+def _quote(name: str) -> str:
+    return quote(name, safe="", errors="surrogateescape")
+
+
+def _target(collection: str, name: str) -> str:
+    return f"/v1/{collection}/{_quote(name)}"
+
+
+def _get(target: str) -> Request:
+    return Request(method="GET", target=target, repeatable=True)
+
+
+def _send(method: str, target: str, repeatable: bool = False, **values: object) -> Request:
+    body = body_of(json.dumps({name: value for name, value in values.items() if value is not None}).encode())
+    headers = {"Content-Type": "application/json"}
+    return Request(method=method, target=target, headers=headers, body=body, repeatable=repeatable)
+
+
+def _parse(kind: type[T], item: Mapping[str, Any]) -> T:
+    values = {each.name: item.get(each.name) for each in fields(kind)}  # type: ignore[arg-type]
+    times = {
+        name: datetime.fromisoformat(value) for name, value in values.items() if name.endswith("_at") and value
+    }
+    return kind(**values | times)
