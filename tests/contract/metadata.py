@@ -19,6 +19,7 @@ from tests.contract.metadata_files import (
     RemovalContract,
     ReplacementContract,
 )
+from tests.contract.metadata_grants import GrantContract
 from tests.contract.metadata_locks import WriteLockContract
 from tests.contract.metadata_machine import MachineContract
 from tests.contract.metadata_modes import ModeContract
@@ -30,6 +31,7 @@ from tests.contract.metadata_reading import ListingContract, ReadingContract
 from tests.contract.metadata_records import FeedContract, Format3RulesContract, RecordContract
 from tests.contract.metadata_storage import StorageContract
 from tests.contract.metadata_trees import MoveContract, TreeRemovalContract
+from tests.contract.metadata_usage import UsageContract
 
 
 class AnyVersionContract(
@@ -59,5 +61,7 @@ class AnyVersionContract(
     """The part that also holds in a Raft cluster with older nodes."""
 
 
-class MetadataContract(AnyVersionContract, RecordContract, FeedContract, Format3RulesContract, StorageContract):
+class MetadataContract(
+    AnyVersionContract, RecordContract, FeedContract, Format3RulesContract, StorageContract, GrantContract
+):
     """The whole contract."""
