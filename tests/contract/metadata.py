@@ -10,6 +10,7 @@ where ``MyBinding`` has ``open_store`` and ``open_other`` of :class:`tests.contr
 
 from __future__ import annotations
 
+from tests.contract.metadata_accounts import AccountContract
 from tests.contract.metadata_copies import RelocationContract, ReplicationContract
 from tests.contract.metadata_copying import CopyContract
 from tests.contract.metadata_depth import DepthContract
@@ -62,6 +63,13 @@ class AnyVersionContract(
 
 
 class MetadataContract(
-    AnyVersionContract, RecordContract, FeedContract, Format3RulesContract, StorageContract, GrantContract
+    AnyVersionContract,
+    AccountContract,
+    RecordContract,
+    FeedContract,
+    Format3RulesContract,
+    StorageContract,
+    UsageContract,
+    GrantContract,
 ):
     """The whole contract."""

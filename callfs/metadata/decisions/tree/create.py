@@ -86,8 +86,6 @@ def create_directory(command: CreateDirectory, facts: Facts) -> Decision:
     inode = new_directory(command.path, command.inode_id, parent_id, command.principal.user, command.at)
     if isinstance(command.mode, int):
         inode = msgspec.structs.replace(inode, mode=command.mode)
-    if isinstance(command.mode, int):
-        inode = msgspec.structs.replace(inode, mode=command.mode)
     return _creation(command, inode, (*effects, AddInode(inode)), lookup, facts)
 
 
