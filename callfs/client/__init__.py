@@ -84,6 +84,7 @@ from callfs.client.errors import (
 )
 from callfs.client.grants import Access, Grant, PrivateEntry, SharedDirectory
 from callfs.client.policies import Policy, PolicyPreview
+from callfs.client.sign_in import Login
 from callfs.client.usage import Usage, UsageByUser
 from callfs.client.values import Entry, Link, OwnLink, Stored, UnfinishedUpload, User
 from callfs.client.webhooks import Webhook, WebhookTest
@@ -121,6 +122,7 @@ __all__ = [
     "LinkExpired",
     "LinkNotFound",
     "LinkUsed",
+    "Login",
     "Me",
     "MetadataUnavailable",
     "MethodNotAllowed",

@@ -4,11 +4,26 @@ from __future__ import annotations
 
 import json
 from abc import ABC, abstractmethod
+from dataclasses import dataclass
 from typing import Any
 from urllib.parse import quote
 
 from callfs.client.bodies import body_of
 from callfs.client.connections import Request
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Login:
+    """
+    The ways in which a user can sign in to the web UI, apart from keys.
+
+    :ivar issuer: the OpenID Connect provider of the user's identity, or ``None`` if there is no identity.
+    :ivar subject: the user's ID at that provider.
+    """
+
+    has_password: bool
+    issuer: str | None = None
+    subject: str | None = None
 
 
 class SignInMethods(ABC):
@@ -17,6 +32,15 @@ class SignInMethods(ABC):
     @abstractmethod
     def _execute(self, request: Request) -> Any:
         """Send a request whose response has no body."""
+
+    @abstractmethod
+    def _json(self, request: Request) -> Any:
+        """Send a request and return the decoded response."""
+
+    def login_of(self, user: str) -> Login:
+        """Return how a user can sign in. Only that user and administrators can read this."""
+        found = self._json(Request(method="GET", target=_target(user, "login"), repeatable=True))
+        return Login(has_password=found["has_password"], **(found["identity"] or {}))
 
     def set_password(self, user: str, password: str | None, *, current: str | None = None) -> None:
         """
@@ -38,9 +62,13 @@ class SignInMethods(ABC):
         self._change_sign_in(user, "identity", None if subject is None else {"subject": subject})
 
     def _change_sign_in(self, user: str, part: str, value: dict[str, Any] | None) -> None:
-        target = f"/v1/users/{quote(user, safe='')}/{part}"
+        target = _target(user, part)
         if value is None:
             self._execute(Request(method="DELETE", target=target, repeatable=True))
         else:
             headers, body = {"Content-Type": "application/json"}, body_of(json.dumps(value).encode())
             self._execute(Request(method="PUT", target=target, headers=headers, body=body))
+
+
+def _target(user: str, part: str) -> str:
+    return f"/v1/users/{quote(user, safe='')}/{part}"

@@ -55,6 +55,7 @@ from callfs.web.http.context import SiteSettings
 from callfs.web.http.forwarded import TrustedProxies
 from callfs.web.http.front_end import FrontEnd
 from callfs.web.http.site import CallFSSite
+from callfs.web.login.front_end import PasswordFrontEnd
 from callfs.web.resources.accounts.groups import GroupResource
 from callfs.web.resources.accounts.keys import KeyResource
 from callfs.web.resources.accounts.users import UserResource
@@ -83,7 +84,6 @@ from callfs.web.resources.system import (
 from callfs.web.resources.usage import UsageResource
 from callfs.web.resources.webhooks import WebhookResource
 from callfs.web.routing import Access, route_table
-from callfs.web.sign_in.front_end import PasswordFrontEnd
 from callfs.web.ui import link_files, page_files
 from callfs.web.ui.resource import SessionResource, WebUIResource
 from callfs.web.uploads.front_end import TusFrontEnd

@@ -8,12 +8,12 @@ from typing import Any
 from callfs.config.schema import Config
 from callfs.fs.context import StorageContext
 from callfs.fs.filesystem import Filesystem
-from callfs.web.sign_in.attempts import Attempts
-from callfs.web.sign_in.identities import Identities
-from callfs.web.sign_in.oidc_routes import OidcResource
-from callfs.web.sign_in.password_routes import PasswordResource
-from callfs.web.sign_in.passwords import Passwords
-from callfs.web.sign_in.provider import Provider
+from callfs.web.login.attempts import Attempts
+from callfs.web.login.identities import Identities
+from callfs.web.login.oidc_routes import OidcResource
+from callfs.web.login.password_routes import PasswordResource
+from callfs.web.login.passwords import Passwords
+from callfs.web.login.provider import Provider
 
 
 class SignIn:

@@ -132,6 +132,7 @@ def test_security(document: dict[str, Any]) -> None:
     for path, method, operation in operations(document):
         needed = [entry for entry in operation.get("security", general) if entry]
         is_open = path.startswith(("/health", "/download/"))
+        is_open |= path.startswith(("/v1/login", "/v1/oidc")) and method != "delete"
         assert bool(needed) != is_open, (path, method)
 
 

@@ -614,8 +614,8 @@ def test_files_from_others(blank: Page, daemon: Daemon, alice: Client, home: str
 
 
 def test_page_is_small() -> None:
-    """All of it is 60 KB at most."""
-    assert sum(len(file.content) for file in page_files().values()) <= 60_000
+    """All of it is 70 KB at most."""
+    assert sum(len(file.content) for file in page_files().values()) <= 70_000
 
 
 class TestCookie:

@@ -8,6 +8,7 @@ from dataclasses import asdict, replace
 
 import click
 
+from callfs.cli.accounts.sign_in import identity, passwd
 from callfs.cli.accounts.target import Target, connected
 from callfs.cli.accounts.user_file import UserChangeError, UserFile
 from callfs.cli.administrator import server_options
@@ -228,3 +229,7 @@ def _print_table(accounts: Sequence[Account]) -> None:
     ]
     shown = [n for n in range(len(headers)) if n < _REQUIRED_COLUMNS or any(row[n] for row in rows)]
     click.echo("\n".join(table([headers[n] for n in shown], [[row[n] for n in shown] for row in rows], right=(1,))))
+
+
+user.add_command(passwd)
+user.add_command(identity)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from callfs.web.openapi.operations import Operation
-from callfs.web.openapi.schemas import Schema, json_body, json_content, object_schema, text
+from callfs.web.openapi.schemas import Schema, boolean, json_body, json_content, object_schema, text
 
 _TAG = "sign-in"
 _LOGIN, _OIDC = "/v1/login", "/v1/oidc"
@@ -13,6 +13,12 @@ _TLS_RULE = "Requests from other machines need TLS, unless server.basic_over_htt
 _SESSION = (
     "The session. Its key is a bearer token for 12 hours.",
     json_content(object_schema({"user": text(), "key": text(), "expires_at": text(format="date-time")})),
+)
+_METHODS = object_schema(
+    {
+        "has_password": boolean(),
+        "identity": object_schema({"issuer": text(), "subject": text()}) | {"type": ["object", "null"]},
+    }
 )
 
 
@@ -44,6 +50,15 @@ SIGN_IN_OPERATIONS: dict[tuple[str, str], Operation] = {
         summary="End the session that authenticates this request",
         results={"204": ("The session has ended on all nodes.", {})},
         errors=("400", "404"),
+    ),
+    ("/v1/users/{name}/login", "GET"): Operation(
+        id="getSignInMethods",
+        tag=_TAG,
+        summary="Get how a user can sign in",
+        description="For the user and for administrators.",
+        results={"200": ("Whether the user has a password, and their identity or null.", json_content(_METHODS))},
+        errors=("403", "404"),
+        path_description=_USER,
     ),
     (_PASSWORD, "PUT"): Operation(
         id="setPassword",

@@ -9,6 +9,8 @@ import pytest
 from openapi_spec_validator import OpenAPIV31SpecValidator
 
 from callfs.web.application import Application
+from callfs.web.login.oidc_routes import OidcResource
+from callfs.web.login.password_routes import PasswordResource
 from callfs.web.openapi.document import ALL_OPERATIONS, document
 from callfs.web.resources.accounts.groups import GroupResource
 from callfs.web.resources.accounts.keys import KeyResource
@@ -29,8 +31,6 @@ from callfs.web.resources.system import HealthResource, MetricsResource, OpenAPI
 from callfs.web.resources.usage import UsageResource
 from callfs.web.resources.webhooks import WebhookResource
 from callfs.web.routing import Access, RouteEntry, route_table
-from callfs.web.sign_in.oidc_routes import OidcResource
-from callfs.web.sign_in.password_routes import PasswordResource
 from callfs.web.ui.resource import SessionResource
 from callfs.web.uploads.routes import UploadResource
 from tests.support.routes import RouteCase, made_request

@@ -77,6 +77,7 @@ class LinkLimits:
 _MASKED_MESSAGES = {
     "CONTENT_LOST": "the file's content is lost",
     "INSUFFICIENT_STORAGE": "there is not enough free space to store this file",
+    "QUOTA_EXCEEDED": "this file exceeds a quota; ask the person who sent you the link",
     "OUTCOME_UNKNOWN": "the request may or may not have succeeded",
 }
 

@@ -25,7 +25,7 @@ export function urlOf(path, query = {}, route = "files") {
   return url;
 }
 
-export const authorization = () => ({ Authorization: `Bearer ${key}` });
+export const authorization = () => (key === null ? {} : { Authorization: `Bearer ${key}` });
 
 /** Build an error from a response's status and body. */
 export function parseError(status, text) {
@@ -51,6 +51,14 @@ export async function request(method, url, { headers = {}, json, signal } = {}) 
   return response;
 }
 
+/** Call a route below /v1, and return its JSON response if it has one. */
+export async function call(method, route, json) {
+  const response = await request(method, urlOf("", {}, route), { json });
+  return response.status === 204 ? null : response.json();
+}
+
+export const isSession = () => /^cfs_s[0-9a-f]+_/.test(key ?? "");
+export const staysSignedIn = () => localStorage.getItem(STORAGE_KEY) !== null;
 export const isSignedIn = () => key !== null;
 
 /**
@@ -71,16 +79,22 @@ export async function signIn(newKey, stay) {
     key = null;
     throw error;
   }
+  sessionStorage.removeItem(STORAGE_KEY);
   (stay ? localStorage : sessionStorage).setItem(STORAGE_KEY, newKey);
 }
 
+/** Forget the key. Throw if it belongs to a session that the server could not end. */
 export async function signOut() {
-  clearInterval(renewal);
-  await request("DELETE", new URL("v1/session", BASE_URL)).catch(() => {});
-  clearKey();
+  await call("DELETE", "session").catch(() => {});
+  try {
+    if (isSession()) await call("DELETE", "login");
+  } finally {
+    clearKey();
+  }
 }
 
 export function clearKey() {
+  clearInterval(renewal);
   key = null;
   sessionStorage.removeItem(STORAGE_KEY);
   localStorage.removeItem(STORAGE_KEY);

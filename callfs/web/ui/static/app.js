@@ -1,5 +1,6 @@
 // The web UI's entry point: sign-in, folder navigation and user actions.
 
+import { connectSignIn, firstFolder, returnFromProvider, showAccount, showProblem, showSignIn } from "./account.js";
 import * as api from "./api.js";
 import { askName, showDialog, view } from "./dialogs.js";
 import { countText, durationText, get, make, sizeText } from "./dom.js";
@@ -209,6 +210,7 @@ function showError(error) {
   if (error.name === "AbortError") return;
   if (error.status === 401) {
     api.clearKey();
+    showProblem("Your session has ended. Sign in again.");
     start();
     return;
   }
@@ -224,9 +226,13 @@ for (const button of document.querySelectorAll("[data-do]")) {
   button.addEventListener("click", () => Promise.resolve(actions[button.dataset.do](list.selection)).catch(showError));
 }
 on("sign-out", async () => {
-  await api.signOut();
+  get("files").hidden = true;
+  await api.signOut().catch((error) => error.status === 401 || showProblem(`The session could not be ended: ${error.message}`));
+  // The next user starts in their own folder.
+  history.replaceState(null, "", location.pathname);
   start();
 });
+on("account", showAccount);
 on("links", showLinks);
 on("new-folder", async () => {
   const name = await askName("New folder", "Create");
@@ -293,30 +299,25 @@ addEventListener("hashchange", () => api.isSignedIn() && load());
 addEventListener("beforeunload", (event) => uploads.busy && event.preventDefault());
 setInterval(() => uploads.busy && showUploads(), 500);
 
-get("sign-in").addEventListener("submit", async (event) => {
-  event.preventDefault();
-  get("sign-in-error").textContent = "";
-  try {
-    await api.signIn(get("key").value.trim(), get("stay").checked);
-    get("key").value = "";
-    start();
-  } catch (error) {
-    get("sign-in-error").textContent = error.status === 401 ? "Invalid API key." : error.message;
-  }
-});
-
 async function start() {
   // Keep the buttons hidden until now. They would act on the root until `load` has read the URL.
-  if (api.isSignedIn()) await api.openSession().catch(showError);
-  get("files").hidden = !api.isSignedIn();
-  get("sign-in").hidden = api.isSignedIn();
-  if (!api.isSignedIn()) {
-    get("key").focus();
-    return;
+  get("files").hidden = true;
+  if (!api.isSignedIn()) return showSignIn();
+  try {
+    const [me] = await Promise.all([api.call("GET", "me"), api.openSession()]);
+    get("account").textContent = me.user;
+    const first = location.hash ? "/" : await firstFolder(me);
+    if (first !== "/") history.replaceState(null, "", hashOf(first));
+  } catch (error) {
+    showError(error);
+    if (!api.isSignedIn()) return;
   }
+  get("files").hidden = false;
+  get("sign-in").hidden = true;
   list.box.focus();
   await load();
   showUploads();
 }
 
-start();
+connectSignIn(start);
+returnFromProvider().then(start);

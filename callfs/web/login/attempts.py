@@ -84,6 +84,7 @@ class Attempts:
     async def open_session(self, request: Request, name: str, verified: User, method: str) -> Response:
         """Create a session for the user whose record was just verified, and return the response with its key."""
         session = await self._keys.create_session(name, verified)
+        request.audit.subject = f"user:{name}"
         _log.info(
             "{user} signed in from {client_address}",
             event="signed_in",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any
 
 from msgspec.structs import replace
@@ -64,18 +65,15 @@ class Identities:
             check_name("user", name)
         except BadRequest as error:
             raise _unknown(identity, f"the claim {claim} is missing or unusable: {error.message}") from None
-        taken = _unknown(identity, f"the user name {name} is taken")
         # Many providers let people choose their names, and a removed user's grants stay under theirs.
         if not await SHARED.read_page(self._metadata, USER + name + SEPARATOR, limit=1):
-            try:
+            with suppress(Conflict):  # a concurrent sign-in may have created the user
                 await self._accounts.add(
-                    name, lambda user: replace(user, is_restricted=True, identity=identity), False
+                    name, lambda user: replace(user, is_restricted=True, identity=identity), with_key=False
                 )
-            except Conflict:
-                pass  # a concurrent sign-in may have created the user
         created = await self._accounts.find(identity)
         if created is None:
-            raise taken
+            raise _unknown(identity, f"the user name {name} is taken")
         return created
 
 

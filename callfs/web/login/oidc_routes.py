@@ -14,19 +14,17 @@ import msgspec
 from klein import Klein
 from msgspec.structs import replace
 
-from callfs.errors import AuthenticationFailed, BadRequest, Conflict, PermissionDenied
+from callfs.errors import AuthenticationFailed, BadRequest, Conflict
 from callfs.fs.accounts.records import Identity, User
 from callfs.fs.accounts.registry import Accounts
+from callfs.web.login.attempts import NO_STORE, Attempts
+from callfs.web.login.id_tokens import MAX_SUBJECT_LENGTH
+from callfs.web.login.identities import Identities, with_claimed_groups
+from callfs.web.login.provider import Flow, Provider
 from callfs.web.messages import Request, Response
-from callfs.web.resources.bodies import decode
+from callfs.web.resources.accounts.common import audited, read_json, require_administrator
 from callfs.web.resources.responses import json_response
 from callfs.web.routing import Access, route
-from callfs.web.sign_in.attempts import NO_STORE, Attempts
-from callfs.web.sign_in.id_tokens import MAX_SUBJECT_LENGTH
-from callfs.web.sign_in.identities import Identities, with_claimed_groups
-from callfs.web.sign_in.provider import Flow, Provider
-
-_MAX_BODY_BYTES = 16 * 1024
 
 
 class _Callback(msgspec.Struct):
@@ -77,7 +75,7 @@ class OidcResource:
     async def finish(self, request: Request) -> Response:
         """Exchange the provider's response for a session."""
         provider = self._configured()
-        given = decode(await request.body.read(_MAX_BODY_BYTES), _Callback)
+        given = await read_json(request, _Callback)
         flow = Flow(given.flow)
         with self._attempts.counted(request):
             if not hmac.compare_digest(flow.state.encode(), given.state.encode()):
@@ -91,11 +89,10 @@ class OidcResource:
     @route(router, "/v1/users/{name}/identity", methods=("PUT", "DELETE"))
     async def set_identity(self, request: Request) -> Response:
         """Attach an identity to a user, or detach it. A change ends their sessions and their ``oidc:`` groups."""
-        if not request.principal.is_admin:
-            raise PermissionDenied("only administrators may attach or detach an identity")
-        name, identity = request.captured["name"], None
+        name, identity = audited(request, "user", request.captured["name"]), None
+        require_administrator(request, "attach or detach an identity")
         if request.method == "PUT":
-            subject = decode(await request.body.read(_MAX_BODY_BYTES), _Subject).subject
+            subject = (await read_json(request, _Subject)).subject
             if not 1 <= len(subject) <= MAX_SUBJECT_LENGTH:
                 raise BadRequest(f"a subject must be 1 to {MAX_SUBJECT_LENGTH} characters long")
             identity = Identity(self._configured().issuer, subject)

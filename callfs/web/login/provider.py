@@ -21,7 +21,7 @@ from callfs.config.schema import OidcConfig
 from callfs.errors import AuthenticationFailed, ServiceUnavailable
 from callfs.runtime.http.connections import Connections
 from callfs.runtime.http.errors import explain, was_cancelled
-from callfs.web.sign_in import id_tokens
+from callfs.web.login import id_tokens
 
 T = TypeVar("T")
 

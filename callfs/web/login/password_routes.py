@@ -9,13 +9,12 @@ from msgspec.structs import replace
 from callfs.errors import AuthenticationFailed, BadRequest, Conflict, PermissionDenied
 from callfs.fs.accounts.records import User, is_session
 from callfs.fs.filesystem import Filesystem
+from callfs.web.login.attempts import NO_STORE, Attempts
+from callfs.web.login.passwords import Passwords
 from callfs.web.messages import Request, Response
-from callfs.web.resources.bodies import decode
+from callfs.web.resources.accounts.common import audited, read_json, require_administrator
+from callfs.web.resources.responses import json_response
 from callfs.web.routing import Access, route
-from callfs.web.sign_in.attempts import NO_STORE, Attempts
-from callfs.web.sign_in.passwords import Passwords
-
-_MAX_BODY_BYTES = 32 * 1024
 
 
 class _Credentials(msgspec.Struct):
@@ -47,7 +46,7 @@ class PasswordResource:
     @route(router, "/v1/login", methods=("POST",), access=Access.PUBLIC)
     async def sign_in(self, request: Request) -> Response:
         """Exchange a user's name and password for a session."""
-        given = decode(await request.body.read(_MAX_BODY_BYTES), _Credentials)
+        given = await read_json(request, _Credentials)
         with self._attempts.counted(request, given.user):
             user = await self._users.record(given.user)
             is_correct = await self._passwords.matches(given.password, None if user is None else user.password)
@@ -64,15 +63,18 @@ class PasswordResource:
         await self._accounts.keys.revoke(key_id)
         return Response(status=204)
 
+    @route(router, "/v1/users/{name}/login", methods=("GET",))
+    async def describe(self, request: Request) -> Response:
+        """Return how a user can sign in."""
+        user = await self._accounts.get(_own_or_managed_user(request))
+        body = {"has_password": user.password is not None, "identity": user.identity}
+        return json_response(request, body, headers=NO_STORE)
+
     @route(router, "/v1/users/{name}/password", methods=("PUT",))
     async def set_password(self, request: Request) -> Response:
         """Set a user's password, and end their sessions."""
-        principal, name = request.principal, request.captured["name"]
-        if principal.is_limited:
-            raise PermissionDenied("setting a password requires a manage key without a path")
-        if name != principal.user and not principal.is_admin:
-            raise PermissionDenied("only administrators may set the password of another user")
-        given = decode(await request.body.read(_MAX_BODY_BYTES), _NewPassword)
+        principal, name = request.principal, _own_or_managed_user(request)
+        given = await read_json(request, _NewPassword)
         old = (await self._accounts.get(name)).password
         is_verified = old is not None and (given.current_password is not None or not principal.is_admin)
         if is_verified:
@@ -94,8 +96,17 @@ class PasswordResource:
     @route(router, "/v1/users/{name}/password", methods=("DELETE",))
     async def remove_password(self, request: Request) -> Response:
         """Remove a user's password, and end their sessions."""
-        if not request.principal.is_admin:
-            raise PermissionDenied("only administrators may remove a password")
-        name = request.captured["name"]
+        name = audited(request, "user", request.captured["name"])
+        require_administrator(request, "remove a password")
         await self._accounts.change(name, lambda user: replace(user, password=None).without_sessions())
         return Response(status=204)
+
+
+def _own_or_managed_user(request: Request) -> str:
+    """Return the user that the URL names, if the caller may manage that user's credentials."""
+    name = audited(request, "user", request.captured["name"])
+    if request.principal.is_limited:
+        raise PermissionDenied("managing a password requires a manage key that has no path")
+    if name != request.principal.user:
+        require_administrator(request, "manage the password of another user")
+    return name
