@@ -25,6 +25,7 @@ from benchmarks import (
     small,
     speculation,
     tls,
+    usage,
     webdav,
     workers,
 )
@@ -41,6 +42,7 @@ _BENCHMARKS: Mapping[str, Callable[[Path, Scale], Iterator[Figure]]] = {
     "http3": http3.measure,
     "small": small.measure,
     "pages": pages.measure,
+    "du": usage.measure,
     "memory": memory.measure,
     "s3": s3.measure,
     "cluster": cluster.measure,

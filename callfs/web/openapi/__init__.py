@@ -8,6 +8,7 @@ The OpenAPI 3.1 description of the API.
 ``changes.py``     The operations for the change feed and webhooks
 ``policy.py``      The operations for directory policies
 ``grants.py``      The operations for grants and public files
+``usage.py``       The operations for usage
 ``schemas.py``     JSON schemas and reusable components
 =================  ===============================================
 """

@@ -132,7 +132,7 @@ OPERATIONS: dict[tuple[str, str], Operation] = {
         summary="Rename, move, or change attributes",
         description="A directory and its whole subtree are renamed atomically.",
         results={"200": ("Done.", json_content(ref("Changed")))},
-        errors=("400", "403", "404", *_WRITE_ERRORS, "413"),
+        errors=("400", "403", "404", *_WRITE_ERRORS, "413", "507"),
         parameters=_CONDITIONS,
         body=json_body(ref("Change"), "The changes to apply. At most 1 MiB."),
     ),

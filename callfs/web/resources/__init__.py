@@ -6,6 +6,7 @@ The REST API, with one resource class for each group of routes.
 - ``changes``, ``webhooks``: ``/v1/changes`` and ``/v1/webhooks``
 - ``policy``: ``/v1/policy``
 - ``grants``, ``public``: ``/v1/grants``, ``/v1/shared`` and ``/public``
+- ``usage``: ``/v1/usage`` and the usage of users
 - ``internal/``: ``/v1/internal``, for peers and node commands
 - ``system``: ``/health``, ``/metrics`` and ``/v1/openapi.json``
 - ``users``: ``/v1/whoami`` and ``/v1/users``

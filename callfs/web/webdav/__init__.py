@@ -6,6 +6,7 @@ WebDAV (RFC 4918) at ``/dav/``, which lets file managers mount the same tree wit
 - ``properties``: the properties that PROPFIND returns
 - ``proppatch``: the changes that a PROPPATCH makes
 - ``listing``: paginated PROPFIND responses
+- ``space``: the quota properties
 - ``resolver``: resolution of a request's target and destination, and its preconditions
 - ``locks``: LOCK and UNLOCK
 - ``request_xml``: parsing of XML request bodies, with size limits

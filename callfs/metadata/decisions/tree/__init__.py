@@ -3,6 +3,7 @@ Decisions that change the directory tree: create, remove, move, attributes and W
 
 - ``create``, ``remove``, ``rename``: create, remove and move files and directories
 - ``grants``: changes a directory's grants
+- ``quotas``: refuses growth beyond a quota
 - ``purge``: deletes the contents of removed trees
 - ``changes``: the feed entries for these decisions
 - ``succession``: passes a file's links to the file that replaces it
