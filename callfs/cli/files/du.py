@@ -68,7 +68,7 @@ def du(
             for user, usage in found.users.items():
                 show("user", user, usage)
             _check(found.accuracy)
-        for user in (client.whoami().name,) if me else users:
+        for user in (client.whoami().id,) if me else users:
             with failures.continuing(user):
                 usage = client.user_usage(None if me else user)
                 show("user", user, usage)

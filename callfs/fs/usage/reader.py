@@ -119,8 +119,8 @@ class UsageReader:
         """
         Apply a batch of the feed.
 
-        :return: the totals, or ``None`` if a recount is needed, and the state afterwards. The first is valid only if
-            the state has not changed.
+        :return: the totals, or ``None`` if a recount is needed, and the state afterwards. The totals are valid only
+            if the state has not changed.
         """
         cached, self._cached = self._cached, None
         ledger = cached[1] if cached is not None and cached[0] == stored.data else Ledger(metadata, stored.value)

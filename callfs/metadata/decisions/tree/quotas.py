@@ -19,7 +19,7 @@ from callfs.model import Inode, Level, Principal, Quota
 from callfs.permissions import Access
 
 NEEDED_ACCOUNTS = "needed_accounts"
-"""The detail of a ``Conflict`` that lists the missing accounts, each with its directory's path if it has a quota."""
+"""The detail of a ``Conflict`` that maps each needed account to the path of its quota, if any."""
 
 
 class Demand(NamedTuple):
@@ -113,7 +113,7 @@ def check_demands(principal: Principal, demands: Sequence[Demand], usage: Usage)
 def _exceeded(principal: Principal, demand: Demand, figures: str) -> QuotaExceeded:
     holder = f"the directory {demand.chain[-1].path}" if demand.chain else f"the user {principal.user}"
     return QuotaExceeded(
-        f"the quota of {holder} would be exceeded{figures}; delete files, or ask an administrator to raise the quota"
+        f"the quota of {holder} would be exceeded{figures}; delete files, or ask an administrator to raise it"
     )
 
 

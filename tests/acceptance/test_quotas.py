@@ -1,0 +1,81 @@
+"""Usage and quotas through the command line and each front end, with real daemons."""
+
+import json
+import re
+import shlex
+
+import pytest
+
+from callfs.client import BadRequest, Client, QuotaExceeded
+from tests.support.daemon import callfs
+from tests.support.manual import block
+
+MIB = 1 << 20
+_PROPFIND = b'<propfind xmlns="DAV:"><prop><quota-available-bytes/><quota-used-bytes/></prop></propfind>'
+
+
+def run(node, line, status=0, user="carol"):
+    environment = {"CALLFS_CLIENT_URL": node.origin, "CALLFS_CLIENT_KEY": node.keys[user]}
+    done = callfs(*shlex.split(line)[1:], environment=environment)
+    assert done.returncode == status, (line, done.stdout, done.stderr)
+    return done.stdout + done.stderr
+
+
+def test_the_manual(start_daemon):
+    node = start_daemon()
+    with Client(node.origin, node.keys["alice"]) as alice:
+        for path in ("/shared/a", "/shared/reports/b", "/shared/reports/c"):
+            alice.write(path, bytes(MIB))
+        assert run(node, block("quotas", "du /shared")).splitlines() == [
+            "   3.0 MiB        3 files  /shared",
+            "   2.0 MiB        2 files  /shared/reports",
+        ]
+        assert re.search(r"quota +10.0 GiB +/shared", run(node, block("quotas", "policy set")))
+        assert "/shared  (quota: 10.0 GiB, 100000 files)" in run(node, "callfs du -sh /shared")
+        assert "quota" not in run(node, block("quotas", "policy unset"))
+        run(node, block("quotas", "user set").strip() + f" -c {node.config_path}")
+        mine, hers, listed = (run(node, line) for line in block("quotas", "du --me").splitlines())
+        assert mine.split() == ["0", "B", "0", "files", "carol"]
+        assert hers.endswith("3 files  alice  (quota: 5.0 GiB)\n")
+        assert json.loads(listed)["bytes"] == 3 * MIB
+        recount = block("quotas", "--recount").strip()
+        assert "Counted 3 files, 3.0 MiB." in run(node, f"{recount} -c {node.config_path}")
+
+        assert "such as 500MiB" in run(node, "callfs policy set /shared --quota lots", 2)
+        assert "1 file  /shared/a" in run(node, "callfs du /shared/missing /shared/a", 3)
+        run(node, "callfs user set alice --quota-files 3")
+        with pytest.raises(QuotaExceeded, match="the user alice"):
+            alice.write("/elsewhere", b"")
+
+
+def test_every_front_end(daemon, alice, home):
+    alice.stored(f"{home}/q/sub/first", bytes(600 * 1024))
+    alice.stored(f"{home}/outside", bytes(600 * 1024))
+    with Client(daemon.origin, daemon.keys["carol"]) as admin, Client(daemon.origin, alice.key) as client:
+        admin.set_policy(f"{home}/q", quota={"bytes": MIB})
+        for limits in ({"bytes": -1}, {"bytes": "1"}, {"inodes": 1}):
+            with pytest.raises(BadRequest):
+                admin.set_policy(f"{home}/q", quota=limits)
+        with pytest.raises(QuotaExceeded):
+            client.write(f"{home}/q/second", bytes(600 * 1024))
+        with pytest.raises(QuotaExceeded):
+            client.move(f"{home}/outside", f"{home}/q/second")
+        destination = {"Destination": f"/dav{home}/q/second"}
+        assert alice.request("COPY", f"/dav{home}/outside", headers=destination).status == 507
+
+        listing = alice.request("PROPFIND", f"/dav{home}/", body=_PROPFIND, headers={"Depth": "infinity"})
+        figures = f"{MIB - 600 * 1024}</D:quota-available-bytes><D:quota-used-bytes>{600 * 1024}<"
+        assert listing.body.decode().count(figures) == 2
+
+        client.remove(f"{home}/q/sub", recursive=True)
+        client.write(f"{home}/q/second", bytes(600 * 1024))
+        assert client.usage(f"{home}/q").bytes == 600 * 1024
+
+
+def test_totals_survive_a_kill(start_daemon):
+    node = start_daemon()
+    for number in range(2):
+        node.client().stored(f"/d/{number}", bytes(10))
+        node.kill()
+        node.start()
+    assert run(node, "callfs du -b /d").split() == ["20", "2", "files", "/d"]
