@@ -18,6 +18,7 @@ from callfs.daemon.changes import ChangeServices, build_change_services
 from callfs.daemon.http3 import alternative_service
 from callfs.daemon.links import link_resources
 from callfs.daemon.metadata import Locks, build_locks, build_store, inline_space_check
+from callfs.daemon.outages import needs_account
 from callfs.daemon.process import random_source, wall_clock
 from callfs.daemon.settings import configured_users, encode_secrets, engine_settings, load_keys, scrub_settings
 from callfs.daemon.sign_in import SignIn
@@ -33,6 +34,7 @@ from callfs.daemon.tls.certificates import Certificates
 from callfs.daemon.tls.server_tls import ServerTLS
 from callfs.daemon.uploads import upload_resources
 from callfs.daemon.workers.processes import ProcessModel
+from callfs.fs.accounts.lookups import KeyLookups
 from callfs.fs.context import MAX_S3_CODED_UPLOADS, StorageContext, disk_is_present
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.maintenance.janitor import Janitor
@@ -314,7 +316,8 @@ def build(
         keys,
         wall_clock,
         users=filesystem.users,
-        clock=reactor,
+        lookups=KeyLookups(filesystem.users, reactor),
+        needs_account=needs_account,
         limit=limits.auth_failures,
         seconds=reactor.seconds,
         metrics=metrics,

@@ -82,8 +82,6 @@ class Users:
         """Return a user as the configuration defines them, without groups or a quota."""
         return self._configured.get(user)
 
-    get = configured
-
     def with_api_keys(self) -> list[Principal]:
         """Return the users in the configuration, except the one that stands for the other nodes."""
         return [principal for principal in self._configured.values() if principal.user != INTERNAL_USER]

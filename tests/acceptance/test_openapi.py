@@ -25,6 +25,7 @@ DOCUMENTED = {
     "/download/{token}": {"get", "head"},
     "/v1/changes/{path}": {"get"},
     "/v1/me": {"get"},
+    "/v1/users": {"get", "post"},
     "/v1/accounts": {"get"},
     "/v1/users/{name}": {"get", "patch", "delete"},
     "/v1/users/{name}/rotate": {"post"},

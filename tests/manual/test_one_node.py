@@ -45,12 +45,10 @@ def test_drop_in_files(machine):
 
 
 def test_users(node):
-    assert "alice" not in node.run(block("users", "callfs user add")).partition("USER")[2]
-    bob = node.client(node.run("callfs user add bob").strip())
-    node.use_key(node.run("callfs user add alice").strip())
-    node.run(block("users", "0700"))
-    node.client().stored("/alice/private")
-    assert bob.get("/alice/private").status == 404
+    assert "alice" not in node.run(block("users", "callfs user add alice")).partition("USER")[2]
+    assert "disabled" in node.run(block("users", "callfs user set"))
+    assert "admin bob" in node.run(block("users", "callfs group add"))
+    assert "CI job" in node.run(block("users", "callfs key create"))
 
 
 def test_self_signed_certificate(machine):

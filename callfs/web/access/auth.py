@@ -19,14 +19,12 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Protocol
 
-from twisted.internet.interfaces import IReactorTime
-
 from callfs.errors import AuthenticationFailed, RateLimited
+from callfs.fs.accounts.lookups import KeyLookups
 from callfs.fs.accounts.records import digest_of, key_id_of
 from callfs.fs.users import Users
 from callfs.model import INTERNAL_USER, ROOT_USER, Principal
 from callfs.web.access.browser_session import BrowserSessions, cookie_name, may_read_by_cookie, stored_key_cookie
-from callfs.web.access.key_lookups import KeyLookups
 from callfs.web.access.rate_limit import RateLimiter
 from callfs.web.http.request_head import RequestHead
 from callfs.web.routing import Access
@@ -37,7 +35,6 @@ INTERNAL = Principal(INTERNAL_USER, is_admin=True)
 PEPPER_BYTES = 32
 
 _AUTHORIZATION_HINT = "send the header Authorization: Bearer <api key>"
-_ROUTES_WITHOUT_METADATA = ("/metrics", "/v1/whoami", "/v1/session", "/v1/openapi.json")
 
 _BASIC = re.compile(r"basic[ \t]+([A-Za-z0-9+/=]*)", re.IGNORECASE | re.ASCII)
 _BEARER = re.compile(r"bearer[ \t]+(.+)", re.IGNORECASE | re.ASCII | re.DOTALL)
@@ -122,7 +119,9 @@ class Authenticator:
     :param keys: the accepted keys, updated in place when the configuration is reloaded.
     :param now: returns the current wall-clock timestamp.
     :param users: the accounts in the metadata store. Without them, only ``keys`` are accepted.
-    :param clock: the clock that delays lookups of unknown keys.
+    :param lookups: reads the keys that ``users`` has not cached.
+    :param needs_account: returns whether a request with a key in the configuration needs its user's
+        groups and quota. Other such requests are served during a metadata outage.
     :param limit: the rate limit on invalid keys, per client address.
     :param seconds: a monotonic clock for the rate limit.
     """
@@ -133,7 +132,8 @@ class Authenticator:
         now: Callable[[], int] = lambda: 0,
         *,
         users: Users | None = None,
-        clock: IReactorTime | None = None,
+        lookups: KeyLookups | None = None,
+        needs_account: Callable[[RequestHead], bool] = lambda head: True,
         limit: RateLimiter | None = None,
         seconds: Callable[[], float] = lambda: 0.0,
         metrics: FailureMetrics | None = None,
@@ -141,7 +141,8 @@ class Authenticator:
         self._keys = keys
         self._now = now
         self._users = users or Users()
-        self._lookups = KeyLookups(self._users, clock)
+        self._lookups = lookups or KeyLookups(self._users, None)
+        self._needs_account = needs_account
         self._limit = limit
         self._seconds = seconds
         self._metrics = metrics
@@ -235,7 +236,7 @@ class Authenticator:
 
     async def _with_account(self, principal: Principal, head: RequestHead | None = None) -> Principal:
         """Return a user in the configuration with their groups and quota, unless the request needs neither."""
-        if principal is INTERNAL or (head is not None and _works_without_metadata(head)):
+        if principal is INTERNAL or (head is not None and not self._needs_account(head)):
             return principal
         return await self._users.resolve(principal.user) or principal
 
@@ -262,11 +263,6 @@ class Authenticator:
             return credential.principal
         self._count_failure(client_address, Access.USER)
         return None
-
-
-def _works_without_metadata(head: RequestHead) -> bool:
-    """Return whether a request is served during a metadata outage. An upload reads the account when it commits."""
-    return head.path in _ROUTES_WITHOUT_METADATA or (head.path.startswith("/v1/uploads") and head.method != "POST")
 
 
 def has_key(authorization: str) -> bool:

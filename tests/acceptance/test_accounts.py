@@ -1,0 +1,215 @@
+"""Stored users, groups and keys on real daemons: the commands, every front end, and revocation across a cluster."""
+
+from __future__ import annotations
+
+import json
+import re
+from base64 import b64encode
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
+
+import pytest
+
+from callfs.client import BadRequest, Client, Conflict, NotFound, PermissionDenied
+from tests.acceptance.conftest import DaemonShare, shown_on_failure
+from tests.support import http, tus
+from tests.support.daemon import callfs
+from tests.support.raftcluster import running_raft_cluster
+from tests.support.waiting import eventually
+from tests.support.websocket import WebSocket, websocket_target
+
+KEY_LINE = r"cfs_[0-9a-f]{16}_[0-9a-f]{40}\n"
+
+
+@pytest.fixture(scope="module")
+def account_share(tmp_path_factory):
+    settings = {"auth": {"stored_users": True}}
+    with closing(DaemonShare(lambda: tmp_path_factory.mktemp("accounts"), settings, workers=2)) as share:
+        yield share
+
+
+@pytest.fixture
+def node(account_share, request):
+    shown_on_failure(request, account_share.daemon())
+    return account_share.daemon()
+
+
+@pytest.fixture
+def admin(node):
+    with Client(node.origin, node.keys["carol"]) as client:
+        yield client
+
+
+@pytest.fixture
+def using():
+    """A function that returns a raw client for a node and a key."""
+    with ExitStack() as stack:
+        yield lambda daemon, key: stack.enter_context(closing(http.Client(daemon.address, key)))
+
+
+def run(line, *, status=0, **options):
+    done = callfs(*line.split(), **options)
+    assert done.returncode == status, done.stderr
+    return done
+
+
+def test_commands_from_another_machine(node, tmp_path):
+    def remote(line, key=node.keys["carol"], status=0):
+        environment = {"CALLFS_CLIENT_URL": node.origin, "CALLFS_CLIENT_KEY": key}
+        return run(line, status=status, environment=environment, folder=tmp_path)
+
+    added = remote("user add dora --restricted --quota 10GiB")
+    assert re.fullmatch(KEY_LINE, added.stdout)
+    assert added.stderr == f"Target: the server {node.origin}\n"
+    dora = added.stdout.strip()
+    remote("group add team dora alice")
+    assert re.search(r"^team +alice dora$", remote("group list").stdout, re.MULTILINE)
+    assert re.search(r"^dora +1 +restricted +10.0 GiB +team$", remote("user list").stdout, re.MULTILINE)
+    created = remote("key create --path /shared --level read --expires 30d --label CI", dora).stdout
+    assert re.fullmatch(KEY_LINE, created)
+    listed = json.loads(remote("key list --json --user dora").stdout.splitlines()[1])
+    assert (listed["level"], listed["path"], listed["label"], "key" in listed) == ("read", "/shared", "CI", False)
+    assert "manage and no path" in remote("key list", created.strip(), status=4).stderr
+    remote(f"key revoke {listed['id']}", dora)
+    assert "GiB" not in remote("user set dora --quota none").stdout
+    assert "A-Z a-z 0-9" in remote("user add a/b", status=1).stderr
+    assert "such as 90m" in remote("key create --expires soon", status=2).stderr
+    assert dora[-40:] not in node.log_text()
+
+
+def test_commands_on_the_node(start_daemon, using):
+    node = start_daemon({"auth": {"stored_users": True}})
+    before = node.config_path.read_text()
+    elsewhere = {"CALLFS_CLIENT_URL": "unused", "CALLFS_CLIENT_KEY": "unused"}
+
+    def local(line, status=0):
+        return run(line, status=status, folder=node.folder, environment=elsewhere)
+
+    added = local("user add dora")
+    assert added.stderr == f"Target: the local node ({node.config_path})\n"
+    assert using(node, added.stdout.strip()).put("/home/dora/f").status == 201
+    assert re.fullmatch(KEY_LINE, local("user rotate dora").stdout)
+    assert re.search(r"^carol +1 +yes\ndora +1$", local("user list").stdout, re.MULTILINE)
+    assert "no user nobody" in local("user remove nobody", status=1).stderr
+    assert node.config_path.read_text() == before
+    node.write_config({"auth": {"stored_users": False}})
+    assert "already exists" in local("user add dora", status=1).stderr
+    node.write_config({"auth": {"stored_users": True}})
+    local("user remove dora")
+    assert using(node, added.stdout.strip()).get("/").status == 401
+    node.terminate()
+    assert "because no daemon is running" in local("user add erin").stderr
+    assert "start it first" in local("user add fred --restricted", status=6).stderr
+
+
+def test_every_front_end_applies_the_limits_of_a_key(node, admin, using):
+    for path in ("/in/f", "/out/f"):
+        admin.write(path, b"content")
+    key = admin.create_key(level="read", path="/in")
+    client, nobody = using(node, key.key), using(node, None)
+    basic = {"Authorization": "Basic " + b64encode(f"carol:{key.key}".encode()).decode()}
+    cookie = {"Cookie": client.request("POST", "/v1/session", b"")["Set-Cookie"].partition(";")[0]}
+    for path, is_allowed in (("/in/f", True), ("/out/f", False)):
+        with WebSocket(client, websocket_target(path, "mode=download")) as socket:
+            allowed = [socket.open and socket.receive().payload == b"content"]
+        responses = (
+            client.get(path),
+            nobody.get(path, "", cookie),
+            nobody.request("GET", f"/dav{path}", None, basic),
+        )
+        assert allowed + [each.body == b"content" for each in responses] == [is_allowed] * 4
+    assert tus.create(client, 1, path="/in/g").status == 403
+    eventually(lambda: any(event.get("key_id") == key.id for event in node.access_events()))
+
+
+def test_only_an_administrators_unlimited_key_administers(node, admin, using):
+    requests = [
+        *(("GET", f"/v1/{name}") for name in ("users", "accounts", "users/bob", "groups", "webhooks")),
+        *(("POST", f"/v1/{name}") for name in ("users", "users/bob/rotate", "groups", "groups/g/remove-members")),
+        *(("DELETE", f"/v1/{name}") for name in ("users/bob", "groups/g")),
+        ("PATCH", "/v1/users/bob"),
+        ("PATCH", "/v1/policy/"),
+        ("GET", "/v1/uploads?all=true"),
+        ("GET", "/v1/keys?user=bob"),
+    ]
+    limited = admin.create_key(), admin.create_key(level="manage", path="/in")
+    for key in (node.keys["alice"], *(each.key for each in limited)):
+        client = using(node, key)
+        for method, target in requests:
+            body = b"{}" if method in ("POST", "PATCH") else None
+            assert client.request(method, target, body).status == 403, (method, target)
+    assert [using(node, each.key).request("GET", "/metrics").status for each in limited] == [200, 403]
+    with Client(node.origin, limited[0].key) as client:
+        for action in (client.keys, client.create_key, lambda: client.revoke_key(limited[1].id)):
+            with pytest.raises(PermissionDenied):
+                action()
+    with Client(node.origin, node.keys["alice"]) as client, pytest.raises(NotFound):
+        client.revoke_key(limited[0].id)
+
+
+def test_administrators_cannot_lock_themselves_out(node, admin):
+    with Client(node.origin, admin.add_user("boss", admin=True).key) as boss:
+        assert boss.me().is_admin
+        for change in ({"admin": False}, {"disabled": True}):
+            with pytest.raises(Conflict):
+                boss.set_user("boss", **change)
+        with pytest.raises(Conflict):
+            boss.remove_user("boss")
+        with pytest.raises(Conflict, match=r"auth\.admins"):
+            boss.set_user("carol", admin=False)
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ({"level": "all"}, "use read, append, write or manage"),
+        ({"expiry_seconds": 0}, "from 1 to"),
+        ({"label": "x" * 101}, "at most 100"),
+    ],
+)
+def test_bad_limits(admin, options, message):
+    with pytest.raises(BadRequest, match=message):
+        admin.create_key(**options)
+
+
+def test_accounts_survive_export_and_backup(start_daemon, using, tmp_path):
+    source = start_daemon()
+    with Client(source.origin, source.keys["carol"]) as admin:
+        key = admin.add_user("dora", restricted=True, quota={"files": 5}).key
+    expected = using(source, key).request("GET", "/v1/me").json()
+    run(f"backup {tmp_path}/backup -c {source.config_path}")
+    run(f"metadata export {tmp_path}/export -c {source.config_path}")
+    source.terminate()
+    same_disk = {"backend": {"localfs_root_path": str(source.root)}}
+    for command, settings in (
+        (f"restore {tmp_path}/backup", {}),
+        (f"metadata import {tmp_path}/export", same_disk),
+    ):
+        target = start_daemon(settings, start=False)
+        run(f"{command} -c {target.config_path}")
+        assert using(target.start(), key).request("GET", "/v1/me").json() == expected
+
+
+def test_revocation_holds_on_every_node_and_worker(tmp_path, using):
+    settings = {"server": {"workers": 2}, "limits": {"auth_failures": 1000}}
+    with (
+        running_raft_cluster(tmp_path, settings=settings) as cluster,
+        Client(cluster.nodes[0].origin, cluster.nodes[0].keys["carol"]) as admin,
+        ThreadPoolExecutor() as threads,
+    ):
+        first = admin.add_user("dora").key
+        key, outsider = (admin.create_key(user="dora", path=path) for path in ("/home/dora", "/other"))
+        near, far = (using(each, key.key) for each in cluster.nodes[:2])
+        upload = tus.begun(near, 2, path="/home/dora/f")
+        assert tus.add(far, upload, 0, b"a").status == 204
+        assert tus.look(using(cluster.nodes[1], outsider.key), upload).status == 404
+
+        # Each connection stays with one process.
+        clients = [using(each, key.key) for each in cluster.nodes for _ in range(4)]
+        cursor = far.request("GET", "/v1/changes/home/dora").json()["cursor"]
+        poll = threads.submit(far.request, "GET", f"/v1/changes/home/dora?wait=20&cursor={cursor}")
+        assert {each.get("/home/dora").status for each in clients} == {200}
+        admin.revoke_key(key.id)
+        assert {each.get("/home/dora").status for each in clients} == {401}
+        assert tus.add(using(cluster.nodes[2], first), upload, 1, b"b").status == 204
+        assert poll.result().status == 401

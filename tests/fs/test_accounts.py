@@ -1,0 +1,422 @@
+"""Stored users, groups and keys, as two processes that share a store see them."""
+
+from __future__ import annotations
+
+from unittest import mock
+
+import pytest
+from msgspec.structs import replace
+from twisted.internet.defer import fail
+
+from callfs.daemon.outages import needs_account
+from callfs.errors import (
+    AuthenticationFailed,
+    BadRequest,
+    Conflict,
+    FileNotFound,
+    MetadataUnavailable,
+    NotFound,
+    PermissionDenied,
+    RateLimited,
+    ServiceUnavailable,
+)
+from callfs.fs import users
+from callfs.fs.accounts import groups, keys
+from callfs.fs.accounts.lookups import MISS_SECONDS, KeyLookups
+from callfs.fs.accounts.records import KEYS, SESSIONS, Identity, User
+from callfs.fs.uploads.plan import UploadPlan
+from callfs.metadata.commands import LockPath
+from callfs.metadata.decisions.tree.lock_records import read_locks_of_user
+from callfs.model import Level, Principal
+from callfs.telemetry.metrics import Metrics
+from callfs.web.access.auth import ApiKeys, Authenticator
+from callfs.web.access.browser_session import LIFETIME_SECONDS, cookie_name
+from callfs.web.access.rate_limit import RateLimiter
+from callfs.web.http.request_head import RequestHead
+from callfs.web.routing import Access
+from tests.backends.support import make_local
+from tests.support.engine import ADMIN, ALICE, BOB, USERS, EngineCase, Feed, outcome, settled, started
+from tests.support.routes import MemoryBody
+
+ALICES_KEY = "the-configured-key-of-alice"
+UNKNOWN_KEY = f"cfs_{'0' * 16}_{'0' * 40}"
+
+
+class AccountCase(EngineCase):
+    """``accounts`` makes changes in one process, and :meth:`sign_in` authenticates in another."""
+
+    async def setUp(self):
+        await super().setUp()
+        self.accounts = self.filesystem.accounts
+        self.other = self.make_filesystem()
+        self.keys = ApiKeys(b"p" * 32, {})
+        self.keys.replace({"alice": [ALICES_KEY]}, session_secrets=[b"secret"])
+        self.authenticator = Authenticator(
+            self.keys,
+            self.now,
+            users=self.other.users,
+            lookups=KeyLookups(self.other.users, self.clock),
+            needs_account=needs_account,
+            limit=RateLimiter(1e-6, 10),
+        )
+
+    async def done(self, change):
+        """Return the result of a change as soon as it is acknowledged."""
+        results = []
+        started(outcome(change)).addCallback(results.append)
+        await self.idle()
+        while not results:
+            await self.advance(0.1)
+        if isinstance(results[0], Exception):
+            raise results[0]
+        return results[0]
+
+    async def sign_in(self, token, path="/v1/files/f", access=Access.USER, address="192.0.2.1", header=None):
+        headers = header or {"authorization": f"Bearer {token}"}
+        head = RequestHead(method="GET", path=path, query="", host="x", headers=headers, body_length=0)
+        return await self.authenticator.authenticate_request(head, address, True, access)
+
+    async def is_accepted(self, token):
+        return isinstance(await outcome(self.sign_in(token)), Principal)
+
+    async def set(self, name, **fields):
+        await self.done(self.accounts.change(name, lambda user: replace(user, **fields)))
+
+
+class TestRevocation(AccountCase):
+    async def test_acknowledged_changes_hold_in_another_process(self):
+        token = (await self.accounts.add("dora", lambda user: replace(user, is_admin=True))).token
+        assert (await self.sign_in(token)).is_admin
+        await self.set("dora", is_admin=False)
+        assert not (await self.sign_in(token)).is_admin
+        await self.done(self.accounts.groups.add("team", ["dora"]))
+        assert (await self.sign_in(token)).groups == ("team",)
+        await self.done(self.accounts.groups.remove_members("team", ["dora"]))
+        assert (await self.sign_in(token)).groups == ()
+        await self.set("dora", is_disabled=True)
+        assert not await self.is_accepted(token)
+        await self.set("dora", is_disabled=False)
+        await self.done(self.accounts.keys.revoke((await self.sign_in(token)).key_id))
+        assert not await self.is_accepted(token)
+
+    async def test_a_slow_lookup_does_not_cache_a_revoked_key(self):
+        new, read = await self.accounts.keys.create("alice"), self.store.inner.records
+
+        async def slow(start, *arguments):
+            rows = await read(start, *arguments)
+            await self.store.steps.pass_by(start)
+            return rows
+
+        with mock.patch.object(self.store, "records", slow, create=True):
+            self.store.steps.hold("user/alice")
+            lookup = started(self.sign_in(new.token))
+            await self.idle()
+        await self.done(self.accounts.keys.revoke(new.id))
+        assert not await self.is_accepted(new.token)
+        self.store.steps.release("user/alice")
+        await lookup
+        assert not await self.is_accepted(new.token)
+
+    async def test_rotation(self):
+        first = (await self.accounts.add("dora")).token
+        limited = (await self.accounts.keys.create("dora")).token
+        tokens = [first] + [(await self.done(self.accounts.keys.rotate("dora", False))).token for _ in range(2)]
+        assert [await self.is_accepted(each) for each in tokens] == [False, True, True]
+        tokens.append((await self.done(self.accounts.keys.rotate("dora", True))).token)
+        assert [await self.is_accepted(each) for each in (*tokens[1:], limited)] == [False, False, True, True]
+
+    async def test_a_new_user_inherits_no_credential_from_a_removed_one(self):
+        old = await self.accounts.add("dora", lambda user: replace(user, identity=Identity("issuer", "1")))
+        session = await self.accounts.keys.create_session("dora", old.user)
+        await self.done(self.accounts.groups.add("team", ["dora"]))
+        dora = await self.sign_in(old.token)
+        inode = (await self.put("/home/dora/f", principal=dora)).inode
+        await self.store.apply(self.lock(dora, inode.path))
+        await self.filesystem.links.issue(dora, inode.path, 60)
+        await self.done(self.accounts.remove("dora"))
+        assert await self.store.list_links("dora", (0, b""), 10) == []
+        assert await read_locks_of_user(self.store, "dora") == []
+        assert await KEYS.read_page(self.store) == []
+        assert await self.accounts.find(Identity("issuer", "1")) is None
+        new = await self.sign_in((await self.accounts.add("dora")).token)
+        assert [await self.is_accepted(each) for each in (old.token, session.token)] == [False, False]
+        assert new.groups == ()
+        assert await self.content(inode.path, new) == b"content"
+
+    def lock(self, principal, path):
+        return LockPath(
+            at=self.now(),
+            principal=principal,
+            path=path,
+            token="t",
+            ends_at=self.now() + 10**9,
+            exclusive=True,
+            deep=False,
+            owner="",
+        )
+
+    async def test_a_streamed_upload_is_checked_again_before_it_commits(self):
+        new, body = await self.accounts.keys.create("alice"), Feed()
+        writing = started(self.put("/f", body, await self.sign_in(new.token)))
+        await settled(lambda: body.asked > 0)
+        await self.done(self.accounts.keys.revoke(new.id))
+        body.give(b"content")
+        body.give(None)
+        await self.refused(AuthenticationFailed, writing)
+        assert await self.store.get("/f") is None
+        await self.nothing_left()
+
+    async def test_a_streamed_upload_commits_with_current_permissions(self):
+        await self.put("/f")
+        token, body = (await self.accounts.add("dora", lambda user: replace(user, is_admin=True))).token, Feed()
+        writing = started(self.put("/f", body, await self.sign_in(token)))
+        await settled(lambda: body.asked > 0)
+        await self.set("dora", is_admin=False)
+        body.give(None)
+        await self.refused(PermissionDenied, writing)
+
+    async def test_checking_again_never_adds_permissions(self):
+        assert await self.other.users.current(Principal("carol", level=Level.APPEND, scope="/a")) == Principal(
+            "carol", level=Level.APPEND, scope="/a"
+        )
+
+
+class TestKeys(AccountCase):
+    async def test_a_key_carries_its_limits(self):
+        new = await self.accounts.keys.create("carol", Level.READ, "/shared", 60)
+        found = await self.sign_in(new.token)
+        assert (found.is_admin, found.key_id, found.level, found.scope) == (False, new.id, Level.READ, "/shared")
+        assert await self.other.users.resolve("bob", new.id) is None
+        assert await self.authenticator.verify_key("bob", new.token, "") is None
+        await self.refused(AuthenticationFailed, self.sign_in(new.token, access=Access.INTERNAL))
+        assert not await self.is_accepted(new.token[:-40] + "0" * 40)
+
+    async def test_a_cached_key_expires(self):
+        new = await self.accounts.keys.create("alice", seconds=60)
+        await self.advance(59.5)
+        assert await self.is_accepted(new.token)
+        await self.advance(0.5)
+        assert not await self.is_accepted(new.token)
+
+    async def test_expired_keys_make_room_at_the_limit(self):
+        self.patch(keys, "MAX_KEYS", 2)
+        await self.accounts.keys.create("alice", seconds=1)
+        kept = await self.accounts.keys.create("alice")
+        await self.refused(Conflict, self.accounts.keys.create("alice"))
+        await self.advance(1)
+        new = await self.accounts.keys.create("alice")
+        assert [each.name for each in await self.accounts.keys.of_user("alice")] == [kept.id, new.id]
+        assert len(await KEYS.read_page(self.store)) == 2
+
+    async def test_only_its_user_revokes_a_key(self):
+        new = await self.accounts.keys.create("alice")
+        await self.refused(NotFound, self.done(self.accounts.keys.revoke(new.id, "bob")))
+
+    async def test_sessions_end_and_are_purged(self):
+        user = (await self.accounts.add("dora", with_key=False)).user
+        ended = await self.accounts.keys.create_session("dora", user)
+        assert not (await self.sign_in(ended.token)).is_limited
+        assert await self.accounts.keys.of_user("dora") == []
+        user = await self.done(self.accounts.change("dora", User.without_sessions))
+        assert not await self.is_accepted(ended.token)
+        await self.advance(keys.SESSION_SECONDS + 1)
+        new = await self.accounts.keys.create_session("dora", user)
+        assert [each.name for each in await SESSIONS.read_page(self.store)] == [new.id]
+
+    async def test_a_cookie_has_the_limits_and_lifetime_of_its_key(self):
+        new, other = [await self.accounts.keys.create("alice", Level.READ, path) for path in ("/a", "/")]
+        principal = await self.sign_in(new.token)
+
+        def read(value):
+            return self.sign_in(None, header={"cookie": f"{cookie_name('x', True)}={value}"})
+
+        cookie = self.keys.sessions.cookie(principal, new.token, self.now())
+        assert await read(cookie) == principal
+        await self.refused(AuthenticationFailed, read(cookie.replace(new.id, other.id)))
+        await self.advance(LIFETIME_SECONDS)
+        await self.refused(AuthenticationFailed, read(cookie))
+        cookie = self.keys.sessions.cookie(principal, new.token, self.now())
+        await self.done(self.accounts.keys.revoke(new.id))
+        await self.refused(AuthenticationFailed, read(cookie))
+
+
+class TestCache(AccountCase):
+    def watched_reads(self, **options):
+        return mock.patch.object(self.store, "records", create=True, **options)
+
+    async def test_known_keys_need_one_read_per_second(self):
+        tokens = [ALICES_KEY, (await self.accounts.keys.create("alice")).token]
+        assert all([await self.is_accepted(each) for each in tokens])
+        await self.advance(1)
+        with self.watched_reads(wraps=self.store.inner.records) as reads:
+            assert all([await self.is_accepted(each) for each in tokens * 10])
+        assert reads.call_count == 1
+
+    async def test_is_bounded(self):
+        self.patch(users, "MAX_CACHED", 2)
+        created = [await self.accounts.keys.create("alice") for _ in range(3)]
+        assert all([await self.is_accepted(each.token) for each in created])
+        assert sum(self.other.users.has_seen(each.id) for each in created) <= 2
+
+    async def test_unknown_keys_are_looked_up_slowly_without_delaying_other_addresses(self):
+        token = (await self.accounts.keys.create("alice")).token
+        results = [type(await outcome(self.sign_in(UNKNOWN_KEY))) for _ in range(11)]
+        assert results == [AuthenticationFailed] * 10 + [RateLimited]
+        finished = []
+        for each in (UNKNOWN_KEY, UNKNOWN_KEY, token):
+            started(outcome(self.sign_in(each))).addCallback(finished.append)
+        assert (await self.sign_in(token, address="192.0.2.2")).user == "alice"
+        await self.idle()
+        assert len(finished) == 1
+        await self.clock.advance_stepwise(2.5 * MISS_SECONDS)
+        assert finished[2].user == "alice"
+
+    async def test_outage(self):
+        token = (await self.accounts.keys.create("alice")).token
+        assert await self.is_accepted(token)
+        await self.advance(1)
+        with self.watched_reads(side_effect=lambda *_: fail(MetadataUnavailable("down"))):
+            await self.refused(MetadataUnavailable, self.sign_in(token))
+            for path in ("/metrics", "/v1/whoami", "/v1/uploads/some-upload"):
+                assert await self.sign_in(ALICES_KEY, path) == ALICE
+
+    async def test_rolling_upgrade(self):
+        with mock.patch.object(self.store, "supports", return_value=False, create=True):
+            assert await self.sign_in(ALICES_KEY) == ALICE
+            assert list(await self.accounts.all()) == sorted(each.user for each in USERS)
+            await self.refused(ServiceUnavailable, self.sign_in(UNKNOWN_KEY))
+            await self.refused(ServiceUnavailable, self.accounts.add("dora"))
+
+
+class TestNames(AccountCase):
+    async def test_refused_names(self):
+        for name in ("", ".", "..", "a/b", "Jörg", "x" * 65, "root", "internal-proxy", "api-user-3"):
+            await self.refused(BadRequest, self.accounts.add(name))
+        await self.accounts.add("dora")
+        for name in ("alice", "dora"):
+            await self.refused(Conflict, self.accounts.add(name))
+
+    async def test_the_configuration_decides_the_role_of_its_users(self):
+        for field in ("is_admin", "is_disabled", "is_restricted"):
+            await self.refused(Conflict, self.set("alice", **{field: True}))
+        await self.refused(Conflict, self.accounts.remove("alice"))
+        await self.done(self.accounts.groups.add("team", ["alice"]))
+        assert await self.sign_in(ALICES_KEY) == Principal("alice", groups=("team",))
+
+    async def test_a_stored_user_gains_nothing_from_a_configured_user_of_that_name(self):
+        token = (await self.accounts.add("dora")).token
+        self.other.replace_users([Principal("dora", is_admin=True)], clean_up=False)
+        assert not await self.is_accepted(token)
+        await self.done(self.other.accounts.remove("dora"))
+        assert not await self.filesystem.users.has_user("dora")
+
+    async def test_keys_end_with_a_configured_user(self):
+        alices, bobs = [(await self.accounts.keys.create(name)).token for name in ("alice", "bob")]
+        self.other.replace_users([BOB], clean_up=True)
+        assert not await self.is_accepted(alices)
+        await self.other.wait_for_background_tasks()
+        await self.make_filesystem(users=[]).accounts.forget_configured()  # a start without bob
+        self.other.replace_users(USERS, clean_up=True)
+        assert [await self.is_accepted(each) for each in (alices, bobs)] == [False, False]
+
+    async def test_groups(self):
+        self.patch(groups, "MAX_MEMBERS_PER_CHANGE", 2)
+        self.patch(groups, "MAX_GROUPS", 1)
+        await self.refused(NotFound, self.accounts.groups.add("team", ["alice", "nobody"]))
+        await self.refused(BadRequest, self.accounts.groups.add("oidc:staff", ["alice"]))
+        assert await self.accounts.groups.members() == {}
+        for members in (["alice", "bob"], ["carol", "bob"]):
+            await self.done(self.accounts.groups.add("team", members))
+        await self.refused(Conflict, self.accounts.groups.add("second", ["bob"]))
+        assert await self.accounts.groups.members() == {"team": ["alice", "bob", "carol"]}
+        await self.done(self.accounts.groups.remove("team"))
+        assert await self.accounts.groups.members() == {}
+
+
+class TestHomes(AccountCase):
+    async def test_a_home_is_private_and_cannot_be_occupied(self):
+        new = await self.accounts.add("dora", lambda user: replace(user, is_restricted=True))
+        assert (new.home, new.warning) == ("/home/dora", None)
+        await self.put("/home/dora/f", principal=await self.sign_in(new.token))
+        await self.refused(FileNotFound, self.content("/home/dora/f", ALICE))
+        await self.refused(PermissionDenied, self.filesystem.create_directory(ALICE, "/home/erin"))
+
+    async def test_no_home_in_the_directory_of_an_ordinary_user(self):
+        await self.filesystem.create_directory(ALICE, "/home")
+        new = await self.accounts.add("dora")
+        assert (new.home, await self.store.get("/home/dora")) == (None, None)
+        assert "alice, who is not an administrator" in new.warning
+
+    async def test_no_home_that_belongs_to_someone_else(self):
+        await self.filesystem.create_directory(ADMIN, "/home/dora")
+        new = await self.accounts.add("dora")
+        assert "/home/dora belongs to root" in new.warning
+        await self.refused(PermissionDenied, self.put("/home/dora/f", principal=await self.sign_in(new.token)))
+
+
+class TestResumableUploads(AccountCase):
+    async def make_backend(self):
+        (self.folder / "root").mkdir()
+        self.local = make_local(self, self.folder / "root", self.now)
+        return self.local
+
+    async def setUp(self):
+        await super().setUp()
+        store = self.clock.watch(self.local.partial_uploads)
+        self.uploads = self.make_filesystem(upload_store=store, metrics=Metrics()).uploads
+
+    async def key(self, level, path="/", user="alice"):
+        return await self.sign_in((await self.accounts.keys.create(user, level, path)).token)
+
+    async def begin(self, principal, path, length=3):
+        plan = UploadPlan(user=principal.user, length=length, path=path, content_id="c" * 22)
+        return (await self.uploads.create(principal, plan)).id
+
+    async def test_a_limited_key_reaches_only_uploads_within_its_limits(self):
+        upload, part = await self.begin(ALICE, "/a/f"), await self.begin(ALICE, "", 0)
+        for limits in ((Level.READ, "/"), (Level.APPEND, "/a"), (Level.MANAGE, "/b")):
+            key = await self.key(*limits)
+            assert await self.uploads.unfinished(key) == []
+            await self.refused(FileNotFound, self.uploads.progress(key, upload))
+            await self.refused(FileNotFound, self.uploads.receive(key, upload, 0, MemoryBody(b"abc")))
+            await self.refused(FileNotFound, self.uploads.remove(key, upload))
+            await self.refused(BadRequest, self.uploads.part(key, part))
+        await self.uploads.receive(await self.key(Level.WRITE, "/a"), upload, 0, MemoryBody(b"abc"))
+        await self.refused(FileNotFound, self.uploads.progress(key, upload))
+
+    async def test_an_append_key_finishes_its_own_upload(self):
+        key = await self.key(Level.APPEND)
+        await self.uploads.receive(key, await self.begin(key, "/f"), 0, MemoryBody(b"abc"))
+        assert await self.content("/f") == b"abc"
+
+    async def test_a_read_key_cannot_upload_a_part(self):
+        with pytest.raises(PermissionDenied):
+            await self.begin(await self.key(Level.READ), "")
+
+    async def test_a_revoked_key_commits_nothing_and_loses_nothing(self):
+        key = await self.key(Level.WRITE)
+        upload = await self.begin(key, "/f")
+        await self.done(self.accounts.keys.revoke(key.key_id))
+        await self.refused(AuthenticationFailed, self.uploads.receive(key, upload, 0, MemoryBody(b"abc")))
+        assert await self.store.get("/f") is None
+        assert (await self.uploads.progress(ALICE, upload)).etag is not None
+
+    async def test_a_new_user_inherits_no_upload(self):
+        upload = await self.begin(await self.sign_in((await self.accounts.add("dora")).token), "/f")
+        await self.accounts.add("erin")
+        kept = await self.begin(await self.key(Level.WRITE, user="erin"), "/g")
+        await self.done(self.accounts.remove("dora"))
+        dora = await self.sign_in((await self.accounts.add("dora")).token)
+        await self.refused(FileNotFound, self.uploads.progress(dora, upload))
+        await self.uploads.start()
+        self.addCleanup(self.uploads.stop)
+        await self.idle()
+        assert [each.id for each in await self.uploads.unfinished(ADMIN, of_everyone=True)] == [kept]
+
+    async def test_a_configured_user_commits_with_their_groups(self):
+        await self.done(self.accounts.groups.add("team", ["alice"]))
+        await self.put("/f", principal=ADMIN)
+        await self.filesystem.grants.change(ADMIN, "/", {"group:team": Level.WRITE})
+        upload = await self.begin(await self.sign_in(ALICES_KEY), "/f")
+        await self.uploads.receive(ALICE, upload, 0, MemoryBody(b"abc"))
+        assert await self.content("/f") == b"abc"
