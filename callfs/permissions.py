@@ -29,6 +29,8 @@ from callfs.model import DIRECTORY_MODE, Inode, InodeType, Level, Principal
 OTHERS_MAY_READ = 0o004
 
 _NONE, _READ, _APPEND, _WRITE, _MANAGE = Level
+_OF_WAYPOINT: dict[str, str] = {}
+"""The headers that mark a waypoint. They are compared by identity."""
 
 
 class Access(msgspec.Struct, frozen=True):
@@ -176,10 +178,15 @@ def is_reachable(principal: Principal, chain: Sequence[Inode]) -> bool:
     return all(ancestor.mode & OTHERS_MAY_READ or ancestor.owner == principal.user for ancestor in chain[:-1])
 
 
+def as_waypoint(directory: Inode) -> Inode:
+    """Return a directory as it is shown to a principal who may only pass through it: without its properties."""
+    return msgspec.structs.replace(directory, headers=_OF_WAYPOINT)
+
+
 def may_read_entry(principal: Principal, entry: Inode) -> bool:
-    """Return whether a principal who can read a directory can also read this entry of it."""
+    """Return whether the principal can read an entry that a lookup or listing has returned to them."""
     if entry.mode & OTHERS_MAY_READ or owns(principal, entry.owner):
-        return True
+        return entry.headers is not _OF_WAYPOINT
     return settings_of(entry).level_of(principal) >= _READ
 
 

@@ -23,6 +23,7 @@ from callfs.client.policies import PolicyValue
 FIELDS = ("survive", "min_survive", "shards", "shards_from", "s3_after")
 QUOTA_FIELDS = {"quota": "bytes", "quota_files": "files"}
 """The names of a quota's limits on the command line and in the API."""
+OTHERS_MAY_CREATE = "others_may_create"
 PREVIEW_SECONDS = 5.0
 """How long a change examines files for its estimate. A dry run examines all."""
 
@@ -36,7 +37,9 @@ _dry_run_option = click.option("--dry-run", is_flag=True, help="Only show the re
 @config_option
 def policy() -> None:
     """
-    Show or set a directory's quota and how its files are stored. Only administrators can change a policy.
+    Show or set a directory's quota, who may create entries in it, and how its files are stored.
+
+    Only administrators can change a policy, except that others-may-create needs only the level manage.
 
     The commands use the same server as `callfs ls`. With -c, or if you have not logged in to a server, they use the
     running daemon of this machine's configuration and need no API key.
@@ -65,6 +68,9 @@ def show(path: str, server: str, as_json: bool) -> None:
 @click.option("--shards-from", metavar="SIZE", help="Size from which files are erasure-coded, such as 16MiB.")
 @click.option("--s3-after", metavar="AGE|never", help="Move content to S3 at this age, such as 90d or 12h.")
 @quota_options
+@click.option(
+    "--others-may-create", type=bool, metavar="yes|no", help="Whether users without a grant may create entries."
+)
 @_dry_run_option
 @server_options
 @json_option
@@ -77,6 +83,7 @@ def set_command(
     s3_after: str | None,
     quota: str | None,
     quota_files: str | None,
+    others_may_create: bool | None,
     dry_run: bool,
     server: str,
     as_json: bool,
@@ -91,28 +98,31 @@ def set_command(
         values = (survive, min_survive, shards, parse_size(shards_from), _parse_age(s3_after))
         fields = {name: value for name, value in zip(FIELDS, values, strict=True) if value is not None}
         limits = parse_quota(quota, quota_files)
-        if not fields and not limits:
+        access = {} if others_may_create is None else {OTHERS_MAY_CREATE: others_may_create}
+        if not (fields or limits or access):
             raise UsageFailure("specify at least one field, such as --survive 1 or --quota 10GiB")
-        _change(client, directory, fields, limits, dry_run, as_json)
+        _change(client, directory, fields, limits, access, dry_run, as_json)
 
 
 @policy.command(epilog=STATUS_HELP)
 @click.argument("path", metavar="[NAME:]PATH")
 @click.argument("fields", nargs=-1, metavar="FIELD...")
-@click.option("--all", "unset_all", is_flag=True, help="Unset every field.")
+@click.option("--all", "unset_all", is_flag=True, help="Unset every field except others-may-create.")
 @_dry_run_option
 @server_options
 @json_option
 def unset(path: str, fields: tuple[str, ...], unset_all: bool, dry_run: bool, server: str, as_json: bool) -> None:
-    """Unset fields: survive, min-survive, shards, shards-from, s3-after, quota or quota-files."""
+    """Unset survive, min-survive, shards, shards-from, s3-after, quota, quota-files or others-may-create."""
     with _directory("unset", path, server) as (client, directory):
-        known = (*FIELDS, *QUOTA_FIELDS)
+        known = (*FIELDS, *QUOTA_FIELDS, OTHERS_MAY_CREATE)
         names = [name.replace("-", "_") for name in fields]
         if bool(names) == unset_all or not set(names) <= set(known):
             raise UsageFailure(f"specify either --all, or some of {', '.join(known).replace('_', '-')}")
         storage = dict.fromkeys(name for name in names or known if name in FIELDS)
         limits = dict.fromkeys(QUOTA_FIELDS[name] for name in names or known if name in QUOTA_FIELDS)
-        _change(client, directory, storage, limits, dry_run, as_json)
+        _change(
+            client, directory, storage, limits, dict.fromkeys({OTHERS_MAY_CREATE} & set(names)), dry_run, as_json
+        )
 
 
 @contextmanager
@@ -130,15 +140,21 @@ def _change(
     path: str,
     fields: Mapping[str, PolicyValue],
     limits: Mapping[str, int | None],
+    access: Mapping[str, bool | None],
     dry_run: bool,
     as_json: bool,
 ) -> None:
+    if access and dry_run:
+        raise UsageFailure("others-may-create needs no space, and cannot be part of a dry run")
     # Only a change of the storage policy has a cost to estimate.
     preview = None
     if fields or dry_run:
         max_seconds = 0.0 if not fields else None if dry_run else PREVIEW_SECONDS
         preview = client.preview_policy(path, storage=fields, quota=limits, max_seconds=max_seconds)
-    result = preview.policy if preview and dry_run else client.set_policy(path, storage=fields, quota=limits)
+    if fields or limits:
+        result = preview.policy if preview and dry_run else client.set_policy(path, storage=fields, quota=limits)
+    if access:
+        result = client.set_others_may_create(path, access[OTHERS_MAY_CREATE])
     if as_json:
         estimate = None
         if preview and fields:
@@ -162,6 +178,10 @@ def _print_policy(found: Policy) -> None:
             rows.append(("quota", size_text(limits["bytes"]), source))
         if limits["files"] is not None:
             rows.append(("quota-files", str(limits["files"]), source))
+    if found.others_may_create_source is not None:
+        rows.append(
+            ("others-may-create", "yes" if found.others_may_create else "no", found.others_may_create_source)
+        )
     click.echo("\n".join(table(("FIELD", "VALUE", "FROM"), rows)))
     for warning in found.warnings:
         click.echo(printable(f"Warning: {warning}."), err=True)

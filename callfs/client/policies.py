@@ -30,6 +30,8 @@ class Policy:
     :ivar warnings: the parts of the policy that the cluster is too small for.
     :ivar quota: the limits that the directory sets itself, as ``bytes`` and ``files``.
     :ivar effective_quotas: the limits of the directory and of the ancestors that you may read, by path.
+    :ivar others_may_create: whether users without a grant may create entries.
+    :ivar others_may_create_source: the directory that this value comes from, or ``None`` for the default.
     """
 
     path: str
@@ -39,6 +41,8 @@ class Policy:
     warnings: tuple[str, ...]
     quota: Mapping[str, int]
     effective_quotas: Mapping[str, Mapping[str, int | None]]
+    others_may_create: bool
+    others_may_create_source: str | None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -87,6 +91,10 @@ class PolicyMethods(ABC):
         """
         return _parse(self._json(_change(_target(path), storage=storage, quota=quota)))
 
+    def set_others_may_create(self, path: ServerPath, value: bool | None) -> Policy:
+        """Set whether users without a grant may create entries in a directory. ``None`` inherits the value."""
+        return _parse(self._json(_patch(_target(path), {"others_may_create": value})))
+
     def preview_policy(
         self,
         path: ServerPath,
@@ -118,7 +126,11 @@ def _target(path: ServerPath) -> str:
 
 
 def _change(target: str, **parts: Mapping[str, PolicyValue] | None) -> Request:
-    body = body_of(json.dumps({name: dict(part) for name, part in parts.items() if part}).encode())
+    return _patch(target, {name: dict(part) for name, part in parts.items() if part})
+
+
+def _patch(target: str, fields: Mapping[str, Any]) -> Request:
+    body = body_of(json.dumps(fields).encode())
     headers = {"Content-Type": "application/json"}
     return Request(method="PATCH", target=target, headers=headers, body=body, repeatable=True)
 
@@ -133,4 +145,6 @@ def _parse(response: Mapping[str, Any]) -> Policy:
         warnings=tuple(response["warnings"]),
         quota=response["quota"],
         effective_quotas={each.pop("source"): each for each in response["effective"]["quotas"]},
+        others_may_create=response["effective"]["others_may_create"]["value"],
+        others_may_create_source=response["effective"]["others_may_create"]["source"],
     )

@@ -11,8 +11,6 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 
-from msgspec.structs import replace
-
 from callfs import paths
 from callfs.errors import FileNotFound
 from callfs.fs.context import FileContext
@@ -21,7 +19,7 @@ from callfs.metadata.decisions.tree.grants import SHARED
 from callfs.metadata.interfaces import IMetadataStore, StoredFile
 from callfs.metadata.records import SEPARATOR
 from callfs.model import Inode, Level, Principal
-from callfs.permissions import Access, check_scope, is_in_scope, may_read_entry
+from callfs.permissions import Access, as_waypoint, check_scope, is_in_scope, may_read_entry
 
 
 async def access_to(metadata: IMetadataStore, principal: Principal, path: str) -> Access:
@@ -74,7 +72,7 @@ async def readable_or_waypoint(metadata: IMetadataStore, access: Access, path: s
         return access.inode
     last = access.whole_chain[-1]
     if last.path == path and last.is_directory and await is_waypoint(metadata, access.principal, path):
-        return _as_waypoint(last)
+        return as_waypoint(last)
     return checked(access, path, Level.READ)
 
 
@@ -84,11 +82,6 @@ async def is_waypoint(metadata: IMetadataStore, principal: Principal, path: str)
         return True
     async with aclosing(entry_points(metadata, principal, path)) as found:
         return await anext(found, None) is not None
-
-
-def _as_waypoint(directory: Inode) -> Inode:
-    """Return a directory without the properties that only its readers may see."""
-    return replace(directory, headers=None)
 
 
 async def entry_points(metadata: IMetadataStore, principal: Principal, below: str) -> AsyncGenerator[Access, None]:
@@ -109,7 +102,7 @@ async def waypoints(metadata: IMetadataStore, principal: Principal, below: str) 
     found: dict[str, Inode] = {}
     async for access in entry_points(metadata, principal, below):
         for ancestor in access.chain[:-1]:
-            found.setdefault(ancestor.path, _as_waypoint(ancestor))
+            found.setdefault(ancestor.path, as_waypoint(ancestor))
         found[access.inode.path] = access.inode
     return found
 

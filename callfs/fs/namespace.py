@@ -20,6 +20,7 @@ from callfs.fs.context import FileContext, locked
 from callfs.fs.placement.rules import METADATA_ONLY, backend_type
 from callfs.fs.redundancy.relocation import Relocation, check_target
 from callfs.fs.types import MoveRequest
+from callfs.fs.usage.admission import apply_with_usage
 from callfs.metadata.commands import (
     AttributeChanges,
     CreateDirectory,
@@ -189,7 +190,9 @@ async def check_move(context: FileContext, command: Move) -> None:
     prefetched = await _prefetch_facts(context, command)
     facts = cast(Facts, prefetched)
     if command.destination != command.source or command.attributes.any():
-        await prefetched.decide(context, partial(decide_move, command))
+        await apply_with_usage(
+            context, command, lambda each: prefetched.decide(context, partial(decide_move, each))
+        )
         return
     access = existing_entry(facts, command.source, command.principal, command.directory_expected)
     check_may_write(access)
@@ -270,7 +273,7 @@ async def _move(context: FileContext, principal: Principal, request: MoveRequest
         elif request.destination_if_match is not None:
             replaced = await context.metadata.get(request.destination, principal)
             check_preconditions(replaced, Preconditions(if_match=request.destination_if_match))
-        moved = await context.metadata.apply(command)
+        moved = await apply_with_usage(context, command)
     in_place = request.source == request.destination
     context.metrics.file_operation("update" if in_place else "move", backend_type(moved.inode))
     if request.overwrite or request.overwrite_tree:

@@ -2,6 +2,7 @@
 The permission matrix: every operation of every front end, on every kind of entry, by every kind of caller.
 
 Everything private contains the word ``SECRET``. No response to another user may contain it, unless the request did.
+``test_permission_levels.py`` runs the same operations under grants and with limited keys.
 """
 
 import hashlib
@@ -89,6 +90,7 @@ HTML = {"Accept": "text/html"}
 READ_FILE = {
     "GET": http("GET", FILES),
     "HEAD": http("HEAD", FILES),
+    "access to a file": http("GET", "/v1/grants{path}"),
     "range": http("GET", FILES, Range="bytes=0-9"),
     "conditional GET": http("GET", FILES, If_None_Match='"other"'),
     "copy_from": http("POST", "/v1/files{own}/copy?copy_from={path}", b""),
@@ -108,6 +110,8 @@ READ_DIRECTORY = {
     "page": http("GET", "/v1/directories{path}?recursive=true"),
     "search": http("GET", "/v1/search{path}?name=*"),
     "policy": http("GET", "/v1/policy{path}"),
+    "access": http("GET", "/v1/grants{path}"),
+    "usage": http("GET", "/v1/usage{path}"),
     "page HEAD": http("HEAD", "/v1/directories{path}"),
     "NDJSON": http("GET", "/v1/directories{path}?recursive=true", Accept="application/x-ndjson"),
     "ZIP": http("GET", FILES + "?archive=zip"),
@@ -116,6 +120,7 @@ READ_DIRECTORY = {
     "named properties": http("PROPFIND", DAV, FIND % NAMED, Depth="1"),
     "WebDAV COPY of a tree": http("COPY", DAV, Destination="/dav{own}/dav-tree"),
     "ZIP link": link("download", "GET"),
+    "link listing": link("download", "GET", "/"),
     "ZIP link page": link("download", "GET", **HTML),
 }
 CREATE_IN_DIRECTORY = {
@@ -151,7 +156,16 @@ CHANGE_ANY = {
     "WebDAV DELETE": http("DELETE", DAV),
     "LOCK": http("LOCK", DAV, LOCK % b"me"),
 }
+MANAGE_DIRECTORY = {
+    "grant": http("PATCH", "/v1/grants{path}", {"grants": {"user:carol": "read"}}),
+    "revoke": http("PATCH", "/v1/grants{path}", {"grants": {"user:carol": None}}),
+    "others_may_create": http("PATCH", "/v1/policy{path}", {"others_may_create": True}),
+    "access of another user": http("GET", "/v1/grants{path}?user=dave"),
+}
 ADMINISTER = {
+    "publish": http("PATCH", "/v1/grants{path}", {"grants": {"anyone": "read"}}),
+    "set a quota": http("PATCH", "/v1/policy{path}", {"quota": {"files": 5}}),
+    "chown": http("PATCH", FILES, {"owner": "bob"}),
     "set a policy": http("PATCH", "/v1/policy{path}", {"storage": {"survive": 0}}),
     "preview a policy": http("PATCH", "/v1/policy{path}?dry_run=true", {"storage": {"survive": 0}}),
 }
@@ -170,7 +184,8 @@ PROBES = {
     "plain link": http("POST", "/v1/links/generate", {"path": "{path}", "expiry_seconds": 60}),
 }
 """Requests that have no general outcome, but must not reveal anything either."""
-EVERYTHING = READ_FILE | READ_DIRECTORY | CREATE_IN_DIRECTORY | CHANGE_FILE | CHANGE_ANY | ADMINISTER | PROBES
+EVERYTHING = READ_FILE | READ_DIRECTORY | CREATE_IN_DIRECTORY | CHANGE_FILE | CHANGE_ANY
+EVERYTHING |= MANAGE_DIRECTORY | ADMINISTER | PROBES
 
 
 def succeeded(answer):
@@ -234,7 +249,7 @@ def assert_reveals_nothing(answer, path, name):
     ("target", "allowed", "denied"),
     [
         ("public", READ_FILE, CHANGE_FILE | CHANGE_ANY),
-        ("public-directory", READ_DIRECTORY | CREATE_IN_DIRECTORY, CHANGE_ANY | ADMINISTER),
+        ("public-directory", READ_DIRECTORY | CREATE_IN_DIRECTORY, CHANGE_ANY | MANAGE_DIRECTORY | ADMINISTER),
         ("private", {}, READ_FILE | CHANGE_FILE | CHANGE_ANY),
         ("vault", {}, READ_DIRECTORY | CREATE_IN_DIRECTORY | CHANGE_ANY),
     ],

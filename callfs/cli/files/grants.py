@@ -65,7 +65,7 @@ def revoke(path: str, subject: str) -> None:
         after = client.set_grants(remote.path, {subject: None}) if has_grant else before
         for each in _inherited(after, subject):
             done = "the grant was removed, but " if has_grant else ""
-            raise PermissionError(f"{done}{subject} still has {each.level} through the grant on {each.directory}")
+            raise ValueError(f"{done}{subject} still has {each.level} through the grant on {each.directory}")
         if not has_grant:
             raise FileNotFoundError(f"{before.path} has no grant for {subject}; 'callfs access' lists its grants")
 

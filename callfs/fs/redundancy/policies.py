@@ -15,6 +15,7 @@ from callfs.fs.placement.cluster_state import read_cluster
 from callfs.fs.placement.rules import S3_BACKEND
 from callfs.fs.redundancy.planner import Planner
 from callfs.fs.tree_walk import with_deep_descendants
+from callfs.grants import settings_of
 from callfs.metadata.features import Feature, require
 from callfs.metadata.quotas import NO_QUOTA, changed_quota, own_quota, quotas_along, with_quota
 from callfs.metadata.storage.commands import SetDirectory
@@ -50,6 +51,7 @@ class PolicyView:
     """
     The policy of a directory.
 
+    :param others_may_create: see :class:`callfs.grants.DirectoryAccess`.
     :param warnings: the parts of the effective policy that the cluster is too small for.
     :param quota: the directory's own quota.
     :param quotas: the quotas that apply, by path, except those of ancestors that the principal may not read.
@@ -60,6 +62,7 @@ class PolicyView:
     warnings: list[str]
     quota: Quota
     quotas: dict[str, Quota]
+    others_may_create: EffectiveValue
 
 
 @dataclass
@@ -99,7 +102,7 @@ class Policies:
         """Return the policy of a directory. The caller must have checked access to it."""
         return _view(principal, await self._chain(path), await read_cluster(self._context))
 
-    async def change(self, principal: Principal, path: str, change: PolicyChange) -> PolicyView:
+    async def change(self, principal: Principal, path: str, change: PolicyChange) -> None:
         """Change a policy. Raises the errors of :meth:`preview`."""
         context = self._context
         self._check(principal, change)
@@ -113,7 +116,6 @@ class Policies:
                 quota=change.quota,
             )
         )
-        return await self.read(principal, path)
 
     async def preview(
         self, principal: Principal, path: str, change: PolicyChange, after: str = ""
@@ -208,7 +210,10 @@ def _view(principal: Principal, chain: Sequence[Inode], cluster: Cluster) -> Pol
         min_survive=min(DEFAULT_MIN_SURVIVE, policy.survive or 0), shards_from=DEFAULT_SHARDS_FROM
     )
     effective = {name: EffectiveValue(value, None) for name, value in msgspec.structs.asdict(defaults).items()}
+    others_may_create = EffectiveValue(True, None)
     for directory in chain:
+        if (may_create := settings_of(directory).others_may_create) is not None:
+            others_may_create = EffectiveValue(may_create, directory.path)
         own = msgspec.structs.asdict(own_policy(directory))
         effective |= {
             name: EffectiveValue(value, directory.path) for name, value in own.items() if value is not None
@@ -218,7 +223,14 @@ def _view(principal: Principal, chain: Sequence[Inode], cluster: Cluster) -> Pol
         for part, quota in quotas_along(chain)
         if permissions.Access.along(principal, part).level_at(part[-1].path) >= Level.READ
     }
-    return PolicyView(own_policy(chain[-1]), effective, shortcomings(policy, cluster), own_quota(chain[-1]), quotas)
+    return PolicyView(
+        own_policy(chain[-1]),
+        effective,
+        shortcomings(policy, cluster),
+        own_quota(chain[-1]),
+        quotas,
+        others_may_create,
+    )
 
 
 def shortcomings(policy: StoragePolicy, cluster: Cluster) -> list[str]:

@@ -29,7 +29,10 @@ QUOTA_LIMITS: dict[str, Schema] = {name: each | {"type": ["integer", "null"]} fo
 
 _EFFECTIVE_VALUE = object_schema(
     {
-        "value": {"type": ["integer", "string", "null"], "description": "null if the field has no default."},
+        "value": {
+            "type": ["integer", "string", "boolean", "null"],
+            "description": "null if the field has no default.",
+        },
         "source": {
             "type": ["string", "null"],
             "description": "The directory that sets it, or null for the default.",
@@ -52,6 +55,10 @@ POLICY_SCHEMAS: dict[str, Schema] = {
                 additionalProperties=False,
                 description="null removes a limit, and omitted limits are unchanged.",
             ),
+            "others_may_create": {
+                "type": ["boolean", "null"],
+                "description": "Whether users without a grant may create entries. null inherits the value.",
+            },
         },
         (),
         additionalProperties=False,
@@ -64,6 +71,7 @@ POLICY_SCHEMAS: dict[str, Schema] = {
             "effective": object_schema(
                 {
                     "storage": object_schema(dict.fromkeys(_STORAGE, _EFFECTIVE_VALUE)),
+                    "others_may_create": _EFFECTIVE_VALUE,
                     "quotas": {
                         "type": "array",
                         "description": "The quotas of the directory and of the ancestors that you may read.",
@@ -101,8 +109,9 @@ POLICY_OPERATIONS: dict[tuple[str, str], Operation] = {
     (_POLICY, "PATCH"): Operation(
         id="changePolicy",
         tag="directories",
-        summary="Change the policy of a directory, for administrators only",
-        description="Existing files follow a new storage policy in the background.",
+        summary="Change the policy of a directory",
+        description="others_may_create requires manage, and the rest is for administrators. Existing files "
+        "follow a new storage policy in the background.",
         results={"200": ("The new policy, and with dry_run an estimate.", json_content(ref("Policy")))},
         errors=("400", "403", "404", "409", "413", "504", "507"),
         body=json_body(ref("PolicyChange"), "At most 16 KiB."),

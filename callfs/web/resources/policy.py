@@ -12,6 +12,7 @@ from callfs.errors import BadRequest
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.redundancy.policies import Policies, PolicyChange, PolicyView
 from callfs.metadata.storage.policy import StoragePolicy
+from callfs.model import Level, Principal
 from callfs.web.messages import Request, Response
 from callfs.web.openapi.schemas import boolean, text
 from callfs.web.query import Parameter
@@ -32,6 +33,7 @@ _PARAMETERS = (
 class _Body(msgspec.Struct, frozen=True):
     storage: dict[str, Any] = {}
     quota: dict[str, int | None] = {}
+    others_may_create: bool | msgspec.UnsetType | None = msgspec.UNSET
 
 
 class PolicyResource:
@@ -46,7 +48,7 @@ class PolicyResource:
     @route(router, "/v1/policy/{path}", methods=("GET",))
     async def read(self, request: Request) -> Response:
         """Return the fields that a directory sets, and the values in effect."""
-        await self._filesystem.list_page(request.principal, request.path, limit=1)  # requires read permission
+        await self._filesystem.require_level(request.principal, request.path, Level.READ)
         return json_response(
             request,
             _describe(request.path, await self._policies.read(request.principal, request.path)),
@@ -57,19 +59,27 @@ class PolicyResource:
     async def change(self, request: Request) -> Response:
         """Set or unset fields, or estimate the cost of doing so."""
         path, cursor = request.path, request.query("cursor")
-        change = _parse(decode(await request.body.read(_MAX_BODY_BYTES), _Body))
+        body = decode(await request.body.read(_MAX_BODY_BYTES), _Body)
         if not parse_boolean("dry_run", request.query("dry_run")):
             if cursor is not None:
                 raise BadRequest("cursor applies only with dry_run=true")
-            return json_response(
-                request, _describe(path, await self._policies.change(request.principal, path, change))
-            )
+            return json_response(request, _describe(path, await self._apply(request.principal, path, body)))
+        if body.others_may_create is not msgspec.UNSET:
+            raise BadRequest("others_may_create needs no space, and can't be part of a dry run")
         after = "" if cursor is None else decode_cursor(cursor, path, recursive=True)
-        view, estimate = await self._policies.preview(request.principal, path, change, after)
+        view, estimate = await self._policies.preview(request.principal, path, _parse(body), after)
         page = asdict(estimate)
         if (after := page.pop("after")) is not None:
             page["next_cursor"] = encode_cursor(path, True, after)
         return json_response(request, _describe(path, view) | {"estimate": page})
+
+    async def _apply(self, principal: Principal, path: str, body: _Body) -> PolicyView:
+        """Apply the fields for administrators first, so that a refused request changes nothing."""
+        if body.storage or body.quota or body.others_may_create is msgspec.UNSET:
+            await self._policies.change(principal, path, _parse(body))
+        if body.others_may_create is not msgspec.UNSET:
+            await self._filesystem.grants.set_others_may_create(principal, path, body.others_may_create)
+        return await self._policies.read(principal, path)
 
 
 def _parse(body: _Body) -> PolicyChange:
@@ -83,6 +93,6 @@ def _describe(path: str, view: PolicyView) -> dict[str, Any]:
         "path": path,
         "storage": view.own,
         "quota": view.quota,
-        "effective": {"storage": view.effective, "quotas": quotas},
+        "effective": {"storage": view.effective, "quotas": quotas, "others_may_create": view.others_may_create},
         "warnings": view.warnings,
     }

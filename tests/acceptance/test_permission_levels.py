@@ -1,0 +1,232 @@
+"""The permission matrix under grants and with limited keys: every operation, at every level and in every scope."""
+
+import json
+
+import pytest
+
+from callfs.model import Level
+from tests.acceptance.conftest import WORKERS, DaemonShare, shown_on_failure
+from tests.acceptance.test_permission_matrix import (
+    ADMINISTER,
+    CHANGE_ANY,
+    CHANGE_FILE,
+    CREATE_IN_DIRECTORY,
+    EVERYTHING,
+    MANAGE_DIRECTORY,
+    PRIVATE_CONTENT,
+    PROBES,
+    READ_DIRECTORY,
+    READ_FILE,
+    assert_reveals_nothing,
+    make_private,
+    own_directory,
+    succeeded,
+)
+from tests.support.http import Client
+
+_, READ, APPEND, WRITE, MANAGE = Level
+NEVER = MANAGE + 1
+
+GROUPS = (
+    (READ_FILE, "file", READ),
+    (READ_DIRECTORY, "directory", READ),
+    (CREATE_IN_DIRECTORY, "directory", APPEND),
+    (CHANGE_FILE | CHANGE_ANY, "file", WRITE),
+    (CHANGE_ANY, "directory", WRITE),
+    (MANAGE_DIRECTORY, "directory", MANAGE),
+    (ADMINISTER, "directory", NEVER),
+)
+UNDER_A_GRANT = {"chmod": MANAGE, "LOCK of a new file": WRITE}
+"""The exceptions for a user who does not own the target."""
+WITH_A_KEY = {
+    "LOCK of a new file": WRITE,
+    "copy_from": APPEND,
+    "WebDAV COPY": APPEND,
+    **dict.fromkeys(("copy_from over a file", "WebDAV COPY of a tree", "move in", "WebDAV MOVE in"), WRITE),
+}
+"""The exceptions for a key, whose level also applies to the other end of a move or copy."""
+
+
+def call(client, method, target, **fields):
+    answer = client.request(method, target, json.dumps(fields).encode())
+    assert succeeded(answer), answer.body
+    return answer.body and answer.json()
+
+
+@pytest.fixture(scope="module")
+def team(tmp_path_factory):
+    """Return a daemon with the restricted user Rita, who is in the group ``team``."""
+    share = DaemonShare(lambda: tmp_path_factory.mktemp("team"), workers=WORKERS)
+    daemon = share.daemon()
+    admin = daemon.client("carol")
+    daemon.keys["rita"] = call(admin, "POST", "/v1/users", user="rita", is_restricted=True)["key"]
+    call(admin, "POST", "/v1/users", user="dave")
+    call(admin, "POST", "/v1/groups", group="team", members=["rita"])
+    admin.close()
+    yield daemon
+    share.close()
+
+
+@pytest.fixture
+def daemon(team, request):
+    shown_on_failure(request, team)
+    return team
+
+
+@pytest.fixture
+def connect(daemon):
+    """Return a function that returns a client with a user's own key, or with a new limited one."""
+    clients = []
+
+    def connect(user, **limits):
+        clients.append(daemon.client(user))
+        if limits:
+            clients.append(Client(daemon.address, call(clients[-1], "POST", "/v1/keys", **limits)["key"]))
+        return clients[-1]
+
+    yield connect
+    for client in clients:
+        client.close()
+
+
+@pytest.fixture
+def shared(alice, home):
+    """Return a directory of Alice's, in a private directory that also holds secrets."""
+    alice.stored(f"{home}/SECRET-directory/SECRET-file", PRIVATE_CONTENT)
+    path = alice.made(f"{home}/shared")
+    make_private(alice, f"{home}/SECRET-directory", "0755")
+    make_private(alice, home, "0700")
+    return path
+
+
+def grant(client, path, subject, level):
+    call(client, "PATCH", f"/v1/grants{path}", grants={subject: level.label})
+
+
+def state(admin, path):
+    """Return everything that an operation could change below a directory."""
+    items = admin.directory(path, recursive="true").json()["items"]
+    properties = admin.request("PROPFIND", f"/dav{path}", None, {"Depth": "infinity"}).body
+    return items, properties, admin.request("GET", f"/v1/grants{path}/directory").body
+
+
+def is_denied(answer):
+    return answer.status == 403 or answer.body[2:].startswith(b"PERMISSION_DENIED")
+
+
+def check_level(client, level, exceptions, alice, carol, shared, make_own):
+    """Run every operation. Those above the level must change nothing, and the others must succeed."""
+    allowed, count = [], 0
+
+    def fresh():
+        nonlocal count
+        count += 1
+        alice.stored(f"{shared}/{count}/file")
+        alice.stored(f"{shared}/{count}/directory/file")
+        return f"{shared}/{count}", make_own(count)
+
+    top, own = fresh()
+    before = state(carol, top), state(carol, own)
+    for operations, target, needed in GROUPS:
+        for name, operation in operations.items():
+            if level >= exceptions.get(name, needed):
+                allowed.append((name, operation, target, needed == WRITE))
+            else:
+                answer = operation(client, f"{top}/{target}", own)
+                assert is_denied(answer), (name, target, answer, answer.body)
+    assert (state(carol, top), state(carol, own)) == before
+    for name, operation, target, is_destructive in allowed:
+        here, mine = fresh() if is_destructive else (top, own)
+        answer = operation(client, f"{here}/{target}", mine)
+        assert succeeded(answer), (name, target, answer, answer.body)
+        assert_reveals_nothing(answer, here, name)
+
+
+@pytest.mark.parametrize("level", [READ, APPEND, WRITE, MANAGE], ids=lambda level: level.label)
+class TestLevels:
+    @pytest.mark.parametrize(("user", "subject"), [("rita", "group:team"), ("bob", "user:bob")])
+    def test_grant(self, connect, alice, carol, home, shared, level, user, subject):
+        client, own = connect(user), carol.made(f"{home}-own")
+        grant(carol, own, subject, MANAGE)
+        grant(alice, shared, subject, level)
+        check_level(
+            client, level, UNDER_A_GRANT, alice, carol, shared, lambda n: own_directory(client, f"{own}/{n}")
+        )
+
+    @pytest.mark.parametrize("user", ["alice", "carol"])
+    def test_key(self, connect, alice, carol, shared, level, user):
+        client = connect(user, level=level.label, path=shared)
+        # An upload link never has administrator permissions.
+        exceptions = WITH_A_KEY | ({"upload link": NEVER} if user == "carol" else {})
+        check_level(
+            client, level, exceptions, alice, carol, shared, lambda n: own_directory(alice, f"{shared}/own{n}")
+        )
+
+
+@pytest.fixture(params=["restricted", "unrestricted", "owner's key", "administrator's key"])
+def confined(request, connect, alice, shared):
+    """Return a client that manages ``shared`` and nothing else around it."""
+    if request.param.endswith("key"):
+        return connect("alice" if request.param.startswith("owner") else "carol", level="manage", path=shared)
+    user = "rita" if request.param == "restricted" else "bob"
+    grant(alice, shared, f"user:{user}", MANAGE)
+    return connect(user)
+
+
+def test_nothing_outside_is_reachable(confined, carol, home, shared):
+    own = own_directory(confined, f"{shared}/own")
+    before = carol.directory(f"{home}/SECRET-directory", recursive="true").json()
+    for hidden in ("SECRET-directory", "SECRET-directory/SECRET-file"):
+        for name, operation in EVERYTHING.items():
+            answer = operation(confined, f"{home}/{hidden}", own)
+            control = operation(confined, f"{home}/{hidden.swapcase()}", own)
+            assert not succeeded(answer) or name == "tagged condition", name
+            assert (answer.status, answer.body.lower()) == (control.status, control.body.lower()), name
+    assert carol.directory(f"{home}/SECRET-directory", recursive="true").json() == before
+
+
+def test_an_ancestor_shows_only_the_way(confined, carol, home, shared):
+    own = own_directory(confined, f"{shared}/own")
+    assert confined.names(home) == ["shared"]
+    assert home[1:] in confined.names("/")
+    for name, operation in (READ_DIRECTORY | PROBES).items():
+        assert_reveals_nothing(operation(confined, home, own), home, name)
+    for name in ("policy", "access", "usage", "ZIP link"):
+        assert EVERYTHING[name](confined, home, own).status in (403, 404), name
+    before = carol.directory(home, recursive="true").json()
+    for name, operation in (CREATE_IN_DIRECTORY | CHANGE_ANY | MANAGE_DIRECTORY | ADMINISTER).items():
+        assert not succeeded(operation(confined, home, own)), name
+    for name in ("rename", "DELETE", "WebDAV DELETE"):
+        assert is_denied(EVERYTHING[name](confined, shared, own)), name
+    assert carol.directory(home, recursive="true").json() == before
+
+
+def test_a_private_entry_blocks_a_grant_but_can_be_removed(connect, alice, shared):
+    rita = connect("rita")
+    grant(alice, shared, "user:rita", MANAGE)
+    own = own_directory(rita, f"{shared}/own")
+
+    def private_entries(number):
+        file = alice.stored(f"{shared}/{number}/file", PRIVATE_CONTENT)
+        alice.stored(f"{shared}/{number}/directory/SECRET-file")
+        assert alice.patch(file, mode="0600").status == 200
+        assert alice.patch(f"{shared}/{number}/directory", mode="0700").status == 200
+        return file, f"{shared}/{number}/directory"
+
+    file, directory = private_entries("kept")
+    changes = {name: EVERYTHING[name] for name in ("chmod", "PROPPATCH", "LOCK")}
+    writes = {name: each for name, each in CHANGE_FILE.items() if "move" not in name.lower()}
+    for path, operations in (
+        (file, READ_FILE | writes | changes),
+        (directory, READ_DIRECTORY | CREATE_IN_DIRECTORY | MANAGE_DIRECTORY | changes),
+    ):
+        for name, operation in operations.items():
+            answer = operation(rita, path, own)
+            assert is_denied(answer), (name, answer, answer.body)
+            assert_reveals_nothing(answer, path, name)
+    for number, name in enumerate(sorted(CHANGE_ANY.keys() - changes.keys())):
+        for path in private_entries(number):
+            assert succeeded(CHANGE_ANY[name](rita, path, own)), name
+            assert rita.get(f"{own}/taken").status in (403, 404)
+            rita.delete(f"{own}/taken", "recursive=true")
+            rita.delete(f"{shared}/{number}/renamed", "recursive=true")
