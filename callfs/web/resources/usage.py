@@ -13,7 +13,7 @@ from callfs.fs.accounts.records import is_name
 from callfs.fs.usage.reports import Report, UsageReports
 from callfs.web.messages import Request, Response
 from callfs.web.resources.responses import json_response
-from callfs.web.routing import Access, route
+from callfs.web.routing import route
 
 _NO_STORE = {"Cache-Control": "no-store"}
 
@@ -53,12 +53,6 @@ class UsageResource:
         reports, accuracy = await self._reports.of_all_users(request.principal)
         users = [{"user": user, **_describe(report)} for user, report in reports.items()]
         return json_response(request, {"users": users, "accuracy": accuracy.value}, headers=_NO_STORE)
-
-    @route(router, "/v1/internal/recount", methods=("POST",), access=Access.INTERNAL)
-    async def recount(self, request: Request) -> Response:
-        """Start a recount."""
-        await self._reports.start_recount()
-        return json_response(request, {})
 
     async def _of_user(self, request: Request, user: str) -> Response:
         report = await self._reports.of_user(request.principal, user)

@@ -65,7 +65,7 @@ class _ScanBody(msgspec.Struct, frozen=True):
 
 class NodeResource:
     """
-    Routes that list, drain and forget nodes, and that scan for missing replicas and shards.
+    Routes that list, drain and forget nodes, scan for missing replicas and shards, and recount the usage.
 
     :param filesystem: performs the operations.
     :param metadata: the source of the node list and of each node's blobs.
@@ -102,6 +102,12 @@ class NodeResource:
             for node in sorted(await self._metadata.instances(), key=lambda node: node.id)
         ]
         return json_response(request, {"nodes": nodes}, headers=_NO_STORE)
+
+    @route(router, "/v1/internal/recount", methods=("POST",), access=Access.INTERNAL)
+    async def recount(self, request: Request) -> Response:
+        """Start a recount of the usage."""
+        await self._filesystem.usage.start_recount()
+        return json_response(request, {})
 
     @route(router, "/v1/internal/nodes/{id}/copies", access=Access.INTERNAL)
     async def copies(self, request: Request) -> Response:
