@@ -1,0 +1,49 @@
+"""The pages on teams and permissions."""
+
+import pytest
+import yaml
+
+from tests.support.manual import block, blocks, parse
+
+pytestmark = pytest.mark.timeout(300)
+
+
+def shown(page, text):
+    """Return the output that a page prints."""
+    return next(each.text for each in parse(page) if each.language == "text" and text in each.text)
+
+
+def test_set_up_a_team(new_machine):
+    """The guide runs on three Raft nodes. Its user has no configuration, and checks the result on another node."""
+    machine = new_machine()
+    machine.run("PATH=$VENV/bin:$PATH; export CALLFS_SERVER__WORKERS=1")
+    machine.run(block("raft", "config init -c trio.yaml"))
+    machine.wait_ready()
+    machine.wait_for("curl -fsS http://127.0.0.{2,3}:8443/health")
+    machine.run(block("raft", "node 2 cluster join"))
+    configuration = machine.read("trio.yaml")
+    machine.use_key(yaml.safe_load(configuration)["auth"]["api_key_users"]["admin"])
+    for text in ("callfs login", "user add $name", "callfs mkdir", "key create"):
+        machine.run(block("team", text))
+    assert machine.run(block("team", "callfs access")) == shown("team", "WHO")
+
+    machine.run("BASE=http://127.0.0.3:8443")
+    output = machine.run(block("team", "as alice put"))
+    assert "final" in output
+    assert ("bob" in output, "alice" in output) == (True, False)
+    assert len(machine.attempt(block("team", "as bob ls"))) == 2
+    machine.run("for name in alice bob carol dave erin; do echo $name | as $name put - /home/$name/notes; done")
+    machine.run("echo notes | as erin put - /shared/erins")
+    machine.run(block("team", "user remove"))
+    assert machine.attempt("as erin ls /shared")
+    machine.run("as dave rm /shared/erins")
+    assert machine.read("trio.yaml") == configuration
+
+
+def test_permissions(node):
+    node.run('echo "$KEY" | callfs login "$BASE"; callfs user add bob --restricted; callfs group add team bob')
+    for each in blocks("permissions"):
+        output = node.run(each)
+        if "--user bob" in each:
+            assert output.startswith(shown("permissions", "WHO"))
+    assert "others-may-create" not in node.run("callfs policy show /handbook")
