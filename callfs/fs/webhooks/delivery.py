@@ -15,7 +15,7 @@ from functools import partial
 from http import HTTPStatus
 
 from msgspec.structs import replace
-from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
@@ -112,7 +112,7 @@ class Delivery:
                 send = partial(context.sender.send_notice, hook, "reset", progress.reset_at)
                 progress = await self._deliver(send, progress.reset_at, cursor)
             try:
-                page = await context.feed.poll(lambda: READER, hook.path, cursor, _CHECKPOINT_SECONDS)
+                page = await context.feed.poll(lambda: succeed(READER), hook.path, cursor, _CHECKPOINT_SECONDS)
             except CursorExpired:
                 progress = await self._begin_reset()
                 cursor = Cursor.parse(progress.cursor)
