@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 
 from benchmarks import (
+    accounts,
     changes,
     cluster,
     erasure,
@@ -43,6 +44,7 @@ _BENCHMARKS: Mapping[str, Callable[[Path, Scale], Iterator[Figure]]] = {
     "small": small.measure,
     "pages": pages.measure,
     "du": usage.measure,
+    "keys": accounts.measure,
     "memory": memory.measure,
     "s3": s3.measure,
     "cluster": cluster.measure,
@@ -68,7 +70,7 @@ def main(arguments: Sequence[str]) -> int:
         require_nginx()
     if "http3" in options.only:
         http3.require_client()
-    if {"workers", "speculation", "feed", "bystanders", "before-raft", "replicas"} & set(options.only):
+    if {"workers", "speculation", "feed", "bystanders", "before-raft", "replicas", "keys"} & set(options.only):
         require_wrk()
     scale = QUICK if options.quick else FULL
     figures: list[Figure] = []

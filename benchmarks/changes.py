@@ -27,7 +27,7 @@ from tests.support.daemon import Daemon
 from tests.support.raftcluster import running_raft_cluster
 
 BEFORE_THE_FEED = "0828737"
-_STORES = ("sqlite", "postgres", "redis", "raft")
+STORES = ("sqlite", "postgres", "redis", "raft")
 _MAX_COST = 1.1
 _SECONDS = 1
 _ROUNDS_FACTOR = 3
@@ -38,29 +38,37 @@ _LOCK = b'<lockinfo xmlns="DAV:"><lockscope><exclusive/></lockscope><locktype><w
 _WATCHERS = 1000
 
 
-def _cpu_ratio(
-    name: str, ours: Callable[[], Run], theirs: Callable[[], Run], baseline: str, scale: Scale
+def cpu_ratio(
+    name: str,
+    ours: Callable[[], Run],
+    theirs: Callable[[], Run],
+    baseline: str,
+    scale: Scale,
+    limit: float = _MAX_COST,
 ) -> Figure:
+    """Compare the server's CPU time per request under two loads."""
     runs = interleave(_ROUNDS_FACTOR * scale.load_rounds, {"ours": ours, "theirs": theirs})
     times = [run.server_microseconds for run in runs["ours"]], [run.server_microseconds for run in runs["theirs"]]
-    return compare(name, _MAX_COST, times, "us", baseline, at_most=True)
+    return compare(name, limit, times, "us", baseline, at_most=True)
 
 
-def measure_feed(directory: Path, scale: Scale, kinds: Sequence[str] = _STORES) -> Iterator[Figure]:
+def measure_feed(directory: Path, scale: Scale, kinds: Sequence[str] = STORES) -> Iterator[Figure]:
     """Compare the CPU time of small requests with that of the last release without a feed, on each store."""
     released = {"PYTHONPATH": str(released_code(directory, BEFORE_THE_FEED))}
     for kind in kinds:
         with contextlib.ExitStack() as stack:
             new, old = (
-                _start(kind, directory / f"{name}-{kind}", code, stack)
+                start_measured(kind, directory / f"{name}-{kind}", code, stack)
                 for name, code in (("new", {}), ("old", released))
             )
             for method, send in (("GET", LoadGenerator.get), ("PUT", LoadGenerator.put)):
                 loads = partial(send, new, _SECONDS), partial(send, old, _SECONDS)
-                yield _cpu_ratio(f"CPU per {method} of 1 KiB, {kind}", *loads, BEFORE_THE_FEED, scale)
+                yield cpu_ratio(f"CPU per {method} of 1 KiB, {kind}", *loads, BEFORE_THE_FEED, scale)
 
 
-def _start(kind: str, directory: Path, environment: dict[str, str], stack: contextlib.ExitStack) -> LoadGenerator:
+def start_measured(
+    kind: str, directory: Path, environment: dict[str, str], stack: contextlib.ExitStack
+) -> LoadGenerator:
     """Start a node with a new store, or a Raft cluster, of which the leader is measured."""
     if kind == "raft":
         cluster, loads = stack.enter_context(raft_cluster(directory, {}, environment))
@@ -82,7 +90,7 @@ def measure_bystanders(directory: Path, scale: Scale) -> Iterator[Figure]:
             )
             occupy(busy, stack)
             loads = [partial(LoadGenerator(node).put, _SECONDS) for node in (busy, quiet)]
-            yield _cpu_ratio(f"CPU per PUT with {name}", *loads, "none", scale)
+            yield cpu_ratio(f"CPU per PUT with {name}", *loads, "none", scale)
 
 
 def _take_locks(node: Daemon, _stack: contextlib.ExitStack) -> None:

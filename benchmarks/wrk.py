@@ -10,7 +10,7 @@ import os
 import resource
 import shutil
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
@@ -25,14 +25,15 @@ _TICKS = os.sysconf("SC_CLK_TCK")
 
 # The client shares the cores with the node, so the scripts precompute as much of each request as possible.
 _GET = """
-local requests, number = {}, 0
+local requests, number, keys = {}, 0, {KEYS}
 function init()
-  for each = 1, FILES do
-    requests[each] = wrk.format("GET", string.format("/v1/files/read/%04d", each - 1))
+  for each = 1, math.max(FILES, #keys) do
+    wrk.headers["Authorization"] = "Bearer " .. keys[each % #keys + 1]
+    requests[each] = wrk.format("GET", string.format("/v1/files/read/%04d", (each - 1) % FILES))
   end
 end
 function request()
-  number = number % FILES + 1
+  number = number % #requests + 1
   return requests[number]
 end
 """
@@ -76,38 +77,39 @@ class LoadGenerator:
     """A load generator that sends requests for 1 KiB files to one running node."""
 
     def __init__(self, node: Daemon) -> None:
-        self._node = node
+        self.node = node
         self._rounds = 0
         self._has_files = False
 
-    def get(self, seconds: int, connections: int = CONNECTIONS) -> Run:
-        """Send GET requests that cycle through 1,000 files."""
+    def get(self, seconds: int, connections: int = CONNECTIONS, keys: Sequence[str] = ()) -> Run:
+        """Send GET requests that cycle through 1,000 files, and through ``keys`` if any are given."""
         if not self._has_files:
             with ThreadPoolExecutor(CONNECTIONS) as threads:
                 list(threads.map(self._store, range(_FILES)))
             self._has_files = True
-        return self._run(_GET.replace("FILES", str(_FILES)), seconds, connections)
+        quoted = ",".join(f'"{key}"' for key in keys or [self.node.keys[USER]])
+        return self._run(_GET.replace("FILES", str(_FILES)).replace("KEYS", quoted), seconds, connections)
 
     def _store(self, number: int) -> None:
-        send_request(server_of(self._node), "PUT", f"/v1/files/read/{number:04}", _CONTENT)
+        send_request(server_of(self.node), "PUT", f"/v1/files/read/{number:04}", _CONTENT)
 
     def put(self, seconds: int, connections: int = CONNECTIONS) -> Run:
         """Send PUT requests that create new files."""
         self._rounds += 1
-        return self._run(_PUT.replace("ROUND", f"{self._node.port}-{self._rounds}"), seconds, connections)
+        return self._run(_PUT.replace("ROUND", f"{self.node.port}-{self._rounds}"), seconds, connections)
 
     def _run(self, script: str, seconds: int, connections: int) -> Run:
-        file = self._node.folder / "load.lua"
+        file = self.node.folder / "load.lua"
         file.write_text(script + _DONE)
         options = ["-t1", f"-c{connections}", f"-d{seconds}", "-s", str(file)]
-        headers = ["-H", f"Authorization: Bearer {self._node.keys[USER]}"]
-        server_cpu_before, client_cpu_before = _cpu_seconds(self._node.pid), _client_seconds()
+        headers = ["-H", f"Authorization: Bearer {self.node.keys[USER]}"]
+        server_cpu_before, client_cpu_before = _cpu_seconds(self.node.pid), _client_seconds()
         output = subprocess.run(
-            ["wrk", *options, *headers, self._node.origin], check=True, stdout=subprocess.PIPE, text=True
+            ["wrk", *options, *headers, self.node.origin], check=True, stdout=subprocess.PIPE, text=True
         ).stdout
         client_cpu, server_cpu = (
             _client_seconds() - client_cpu_before,
-            _cpu_seconds(self._node.pid) - server_cpu_before,
+            _cpu_seconds(self.node.pid) - server_cpu_before,
         )
         responses, failed, duration, p99 = map(float, output.rpartition("answers")[2].split())
         if failed or not responses:

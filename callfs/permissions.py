@@ -173,7 +173,7 @@ def check_scope(principal: Principal, path: str) -> None:
         raise PermissionDenied(f"this key is limited to {principal.scope}")
 
 
-def is_reachable(principal: Principal, chain: Sequence[Inode]) -> bool:
+def passes_ancestors(principal: Principal, chain: Sequence[Inode]) -> bool:
     """Return whether the ownership rule lets the principal pass all ancestors of the last inode of ``chain``."""
     return all(ancestor.mode & OTHERS_MAY_READ or ancestor.owner == principal.user for ancestor in chain[:-1])
 

@@ -13,7 +13,7 @@ from callfs.metadata.interfaces import ReplicationBacklog, StoredFile, StoreStat
 from callfs.metadata.records import Row, prefix_range
 from callfs.model import BlobRef, Garbage, Inode, Instance, Link, Principal, Replication
 from callfs.paths import ELLIPSIS
-from callfs.permissions import is_reachable
+from callfs.permissions import passes_ancestors
 
 R = TypeVar("R")
 
@@ -71,7 +71,7 @@ class StoreReads(ABC):
         """Return the inode, unless the principal cannot access one of its ancestors."""
 
         def last(chain: Sequence[Inode]) -> Inode | None:
-            return chain[-1] if chain[-1].path == path and is_reachable(principal, chain) else None
+            return chain[-1] if chain[-1].path == path and passes_ancestors(principal, chain) else None
 
         return self.get_chain(path).addCallback(last)
 

@@ -12,6 +12,7 @@ from tests.acceptance.test_permission_matrix import (
     CHANGE_FILE,
     CREATE_IN_DIRECTORY,
     EVERYTHING,
+    LOCK,
     MANAGE_DIRECTORY,
     PRIVATE_CONTENT,
     PROBES,
@@ -230,3 +231,44 @@ def test_a_private_entry_blocks_a_grant_but_can_be_removed(connect, alice, share
             assert rita.get(f"{own}/taken").status in (403, 404)
             rita.delete(f"{own}/taken", "recursive=true")
             rita.delete(f"{shared}/{number}/renamed", "recursive=true")
+
+
+def test_a_listed_ancestor_shows_no_properties(connect, alice, home, shared):
+    grant(alice, shared, "user:rita", READ)
+    assert_reveals_nothing(connect("rita").request("PROPFIND", "/dav/", None, {"Depth": "1"}), "/dav/", "PROPFIND")
+
+
+def test_saving_a_colleagues_file(connect, alice, shared):
+    """Editors replace a file by moving another over it, or by renaming it to a backup first."""
+    rita, file = connect("rita"), alice.stored(f"{shared}/plan.txt")
+    grant(alice, shared, "user:rita", WRITE)
+    link = alice.link(file).json()["token"]
+    assert rita.request("MOVE", f"/dav{file}", None, {"Destination": f"/dav{file}~"}).status == 201
+    assert rita.request("PUT", f"/dav{file}", b"second").status == 201
+    draft = alice.stored(f"{shared}/draft.tmp", b"third")
+    assert alice.patch(draft, mode="0664").status == 200
+    assert rita.request("MOVE", f"/dav{draft}", None, {"Destination": f"/dav{file}"}).status == 204
+    assert alice.request("GET", f"/download/{link}").body == b"third"
+
+
+def test_a_private_files_link_does_not_pass_to_its_replacement(connect, alice, shared):
+    file = alice.stored(f"{shared}/private")
+    assert alice.patch(file, mode="0600").status == 200
+    link = alice.link(file).json()["token"]
+    grant(alice, shared, "user:rita", WRITE)
+    rita = connect("rita")
+    forged = rita.stored(f"{shared}/forged")
+    assert rita.request("MOVE", f"/dav{forged}", None, {"Destination": f"/dav{file}"}).status == 204
+    assert rita.patch(file, mode="0644").status == 200
+    assert alice.request("GET", f"/download/{link}").status == 404
+
+
+def test_locks_need_write(connect, alice, shared):
+    rita, file = connect("rita"), alice.stored(f"{shared}/inner/file")
+    grant(alice, shared, "user:rita", WRITE)
+    token = rita.request("LOCK", f"/dav{shared}/inner", LOCK % b"me")["Lock-Token"]
+    for key in (connect("rita", level="append"), connect("rita", path=file)):
+        assert key.request("UNLOCK", f"/dav{file}", None, {"Lock-Token": token}).status == 403
+    grant(alice, shared, "user:rita", READ)
+    assert rita.request("LOCK", f"/dav{file}", b"", {"If": f"({token})"}).status == 403
+    assert rita.request("UNLOCK", f"/dav{file}", None, {"Lock-Token": token}).status == 204

@@ -6,13 +6,16 @@ import ast
 import re
 from functools import cache
 from importlib import import_module
+from inspect import getmodule, isfunction
 
 from callfs import permissions
 from tests.mutants.table import REPOSITORY, load
 
 MUTANTS = load()
 RULES = "|".join(
-    name for name, value in vars(permissions).items() if getattr(value, "__module__", "") == permissions.__name__
+    [name for name, value in vars(permissions).items() if isfunction(value) and getmodule(value) is permissions]
+    + [name for name in vars(permissions.Access) if name.startswith("may_")]
+    + [r"check_may_\w+"]
 )
 NEEDS_A_MUTANT = re.compile(
     rf"""

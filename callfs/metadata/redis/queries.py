@@ -31,7 +31,7 @@ from callfs.metadata.redis.records import (
     rows_from,
 )
 from callfs.model import BlobRef, Garbage, Inode, Instance, Link, LocalPlacement, Principal, Replication
-from callfs.permissions import is_reachable
+from callfs.permissions import passes_ancestors
 from callfs.redis.connection import Argument
 from callfs.redis.errors import RedisFault
 from callfs.redis.pool import RedisPool, Script
@@ -79,7 +79,7 @@ class RedisQueries:
         """Return the inode at ``path`` and its inline content, if the inode is visible to the principal."""
         content, *parts = decode_reply(await self._run_script(POINT, "file", path))
         chain = decode_chain(path, parts)
-        if chain[-1].path != path or not (seen_by is None or is_reachable(seen_by, chain)):
+        if chain[-1].path != path or not (seen_by is None or passes_ancestors(seen_by, chain)):
             return None
         return StoredFile(chain[-1], next(iter(decode_reply(content)), None))
 

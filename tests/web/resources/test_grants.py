@@ -100,6 +100,12 @@ class TestFeed(GrantCase):
         await self.put("/home/shared/later")
         assert await self.events(cursor) == [("deleted", "/home/shared")]
 
+    async def test_a_key_cannot_watch_outside_its_path(self):
+        await self.put("/other/file")
+        start = await latest_cursor(self.store)
+        await self.filesystem.remove(ALICE, "/other", recursive=True)
+        assert await self.events(start, ALICE.with_key(None, scope="/own"), "/other/file") == []
+
     async def test_a_reused_path_reveals_nothing(self):
         start = await latest_cursor(self.store)
         for directory in ("/open/d", "/closed/d"):
