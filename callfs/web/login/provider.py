@@ -167,7 +167,8 @@ class Provider:
                 raise CancelledError from error
             raise _unavailable(url, explain(error).text) from None
         finally:
-            connections.close()
+            # treq may be in the middle of reporting an error, and would then fail on the lost connection.
+            self._reactor.callLater(0, connections.close)
         # The token endpoint reports a refusal as JSON (RFC 6749, section 5.2).
         if status != 200 and (form is None or status not in (400, 401, 403)):
             raise _unavailable(url, f"it responded with status {status}")
