@@ -34,7 +34,7 @@ def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
 def _node(directory: Path, files: int) -> Iterator[Client]:
     """Run a node that has counted its files itself. One file per directory is uploaded, and SQL adds the others."""
     per_directory = min(files, _FILES_PER_DIRECTORY)
-    with daemon(directory) as (node, _):
+    with daemon(directory, {"backend": {"inline_max_size": "4KiB"}}) as (node, _):
         with Client(node.origin, node.keys["alice"]) as client:
             for number in range(files // per_directory):
                 client.write(f"/{number // 100}/{number}/0", b"x")

@@ -3,12 +3,15 @@
 import json
 import re
 import shlex
+from urllib.parse import urlsplit
 
 import pytest
 
 from callfs.client import BadRequest, Client, QuotaExceeded
 from tests.support.daemon import callfs
 from tests.support.manual import block
+from tests.support.raftcluster import running_raft_cluster
+from tests.support.websocket import WebSocket, websocket_target
 
 MIB = 1 << 20
 _PROPFIND = b'<propfind xmlns="DAV:"><prop><quota-available-bytes/><quota-used-bytes/></prop></propfind>'
@@ -48,7 +51,7 @@ def test_the_manual(start_daemon):
             alice.write("/elsewhere", b"")
 
 
-def test_every_front_end(daemon, alice, home):
+def test_every_front_end(daemon, alice, home, tmp_path):
     alice.stored(f"{home}/q/sub/first", bytes(600 * 1024))
     alice.stored(f"{home}/outside", bytes(600 * 1024))
     with Client(daemon.origin, daemon.keys["carol"]) as admin, Client(daemon.origin, alice.key) as client:
@@ -62,6 +65,18 @@ def test_every_front_end(daemon, alice, home):
             client.move(f"{home}/outside", f"{home}/q/second")
         destination = {"Destination": f"/dav{home}/q/second"}
         assert alice.request("COPY", f"/dav{home}/outside", headers=destination).status == 507
+        (tmp_path / "large").write_bytes(bytes(70 * MIB))
+        with pytest.raises(QuotaExceeded):
+            client.upload(tmp_path / "large", f"{home}/q/second")
+        with pytest.raises(QuotaExceeded):
+            client.write(f"{home}/q/second", iter([bytes(MIB)] * 20))
+        with WebSocket(alice, websocket_target(f"{home}/q/second", "mode=upload")) as connection:
+            connection.send(bytes(600 * 1024))
+            assert connection.receive_all()[1] == 1008
+        link = urlsplit(client.share(f"{home}/q/sub", upload=True).url).path
+        refusal = alice.request("PUT", f"{link}/second", body=bytes(600 * 1024))
+        assert refusal.refused(507, "QUOTA_EXCEEDED")
+        assert home not in refusal.json()["message"]
 
         listing = alice.request("PROPFIND", f"/dav{home}/", body=_PROPFIND, headers={"Depth": "infinity"})
         figures = f"{MIB - 600 * 1024}</D:quota-available-bytes><D:quota-used-bytes>{600 * 1024}<"
@@ -79,3 +94,21 @@ def test_totals_survive_a_kill(start_daemon):
         node.kill()
         node.start()
     assert run(node, "callfs du -b /d").split() == ["20", "2", "files", "/d"]
+
+
+@pytest.mark.timeout(120)
+def test_a_cluster_that_loses_each_node(tmp_path):
+    with running_raft_cluster(tmp_path, settings={"server": {"workers": 2}}) as cluster:
+        clients = cluster.clients()
+        clients[0].stored("/q/a", bytes(400))
+        run(cluster.nodes[1], "callfs policy set /q --quota 1000")
+        clients[2].stored("/q/b", bytes(400))
+        assert clients[1].put("/q/c", bytes(400)).refused(507, "QUOTA_EXCEEDED")
+        for number, node in enumerate(cluster.nodes):
+            node.kill()
+            others = cluster.others(node)
+            cluster.leader(*others)
+            others[0].client().stored(f"/{number}", bytes(1))
+            assert run(others[1], "callfs du -b /").split()[:2] == [str(801 + number), str(3 + number)]
+            node.start()
+            cluster.whole()

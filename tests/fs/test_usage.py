@@ -1,7 +1,7 @@
 """The usage job and its lease, and what reads report while it is behind."""
 
 from callfs.errors import NotFound, PermissionDenied
-from callfs.fs.usage import job, ledger, pages
+from callfs.fs.usage import job, ledger, pages, reader
 from callfs.fs.usage.job import INTERVAL_SECONDS, UsageJob
 from callfs.fs.usage.reader import Accuracy
 from callfs.fs.usage.records import STATE_NAME, STATES
@@ -79,6 +79,14 @@ class TestUsage(EngineCase):
         await self.start_job("one")
         report = await self.report("/")
         assert (report.totals.files, report.accuracy) == (3, Accuracy.CURRENT)
+
+    async def test_a_read_that_cannot_catch_up_says_so(self):
+        await self.start_job("one")
+        self.patch(ledger, "BATCH_ENTRIES", 2)
+        self.patch(reader, "MAX_SECONDS", 0)
+        for name in "abc":
+            await self.put(f"/{name}")
+        assert [(await self.report("/")).accuracy for _ in range(2)] == [Accuracy.BEHIND, Accuracy.CURRENT]
 
     async def test_more_ancestors_than_one_command_can_write(self):
         self.patch(job, "MAX_CHANGES", 20)
