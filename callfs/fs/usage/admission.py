@@ -24,7 +24,7 @@ _HINT_SECONDS = 60.0
 
 
 async def apply_with_usage(
-    context: StorageContext, command: Command[R], attempt: Callable[[Any], Awaitable[R]] | None = None
+    context: StorageContext, command: Command[R], attempt: Callable[[Any], Awaitable[Any]] | None = None
 ) -> R:
     """
     Apply a command, and repeat it with the current totals if it turns out to affect a quota.
@@ -37,7 +37,7 @@ async def apply_with_usage(
             limited = replace(cast(CreateFile | PutFile | Move, command), usage=await _usage(context, accounts))
             command = cast(Command[R], limited)
         try:
-            return await attempt(command)
+            return cast(R, await attempt(command))
         except Conflict as conflict:
             if (needed := conflict.details.get(NEEDED_ACCOUNTS)) is None:
                 raise
