@@ -73,9 +73,10 @@ def test_every_route(table: tuple[RouteEntry, ...], callers: dict[str, Client]) 
 
 
 def test_public_routes(table: tuple[RouteEntry, ...]) -> None:
-    """What is for everybody lies outside of /v1, and what is for nodes alone is all that is below /v1/internal."""
+    """Below /v1, only signing in is public. The routes for nodes are exactly those below /v1/internal."""
     for entry in table:
-        if entry.pattern.startswith("/v1/"):
+        is_sign_in = entry.pattern.startswith(("/v1/login", "/v1/oidc")) and "DELETE" not in entry.methods
+        if entry.pattern.startswith("/v1/") and not is_sign_in:
             assert entry.access is not Access.PUBLIC or entry.methods == ("OPTIONS",), entry
         assert (entry.access is Access.INTERNAL) == entry.pattern.startswith("/v1/internal/"), entry
 

@@ -14,9 +14,10 @@ from callfs.cli.files.failures import STATUS_HELP, UsageFailure, report_failures
 from callfs.cli.files.remote_paths import Servers, parse
 from callfs.cli.files.servers import read_secret
 from callfs.client import Client, LinkNotFound, OwnLink
-from callfs.model import MAX_LINK_SECONDS, MAX_LINK_USES, UNLIMITED_USES
 
-_UNITS = {"": 1, "s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 604_800, "y": MAX_LINK_SECONDS}
+_MAX_SECONDS = 365 * 86_400
+_UNLIMITED = 0
+_UNITS = {"": 1, "s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 604_800, "y": _MAX_SECONDS}
 _CREATION_OPTIONS = {"seconds": "--for", "uses": "--uses", "has_password": "--password", "upload": "--upload"}
 
 
@@ -26,7 +27,7 @@ def _parse_duration(_ctx: click.Context, _parameter: click.Parameter, text: str)
     if match is None:
         raise click.BadParameter(f"{text} is not a duration such as 90s, 10m, 2h or 30d")
     seconds = int(match[1]) * _UNITS[match[2]]
-    if not 1 <= seconds <= MAX_LINK_SECONDS:
+    if not 1 <= seconds <= _MAX_SECONDS:
         raise click.BadParameter(f"a link can be valid for 1s to 1y (365d), not for {text}")
     return seconds
 
@@ -43,7 +44,7 @@ def _parse_duration(_ctx: click.Context, _parameter: click.Parameter, text: str)
 )
 @click.option(
     "--uses",
-    type=click.IntRange(UNLIMITED_USES, MAX_LINK_USES),
+    type=click.IntRange(_UNLIMITED, 10_000),
     help="Maximum number of uses, or 0 for unlimited. Defaults to 1, or to 10000 with --upload.",
 )
 @click.option(
@@ -101,7 +102,7 @@ def share(
             print_json(url=link.url, token=link.token, expires_at=utc_time(link.expires_at))
         else:
             click.echo(link.url)
-            count = {None: "one use", 1: "one use", UNLIMITED_USES: "unlimited uses"}.get(uses, f"{uses} uses")
+            count = {None: "one use", 1: "one use", _UNLIMITED: "unlimited uses"}.get(uses, f"{uses} uses")
             uses_text = "" if upload and uses is None else f"for {count} "
             click.echo(f"The link is valid {uses_text}until {local_time(link.expires_at)}.", err=True)
 
@@ -142,5 +143,5 @@ def _show(own: OwnLink, as_json: bool, all_users: bool) -> None:
     kind = "upload" if own.is_upload else "download"
     creator = f"{own.created_by or '?':8}  " if all_users else ""
     path = own.path or f"(no longer visible; ID {own.id})"
-    uses = "unlimited" if own.max_uses == UNLIMITED_USES else f"{own.uses}/{own.max_uses}"
+    uses = "unlimited" if own.max_uses == _UNLIMITED else f"{own.uses}/{own.max_uses}"
     click.echo(printable(f"{local_time(own.expires_at)}  {kind:8}  {uses}  {creator}{path}"))

@@ -14,6 +14,7 @@ import msgspec
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import Logger
 from twisted.web.client import Agent, BrowserLikePolicyForHTTPS
+from twisted.web.http_headers import Headers
 
 from callfs import __version__
 from callfs.config.addresses import is_secure_url
@@ -28,6 +29,7 @@ T = TypeVar("T")
 TIMEOUT_SECONDS = 10.0
 MAX_RESPONSE_BYTES = 1024 * 1024
 _DISCOVERY_SECONDS = 300.0
+_HEADERS = {"Accept": "application/json", "User-Agent": f"CallFS/{__version__}"}
 _log = Logger()
 
 
@@ -188,7 +190,7 @@ class Provider:
             "GET" if form is None else "POST",
             url,
             data=form,
-            headers={"Accept": "application/json", "User-Agent": f"CallFS/{__version__}", **headers},
+            headers=Headers({name: [value] for name, value in (_HEADERS | headers).items()}),
             allow_redirects=False,
             unbuffered=True,
             reactor=self._reactor,
@@ -204,7 +206,7 @@ class Provider:
         return response.code, bytes(body)
 
 
-def _timed_out(_result: object, _seconds: float) -> None:
+def _timed_out(_result: object, _seconds: float) -> tuple[int, bytes]:
     """Replace the various errors with which a canceled request fails."""
     raise TimeoutError
 

@@ -248,6 +248,8 @@ def test_share(run: Run, folder: Path, home: str) -> None:
     (folder / "f").write_text("f")
     run("put", "f", f"{home}/f")
     assert re.fullmatch(r"http://\S+/download/\S+\n", run("share", f"{home}/f").stdout)
+    assert "valid for unlimited uses" in run("share", f"{home}/f", "--for", "1y", "--uses", "0").stderr
+    assert "download  unlimited" in run("share", home, "--list").stdout
 
 
 def test_login(daemon: Daemon, tmp_path: Path) -> None:
