@@ -27,6 +27,12 @@ def test_old_raft_entries_ignore_the_mode():
     assert Access.along(OTHER, chain, enforces_mode=False).level_at(FILE.path) == Level.READ
 
 
+def test_a_key_can_create_its_own_path_but_not_the_parents():
+    access = Access.along(OWNER.with_key("k", scope="/d/key"), (ROOT_INODE, DIRECTORY))
+    assert (access.may_create("/d/key/new/file"), access.may_create("/d/other")) == (True, False)
+    assert not Access.along(access.principal, (ROOT_INODE,)).may_create("/d/key/file")
+
+
 def test_only_administrators_with_an_unlimited_key_change_owners():
     everyone = (
         OWNER,

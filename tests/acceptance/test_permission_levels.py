@@ -234,8 +234,11 @@ def test_a_private_entry_blocks_a_grant_but_can_be_removed(connect, alice, share
 
 
 def test_a_listed_ancestor_shows_no_properties(connect, alice, home, shared):
-    grant(alice, shared, "user:rita", READ)
-    assert_reveals_nothing(connect("rita").request("PROPFIND", "/dav/", None, {"Depth": "1"}), "/dav/", "PROPFIND")
+    grant(alice, alice.made(f"{shared}/inner"), "user:rita", READ)
+    make_private(alice, shared, "0755")
+    answer = connect("rita").request("PROPFIND", f"/dav{home}", None, {"Depth": "1"})
+    assert shared.encode() in answer.body
+    assert_reveals_nothing(answer, home, "PROPFIND")
 
 
 def test_saving_a_colleagues_file(connect, alice, shared):

@@ -143,13 +143,14 @@ class TestReading(FeedCase):
         )
         cursor = await latest_cursor(self.counted)
         await self.put("/vault/secret")
+        await self.filesystem.move(ALICE, MoveRequest(source="/vault", destination="/first"))
         gate = self.counted.hold_next_result("get_by_id")
         reading = Deferred.fromCoroutine(self.feed.read(BOB, "/", cursor))
         await self.idle()
-        await self.filesystem.move(ALICE, MoveRequest(source="/vault", destination="/moved"))
-        await self.put("/vault/public")
+        await self.filesystem.move(ALICE, MoveRequest(source="/first", destination="/moved"))
+        await self.put("/first/public")
         gate.callback(None)
-        assert (await reading).events == []
+        assert "/vault/secret" not in [each.path for each in (await reading).events]
 
     async def test_unavailable_during_a_rolling_upgrade(self):
         self.store.inner.version = 5
