@@ -144,9 +144,10 @@ class UsageContract(StoreTests):
             if chance.random() < 0.04 and (newest := await CHANGES.read_last(self.store)):
                 trim = DropRecords(CHANGES.prefix, newest.key)
                 await self.apply(WriteRecords(at=self.make.now, lock="feed", writes=(trim,)))
+            reason = "it is time" if number % 12 == 5 else ""
             for attempt in range(3):
                 with suppress(Killed, Conflict):
-                    await self.count_once(disturbed, holder="node", recount=(number % 12, attempt) == (5, 0))
+                    await self.count_once(disturbed, holder="node", recount=reason if attempt == 0 else "")
             if chance.random() < 0.3:
                 await self.check_read_totals(reader)
         await self.check_stored_totals()

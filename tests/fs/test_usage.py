@@ -4,8 +4,8 @@ from callfs.errors import NotFound, PermissionDenied
 from callfs.fs.usage import job, ledger, pages, reader
 from callfs.fs.usage.job import INTERVAL_SECONDS, UsageJob
 from callfs.fs.usage.reader import Accuracy
-from callfs.fs.usage.records import STATE_NAME, STATES
-from callfs.metadata.commands import AttributeChanges, BeginImport, FinishImport, ImportRecords
+from callfs.fs.usage.records import DIRECTORIES, STATE_NAME, STATES, DirectoryUsage
+from callfs.metadata.commands import AttributeChanges, BeginImport, FinishImport, ImportRecords, WriteRecords
 from callfs.metadata.export.format import InodeRecord, TableRecord
 from callfs.metadata.quotas import Totals
 from callfs.model import Principal
@@ -96,6 +96,15 @@ class TestUsage(EngineCase):
         await self.advance(INTERVAL_SECONDS)
         assert max(len(each.writes) for each in commands) < 30
         assert (await self.report("/")).totals == Totals(1, 5)
+
+    async def test_inconsistent_records_are_recounted(self):
+        await self.start_job("one")
+        written = await self.put("/d/f", b"12345")
+        stray = DIRECTORIES.create(written.inode.parent_id, DirectoryUsage(None, Totals(9, 9), None))
+        await self.store.apply(WriteRecords(at=1, lock="test", writes=(stray,)))
+        await self.advance(INTERVAL_SECONDS)
+        assert (await self.report("/d")).totals == Totals(1, 5)
+        assert (await self.state()).cursor.startswith("2-")
 
     async def test_an_import_is_recounted(self):
         await self.put("/d/f", b"12345", principal=BOB)

@@ -37,17 +37,17 @@ _log = Logger()
 
 
 async def take_step(
-    metadata: IMetadataStore, at: int, stored: Stored[UsageState] | None, holder: str = "", recount: bool = False
+    metadata: IMetadataStore, at: int, stored: Stored[UsageState] | None, holder: str = "", recount: str = ""
 ) -> bool:
     """
     Advance the stored totals by one command, and return whether they are now up to date.
 
     :param stored: the current state, or ``None`` if the store has never been counted.
     :param holder: the node that takes or renews the lease, or empty to leave the lease as it is.
-    :param recount: whether to discard the totals and start a recount.
+    :param recount: a reason to discard the totals and start a recount.
     :raises callfs.errors.Conflict: another process took a step first.
     """
-    reason = "it was requested" if recount else ""
+    reason = recount
     ledger = None if stored is None or recount else Ledger(metadata, stored.value, MAX_CHANGES)
     while True:
         ledger = ledger or await Ledger.for_recount(metadata, at, MAX_CHANGES)
@@ -61,7 +61,13 @@ async def take_step(
     state = ledger.state(holder or (stored.value.holder if stored else ""))
     progress = STATES.create(STATE_NAME, state) if stored is None else stored.replace(state)
     if (writes := ledger.records.writes()) or progress.new != progress.old:
-        await metadata.apply(WriteRecords(at=at, lock=STATE_NAME, writes=(*writes, progress)))
+        try:
+            await metadata.apply(WriteRecords(at=at, lock=STATE_NAME, writes=(*writes, progress)))
+        except Conflict:
+            if reason or stored is None or await STATES.read(metadata, STATE_NAME) != stored:
+                raise
+            # No other step came first, so a record exists that should not. Repeating the step would fail forever.
+            return await take_step(metadata, at, stored, holder, recount="the stored totals are inconsistent")
     if stored is None and ledger.is_recounting:
         reason = "the store has no totals yet"
     if reason:
@@ -79,7 +85,7 @@ async def start_recount(metadata: IMetadataStore, at: int) -> None:
     """Discard the totals and take the first step of a recount."""
     while True:
         with suppress(Conflict):
-            await take_step(metadata, at, await STATES.read(metadata, STATE_NAME), recount=True)
+            await take_step(metadata, at, await STATES.read(metadata, STATE_NAME), recount="it was requested")
             return
 
 
