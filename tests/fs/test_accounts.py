@@ -175,6 +175,14 @@ class TestRevocation(AccountCase):
         body.give(None)
         await self.refused(PermissionDenied, writing)
 
+    async def test_an_upload_ends_with_its_configured_user(self):
+        body = Feed()
+        writing = started(self.put("/f", body))
+        await settled(lambda: body.asked > 0)
+        self.filesystem.replace_users([BOB], clean_up=False)
+        body.give(None)
+        await self.refused(AuthenticationFailed, writing)
+
     async def test_checking_again_never_adds_permissions(self):
         assert await self.other.users.current(Principal("carol", level=Level.APPEND, scope="/a")) == Principal(
             "carol", level=Level.APPEND, scope="/a"
