@@ -33,4 +33,4 @@ def test_examples(folder: Folder, page: str, text: str) -> None:
     placed = FILES.sub(lambda found: f"{folder.path}{found[0]}", text)
     # What the text around such an example has set up before.
     bucket = {} if "s3_bucket_name" in text else {"CALLFS_BACKEND__S3_BUCKET_NAME": "example"}
-    folder.load(placed, auth="auth:" not in text, **bucket)
+    folder.load(placed, auth="api_key_users:" not in text, **bucket)

@@ -141,14 +141,14 @@ class TestDescription(RouteCase):
         assert len(ids) == len(set(ids))
 
     async def test_it_says_who_needs_credentials(self) -> None:
-        """Public routes need none and never answer 401."""
+        """Public routes need none, and answer 401 only to a failed sign-in."""
         described = await self.described()
         for row in TABLE:
             for method in row.methods:
                 operation = described["paths"][row.pattern][method.lower()]
                 is_public = row.access is Access.PUBLIC
                 assert (operation.get("security") == []) is is_public
-                assert ("401" in operation["responses"]) is not is_public
+                assert ("401" in operation["responses"]) is (not is_public or operation["operationId"] in SIGN_INS)
 
     async def test_the_real_answers_fit_the_schemas(self) -> None:
         """What the routes return is what the description promises."""
