@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from callfs.errors import BadRequest
 from callfs.grants import check_subject, parse_level
 from callfs.model import ROOT_INODE, InodeType, Level, Principal
-from callfs.permissions import Access, may_change_owner
+from callfs.permissions import Access, may_change_owner, may_read_entry
 
 DIRECTORY = replace(ROOT_INODE, path="/d", owner="alice")
 FILE = replace(ROOT_INODE, path="/d/f", owner="alice", type=InodeType.FILE)
@@ -20,6 +20,10 @@ def test_only_the_read_bit_for_others_counts(mode, expected):
     chain = (ROOT_INODE, replace(DIRECTORY, mode=mode), replace(FILE, mode=0o666))
     levels = [Access.along(who, chain).level_at(FILE.path) for who in (OWNER, OTHER, ADMIN)]
     assert levels == [Level.MANAGE, expected, Level.MANAGE]
+
+
+def test_entries_in_a_listing():
+    assert [may_read_entry(who, replace(FILE, mode=0o600)) for who in (OWNER, OTHER, ADMIN)] == [True, False, True]
 
 
 def test_old_raft_entries_ignore_the_mode():

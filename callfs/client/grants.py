@@ -83,8 +83,7 @@ class GrantMethods(ABC):
 
         :param user: the user whose level to report instead of your own. You must manage the path.
         """
-        query = "" if user is None else "?" + urlencode({"user": user}, errors="surrogateescape")
-        return _parse(self._json(Request(method="GET", target=_target(path) + query, repeatable=True)))
+        return _parse(self._json(Request(method="GET", target=_target(path) + _query(user), repeatable=True)))
 
     def set_grants(self, path: ServerPath, grants: Mapping[str, str | None]) -> Access:
         """
@@ -96,14 +95,18 @@ class GrantMethods(ABC):
         request = Request(method="PATCH", target=_target(path), headers=headers, body=body, repeatable=True)
         return _parse(self._json(request))
 
-    def shared(self) -> list[SharedDirectory]:
-        """Return the directories that have a grant for you, ordered by path."""
-        items = self._json(Request(method="GET", target="/v1/shared", repeatable=True))["items"]
+    def shared(self, *, user: str | None = None) -> list[SharedDirectory]:
+        """Return the directories that have a grant for you, by path. Administrators can name another user."""
+        items = self._json(Request(method="GET", target="/v1/shared" + _query(user), repeatable=True))["items"]
         return [SharedDirectory(path=each["path"], owner=each["owner"], level=each["level"]) for each in items]
 
 
 def _target(path: ServerPath) -> str:
     return "/v1/grants" + quote(path_text(path), errors="surrogateescape")
+
+
+def _query(user: str | None) -> str:
+    return "" if user is None else "?" + urlencode({"user": user}, errors="surrogateescape")
 
 
 def _private(item: Mapping[str, str]) -> PrivateEntry:

@@ -77,24 +77,39 @@ async def readable_or_waypoint(metadata: IMetadataStore, access: Access, path: s
 
 
 async def is_waypoint(metadata: IMetadataStore, principal: Principal, path: str) -> bool:
-    """Return whether a directory is the root or leads to an entry point."""
+    """Return whether a directory is the root, or leads to an entry point or to a key's path that can be created."""
     if path == paths.ROOT:
         return True
+    if path in paths.ancestors(principal.scope):
+        access = await access_to(metadata, principal, principal.scope)
+        if (
+            access.inode.path != principal.scope
+            and access.inode.is_directory
+            and access.may_create(principal.scope)
+        ):
+            return True
     async with aclosing(entry_points(metadata, principal, path)) as found:
         return await anext(found, None) is not None
 
 
 async def entry_points(metadata: IMetadataStore, principal: Principal, below: str) -> AsyncGenerator[Access, None]:
     """Yield the access to the key's path and to each directory with a grant, if readable and within ``below``."""
-    candidates = set() if principal.scope == paths.ROOT else {principal.scope}
+    async with aclosing(_candidates(metadata, principal)) as candidates:
+        async for path in candidates:
+            if paths.is_within(path, below):
+                access = await access_to(metadata, principal, path)
+                if access.level_at(path):
+                    yield access
+
+
+async def _candidates(metadata: IMetadataStore, principal: Principal) -> AsyncGenerator[str, None]:
+    if principal.scope != paths.ROOT:
+        yield principal.scope
     for subject in subjects_of(principal):
         async for record in SHARED.read_all(metadata, subject + SEPARATOR):
             directory = await metadata.get_by_id(record.name.rpartition(SEPARATOR)[2])
             if directory is not None and paths.is_addressable(directory.path):
-                candidates.add(directory.path)
-    for path in sorted(candidates):
-        if paths.is_within(path, below) and (access := await access_to(metadata, principal, path)).level_at(path):
-            yield access
+                yield directory.path
 
 
 async def waypoints(metadata: IMetadataStore, principal: Principal, below: str) -> dict[str, Inode]:

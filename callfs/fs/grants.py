@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from callfs import paths
-from callfs.errors import BadRequest
+from callfs.errors import BadRequest, PermissionDenied
 from callfs.fs.access import access_to, checked, entry_points
 from callfs.fs.context import FileContext
 from callfs.grants import GROUP, USER, check_subject, settings_of, subjects_of
@@ -95,7 +95,7 @@ class Grants:
                 await self._check_exists(subject)
         changed = await change_grants(self._context, principal, path, grants)
         ancestors = access.whole_chain[: paths.depth(path)]
-        return await self._explain(principal, (*ancestors, changed))
+        return await self._explain(principal, principal, (*ancestors, changed))
 
     async def _check_exists(self, subject: str) -> None:
         users, name = self._context.users, subject.partition(":")[2]
@@ -116,20 +116,30 @@ class Grants:
         """
         access = await access_to(self._context.metadata, principal, path)
         checked(access, path, Level.READ if user in (None, principal.user) else Level.MANAGE)
-        if user is None or user == principal.user:
-            return await self._explain(principal, access.whole_chain)
-        other = await self._context.users.resolve(user)
-        if other is None:
-            raise BadRequest(f"there is no user {user[:80]!r}, or the user is disabled")
-        return await self._explain(other, access.whole_chain)
+        return await self._explain(principal, await self._principal_of(principal, user), access.whole_chain)
 
-    async def _explain(self, principal: Principal, chain: Sequence[Inode]) -> Explanation:
+    async def _principal_of(self, caller: Principal, user: str | None) -> Principal:
+        found = caller if user is None or user == caller.user else await self._context.users.resolve(user)
+        if found is None:
+            raise BadRequest(f"there is no user {str(user)[:80]!r}, or the user is disabled")
+        return found
+
+    async def _explain(self, caller: Principal, principal: Principal, chain: Sequence[Inode]) -> Explanation:
         inode, closed = chain[-1], [each for each in chain if not each.mode & OTHERS_MAY_READ]
         owner = await self._context.users.resolve(inode.owner)
         grants = [
             Grant(subject, level, directory.path, _blocker(subject, directory, closed))
             for directory in chain
             for subject, level in settings_of(directory).grants.items()
+        ]
+        # Other subjects' grants on a directory that the caller cannot read are shown only if they reach the path.
+        own = subjects_of(caller)
+        grants = [
+            each
+            for each in grants
+            if each.blocked_by is None
+            or each.subject in own
+            or Access.along(caller, chain[: paths.depth(each.directory) + 1]).level_at(each.directory)
         ]
         access = Access.along(principal, chain)
         return Explanation(
@@ -143,9 +153,17 @@ class Grants:
             closed=closed,
         )
 
-    async def shared_with(self, principal: Principal) -> list[Access]:
-        """Return the access to each directory that has a grant for the principal, and to their key's path."""
-        return [access async for access in entry_points(self._context.metadata, principal, paths.ROOT)]
+    async def shared_with(self, caller: Principal, user: str | None = None) -> list[Access]:
+        """
+        Return the access to each directory that has a grant for a user, and to their key's path, ordered by path.
+
+        :param user: another user than the caller, who must then be an administrator.
+        """
+        if user not in (None, caller.user) and not caller.is_admin:
+            raise PermissionDenied("only administrators may list what is shared with another user")
+        found = entry_points(self._context.metadata, await self._principal_of(caller, user), paths.ROOT)
+        by_path = {access.inode.path: access async for access in found}
+        return [by_path[path] for path in sorted(by_path)]
 
 
 def _by_ownership(principal: Principal, chain: Sequence[Inode]) -> Level:

@@ -52,16 +52,17 @@ class Replacements:
             return await put_file(self._context, principal, path, upload)
         mode = backup.mode if upload.mode is None else restricted(upload.mode, backup)
         written = await put_file(self._context, principal, path, replace(upload, mode=mode, succeeds=backup.id))
-        if written.inode.owner == backup.owner or not principal.is_admin:
+        if written.inode.owner == backup.owner or not owns(principal, backup.owner):
             return written
         # An administrator saved another user's file. A write cannot set the owner.
         unchanged = Preconditions(
             if_match=(written.inode.etag or "",), lock_tokens=upload.preconditions.lock_tokens
         )
         changes = AttributeChanges(owner=backup.owner)
-        return replace(
-            written, inode=await namespace.set_attributes(self._context, principal, path, changes, unchanged)
+        request = MoveRequest(
+            source=path, destination=path, attributes=changes, preconditions=unchanged, succeeds=backup.id
         )
+        return replace(written, inode=await namespace.move(self._context, principal, request))
 
     async def move(self, principal: Principal, request: Replacement) -> None:
         """Move a file or directory. A private entry is never replaced by something that others can read."""
@@ -133,7 +134,7 @@ class Replacements:
 
 def inherited(principal: Principal, predecessor: Inode, successor: Inode) -> AttributeChanges:
     """Return the mode and owner that a file takes from its predecessor. A private file stays private."""
-    owner = predecessor.owner if principal.is_admin else None
+    owner = predecessor.owner if principal.is_admin or principal.is_limited_admin else None
     return AttributeChanges(mode=restricted(predecessor.mode, successor), owner=owner)
 
 

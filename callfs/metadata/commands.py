@@ -850,3 +850,9 @@ class WriteRecords(Command[None], frozen=True, kw_only=True, tag="write_records"
 
     def locks(self) -> tuple[str, ...]:
         return (f"records {self.lock}",)
+
+
+class AddRecords(WriteRecords, frozen=True, kw_only=True, tag="add_records"):
+    """Like :class:`WriteRecords`, but refused on a full disk. It serves jobs that add records in bulk."""
+
+    needs_space = True

@@ -132,7 +132,7 @@ def test_security(document: dict[str, Any]) -> None:
     general = document.get("security", [])
     for path, method, operation in operations(document):
         needed = [entry for entry in operation.get("security", general) if entry]
-        is_open = path.startswith(("/health", "/download/"))
+        is_open = path.startswith(("/health", "/download/", "/public/"))
         is_open |= path.startswith(("/v1/login", "/v1/oidc")) and method != "delete"
         assert bool(needed) != is_open, (path, method)
 
@@ -144,6 +144,7 @@ def test_routes_answer(document: dict[str, Any], alice: Client) -> None:
         answer = alice.request(method.upper(), target, None if method in ("get", "head") else b"")
         assert answer.status != 405, (path, method)
         if answer.status == 404 and method != "head":
-            assert answer.code != "NOT_FOUND", (path, method)
+            # An unknown user, group or key has that code too, but its message repeats the name.
+            assert answer.code != "NOT_FOUND" or b"no-such-thing" in answer.body, (path, method)
         if path == "/v1/files/{path}" and method in ("post", "put"):
             alice.delete("/no-such-thing")

@@ -275,3 +275,31 @@ def test_locks_need_write(connect, alice, shared):
     grant(alice, shared, "user:rita", READ)
     assert rita.request("LOCK", f"/dav{file}", b"", {"If": f"({token})"}).status == 403
     assert rita.request("UNLOCK", f"/dav{file}", None, {"Lock-Token": token}).status == 204
+
+
+def test_an_administrators_limited_key_saves_a_file_for_its_owner(connect, alice, carol, shared):
+    key, file = connect("carol", level="write"), alice.stored(f"{shared}/plan.txt")
+    assert alice.patch(file, mode="0600").status == 200
+    draft = key.stored(f"{shared}/draft.tmp", b"second")
+    assert key.request("MOVE", f"/dav{draft}", None, {"Destination": f"/dav{file}"}).status == 204
+    assert alice.content(file) == b"second"
+    assert key.request("MOVE", f"/dav{file}", None, {"Destination": f"/dav{file}~"}).status == 201
+    assert key.request("PUT", f"/dav{file}", b"third").status == 201
+    assert alice.content(file) == b"third"
+
+
+def test_private_content_is_not_copied_over_a_colleagues_file(connect, alice, shared):
+    rita, file = connect("rita"), alice.stored(f"{shared}/plan.txt")
+    grant(alice, shared, "user:rita", MANAGE)
+    source = rita.stored("/home/rita/draft")
+    assert rita.request("COPY", f"/dav{source}", None, {"Destination": f"/dav{file}"}).status == 403
+    assert rita.head(file)["X-CallFS-Mode"] == "0644"
+
+
+def test_webdav_with_a_key_for_a_new_directory_in_another_normalization_form(connect, home):
+    key, url = connect("alice", path=f"{home}/B\u00fcro"), f"/dav{home}/Bu%CC%88ro"
+    assert key.request("MKCOL", url).status == 201
+    assert key.request("PUT", f"{url}/file", b"content").status == 201
+    assert key.request("GET", f"{url}/file").body == b"content"
+    assert key.request("DELETE", f"{url}/file").status == 204
+    assert key.request("MKCOL", f"/dav{home}/other").status == 403

@@ -8,6 +8,7 @@ from callfs.errors import BadRequest, PermissionDenied
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.settings import EngineSettings
 from callfs.locks.local import LocalLocks
+from callfs.metadata.commands import BeginImport, ImportRecords
 from callfs.metadata.decisions.tree.grants import SHARED, SetAccess
 from callfs.model import Level, Principal
 from callfs.telemetry.metrics import Metrics
@@ -34,6 +35,19 @@ class GrantContract(StoreTests):
         await self.apply(self.make.move("/kept", "/replaced", overwrite=True))
         assert await self.indexed() == [["group:team", kept.id]]
         assert await self.store.verify() == []
+
+    async def test_an_import_rebuilds_the_index(self):
+        """The export omits a removed tree that has not been purged yet, so it must omit that tree's grants too."""
+        for path in ("/", "/kept", "/tree/inner"):
+            await self.apply(self.make.make_directory(path))
+            await self.apply(self.grant(path, {"user:bob": Level.READ}))
+        await self.apply(self.make.remove("/tree", recursive=True))
+        records, target = [], await self.open_store()
+        await self.store.export(records.extend)
+        await target.apply(BeginImport(at=0, import_id="import"))
+        await target.apply(ImportRecords(at=0, import_id="import", records=tuple(records)))
+        ids = [record.name.split("\x01")[1] async for record in SHARED.read_all(target)]
+        assert ids == [(await self.existing(path)).id for path in ("/", "/kept")]
 
     async def test_a_directory_has_a_limited_number_of_grants(self):
         await self.apply(self.grant("/", {f"user:{number}": Level.READ for number in range(32)}))

@@ -353,7 +353,10 @@ class Run:
                 if within(path, who.scope) and path not in model.listed(replace(who, scope="/")):
                     assert isinstance(inode, FileNotFound), "a hidden entry must look like a missing one"
                 continue
-            assert model.level(who, path) or children or path == "/", (who, path)
+            is_awaited = (
+                who.scope not in model.entries and within(who.scope, path) and model.may_create(who, who.scope)
+            )
+            assert model.level(who, path) or children or path == "/" or is_awaited, (who, path)
             if inode.is_directory:
                 assert await self.listing(who, path, recursive=False) == children, (who, path)
             else:

@@ -1,6 +1,7 @@
 """The usage job and its lease, and what reads report while it is behind."""
 
 from callfs.errors import NotFound, PermissionDenied
+from callfs.fs.types import Replacement
 from callfs.fs.usage import job, ledger, pages, reader
 from callfs.fs.usage.job import INTERVAL_SECONDS, UsageJob
 from callfs.fs.usage.reader import Accuracy
@@ -8,7 +9,7 @@ from callfs.fs.usage.records import DIRECTORIES, STATE_NAME, STATES, DirectoryUs
 from callfs.metadata.commands import AttributeChanges, BeginImport, FinishImport, ImportRecords, WriteRecords
 from callfs.metadata.export.format import InodeRecord, TableRecord
 from callfs.metadata.quotas import Totals
-from callfs.model import Principal
+from callfs.model import NO_PRECONDITIONS, Principal
 from callfs.telemetry.metrics import Metrics
 from tests.support.engine import ADMIN, ALICE, BOB, EngineCase
 
@@ -130,6 +131,30 @@ class TestUsage(EngineCase):
         assert await self.charged("alice") == Totals(1, 5)
         await self.filesystem.set_attributes(ADMIN, "/f", AttributeChanges(owner="bob"))
         assert (await self.charged("bob"), await self.charged("root")) == (Totals(1, 5), Totals(0, 0))
+
+    async def test_an_administrators_save_is_not_charged_to_the_owner(self):
+        file = (await self.put("/f", b"123")).inode
+        draft = (await self.put("/f.tmp", b"12345", principal=ADMIN)).inode
+        await self.filesystem.replacements.move(
+            ADMIN, Replacement(draft, "/f", file, NO_PRECONDITIONS, NO_PRECONDITIONS)
+        )
+        assert (await self.store.get("/f")).owner == "alice"
+        assert (await self.charged("alice"), await self.charged("root")) == (Totals(0, 0), Totals(1, 5))
+
+    async def test_every_step_changes_the_state(self):
+        """Readers and other nodes detect a step only by the state, also while the feed is quiet."""
+        self.patch(job, "MAX_CHANGES", 8)
+        for number in range(20):
+            await self.put(f"/tree/{number}/f")
+        states, commands = [None], self.count_commands()
+        for has_removed in (False, True):
+            if has_removed:
+                await self.filesystem.remove(ALICE, "/tree", recursive=True)
+            while not await job.take_step(self.store, self.now(), states[-1]):
+                states.append(await STATES.read(self.store, STATE_NAME))
+                assert states[-1] != states[-2]
+            states.append(await STATES.read(self.store, STATE_NAME))
+        assert (commands[0].needs_space, commands[-1].needs_space) == (True, False), "only a recount needs space"
 
     async def test_usage_requires_read(self):
         await self.put("/shared/private/f")

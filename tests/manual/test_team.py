@@ -23,8 +23,10 @@ def test_set_up_a_team(new_machine):
     machine.run(block("raft", "node 2 cluster join"))
     configuration = machine.read("trio.yaml")
     machine.use_key(yaml.safe_load(configuration)["auth"]["api_key_users"]["admin"])
-    for text in ("callfs login", "user add $name", "callfs mkdir", "key create"):
-        machine.run(block("team", text))
+    machine.run(block("team", "callfs login"))
+    machine.run(block("team", "user add $name"))
+    machine.run(block("team", "callfs mkdir"))
+    machine.run(block("team", "key create"))
     assert machine.run(block("team", "callfs access")) == shown("team", "WHO")
 
     machine.run("BASE=http://127.0.0.3:8443")

@@ -11,7 +11,7 @@ from callfs.cli.files.common import json_option, print_json, printable
 from callfs.cli.files.failures import STATUS_HELP, UsageFailure, report_failures
 from callfs.cli.files.remote_paths import Servers, parse
 from callfs.cli.output import table
-from callfs.client import Access, Client, Grant
+from callfs.client import Access, Grant, SharedDirectory
 
 _LEVELS = ("read", "append", "write", "manage")
 _ANYONE = "anyone"
@@ -82,7 +82,7 @@ def _inherited(found: Access, subject: str) -> list[Grant]:
 
 @click.command(epilog=STATUS_HELP)
 @click.argument("path", required=False, metavar="[[NAME:]PATH]")
-@click.option("--user", metavar="NAME", help="Explain this user's level instead of your own. Requires manage.")
+@click.option("--user", metavar="NAME", help="Report on this user. You must manage PATH, or be an administrator.")
 @json_option
 def access(path: str | None, user: str | None, as_json: bool) -> None:
     """Show who can do what with a file or directory, and why. Without PATH, list what is shared with you."""
@@ -90,17 +90,14 @@ def access(path: str | None, user: str | None, as_json: bool) -> None:
         remote = parse(path or "/")
         client = Servers().client(remote)
         if path is None:
-            if user is not None:
-                raise UsageFailure("--user needs a PATH")
-            _print_shared(client, as_json)
+            _print_shared(client.shared(user=user), as_json)
         elif as_json:
             print_json(**asdict(client.access(remote.path, user=user)))
         else:
             _print_access(client.access(remote.path, user=user))
 
 
-def _print_shared(client: Client, as_json: bool) -> None:
-    shared = client.shared()
+def _print_shared(shared: list[SharedDirectory], as_json: bool) -> None:
     if as_json:
         for each in shared:
             print_json(**asdict(each))

@@ -20,7 +20,7 @@ from callfs.metadata.commands import AttributeChanges
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.metadata.decisions.tree.properties import property_names
 from callfs.model import DIRECTORY_MODE, Inode, Preconditions, Principal
-from callfs.permissions import OTHERS_MAY_READ
+from callfs.permissions import OTHERS_MAY_READ, owns
 
 
 async def mode_of_copy(context: FileContext, source: Inode, path: str) -> int:
@@ -62,6 +62,8 @@ class Copy:
         source, of_target = self._request.source, self._request.of_destination
         of_target = replace(of_target, if_match=of_target.if_match or ("*",))
         if target.mode & OTHERS_MAY_READ and not mode & OTHERS_MAY_READ:
+            if not owns(self._principal, target.owner):
+                raise PermissionDenied(f"{target.path} belongs to another user, so it can't get private content")
             await self._set(target.path, AttributeChanges(mode=target.mode & OWNER_BITS), of_target.if_match)
         written = await copy_file(
             self._context, self._principal, source.path, target.path, of_target, None, None, True

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 
+from msgspec.structs import replace
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
@@ -17,7 +18,7 @@ from callfs.errors import Conflict, CursorExpired, InsufficientStorage, Metadata
 from callfs.fs.changes.entries import Cursor, read_after
 from callfs.fs.usage.ledger import Ledger, RecountNeeded
 from callfs.fs.usage.records import STATE_NAME, STATES, UsageState
-from callfs.metadata.commands import MAX_RECORD_WRITES, WriteRecords
+from callfs.metadata.commands import MAX_RECORD_WRITES, AddRecords, WriteRecords
 from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.records import Stored
@@ -58,11 +59,15 @@ async def take_step(
             break
         except RecountNeeded as needed:
             ledger, reason = None, str(needed)
-    state = ledger.state(holder or (stored.value.holder if stored else ""))
+    writes = ledger.records.writes()
+    step = (stored.value.step if stored else 0) + bool(writes)
+    state = replace(ledger.state(holder or (stored.value.holder if stored else "")), step=step)
     progress = STATES.create(STATE_NAME, state) if stored is None else stored.replace(state)
-    if (writes := ledger.records.writes()) or progress.new != progress.old:
+    if progress.new != progress.old:
+        # A recount adds records for every directory, and must not use up the space that is reserved for deleting.
+        command = AddRecords if ledger.is_recounting else WriteRecords
         try:
-            await metadata.apply(WriteRecords(at=at, lock=STATE_NAME, writes=(*writes, progress)))
+            await metadata.apply(command(at=at, lock=STATE_NAME, writes=(*writes, progress)))
         except Conflict:
             if reason or stored is None or await STATES.read(metadata, STATE_NAME) != stored:
                 raise

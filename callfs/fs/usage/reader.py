@@ -2,7 +2,8 @@
 Reads usage totals that include every acknowledged change.
 
 The stored totals lag by a few seconds. A process therefore applies the rest of the feed to a ledger of its own,
-which it keeps until the job stores newer totals. Reading writes nothing, so it also works on a full disk.
+which it keeps until the job stores newer totals. A read writes only to help finish a recount that has just
+begun, and works on a full disk.
 """
 
 from __future__ import annotations

@@ -51,6 +51,7 @@ class UsageState(msgspec.Struct, frozen=True, omit_defaults=True):
     :param has_removed: whether the group of removed trees may have members.
     :param carries: the amounts that have yet to be added to a directory and its ancestors, by the directory's ID.
         A tree can have more ancestors than one command can write.
+    :param step: a count of the commands, so that the state changes whenever any of the records does.
     """
 
     cursor: str
@@ -58,6 +59,7 @@ class UsageState(msgspec.Struct, frozen=True, omit_defaults=True):
     recount_started_at: int | None = None
     has_removed: bool = False
     carries: dict[str, Totals] = {}
+    step: int = 0
 
 
 STATES = RecordKind("job", UsageState)

@@ -12,6 +12,7 @@ from collections.abc import Iterator
 
 from callfs import paths
 from callfs.errors import BadRequest, Conflict
+from callfs.grants import settings_of
 from callfs.metadata.commands import BeginImport, FinishImport, ImportRecords
 from callfs.metadata.decisions.activate import conversion_effects
 from callfs.metadata.decisions.effects import (
@@ -30,6 +31,7 @@ from callfs.metadata.decisions.effects import (
 )
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.tree import changes
+from callfs.metadata.decisions.tree.grants import SHARED, index
 from callfs.metadata.export.format import (
     MAX_BATCH_RECORDS,
     CondemnedRecord,
@@ -54,7 +56,7 @@ def begin_import(command: BeginImport, facts: Facts) -> Decision:
         raise Conflict("an import into this store was started but not finished")
     if active_import is None and (not facts.is_empty() or any(facts.records(*each, 1) for each in EXPORTED_RANGES)):
         raise Conflict("the store isn't empty; an import needs a store that has never been used")
-    ranges = (*EXPORTED_RANGES, prefix_range(INDEX_PREFIX))
+    ranges = (*EXPORTED_RANGES, prefix_range(INDEX_PREFIX), prefix_range(SHARED.prefix))
     return Decision(None, (MarkImport(command.import_id), *(DropRecords(*each) for each in ranges)))
 
 
@@ -84,6 +86,7 @@ def _effects(record: Record) -> Iterator[Effect]:
         case InodeRecord():
             inode = record.inode
             yield ReplaceRoot(inode) if inode.id == ROOT_INODE_ID else AddInode(inode, record.content)
+            yield from (index(inode, subject) for subject in settings_of(inode).grants)
         case LinkRecord():
             link = record.link
             yield AddLink(link)

@@ -13,6 +13,7 @@ from typing import Any
 
 from callfs.metadata.commands import (
     Activate,
+    AddRecords,
     BeginImport,
     ClaimLink,
     ClearImport,
@@ -94,6 +95,7 @@ _UNINDEXED: Mapping[type[Command[Any]], Callable[[Any, Facts], Decision]] = Mapp
         FinishImport: finish_import,
         Activate: activate,
         WriteRecords: write_records,
+        AddRecords: write_records,
         SetDirectory: set_directory,
         SetAccess: set_access,
         UpdateGoal: update_goal,

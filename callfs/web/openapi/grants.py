@@ -84,6 +84,7 @@ GRANT_OPERATIONS: dict[tuple[str, str], Operation] = {
         tag="directories",
         summary="List the directories that have a grant for you",
         results={"200": ("The directories, ordered by path.", json_content(_SHARED))},
+        errors=("400", "403"),
     ),
     (_PUBLIC, "GET"): Operation(
         id="readPublic",

@@ -20,7 +20,8 @@ from callfs.web.routing import route
 _MAX_BODY_BYTES = 32 * 1024
 _MAX_SUBJECTS = 2 * MAX_GRANTS_PER_DIRECTORY
 _NO_STORE = {"Cache-Control": "no-store"}
-_USER = Parameter("user", "Report this user's level instead of your own. It requires manage.")
+_USER = Parameter("user", "Report this user's level instead of your own. It requires manage.", is_reserved=False)
+_SHARED_WITH = Parameter("user", "List another user's directories. For administrators only.", is_reserved=False)
 
 
 class _Change(msgspec.Struct, frozen=True):
@@ -50,12 +51,12 @@ class GrantResource:
         levels = {subject: Level.NONE if name is None else parse_level(name) for subject, name in given.items()}
         return json_response(request, _describe(await self._grants.change(request.principal, request.path, levels)))
 
-    @route(router, "/v1/shared", methods=("GET",))
+    @route(router, "/v1/shared", methods=("GET",), parameters=(_SHARED_WITH,))
     async def shared(self, request: Request) -> Response:
         """Return the directories that are shared with the caller."""
         items = [
             {"path": access.inode.path, "owner": access.inode.owner, "level": access.level.label}
-            for access in await self._grants.shared_with(request.principal)
+            for access in await self._grants.shared_with(request.principal, request.query("user"))
         ]
         return json_response(request, {"items": items}, headers=_NO_STORE)
 

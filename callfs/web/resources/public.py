@@ -10,7 +10,7 @@ from klein import Klein
 from msgspec.structs import replace
 
 from callfs import paths
-from callfs.errors import FileNotFound, NotADirectory, NotAFile, NotFound, PermissionDenied
+from callfs.errors import FileNotFound, NotADirectory, NotAFile, PermissionDenied
 from callfs.fs.filesystem import Filesystem
 from callfs.grants import ANYONE, settings_of
 from callfs.model import Inode, Level, Principal
@@ -58,7 +58,7 @@ class PublicResource:
                 return await self._list(request, access.chain)
             return await self._file(request, access.inode)
         except (FileNotFound, PermissionDenied, NotADirectory, NotAFile):
-            raise NotFound(f"{request.path} does not exist or is not public") from None
+            raise FileNotFound(f"{request.path} does not exist or is not public") from None
 
     async def _file(self, request: Request, inode: Inode) -> Response:
         as_attachment = parse_boolean("download", request.query("download"))

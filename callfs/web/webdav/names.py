@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import unicodedata
 from collections.abc import Awaitable, Callable, Iterator
-from functools import partial
 
 from callfs import paths
 from callfs.errors import FileNotFound, PermissionDenied
@@ -36,7 +35,11 @@ async def find(filesystem: Filesystem, principal: Principal, path: str, for_remo
 
     :param for_removal: whether the entry is to be moved, replaced or deleted, which may not need read permission.
     """
-    stat = partial(filesystem.stat_for_removal if for_removal else filesystem.stat, principal)
+    look_up = filesystem.stat_for_removal if for_removal else filesystem.stat
+
+    def stat(variant: str) -> Awaitable[Inode]:
+        return look_up(principal, _spelled_as(principal.scope, variant))
+
     inode = await _stat(stat, path)
     if inode is not None or path.isascii():
         return inode
@@ -56,6 +59,18 @@ async def find(filesystem: Filesystem, principal: Principal, path: str, for_remo
             return None
         resolved = inode.path
     return inode
+
+
+def _spelled_as(scope: str, path: str) -> str:
+    """Return a path whose leading names are spelled as in a key's path, which covers only its own spelling."""
+    if scope.isascii():
+        return path
+    names = path.split("/")
+    for position, (name, allowed) in enumerate(zip(names, scope.split("/"), strict=False)):
+        if allowed not in normalization_variants(name):
+            break
+        names[position] = allowed
+    return "/".join(names)
 
 
 async def _find_child(stat: _Stat, directory: str, name: str) -> Inode | None:

@@ -20,6 +20,7 @@ from callfs.errors import (
     FileNotFound,
     MethodNotAllowed,
     NotAFile,
+    PermissionDenied,
     UnsupportedMediaType,
 )
 from callfs.fs.filesystem import Filesystem, Replacement, Upload
@@ -85,7 +86,7 @@ class WebdavResource:
         request = replace(request, headers=conditional.with_quoted_tags(request.headers), directory_expected=False)
         try:
             return await self._files.read(request)
-        except FileNotFound:
+        except (FileNotFound, PermissionDenied):
             if request.path.isascii():
                 raise
         inode = await self._resolver.require(request)

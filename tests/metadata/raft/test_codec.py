@@ -46,7 +46,7 @@ from callfs.model import (
 )
 from tests.support.commands import Commands
 
-WIRE_FORMAT = "728d3095b646c357a8ebfda741522a14802e25b29d51c86f5a66c9e5b21a5e7b"
+WIRE_FORMAT = "37d9122e8e5c8130c2f55d7b4e3aed32879bef4c8413b45c1973de858be59ee8"
 """
 Of all kinds and their fields. When it changes, commands in the logs of older nodes mean something else, or can't be
 read. A new command declares ``since``. A new field is omitted while it is unused, and is otherwise reported by

@@ -45,6 +45,15 @@ class TestGrants(GrantCase):
         shared = (await self.send("GET", "/v1/shared", principal=RITA)).json()["items"]
         assert [(each["path"], each["level"]) for each in shared] == [("/a", "write"), ("/a/b/c", "read")]
 
+    async def test_grants_that_do_not_concern_the_caller_are_hidden(self):
+        await self.put("/a/b/file")
+        await self.grant("/a", "user:bob", "read")
+        await self.chmod("/a/b", "0700")
+        await self.grant("/a/b", TEAM, "read")
+        assert b"user:bob" not in (await self.send("GET", "/v1/grants/a/b", principal=RITA)).body
+        assert (await self.send("GET", "/v1/shared?user=bob", principal=RITA)).status == 403
+        assert (await self.send("GET", "/v1/shared?user=bob", principal=ADMIN)).json()["items"][0]["path"] == "/a"
+
     async def test_bad_requests_change_nothing(self):
         await self.put("/a/file")
         for path, subject, level, status, text in (
@@ -79,6 +88,7 @@ class TestGrants(GrantCase):
         writes = tuple(SHARED.create(f"user:bob\x01{number:032}", True) for number in range(1000))
         await self.store.apply(WriteRecords(at=0, lock="test", writes=writes))
         assert b"already has grants on 1000" in (await self.grant("/a", "user:bob", "read")).body
+        assert (await self.grant("/a", "user:bob", "read", ADMIN)).status == 200
 
 
 class TestFeed(GrantCase):

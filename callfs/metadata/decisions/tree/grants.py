@@ -76,13 +76,14 @@ def set_access(command: SetAccess, facts: Facts) -> Decision:
     new = _changed(command, old, access)
     if new == old:
         return Decision(directory)
-    index: list[Effect] = list(unindex(directory, sorted(old.grants.keys() - new.grants.keys())))
+    effects: list[Effect] = list(unindex(directory, sorted(old.grants.keys() - new.grants.keys())))
     for subject in sorted(new.grants.keys() - old.grants.keys()):
-        if len(SHARED.scan(facts, subject + SEPARATOR, MAX_GRANTS_PER_SUBJECT)) == MAX_GRANTS_PER_SUBJECT:
+        # Administrators are exempt, so that no user can keep them from sharing by using up a subject's limit.
+        if not command.principal.is_admin and _is_at_limit(subject, facts):
             raise BadRequest(
                 f"{subject} already has grants on {MAX_GRANTS_PER_SUBJECT} directories; share a parent instead"
             )
-        index.append(SHARED.create(subject + SEPARATOR + directory.id, True))
+        effects.append(index(directory, subject))
     changed = system_attributes.with_attribute(directory, ACCESS_ATTRIBUTE, encode_settings(new))
     changed = replace(changed, ctime=command.at, generation=directory.generation + 1)
     appends = changes.record(
@@ -93,7 +94,7 @@ def set_access(command: SetAccess, facts: Facts) -> Decision:
         (directory, ancestors),
         (changed, ancestors),
     )
-    return Decision(changed, (ChangeInode(changed), *index, *appends))
+    return Decision(changed, (ChangeInode(changed), *effects, *appends))
 
 
 def _changed(command: SetAccess, old: DirectoryAccess, access: Access) -> DirectoryAccess:
@@ -115,6 +116,15 @@ def _changed(command: SetAccess, old: DirectoryAccess, access: Access) -> Direct
     return DirectoryAccess(
         grants, others_may_create if command.others_may_create is None else command.others_may_create
     )
+
+
+def _is_at_limit(subject: str, facts: Facts) -> bool:
+    return len(SHARED.scan(facts, subject + SEPARATOR, MAX_GRANTS_PER_SUBJECT)) == MAX_GRANTS_PER_SUBJECT
+
+
+def index(directory: Inode, subject: str) -> Effect:
+    """Return the effect that adds a grant to the index."""
+    return SHARED.create(subject + SEPARATOR + directory.id, True)
 
 
 def unindex(directory: Inode, subjects: Iterable[str]) -> Iterable[Effect]:

@@ -86,8 +86,8 @@ def charged_after_move(command: Move, old: Inode, moved: Inode) -> Inode:
     """Return a moved inode, charged to its new owner if an administrator gave it one, and otherwise as before."""
     if moved.owner == old.owner or moved.is_directory:
         return moved
-    principal = command.principal
-    is_handover = principal.is_admin or principal.is_limited_admin
+    # A successor only inherits the owner of the file that it replaces.
+    is_handover = command.principal.is_admin and command.succeeds is None
     return charged_to(moved, moved.owner if is_handover else writer_of(old) or old.owner)
 
 

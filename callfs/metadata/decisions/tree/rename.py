@@ -70,7 +70,7 @@ def move(command: Move, facts: Facts) -> Decision:
     if command.attributes.any():
         check_may_write(access)
     inode, ancestors = access.inode, access.chain[:-1]
-    _check_attributes(command, access)
+    _check_attributes(command, access, facts)
     if command.destination == command.source:
         check_preconditions(inode, command.preconditions)
         _check_locks(command, (*ancestors, inode), facts, command.source, renames=False)
@@ -111,9 +111,18 @@ def _check_request(command: Move) -> None:
         raise BadRequest("nothing to change: the destination is the same as the source")
 
 
-def _check_attributes(command: Move, access: Access) -> None:
+def _inherits_owner(command: Move, facts: Facts) -> bool:
+    """Return whether an administrator's limited key only gives a saved file the owner of its predecessor."""
+    if command.succeeds is None or not command.principal.is_limited_admin:
+        return False
+    predecessor = facts.inode(command.succeeds)
+    return predecessor is not None and predecessor.owner == command.attributes.owner
+
+
+def _check_attributes(command: Move, access: Access, facts: Facts) -> None:
     inode = access.inode
-    if command.attributes.owner is not None and not may_change_owner(command.principal):
+    may_set_owner = may_change_owner(command.principal) or _inherits_owner(command, facts)
+    if command.attributes.owner is not None and not may_set_owner:
         raise PermissionDenied("only administrators may change the owner")
     if command.attributes.mode not in (None, inode.mode) and not access.may_change_mode():
         raise PermissionDenied(f"only the owner of {inode.path}, or a user who manages it, may change its mode")
