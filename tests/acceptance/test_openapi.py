@@ -138,13 +138,13 @@ def test_security(document: dict[str, Any]) -> None:
 
 
 def test_routes_answer(document: dict[str, Any], alice: Client) -> None:
-    """Every described method of every described path is one the daemon knows: none is 404 NOT_FOUND or 405."""
+    """Every described method of every described path is one that the daemon knows."""
+    unknown_route = alice.request("GET", "/v1/no-such-route").body
     for path, method, _ in operations(document):
         target = re.sub(r"\{\w+\}", "no-such-thing", path)
         answer = alice.request(method.upper(), target, None if method in ("get", "head") else b"")
         assert answer.status != 405, (path, method)
         if answer.status == 404 and method != "head":
-            # An unknown user, group or key has that code too, but its message repeats the name.
-            assert answer.code != "NOT_FOUND" or b"no-such-thing" in answer.body, (path, method)
+            assert answer.body != unknown_route, (path, method)
         if path == "/v1/files/{path}" and method in ("post", "put"):
             alice.delete("/no-such-thing")
