@@ -70,6 +70,7 @@ NOT_FAST = (
 """Exceptions to :data:`FAST`: tests that are slow, or that need a server or a mount."""
 
 FULL_ONLY = (
+    "manual/test_sign_in.py",
     "acceptance/test_bucket_outages.py::TestStart::*[1]",
     "acceptance/test_cluster_outages.py::test_outage[postgres-killed]",
     "acceptance/test_cluster_outages.py::test_outage[redis-paused]",
