@@ -153,7 +153,11 @@ class AccountMethods(ABC):
         return _parse(Account, self._json(request))
 
     def rotate_user(self, name: str, *, now: bool = False) -> Key:
-        """Give a user's first key a new secret. The previous secret remains valid, unless ``now`` is true."""
+        """
+        Give a user's first key a new secret.
+
+        :param now: whether to revoke the previous secrets, remove the user's password and end their sessions.
+        """
         return _parse(Key, self._json(_send("POST", _target("users", name) + "/rotate", now=now)))
 
     def remove_user(self, name: str) -> None:

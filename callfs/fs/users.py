@@ -65,7 +65,6 @@ class Users:
         seconds: Callable[[], float] = time.monotonic,
     ) -> None:
         self._configured = {principal.user: principal for principal in principals}
-        self._once_configured = set(self._configured)
         self._metadata = metadata
         self._now = now
         self._seconds = seconds
@@ -89,7 +88,6 @@ class Users:
     def replace(self, principals: Iterable[Principal]) -> set[str]:
         """Replace the users in the configuration after a reload, and return the IDs of those that were removed."""
         before, self._configured = self._configured, {principal.user: principal for principal in principals}
-        self._once_configured.update(self._configured)
         self._clear()
         return before.keys() - self._configured.keys()
 
@@ -178,11 +176,12 @@ class Users:
         """
         Return a principal with the permissions that it has now, at the end of a long request.
 
-        A principal without a stored key is returned unchanged unless its user is or was in the configuration.
+        A principal without a stored key is returned unchanged unless its user is in the configuration. The
+        secret is not checked here, but by the front end that receives the body.
 
         :raises AuthenticationFailed: the key or its user is no longer valid.
         """
-        if principal.key_id is None and principal.user not in self._once_configured:
+        if principal.key_id is None and principal.user not in self._configured:
             return principal
         current = await self.resolve(principal.user, principal.key_id)
         if current is None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from typing import Any, Protocol
 
 import msgspec
@@ -12,13 +12,26 @@ from callfs.backends.interfaces import IBlobReader
 from callfs.model import ByteRange, Principal
 
 
+class Sender(msgspec.Struct, frozen=True):
+    """
+    The authenticated sender of a request.
+
+    :param principal: the result of authenticating the request's head.
+    :param authenticate: verifies the same credentials again, and raises if they are no longer valid.
+    """
+
+    principal: Principal
+    authenticate: Callable[[], Awaitable[Principal]]
+
+
 class Body(Protocol):
     """
     A streaming request body with back-pressure. The socket is read only while the route iterates.
 
     The first iteration step responds to ``Expect: 100-continue``. Iteration ends when the body is complete. It
     raises :class:`callfs.errors.BadRequest` if the client sends less than it declared, sends malformed data or
-    disconnects, and :class:`callfs.errors.RequestTimeout` if the client stalls for too long.
+    disconnects, and :class:`callfs.errors.RequestTimeout` if the client stalls for too long. It raises
+    :class:`callfs.errors.AuthenticationFailed` if the credentials were revoked while the body was arriving.
     """
 
     declared_length: int | None
@@ -36,6 +49,7 @@ class Body(Protocol):
 
         :raises callfs.errors.PayloadTooLarge: the body exceeds ``max_bytes``. If the declared length does, this is
             raised before anything is read.
+        :raises callfs.errors.Conflict: the sender's permissions changed while the body was arriving.
         """
 
 

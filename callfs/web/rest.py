@@ -7,6 +7,7 @@ Protocols that differ from it in only a few respects subclass it.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Mapping
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -19,7 +20,7 @@ from callfs.web.errors import error_response
 from callfs.web.http.access_log import NO_INTERNAL_ROUTE
 from callfs.web.http.front_end import FrontEnd, Incoming, Upgraded
 from callfs.web.http.request_head import RequestHead
-from callfs.web.messages import Response
+from callfs.web.messages import Response, Sender
 from callfs.web.query import MUTATING_METHODS
 from callfs.web.routing import PATH, Access
 
@@ -132,6 +133,8 @@ class RestFrontEnd(FrontEnd):
                 pass  # raised again after authentication
         principal = ANONYMOUS if is_public else await self.authenticate(incoming, entry.access)
         incoming.user = principal.user
+        if not (incoming.body.complete or is_public):
+            incoming.body.sender = Sender(principal, partial(self.authenticate, incoming, entry.access))
         request = incoming.request(principal, route.target())
         if request.parameters:
             site.application.check_parameters(entry, head.method, request.parameters)

@@ -99,6 +99,8 @@ def test_commands_on_the_node(start_daemon, using):
     assert using(node, added.stdout.strip()).get("/").status == 401
     node.terminate()
     assert "because no daemon is running" in local("user add erin").stderr
+    assert "sessions of erin remain valid" in local("user rotate --now erin").stderr
+    assert "before you add the name erin again" in local("user remove erin").stderr
     assert "start it first" in local("user add fred --restricted", status=6).stderr
 
 
@@ -145,6 +147,81 @@ def test_only_an_administrators_unlimited_key_administers(node, admin, using):
                 action()
     with Client(node.origin, node.keys["alice"]) as client, pytest.raises(NotFound):
         client.revoke_key(limited[0].id)
+
+
+def begin(client, method, target, body, headers=None):
+    """Send a request's head, and return a function that sends the body that the server is then waiting for."""
+    wire = client.connect()
+    length = {"Content-Length": str(len(body)), "Expect": "100-continue"}
+    wire.send_request(method, target, {**client.authorization(), **length, **(headers or {})})
+    assert wire.read_head().status == 100
+
+    def finish():
+        with wire:
+            wire.send(body)
+            return wire.read_answer().status
+
+    return finish
+
+
+def test_a_secret_is_checked_again_after_a_slow_body(node, admin, using):
+    key = admin.add_user("slow", admin=True).key
+    client = using(node, key)
+    basic = {"Authorization": "Basic " + b64encode(f"slow:{key}".encode()).decode()}
+    part = {"Tus-Resumable": "1.0.0", "Upload-Offset": "0", "Content-Type": "application/offset+octet-stream"}
+    survivor = begin(client, "PUT", "/v1/files/slow/kept", b"x")
+    pending = [
+        begin(client, "POST", "/v1/keys", b"{}"),
+        begin(client, "POST", "/v1/users", b'{"user": "late", "is_admin": true}'),
+        begin(client, "PUT", "/v1/files/slow/rest", b"x"),
+        begin(using(node, None), "PUT", "/dav/slow-dav", b"x", basic),
+        begin(client, "PATCH", tus.begun(client, 1, path="/slow/tus"), b"x", part),
+    ]
+    with WebSocket(client, websocket_target("/slow/socket", "mode=upload")) as socket:
+        socket.send(b"x")
+        admin.rotate_user("slow")
+        assert survivor() == 201
+        admin.rotate_user("slow")
+        socket.close()
+        assert socket.receive().close_code == 1008
+    assert [finish() for finish in pending] == [401] * len(pending)
+    assert using(node, node.keys["carol"]).names("/slow") == ["kept"]
+
+
+def test_a_slow_request_is_refused_if_its_permissions_change(node, admin, using):
+    client = using(node, admin.add_user("demoted", admin=True).key)
+    # Each connection stays with one process, and a worker forwards the body to the main one.
+    pending = [begin(client, "POST", "/v1/users", f'{{"user": "later{n}"}}'.encode()) for n in range(4)]
+    admin.set_user("demoted", admin=False)
+    assert {finish() for finish in pending} == {409}
+
+
+def test_immediate_rotation_of_a_configured_key(start_daemon, using):
+    node = start_daemon()
+    client, credentials = using(node, node.keys["alice"]), b'{"user": "alice", "password": "a password"}'
+    assert client.request("PUT", "/v1/users/alice/password", b'{"password": "a password"}').status == 204
+    session = using(node, client.request("POST", "/v1/login", credentials).json()["key"])
+    survivor, refused = (begin(client, "PUT", f"/v1/files/{name}", b"x") for name in "ab")
+    second = using(node, run(f"user rotate alice -c {node.config_path}").stdout.strip())
+    eventually(lambda: second.get("/").status == 200)
+    assert survivor() == 201
+    assert "Ended the sessions of alice" in run(f"user rotate --now alice -c {node.config_path}").stderr
+    eventually(lambda: second.get("/").status != 200)
+    assert [refused(), session.get("/").status, client.request("POST", "/v1/login", credentials).status] == [
+        401
+    ] * 3
+
+
+def test_no_credential_outlives_the_key_that_creates_it(node, admin):
+    with Client(node.origin, admin.create_key(user="bob", level="manage", expiry_seconds=600).key) as client:
+        client.create_key(expiry_seconds=300)
+        for action in (
+            client.create_key,
+            lambda: client.create_key(expiry_seconds=900),
+            lambda: client.set_password("bob", "a password"),
+        ):
+            with pytest.raises(PermissionDenied, match="your key expires"):
+                action()
 
 
 def test_administrators_cannot_lock_themselves_out(node, admin):

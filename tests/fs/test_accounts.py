@@ -22,7 +22,7 @@ from callfs.errors import (
 )
 from callfs.fs import users
 from callfs.fs.accounts import groups, keys
-from callfs.fs.accounts.lookups import MISS_SECONDS, KeyLookups
+from callfs.fs.accounts.lookups import MAX_WAITING, MISS_SECONDS, SUSPECT_SECONDS, KeyLookups
 from callfs.fs.accounts.records import KEYS, SESSIONS, Identity, User
 from callfs.fs.uploads.plan import UploadPlan
 from callfs.metadata.commands import LockPath
@@ -125,6 +125,19 @@ class TestRevocation(AccountCase):
         tokens.append((await self.done(self.accounts.keys.rotate("dora", True))).token)
         assert [await self.is_accepted(each) for each in (*tokens[1:], limited)] == [False, False, True, True]
 
+    async def test_rotation_leaves_created_keys_alone(self):
+        await self.accounts.add("dora", with_key=False)
+        created = await self.accounts.keys.create("dora", Level.MANAGE)
+        await self.done(self.accounts.keys.rotate("dora", True))
+        assert await self.is_accepted(created.token)
+
+    async def test_immediate_rotation_ends_sessions_and_the_password(self):
+        user = (await self.accounts.add("dora", lambda user: replace(user, password="hash"))).user
+        session = await self.accounts.keys.create_session("dora", user)
+        for now, expected in ((False, (True, "hash")), (True, (False, None))):
+            await self.done(self.accounts.keys.rotate("dora", now))
+            assert (await self.is_accepted(session.token), (await self.accounts.get("dora")).password) == expected
+
     async def test_a_new_user_inherits_no_credential_from_a_removed_one(self):
         old = await self.accounts.add("dora", lambda user: replace(user, identity=Identity("issuer", "1")))
         session = await self.accounts.keys.create_session("dora", old.user)
@@ -174,14 +187,6 @@ class TestRevocation(AccountCase):
         await self.set("dora", is_admin=False)
         body.give(None)
         await self.refused(PermissionDenied, writing)
-
-    async def test_an_upload_ends_with_its_configured_user(self):
-        body = Feed()
-        writing = started(self.put("/f", body))
-        await settled(lambda: body.asked > 0)
-        self.filesystem.replace_users([BOB], clean_up=False)
-        body.give(None)
-        await self.refused(AuthenticationFailed, writing)
 
     async def test_checking_again_never_adds_permissions(self):
         assert await self.other.users.current(Principal("carol", level=Level.APPEND, scope="/a")) == Principal(
@@ -279,6 +284,30 @@ class TestCache(AccountCase):
         await self.clock.advance_stepwise(2.5 * MISS_SECONDS)
         assert finished[2].user == "alice"
 
+    async def suspect(self, address):
+        for _ in range(11):
+            await outcome(self.sign_in(UNKNOWN_KEY, address=address))
+
+    async def test_a_suspected_network_has_its_own_short_queue(self):
+        token = (await self.accounts.keys.create("alice")).token
+        await self.suspect("2001:db8::1")
+        await self.suspect("192.0.2.1")
+        for number in range(MAX_WAITING + 1):
+            started(outcome(self.sign_in(UNKNOWN_KEY, address=f"2001:db8::2:{number}")))
+        await self.refused(RateLimited, self.sign_in(token, address="2001:db8::3"))
+        assert await self.is_accepted(token)
+        await self.clock.advance_stepwise((MAX_WAITING + 2) * MISS_SECONDS)
+
+    async def test_suspicion_expires(self):
+        token = (await self.accounts.keys.create("alice")).token
+        await self.suspect("192.0.2.1")
+        await self.advance(SUSPECT_SECONDS)
+        finished = []
+        for each in (UNKNOWN_KEY, token):
+            started(outcome(self.sign_in(each))).addCallback(finished.append)
+        await self.idle()
+        assert len(finished) == 2
+
     async def test_outage(self):
         token = (await self.accounts.keys.create("alice")).token
         assert await self.is_accepted(token)
@@ -317,6 +346,32 @@ class TestNames(AccountCase):
         assert not await self.is_accepted(token)
         await self.done(self.other.accounts.remove("dora"))
         assert not await self.filesystem.users.has_user("dora")
+
+    async def test_a_stored_user_keeps_their_links_when_the_configuration_drops_the_name(self):
+        dora = await self.sign_in((await self.accounts.add("dora")).token)
+        await self.put("/home/dora/f", principal=dora)
+        await self.filesystem.links.issue(dora, "/home/dora/f", 60)
+        for configured in ([*USERS, Principal("dora")], USERS):
+            self.other.replace_users(configured, clean_up=True)
+        await self.other.wait_for_background_tasks()
+        assert len(await self.store.list_links("dora", (0, b""), 10)) == 1
+
+    async def test_a_used_name_is_not_given_out_automatically(self):
+        names = ("record", "removed", "dropped", "home", "grant", "link", "file")
+        elsewhere = self.make_filesystem(users=[Principal(name) for name in names if name != "removed"])
+        await elsewhere.accounts.keys.create("record")
+        await self.accounts.add("removed")
+        await self.filesystem.remove(ADMIN, "/home/removed")
+        await self.done(self.accounts.remove("removed"))
+        await elsewhere.accounts.forget_configured(["dropped"])
+        await self.filesystem.create_directory(ADMIN, "/home/home")
+        await self.put("/f", principal=Principal("file"))
+        await self.filesystem.create_directory(ADMIN, "/d")
+        await elsewhere.grants.change(ADMIN, "/d", {"user:grant": Level.READ})
+        await elsewhere.links.issue(Principal("link"), "/f", 60)
+        for name in names:
+            await self.refused(Conflict, self.done(self.accounts.add(name, may_reuse=False)))
+        await self.done(self.accounts.add("unused", may_reuse=False))
 
     async def test_keys_end_with_a_configured_user(self):
         alices, bobs = [(await self.accounts.keys.create(name)).token for name in ("alice", "bob")]

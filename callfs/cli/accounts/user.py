@@ -84,7 +84,9 @@ def _file_of(target: Target, name: str) -> UserFile | None:
         return None
     if name not in local.config.auth.keys_by_user():
         if target.is_running():
-            with suppress(NotFound), target.client() as client:
+            # Without auth.stored_users, an unknown name fails in the same way whatever the state of the daemon.
+            expected = NotFound if local.config.auth.stored_users else CallFSError
+            with suppress(expected), target.probe() as client:
                 if not client.account(name).configured_keys:
                     return None
         elif local.config.auth.stored_users:
@@ -96,7 +98,7 @@ def _file_of(target: Target, name: str) -> UserFile | None:
 
 @user.command(epilog=STATUS_HELP)
 @click.argument("name")
-@click.option("--now", is_flag=True, help="Revoke the previous keys immediately.")
+@click.option("--now", is_flag=True, help="Revoke the previous keys, remove the password and end all sessions.")
 @server_options
 def rotate(name: str, now: bool, server: str) -> None:
     """
@@ -109,9 +111,31 @@ def rotate(name: str, now: bool, server: str) -> None:
         target = Target(server)
         if (file := _file_of(target, name)) is not None:
             click.echo(file.rotate(name, now))
-            return
-        with target.client() as client:
-            click.echo(client.rotate_user(name, now=now).key)
+            is_signed_out = now and _remove_password(target, name)
+        else:
+            with target.client() as client:
+                click.echo(client.rotate_user(name, now=now).key)
+            is_signed_out = now
+        if is_signed_out:
+            click.echo(f"Ended the sessions of {name}, and removed their password if they had one.", err=True)
+
+
+def _remove_password(target: Target, name: str) -> bool:
+    """Remove the password and the sessions of a user in the configuration, or print a warning and return false."""
+    reason = "no daemon is running"
+    try:
+        if target.is_running():
+            with target.probe() as client:
+                client.set_password(name, None)
+            return True
+    except CallFSError as error:
+        reason = format_error(error)
+    click.echo(
+        f"Warning: any password and sessions of {name} remain valid ({reason}). To end them, run "
+        f"'callfs user passwd {name} --remove' when the daemon is available.",
+        err=True,
+    )
+    return False
 
 
 @user.command(epilog=STATUS_HELP)
@@ -123,6 +147,12 @@ def remove(name: str, server: str) -> None:
         target = Target(server)
         if (file := _file_of(target, name)) is not None:
             file.remove(name)
+            if not target.is_running():
+                click.echo(
+                    f"Warning: start the daemon before you add the name {name} again. Otherwise the new user gets "
+                    "any password, identity, stored keys, groups and links of the removed one.",
+                    err=True,
+                )
             return
         with target.client() as client:
             client.remove_user(name)

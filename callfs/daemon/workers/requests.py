@@ -19,7 +19,15 @@ from twisted.logger import Logger
 
 from callfs.daemon.workers.body_writer import BodyWriter, WriteInstruction, write_in_worker
 from callfs.daemon.workers.channel import Channel
-from callfs.errors import BadRequest, CallFSError, RequestTimeout
+from callfs.errors import (
+    AuthenticationFailed,
+    BadRequest,
+    CallFSError,
+    MetadataUnavailable,
+    RateLimited,
+    RequestTimeout,
+    ServiceUnavailable,
+)
 from callfs.model import INTERNAL_USER, Principal
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.ipc import IpcHandlers
@@ -83,15 +91,23 @@ class _Chunk(msgspec.Struct, frozen=True):
     :param data: the content. Empty at the end of the body.
     :param written: the number of bytes that the worker wrote directly to the file instead of sending them.
     :param error: the code and message of the error that interrupted the body.
+    :param has_sender_changed: at the end of a request body, :attr:`BodyStream.has_sender_changed`.
     """
 
     data: bytes = b""
     written: int = 0
     error: tuple[str, str] | None = None
+    has_sender_changed: bool = False
 
 
 _CLIENT_GONE = _Chunk(error=(BadRequest.code, "the client disconnected"))
 """An error instead of the end of the body, so that a partial body is not mistaken for a complete one."""
+
+_BODY_ERRORS: dict[str, type[CallFSError]] = {
+    RateLimited.code: AuthenticationFailed,
+    **{each.code: each for each in (RequestTimeout, AuthenticationFailed, MetadataUnavailable, ServiceUnavailable)},
+}
+"""The errors that can interrupt a request body, by code. Any other becomes :class:`BadRequest`."""
 
 _encode = msgspec.msgpack.encode
 
@@ -186,9 +202,10 @@ class RequestForwarder:
     async def body(self, number: bytes) -> bytes:
         """Channel handler: return the next chunk of a request body."""
         try:
-            return _encode(_Chunk(await anext(self._bodies[msgspec.msgpack.decode(number)])))
+            body = self._bodies[msgspec.msgpack.decode(number)]
+            return _encode(_Chunk(await anext(body)))
         except StopAsyncIteration:
-            return _encode(_Chunk())
+            return _encode(_Chunk(has_sender_changed=body.has_sender_changed))
         except KeyError:
             return _encode(_CLIENT_GONE)
         except CallFSError as error:
@@ -264,8 +281,9 @@ class _RemoteBody(BodyStream):
     def _receive_chunk(self, chunk: _Chunk) -> None:
         if chunk.error is not None:
             code, message = chunk.error
-            self.fail(RequestTimeout(message) if code == RequestTimeout.code else BadRequest(message))
+            self.fail(_BODY_ERRORS.get(code, BadRequest)(message))
         else:
+            self.has_sender_changed = chunk.has_sender_changed
             self.received(chunk.data, last=not chunk.data)
 
 

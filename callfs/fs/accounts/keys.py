@@ -7,12 +7,12 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from callfs.errors import AuthenticationFailed, Conflict, NotFound
+from callfs.errors import AuthenticationFailed, Conflict, NotFound, PermissionDenied
 from callfs.fs.accounts.records import KEY_ID_PATTERN, KEYS, MAX_KEYS, SESSIONS, Key, User, digest_of, is_session
 from callfs.fs.accounts.writer import Account, Change, Write, commit, drop, read_account, require_support
 from callfs.fs.context import MICROSECONDS, FileContext
 from callfs.metadata.records import DropRecords, Stored
-from callfs.model import Level
+from callfs.model import Level, Principal
 
 SESSION_SECONDS = 12 * 3600
 MAX_KEY_SECONDS = 100 * 365 * 86_400
@@ -44,6 +44,12 @@ def new_key(context: FileContext, name: str, user: User, key_id: str | None = No
     token = _new_token(context, key_id)
     key = Key(user=name, user_id=user.id, digests=(digest_of(token),), created_at=context.now(), level=Level.MANAGE)
     return NewKey(key_id, key, token)
+
+
+def first_key(context: FileContext, name: str, user: User) -> NewKey:
+    """Return a new key that :meth:`Keys.rotate` acts on. The caller stores it."""
+    new = new_key(context, name, user)
+    return NewKey(new.id, replace(new.key, is_first=True), new.token)
 
 
 def _session_prefix(expires_at: int) -> str:
@@ -80,16 +86,36 @@ class Keys:
 
         return await commit(self._context, plan)
 
+    async def check_lifetime(self, creator: Principal, seconds: int | None) -> None:
+        """
+        Check that a new credential does not outlive the key that creates it. A session may create any credential.
+
+        :param seconds: the credential's lifetime, or ``None`` if it does not expire.
+        :raises PermissionDenied: the creator's key expires earlier.
+        """
+        if creator.key_id is None or is_session(creator.key_id):
+            return
+        credential = await self._context.users.credential(creator.key_id)
+        if credential is None:
+            raise AuthenticationFailed("the credentials are no longer valid")
+        if credential.key.expires_at is not None:
+            left = (credential.key.expires_at - self._context.now()) // MICROSECONDS
+            if seconds is None or seconds > left:
+                raise PermissionDenied(
+                    f"your key expires in {left} seconds, so it cannot set a password or create a key that lasts "
+                    "longer; use a key that does not expire, or give the new key a shorter lifetime"
+                )
+
     async def of_user(self, name: str) -> list[Stored[Key]]:
         """Return a user's keys, oldest first, including expired ones."""
         return await self._read((await read_account(self._context, name)).user)
 
     async def rotate(self, name: str, now: bool) -> NewKey:
         """
-        Give a user's first unlimited key a new secret, or create such a key if there is none.
+        Give a user's first key a new secret, or create such a key if there is none.
 
-        :param now: whether to replace the key's ID too, and to revoke its old secrets. Otherwise the previous
-            secret remains valid.
+        :param now: whether to replace the key's ID too, revoke its old secrets, remove the password and end all
+            sessions, which a leaked key could have created. Otherwise the previous secret remains valid.
         :raises Conflict: the user's keys are in the configuration.
         """
         context = self._context
@@ -98,16 +124,18 @@ class Keys:
             account = await read_account(context, name)
             if account.user.configured_on is not None:
                 raise Conflict(f"{name} is defined in the configuration; run 'callfs user rotate' on the node")
-            old = next((each for each in await self._read(account.user) if _is_unlimited(each.value)), None)
+            old = next((each for each in await self._read(account.user) if each.value.is_first), None)
             if old is not None and not now:
                 token = _new_token(context, old.name)
                 key = replace(old.value, digests=(digest_of(token), old.value.digests[0]))
                 return Change(NewKey(old.name, key, token), (old.replace(key),))
-            new = new_key(context, name, account.user)
+            new = first_key(context, name, account.user)
             others = await self._with_room(account) if old is None else account.user.keys
             user = replace(
                 account.user, keys=(new.id, *(each for each in others if old is None or each != old.name))
             )
+            if now:
+                user = replace(user, password=None).without_sessions()
             return Change(new, (*account.replace(user), KEYS.create(new.id, new.key)))
 
         return await commit(context, plan)
@@ -171,7 +199,3 @@ class Keys:
         if len(keys) >= MAX_KEYS:
             raise Conflict(f"{account.name} already has {MAX_KEYS} keys; revoke one first")
         return keys
-
-
-def _is_unlimited(key: Key) -> bool:
-    return key.level is Level.MANAGE and key.path == "/" and key.expires_at is None

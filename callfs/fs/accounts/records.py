@@ -89,6 +89,7 @@ class Key(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     :param user_id: the :attr:`User.id` of its user.
     :param digests: the SHA-256 of the key, followed by that of the key before the last rotation.
     :param session_epoch: for a session, the :attr:`User.session_epoch` in which it is valid.
+    :param is_first: whether this is the key that adding the user created, or that a rotation put in its place.
     """
 
     user: str
@@ -100,6 +101,7 @@ class Key(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     expires_at: int | None = None
     label: str = ""
     session_epoch: int | None = None
+    is_first: bool = False
 
     def is_expired(self, now: int) -> bool:
         """Return whether the key has expired."""
@@ -112,6 +114,9 @@ KEYS = RecordKind("key", Key)
 SESSIONS = RecordKind("session", Key)
 IDENTITIES = RecordKind("identity", str)
 """The name of the user who has an :class:`Identity`."""
+
+REMOVED_USERS = RecordKind("removed-user", int)
+"""The time when a user of this name was first removed. The name is never given out automatically again."""
 
 REVISIONS = RecordKind("job", bytes)
 REVISION_NAME = "accounts"

@@ -11,11 +11,13 @@ from twisted.logger import Logger
 from callfs.errors import CallFSError, Conflict
 from callfs.fs.accounts.groups import Groups
 from callfs.fs.accounts.homes import create_home
-from callfs.fs.accounts.keys import Keys, new_key
-from callfs.fs.accounts.records import IDENTITIES, KEYS, USERS, Identity, User, check_name, is_name
+from callfs.fs.accounts.keys import Keys, first_key
+from callfs.fs.accounts.records import IDENTITIES, KEYS, REMOVED_USERS, USERS, Identity, User, check_name, is_name
+from callfs.fs.accounts.used_names import was_used
 from callfs.fs.accounts.writer import (
     Account,
     Change,
+    Write,
     blank_user,
     commit,
     no_such_user,
@@ -88,12 +90,17 @@ class Accounts:
         return None if stored is None else stored.value
 
     async def add(
-        self, name: str, settings: Callable[[User], User] = lambda user: user, with_key: bool = True
+        self,
+        name: str,
+        settings: Callable[[User], User] = lambda user: user,
+        with_key: bool = True,
+        may_reuse: bool = True,
     ) -> NewUser:
         """
         Add a stored user and create their home directory.
 
         :param settings: returns the new record, given a blank one.
+        :param may_reuse: whether the user may inherit what an earlier user left under the name.
         :raises callfs.errors.BadRequest: the name is malformed or reserved.
         :raises Conflict: the name or the identity is taken.
         """
@@ -104,11 +111,13 @@ class Accounts:
             old = await USERS.read(context.metadata, name)
             if context.users.configured(name) is not None or (old is not None and old.value.configured_on is None):
                 raise Conflict(f"user {name} already exists; 'callfs user rotate {name}' generates a new key")
+            if not may_reuse and await was_used(context, name):
+                raise Conflict(f"the user name {name} has been used before")
             # A user who was removed from the configuration while the node was stopped has left these behind.
             await self._revoke_links(name)
             blank = blank_user(context, name)
             account = Account(name, blank, None) if old is None else Account(name, old.value, old.data)
-            new = new_key(context, name, blank)
+            new = first_key(context, name, blank)
             user = replace(settings(blank), keys=(new.id,) if with_key else ())
             await self._check(account, user)
             writes = (*account.replace(user), *(KEYS.create(each, new.key) for each in user.keys))
@@ -205,9 +214,12 @@ class Accounts:
     async def _delete(self, name: str, is_meant: Callable[[User], bool]) -> None:
         async def plan() -> Change[None]:
             stored = await self._read(name)
-            if stored is None or not is_meant(stored.value):
-                return Change(None)
-            return Change(None, tuple(Account(name, stored.value, stored.data).replace(None)))
+            writes: list[Write] = []
+            if stored is not None and is_meant(stored.value):
+                writes += Account(name, stored.value, stored.data).replace(None)
+            if is_name(name) and await REMOVED_USERS.read(self._context.metadata, name) is None:
+                writes.append(REMOVED_USERS.create(name, self._context.now()))
+            return Change(None, writes)
 
         await commit(self._context, plan, settle=False)
 

@@ -254,10 +254,13 @@ class SharedLinks:
 
     @returns_deferred
     async def revoke_all(self, users: Iterable[str]) -> None:
-        """Revoke every link of these users. A failure is only logged."""
+        """Revoke every link of these users, who were removed from the configuration. A failure is only logged."""
         for user in users:
             try:
-                await self.revoke_of(user)
+                # The name may only have hidden a stored user, whose links stay.
+                record = await self._context.users.record(user)
+                if record is None or record.configured_on is not None:
+                    await self.revoke_of(user)
             except CallFSError as error:
                 _log.warn(
                     "the links of the removed user {user} could not be revoked: {reason}. They do not work, but "

@@ -25,7 +25,7 @@ from callfs.fs.accounts.records import digest_of, key_id_of
 from callfs.fs.users import Users
 from callfs.model import INTERNAL_USER, ROOT_USER, Principal
 from callfs.web.access.browser_session import BrowserSessions, cookie_name, may_read_by_cookie, stored_key_cookie
-from callfs.web.access.rate_limit import RateLimiter
+from callfs.web.access.rate_limit import RateLimiter, client_key
 from callfs.web.http.request_head import RequestHead
 from callfs.web.routing import Access
 
@@ -155,7 +155,7 @@ class Authenticator:
 
         Invalid keys are counted and rate-limited. Missing or empty credentials are not, because many clients
         send their first request without any. A valid key is accepted regardless of earlier failures from the same
-        address, because many users can share one address.
+        address, because many users can share one address. For the exception, see :class:`KeyLookups`.
 
         :param client_address: the client's address, resolved through trusted proxies.
         :param secure: whether the request arrived over TLS.
@@ -200,7 +200,7 @@ class Authenticator:
             return
         wait_seconds = self._limit.take(client_address, self._seconds())
         if wait_seconds:
-            self._lookups.suspect(client_address)
+            self._lookups.suspect(client_key(client_address))
             raise RateLimited(
                 "too many invalid API keys from this address; try again later", retry_after_seconds=wait_seconds
             )
@@ -228,15 +228,18 @@ class Authenticator:
         internal = access is Access.INTERNAL
         principal = self._keys.internal_principal(token) if internal else self._keys.principal(token)
         if principal is not None:
-            return self._users.cached_principal(principal.user) or await self._with_account(principal, head)
+            # The result must not depend on the cache, because it is compared with that of a second call.
+            if head is not None and not self._needs_account(head):
+                return principal
+            return self._users.cached_principal(principal.user) or await self._with_account(principal)
         principal = None if internal else await self._stored_principal(token, client_address)
         if principal is None:
             raise AuthenticationFailed("the credentials aren't valid")
         return principal
 
-    async def _with_account(self, principal: Principal, head: RequestHead | None = None) -> Principal:
-        """Return a user in the configuration with their groups and quota, unless the request needs neither."""
-        if principal is INTERNAL or (head is not None and not self._needs_account(head)):
+    async def _with_account(self, principal: Principal) -> Principal:
+        """Return a user in the configuration with their groups and quota."""
+        if principal is INTERNAL:
             return principal
         return await self._users.resolve(principal.user) or principal
 
@@ -244,7 +247,9 @@ class Authenticator:
         key_id = key_id_of(token)
         if key_id is None:
             return None
-        credential = self._users.cached_credential(key_id) or await self._lookups.find(key_id, client_address)
+        credential = self._users.cached_credential(key_id) or await self._lookups.find(
+            key_id, client_key(client_address)
+        )
         if credential is not None:
             digest = digest_of(token)
             for stored in credential.key.digests:
@@ -258,7 +263,9 @@ class Authenticator:
         if cookie is None:
             return None
         key_id = cookie.key_id
-        credential = self._users.cached_credential(key_id) or await self._lookups.find(key_id, client_address)
+        credential = self._users.cached_credential(key_id) or await self._lookups.find(
+            key_id, client_key(client_address)
+        )
         if credential is not None and self._keys.sessions.is_signed(cookie, credential.key.digests):
             return credential.principal
         self._count_failure(client_address, Access.USER)

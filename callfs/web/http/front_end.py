@@ -18,8 +18,9 @@ from callfs.errors import CallFSError
 from callfs.model import Principal
 from callfs.web.access.cors import CorsPolicy, Vocabulary
 from callfs.web.application import Application, Target
+from callfs.web.http.request_body import BodyStream
 from callfs.web.http.request_head import RequestHead
-from callfs.web.messages import AuditDetails, Body, Request, Response
+from callfs.web.messages import AuditDetails, Request, Response
 from callfs.web.routing import Access, RouteEntry
 
 Authenticate = Callable[[RequestHead, str, bool, Access], Awaitable[Principal]]
@@ -86,7 +87,7 @@ class Incoming(Protocol):
         """The site that received the request."""
 
     @property
-    def body(self) -> Body:
+    def body(self) -> BodyStream:
         """The request body."""
 
     def client_uses_tls(self) -> bool:

@@ -8,7 +8,8 @@ from typing import Protocol
 
 from twisted.internet.defer import CancelledError, Deferred
 
-from callfs.errors import CallFSError, PayloadTooLarge
+from callfs.errors import CallFSError, Conflict, PayloadTooLarge
+from callfs.web.messages import Sender
 
 HIGH_WATER_BYTES = 1024 * 1024
 """The connection is paused while at least this many bytes are buffered for the route."""
@@ -45,12 +46,18 @@ class BodyStream:
 
     :param declared_length: the ``Content-Length``, or ``None`` if the body is chunked.
     :param source: the connection that supplies the body by calling :meth:`received` and :meth:`fail`.
+    :ivar sender: if set, and the route had to wait for the body, the sender is authenticated again before the route
+        gets the end of the body. A client can delay that end indefinitely, and its key may have been revoked since.
+    :ivar has_sender_changed: whether that yielded another principal, in which case :meth:`read` fails.
     """
 
     def __init__(self, declared_length: int | None, source: BodySource) -> None:
         self.declared_length = declared_length
         self.complete = declared_length == 0
         self.bytes_received = 0
+        self.sender: Sender | None = None
+        self._has_waited = False
+        self.has_sender_changed = False
         self._source = source
         self._chunks: deque[bytes | bytearray] = deque()
         self._buffered = 0
@@ -120,6 +127,10 @@ class BodyStream:
         while True:
             if self._error is not None:
                 raise self._error
+            # The declared length counts too, because a peer that is sent this body waits for nothing more.
+            if self._has_waited and (self.complete or self.bytes_received == self.declared_length):
+                await self._reauthenticate()
+                continue
             if self._chunks:
                 return self._pop_chunk()
             if self.complete:
@@ -143,9 +154,22 @@ class BodyStream:
             if size > max_bytes:
                 raise too_large
             chunks.append(chunk)
+        # A streamed upload is not refused for this, because it commits with its user's current permissions.
+        if self.has_sender_changed:
+            raise Conflict("your permissions changed while the request was being sent; send it again")
         return b"".join(chunks)
 
+    async def _reauthenticate(self) -> None:
+        if self.sender is not None:
+            try:
+                self.has_sender_changed = await self.sender.authenticate() != self.sender.principal
+            except CallFSError as error:
+                self._error = error
+                self.discard()
+        self._has_waited = False
+
     async def _wait(self) -> None:
+        self._has_waited = True
         if not self._requested:
             self._requested = True
             self._source.body_requested()

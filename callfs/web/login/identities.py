@@ -14,10 +14,6 @@ from callfs.errors import BadRequest, Conflict, PermissionDenied
 from callfs.fs.accounts.groups import with_groups
 from callfs.fs.accounts.records import OIDC_PREFIX, Identity, User, check_name, is_oidc_group
 from callfs.fs.filesystem import Filesystem
-from callfs.grants import USER
-from callfs.metadata.decisions.tree.grants import SHARED
-from callfs.metadata.interfaces import IMetadataStore
-from callfs.metadata.records import SEPARATOR
 
 
 def with_claimed_groups(name: str, user: User, claimed: list[str]) -> User:
@@ -28,10 +24,9 @@ def with_claimed_groups(name: str, user: User, claimed: list[str]) -> User:
 class Identities:
     """A lookup of users by their identity, which creates them if the settings allow it."""
 
-    def __init__(self, filesystem: Filesystem, metadata: IMetadataStore) -> None:
+    def __init__(self, filesystem: Filesystem) -> None:
         self._users = filesystem.users
         self._accounts = filesystem.accounts
-        self._metadata = metadata
 
     async def user_of(self, issuer: str, claims: Mapping[str, Any], settings: OidcConfig) -> tuple[str, User]:
         """
@@ -65,12 +60,13 @@ class Identities:
             check_name("user", name)
         except BadRequest as error:
             raise _unknown(identity, f"the claim {claim} is missing or unusable: {error.message}") from None
-        # Many providers let people choose their names, and a removed user's grants stay under theirs.
-        if not await SHARED.read_page(self._metadata, USER + name + SEPARATOR, limit=1):
-            with suppress(Conflict):  # a concurrent sign-in may have created the user
-                await self._accounts.add(
-                    name, lambda user: replace(user, is_restricted=True, identity=identity), with_key=False
-                )
+        with suppress(Conflict):  # a concurrent sign-in may have created the user
+            await self._accounts.add(
+                name,
+                lambda user: replace(user, is_restricted=True, identity=identity),
+                with_key=False,
+                may_reuse=False,  # many providers let people choose their names
+            )
         created = await self._accounts.find(identity)
         if created is None:
             raise _unknown(identity, f"the user name {name} is taken")

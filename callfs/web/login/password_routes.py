@@ -75,6 +75,7 @@ class PasswordResource:
         """Set a user's password, and end their sessions."""
         principal, name = request.principal, _own_or_managed_user(request)
         given = await read_json(request, _NewPassword)
+        await self._accounts.keys.check_lifetime(principal, None)
         old = (await self._accounts.get(name)).password
         is_verified = old is not None and (given.current_password is not None or not principal.is_admin)
         if is_verified:

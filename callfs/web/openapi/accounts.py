@@ -65,7 +65,9 @@ ACCOUNT_SCHEMAS: dict[str, Schema] = {
         | {"home": _OPTIONAL_TEXT, "warning": _OPTIONAL_TEXT | {"description": "Why the user has no home."}}
     ),
     "Rotation": object_schema(
-        {"now": boolean("Whether to revoke the previous secrets immediately.")}, (), additionalProperties=False
+        {"now": boolean("Whether to revoke the previous secrets, remove the password and end all sessions.")},
+        (),
+        additionalProperties=False,
     ),
     "Groups": object_schema(
         {"groups": {"type": "array", "items": object_schema({"group": text(), "members": _NAMES})}}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -13,7 +14,7 @@ from callfs.paths import from_url
 from callfs.web.application import Target
 from callfs.web.http.front_end import Incoming, Upgraded
 from callfs.web.http.request_head import RequestHead
-from callfs.web.messages import Request
+from callfs.web.messages import Request, Sender
 from callfs.web.query import query_parameters
 from callfs.web.rest import RestFrontEnd
 from callfs.web.routing import Access
@@ -31,7 +32,7 @@ class WebSocketFrontEnd(RestFrontEnd):
 
     routes = (ENTRY,)
 
-    def __init__(self, upgrade: Callable[[Request], Awaitable[Upgraded]]) -> None:
+    def __init__(self, upgrade: Callable[[Request, Sender], Awaitable[Upgraded]]) -> None:
         self._upgrade = upgrade
 
     def claims(self, head: RequestHead) -> bool:
@@ -57,7 +58,9 @@ class WebSocketFrontEnd(RestFrontEnd):
         request = incoming.request(principal, Target(*from_url(raw_path), {}))
         mode = request.query("mode")
         incoming.site.application.check_parameters(ENTRY, "GET", request.parameters, mode != Mode.DOWNLOAD.value)
-        upgraded = await self._upgrade(request)
+        upgraded = await self._upgrade(
+            request, Sender(principal, partial(self.authenticate, incoming, ENTRY.access))
+        )
         if mode != Mode.UPLOAD.value:
             incoming.audit.path = None
         return upgraded

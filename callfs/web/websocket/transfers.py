@@ -17,7 +17,7 @@ from callfs.telemetry.metrics import Metrics
 from callfs.web.access.cors import CorsPolicy
 from callfs.web.http.front_end import Upgraded
 from callfs.web.http.headers import static_fields
-from callfs.web.messages import Policy, Request
+from callfs.web.messages import Policy, Request, Sender
 from callfs.web.websocket.connection import ConnectionLimits, TransferConnection
 from callfs.web.websocket.download import DownloadSource, DownloadTransfer
 from callfs.web.websocket.handshake import Handshake, Mode, parse_handshake
@@ -80,7 +80,7 @@ class WebSocketTransfers:
         self._stopped: Deferred[None] | None = None
         self._check: IDelayedCall | None = None
 
-    async def upgrade(self, request: Request) -> Upgraded:
+    async def upgrade(self, request: Request, sender: Sender) -> Upgraded:
         """
         Accept or reject a handshake.
 
@@ -96,7 +96,7 @@ class WebSocketTransfers:
             raise ServiceUnavailable("the server is stopping")
         if len(self._open) >= self._max_transfers():
             raise ServiceUnavailable("there are too many WebSockets; try again soon", retry_after_seconds=5)
-        transfer = self._build_transfer(request, handshake)
+        transfer = self._build_transfer(request, sender, handshake)
         connection = TransferConnection(handshake, self._headers(request), transfer, self._limits, self._clock)
         connection.factory = self._factory
         connection.opened.addCallback(
@@ -104,13 +104,15 @@ class WebSocketTransfers:
         )
         return Upgraded(protocol=connection, traffic=connection.traffic)
 
-    def _build_transfer(self, request: Request, handshake: Handshake) -> UploadTransfer | DownloadTransfer:
+    def _build_transfer(
+        self, request: Request, sender: Sender, handshake: Handshake
+    ) -> UploadTransfer | DownloadTransfer:
         principal, path, request_id = request.principal, request.path, request.request_id
         if handshake.mode is Mode.DOWNLOAD:
             source = DownloadSource(principal=principal, path=path, offset=handshake.offset, request_id=request_id)
             return DownloadTransfer(self._filesystem, source)
         target = UploadTarget(
-            principal=principal,
+            sender=sender,
             path=path,
             size=handshake.size,
             max_size=self._max_upload_bytes,

@@ -10,10 +10,9 @@ from twisted.python.failure import Failure
 
 from callfs.errors import BadRequest, CallFSError, PayloadTooLarge, RequestTimeout, ServiceUnavailable
 from callfs.fs.filesystem import Filesystem, Upload
-from callfs.model import Principal
 from callfs.web.errors import internal_error
 from callfs.web.http.request_body import BodyStream
-from callfs.web.messages import AuditDetails
+from callfs.web.messages import AuditDetails, Sender
 from callfs.web.websocket.close_codes import NORMAL_CLOSURE, close_code, close_reason
 from callfs.web.websocket.connection import TransferConnection
 
@@ -29,7 +28,7 @@ class UploadTarget:
     :param max_size: the maximum allowed size in bytes.
     """
 
-    principal: Principal
+    sender: Sender
     path: str
     size: int | None
     max_size: int
@@ -53,6 +52,7 @@ class UploadTransfer:
         self._filesystem = filesystem
         self._target = target
         self._body = BodyStream(target.size, self)
+        self._body.sender = target.sender
         self._connection: TransferConnection | None = None
         self._rejected = False
 
@@ -131,7 +131,7 @@ class UploadTransfer:
         target = self._target
         try:
             written = await self._filesystem.put_file(
-                target.principal,
+                target.sender.principal,
                 target.path,
                 Upload(body=aiter(self._body), max_size=target.max_size, declared_size=target.size),
             )

@@ -255,7 +255,7 @@ class Upgrader:
         self.protocol = Echo()
         self.requests: list[Request] = []
 
-    async def upgrade(self, request: Request) -> Upgraded:
+    async def upgrade(self, request: Request, sender: object) -> Upgraded:
         """Everything but ``/missing``."""
         self.requests.append(request)
         if request.path == "/missing":

@@ -80,7 +80,7 @@ class TracingTests(SiteCase):
                 seen.append(tracing.current())
                 self.transport.loseConnection()  # type: ignore[union-attr]
 
-        async def upgrade(request: Request) -> Upgraded:
+        async def upgrade(request: Request, sender: object) -> Upgraded:
             seen.append(Origin(request.request_id, request.principal.user))
             return Upgraded(protocol=Taker())
 

@@ -49,6 +49,7 @@ class KeyResource:
         if len(body.label) > MAX_LABEL_LENGTH or "\0" in body.label:
             raise BadRequest(f"a label can have at most {MAX_LABEL_LENGTH} characters, and no NUL")
         level, path = parse_level(body.level), canonical(body.path)
+        await self._keys.check_lifetime(request.principal, body.expiry_seconds)
         new = await self._keys.create(_owner(request, body.user), level, path, body.expiry_seconds, body.label)
         audited(request, "key", new.id)
         return json_response(request, describe_new_key(new), 201, UNCACHED)
