@@ -12,11 +12,11 @@ from benchmarks.changes import STORES, cpu_ratio, start_measured
 from benchmarks.figures import Figure, Scale
 from benchmarks.wrk import LoadGenerator
 from callfs.client import Client
+from callfs.fs.accounts.groups import MAX_MEMBERS_PER_CHANGE
 
 _MAX_COST = 1.15
 _SECONDS = 1
 _FEW, _MANY = 10, 10_000
-_MEMBERS_PER_REQUEST = 100
 _DIRECTORY = "/read"
 
 
@@ -50,8 +50,8 @@ def _add_team(load: LoadGenerator, count: int) -> list[str]:
             return admin.create_key(user=name, path=_DIRECTORY, level="read").key
 
         keys = list(threads.map(add, names))
-        for start in range(0, count, _MEMBERS_PER_REQUEST):
-            admin.add_to_group("team", names[start : start + _MEMBERS_PER_REQUEST])
+        for start in range(0, count, MAX_MEMBERS_PER_CHANGE):
+            admin.add_to_group("team", names[start : start + MAX_MEMBERS_PER_CHANGE])
         admin.change(_DIRECTORY, mode=0o700)
         admin.set_grants(_DIRECTORY, {"group:team": "read"})
     return keys

@@ -146,6 +146,9 @@ class IMetadataStore(Interface):
         The last element is the inode at ``path`` if it exists, and otherwise the deepest existing ancestor.
         """
 
+    def get_likely_chain(path: str) -> Deferred[Sequence[Inode]]:
+        """Like :meth:`get_chain`, but optimized for reads of a path that exists."""
+
     def list_children(directory_id: str, after_name: str = "", limit: int = 1000) -> Deferred[Sequence[Inode]]:
         """Return a page of a directory's children, sorted bytewise by name and starting after ``after_name``."""
 

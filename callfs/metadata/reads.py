@@ -100,6 +100,10 @@ class StoreReads(ABC):
         """Return the existing inodes along ``path``, root first."""
         return self._inline(self.queries.get_chain, path)
 
+    def get_likely_chain(self, path: str) -> Deferred[Sequence[Inode]]:
+        """Return the existing inodes along a path that probably exists. Some stores have a faster query."""
+        return self.get_chain(path)
+
     def list_children(
         self, directory_id: str, after_name: str = "", limit: int = 1000
     ) -> Deferred[Sequence[Inode]]:

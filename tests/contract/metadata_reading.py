@@ -73,6 +73,14 @@ class ReadingContract(StoreTests):
         assert [inode.path for inode in await self.store.get_chain("/a/b/c/d")] == ["/", "/a", "/a/b"]
         assert [inode.path for inode in await self.store.get_chain("/a/b/f/x")] == ["/", "/a", "/a/b", "/a/b/f"]
 
+    async def test_a_likely_chain_is_the_same_chain(self) -> None:
+        """The faster query agrees with the ordinary one, also after a change."""
+        deep = "/a" * 14
+        for command in (self.make.create(deep), self.make.change("/a", mode=0o700), self.make.create("/a/f")):
+            await self.apply(command)
+            for path in (*paths.ancestors(deep), deep, "/a/f", "/a/f/x", "/x"):
+                assert list(await self.store.get_likely_chain(path)) == list(await self.store.get_chain(path))
+
     async def test_a_read_after_an_answer_sees_the_change(self) -> None:
         """Whoever asks after a change was answered sees it, on another connection too."""
         other = await self.open_other()

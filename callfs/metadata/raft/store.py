@@ -174,6 +174,10 @@ class ReplicatedStore(StoreReads):
             return found
         return found.addCallback(lambda response: read(path, seen_by) if self.enforces_mode else response)
 
+    def get_likely_chain(self, path: str) -> Deferred[Sequence[Inode]]:
+        """Return the existing inodes along a path that probably exists."""
+        return self._inline(queries.get_likely_chain, path)
+
     def _get_visible(self, path: str, principal: Principal) -> Deferred[Inode | None]:
         return self._inline(queries.get_visible, path, principal)
 

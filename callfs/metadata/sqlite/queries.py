@@ -47,6 +47,8 @@ REPLICATIONS = sql.REPLICATIONS
 
 _VISIBLE = ("", "", *(statements.visible_by_names(count) for count in range(2, MAX_JOINED_SEGMENTS + 1)))
 _BY_NAMES = ("", *(statements.by_names(count) for count in range(1, MAX_JOINED_SEGMENTS + 1)))
+_WITH_ANCESTORS = ("", *(statements.with_ancestors(count) for count in range(1, MAX_JOINED_SEGMENTS + 1)))
+_INODE_COLUMN_COUNT = 20
 
 
 def _rows_at(connection: sqlite3.Connection, path: str, user: str | None = None) -> list[Any]:
@@ -166,6 +168,26 @@ def get_chain(connection: sqlite3.Connection, path: str) -> Sequence[Inode]:
                 break
             chain.append(inode_from_row(rows[0], paths.join(chain[position].path, name)))
         return chain
+
+
+def get_likely_chain(connection: sqlite3.Connection, path: str) -> Sequence[Inode]:
+    """Like :func:`get_chain`, but with one statement if the path exists, and with one more if it does not."""
+    names = path.split("/")[1:]
+    if path != paths.ROOT and len(names) <= MAX_JOINED_SEGMENTS:
+        for row in connection.execute(_WITH_ANCESTORS[len(names)], (ROOT, *names)).fetchall():
+            ancestors = _cached_directories(row[_INODE_COLUMN_COUNT:], paths.parent(path))
+            return (*ancestors, _cached_inode(row[:_INODE_COLUMN_COUNT], path))
+    return get_chain(connection, path)
+
+
+@lru_cache(256)
+def _cached_directories(columns: tuple[Any, ...], path: str) -> tuple[Inode, ...]:
+    """Decode the directories from the root to ``path``. See :func:`statements.with_ancestors`."""
+    count, directories = len(statements.DIRECTORY_COLUMNS), []
+    for start, each in zip(range(0, len(columns), count), (*paths.ancestors(path), path), strict=True):
+        inode_id, parent_id, *attributes, headers = columns[start : start + count]
+        directories.append(inode_from_row((inode_id, parent_id, "", True, *attributes, *[None] * 8, headers), each))
+    return tuple(directories)
 
 
 def list_children(

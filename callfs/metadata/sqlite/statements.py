@@ -64,6 +64,19 @@ def visible_by_names(count: int) -> str:
     return f"{by_names(count)} AND {accessible}"
 
 
+DIRECTORY_COLUMNS = ("id", "parent_id", "mode", "owner", "mtime", "ctime", "created_at", "generation", "headers")
+
+
+def with_ancestors(count: int) -> str:
+    """Like :func:`by_names`, but append the :data:`DIRECTORY_COLUMNS` of each ancestor, starting with the first."""
+    ancestors = [f"a{number}" for number in range(count)]
+    columns = ", ".join(f"{table}.{column}" for table in ancestors for column in DIRECTORY_COLUMNS)
+    source = " CROSS JOIN ".join(f"inodes {table}" for table in [*ancestors, "i"])
+    steps = zip([*ancestors[1:], "i"], ancestors, strict=True)
+    where = " AND ".join(f"{table}.parent_id = {parent}.id AND {table}.name = ?" for table, parent in steps)
+    return f"SELECT {INODE_COLUMNS}, {columns} FROM {source} {_BLOB} WHERE a0.id = ? AND {where}"
+
+
 def batch_lookup(count: int) -> str:
     """Return the query that looks up ``count`` entries. Parameters per entry: a tag number, parent ID and name."""
     values = ", ".join(["(?, ?, ?)"] * count)

@@ -28,6 +28,7 @@ from callfs.metadata.sqlite.database_file import DatabaseFile
 from callfs.metadata.sqlite.disk import READ_ONLY_MESSAGE, DatabaseDisk, has_free_pages
 from callfs.metadata.sqlite.file_lock import FileLock
 from callfs.metadata.sqlite.readers import Readers
+from callfs.metadata.sqlite.statements import MAX_JOINED_SEGMENTS
 from callfs.metadata.sqlite.writer import CommandWriter
 from callfs.model import Inode, Principal
 from callfs.runtime.deferreds import returns_deferred
@@ -257,6 +258,12 @@ class SqliteStore(StoreReads):
         if self._readers is None:
             return _not_open()
         return self._readers.cached(_is_small, queries.get_with_content, path, principal)
+
+    def get_likely_chain(self, path: str) -> Deferred[Sequence[Inode]]:
+        """Return the existing inodes along a path that probably exists."""
+        if self._readers is None:
+            return _not_open()
+        return self._readers.cached(lambda chain: len(chain) <= MAX_JOINED_SEGMENTS, queries.get_likely_chain, path)
 
     def _get_visible(self, path: str, principal: Principal) -> Deferred[Inode | None]:
         return self._inline(queries.get_visible, path, principal)
