@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import asdict
+from dataclasses import asdict, replace
 
 import click
 
@@ -161,7 +161,8 @@ def _change(
             estimate = {name: value for name, value in asdict(preview).items() if name != "policy"}
         print_json(**asdict(result), estimate=estimate, dry_run=dry_run)
         return
-    _print_policy(result)
+    # The warnings are about the storage policy.
+    _print_policy(result if fields else replace(result, warnings=()))
     if preview and fields:
         _print_cost(preview)
     if dry_run or fields:

@@ -108,8 +108,8 @@ def _print_shared(shared: list[SharedDirectory], as_json: bool) -> None:
 
 def _print_access(found: Access) -> None:
     private = "".join(f"{each.path} is private" for each in found.private[:1])
-    owner_why = "owner" if found.owner_level != "none" else "owner, but ownership does not apply"
-    rows = [("administrators", "manage", "role"), (f"user:{found.owner}", found.owner_level, owner_why)]
+    owner = (found.owner_level, "owner") if found.owner_level != "none" else ("-", "owner, but only grants count")
+    rows = [("administrators", "manage", "role"), (f"user:{found.owner}", *owner)]
     for each in found.grants:
         why = f"grant on {each.directory}"
         if each.blocked_by is None:
