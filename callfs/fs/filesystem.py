@@ -240,6 +240,10 @@ class Filesystem:
         """Return the principal's access to the deepest inode of a path that they can see."""
         return await access.access_to(self._context.metadata, principal, path)
 
+    async def stat_for_change(self, principal: Principal, path: str, directory_expected: bool = False) -> Inode:
+        """See :func:`callfs.fs.content.read.stat_for_change`."""
+        return await read.stat_for_change(self._context, principal, path, directory_expected)
+
     async def stat_for_removal(self, principal: Principal, path: str) -> Inode:
         """Like :meth:`stat`, but also return a closed entry that a grant permits to move or delete."""
         return await access.find_removable(self._context, principal, path)

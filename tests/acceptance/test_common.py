@@ -158,7 +158,7 @@ class TestAnswers:
             ("PUT", "/health/ready", {"GET"}),
             ("POST", "/metrics", {"GET"}),
             ("DELETE", "/download/x.y", {"GET", "HEAD", "POST"}),
-            ("GET", "/download/x.y/z", {"PUT"}),
+            ("DELETE", "/download/x.y/z", {"GET", "PUT"}),
             ("PUT", "/v1/openapi.json", {"GET"}),
             ("TRACE", "/v1/files/x", {"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE"}),
         ],

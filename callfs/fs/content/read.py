@@ -9,7 +9,7 @@ from twisted.logger import Logger
 from callfs.backends.interfaces import BlobDamaged, BlobMissing, ContentReader, IBlobReader
 from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.errors import ContentLost, NotADirectory, NotAFile, PeerUnavailable
-from callfs.fs.access import find_readable
+from callfs.fs.access import access_to, find_readable, readable_or_waypoint
 from callfs.fs.content.failover import FailoverReader, NoCopy, first_success, peer_of
 from callfs.fs.content.one_copy import is_intact_content
 from callfs.fs.content.one_copy import open_copy as open_copy
@@ -21,7 +21,7 @@ from callfs.metadata.interfaces import StoredFile
 from callfs.metadata.storage.layout import location_of
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.metadata.storage.topology import topology_of
-from callfs.model import BlobRef, Inode, LocalPlacement, Principal, S3Placement
+from callfs.model import BlobRef, Inode, Level, LocalPlacement, Principal, S3Placement
 from callfs.runtime.deferreds import is_settled, returns_deferred, with_timeout
 
 _log = Logger()
@@ -127,6 +127,17 @@ async def stat(context: FileContext, principal: Principal, path: str, directory_
     """
     inode = (await find_readable(context, principal, path, with_content=False)).inode
     _check_type(inode, directory_expected)
+    return inode
+
+
+async def stat_for_change(context: FileContext, principal: Principal, path: str, directory_expected: bool) -> Inode:
+    """Return an inode that the principal may change or move. The errors of :func:`stat` take precedence."""
+    access = await access_to(context.metadata, principal, path)
+    is_allowed = access.inode.path == path and (access.level >= Level.WRITE or access.may_delete())
+    inode = access.inode if is_allowed else await readable_or_waypoint(context.metadata, access, path)
+    _check_type(inode, directory_expected)
+    if not is_allowed:
+        raise access.refusal(Level.WRITE, path, "only the owner may move or change this file or directory")
     return inode
 
 

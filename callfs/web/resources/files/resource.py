@@ -22,7 +22,7 @@ from callfs.errors import (
 from callfs.fs.filesystem import Coding, ExpectedDigest, Filesystem, Upload
 from callfs.metadata.commands import Written
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
-from callfs.model import Inode, Level, Preconditions
+from callfs.model import Inode, Preconditions
 from callfs.web.messages import Request, Response
 from callfs.web.openapi.schemas import boolean, text
 from callfs.web.query import Parameter
@@ -178,7 +178,9 @@ class FileResource:
         try:
             conditions = conditional.write_preconditions(request.headers)
             overwrite = parse_boolean("overwrite", request.query("overwrite"))
-            inode = await self._stat_for_change(request)
+            inode = await self._filesystem.stat_for_change(
+                request.principal, request.path, request.directory_expected
+            )
             conditions = conditional.resolve_date(conditions, inode)
             check_preconditions(inode, conditions)
         except CallFSError:
@@ -238,14 +240,6 @@ class FileResource:
 
     async def _stat(self, request: Request) -> Inode:
         return await self._filesystem.stat(request.principal, request.path, request.directory_expected)
-
-    async def _stat_for_change(self, request: Request) -> Inode:
-        access = await self._filesystem.access(request.principal, request.path)
-        is_allowed = access.inode.path == request.path and (access.level >= Level.WRITE or access.may_delete())
-        if is_allowed and (access.inode.is_directory or not request.directory_expected):
-            return access.inode
-        await self._stat(request)  # its errors take precedence
-        raise access.refusal(Level.WRITE, request.path, "only the owner may move or change this file or directory")
 
     async def _manifest(self, request: Request) -> Response:
         inode = await self._stat(request)
