@@ -29,7 +29,7 @@ COMMAND_LINE = re.compile(r"(?:^ {4,}|-- |\| |\$\()(?:/opt/callfs/bin/)?callfs (
 NOT_RUN = {
     ("install", "e4aec4e8"): "apt-get install: needs the built package, which make test-deb installs",
     ("README", "5382c8e6"): "make check: runs this test suite",
-    ("performance", "a8354657"): "make bench: installs packages and runs benchmarks for 45 minutes",
+    ("performance", "1fc3fb25"): "make bench: installs packages and runs benchmarks for an hour",
     ("install", "109e431b"): "callfs.socket: socket activation needs a running systemd",
     ("install", "d1abf5a3"): "journalctl: needs a running journald",
     ("s3", "cc151006"): "mc alias: needs MinIO and its client, which Debian does not package",
