@@ -6,7 +6,6 @@ import hashlib
 import itertools
 import os
 import random
-import shutil
 import subprocess
 import sys
 import threading
@@ -258,7 +257,8 @@ def test_a_node_is_lost(request: pytest.FixtureRequest, tmp_path: Path, kind: st
         with clients_of(first, second):
             if is_killed:
                 victim.kill()
-            shutil.rmtree(victim.root)
+            # Deleting the directory would race with the writes of a node that is still running.
+            victim.root.rename(victim.root.with_name("lost"))
             eventually(lambda: is_whole(first), within_seconds=90)
         at_risk = status(first)  # six shards on two nodes cannot survive the loss of either
         assert at_risk.returncode == 1
