@@ -25,9 +25,9 @@ DAMAGED = 5 * CHUNK
 Damage = Callable[[int, int], tuple[str, bytes]]
 
 
-def find_blob(daemon: Daemon, content: bytes) -> Path:
+def find_blob(daemon: Daemon, content: bytes, older=frozenset()) -> Path:
     """Return the blob with this content, although the garbage of other tests is being deleted."""
-    for path in daemon.blobs():
+    for path in set(daemon.blobs()) - older:
         with suppress(FileNotFoundError):
             if path.stat().st_size == len(content) and path.read_bytes() == content:
                 return path
@@ -39,9 +39,10 @@ def damage(daemon: Daemon, alice: Client, home: str) -> Iterator[Damage]:
     """Store a file of some size, flip one byte of its blob, and return its path and original content."""
 
     def store_damaged(size: int, offset: int) -> tuple[str, bytes]:
-        content = os.urandom(size)
+        # Other tests' files can have the same content if it is very short.
+        content, older = os.urandom(size), set(daemon.blobs())
         alice.stored(f"{home}/f", content)
-        flip(find_blob(daemon, content), offset)
+        flip(find_blob(daemon, content, older), offset)
         return f"{home}/f", content
 
     yield store_damaged
