@@ -40,6 +40,8 @@ backend:
 
 metadata_store:
   sqlite_path: {database}
+  # Applies only to a new store. Change it later with 'callfs policy set / --keep AGE'.
+  initial_keep: 7d
 """
 
 

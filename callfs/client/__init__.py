@@ -15,6 +15,7 @@ The package depends only on the standard library and imports no server code.
 ``changes.py``           The change feed: :class:`Change`, :class:`ChangePage` and :class:`Watch`
 ``webhooks.py``          :class:`Webhook` and :class:`WebhookTest`
 ``policies.py``          :class:`Policy`, :class:`PolicyPreview` and their methods
+``history.py``           The trash, versions and rollback: :class:`HistoryItem` and its methods
 ``usage.py``             :class:`Usage`, :class:`UsageByUser` and their methods
 ``accounts.py``          Users, groups and keys: :class:`Account`, :class:`Key` and their methods
 ``arguments.py``         Validates paths, modes and times
@@ -83,6 +84,7 @@ from callfs.client.errors import (
     UriTooLong,
 )
 from callfs.client.grants import Access, Grant, PrivateEntry, SharedDirectory
+from callfs.client.history import HistoryItem, Purged, Restored, Retention, Rollback, RollbackStep
 from callfs.client.policies import Policy, PolicyPreview
 from callfs.client.sign_in import Login
 from callfs.client.usage import Usage, UsageByUser
@@ -113,6 +115,7 @@ __all__ = [
     "FileNotFound",
     "Grant",
     "HeadersTooLarge",
+    "HistoryItem",
     "InsufficientShards",
     "InsufficientStorage",
     "InternalError",
@@ -141,11 +144,16 @@ __all__ = [
     "PolicyPreview",
     "PreconditionFailed",
     "PrivateEntry",
+    "Purged",
     "QuotaExceeded",
     "RangeNotSatisfiable",
     "RateLimited",
     "RequestTimeout",
     "ResourceLocked",
+    "Restored",
+    "Retention",
+    "Rollback",
+    "RollbackStep",
     "ServiceUnavailable",
     "ShardNotFound",
     "SharedDirectory",

@@ -31,10 +31,10 @@ def mode_text(mode: int | str) -> str:
     return f"{mode:04o}"
 
 
-def time_text(when: datetime) -> str:
+def time_text(when: datetime, name: str = "mtime") -> str:
     """Return a time in RFC 3339 format."""
     if not isinstance(when, datetime):
-        raise TypeError(f"mtime must be a datetime, not {type(when).__name__}")
+        raise TypeError(f"{name} must be a datetime, not {type(when).__name__}")
     if when.utcoffset() is None:
-        raise ValueError("mtime has no time zone; use datetime.now(UTC) or call astimezone() on it")
+        raise ValueError(f"{name} has no time zone; use datetime.now(UTC) or call astimezone() on it")
     return when.isoformat()

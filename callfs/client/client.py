@@ -29,15 +29,18 @@ from callfs.client.downloads import Download
 from callfs.client.errors import (
     ApiError,
     CallFSError,
+    Conflict,
     ContentDamaged,
     FileNotFound,
     NotAFile,
     NotCallFS,
     NotFound,
+    PermissionDenied,
     PreconditionFailed,
     parse_error_response,
 )
 from callfs.client.grants import GrantMethods
+from callfs.client.history import HISTORY, HistoryMethods, Retention, parse_retention
 from callfs.client.policies import PolicyMethods
 from callfs.client.retries import Retries, may_retry
 from callfs.client.sign_in import SignInMethods
@@ -75,7 +78,7 @@ _STORED_KEY = re.compile(r"cfs_\w+_[0-9a-f]{40}")
 _CREATE_MODE, _SET_MTIME = "X-CallFS-Create-Mode", "X-CallFS-Set-MTime"
 
 
-class Client(AccountMethods, GrantMethods, SignInMethods, PolicyMethods, UsageMethods):
+class Client(AccountMethods, GrantMethods, HistoryMethods, SignInMethods, PolicyMethods, UsageMethods):
     """
     A client for one server and one API key. It can be shared between threads.
 
@@ -128,9 +131,13 @@ class Client(AccountMethods, GrantMethods, SignInMethods, PolicyMethods, UsageMe
 
     # Metadata
 
-    def stat(self, path: ServerPath) -> Entry:
-        """Return the metadata of a file or directory, including the SHA-256 of a file."""
-        target = _target(path)
+    def stat(self, path: ServerPath, *, version: str | None = None) -> Entry:
+        """
+        Return the metadata of a file or directory, including the SHA-256 of a file.
+
+        :param version: a version from :meth:`history`, instead of the current one.
+        """
+        target = _version_target(path, version)
         try:
             response = self._send(Request(method="HEAD", target=target, repeatable=True))
         except ApiError as error:
@@ -214,18 +221,21 @@ class Client(AccountMethods, GrantMethods, SignInMethods, PolicyMethods, UsageMe
 
     # Reading
 
-    def open(self, path: ServerPath, *, start: int = 0, end: int | None = None) -> Download:
+    def open(
+        self, path: ServerPath, *, start: int = 0, end: int | None = None, version: str | None = None
+    ) -> Download:
         """
         Open a file for reading as a non-seekable binary stream.
 
         :param start: the offset of the first byte to read.
         :param end: the offset at which to stop (exclusive), or ``None`` for the end of the file.
+        :param version: a version from :meth:`history`, instead of the current one.
         """
-        return self._open(path, start, end, None)
+        return self._open(path, version, start, end, None)
 
-    def read(self, path: ServerPath) -> bytes:
-        """Read the whole content of a file into memory."""
-        with self.open(path) as file:
+    def read(self, path: ServerPath, *, version: str | None = None) -> bytes:
+        """Read the whole content of a file, or of a version from :meth:`history`, into memory."""
+        with self.open(path, version=version) as file:
             return file.readall()
 
     def download(
@@ -237,6 +247,7 @@ class Client(AccountMethods, GrantMethods, SignInMethods, PolicyMethods, UsageMe
         private: bool | None = None,
         dir_fd: int | None = None,
         progress: Progress | None = None,
+        version: str | None = None,
     ) -> Entry:
         """
         Download a file to a local path, preserving its modification time.
@@ -250,14 +261,21 @@ class Client(AccountMethods, GrantMethods, SignInMethods, PolicyMethods, UsageMe
         :param dir_fd: an open directory that ``target`` is relative to. With it, a ``target`` that is a symlink,
             pipe or device raises :class:`FileExistsError`. Without it, a pipe or device is written to.
         :param progress: called with the number of bytes just received.
+        :param version: a version from :meth:`history`, instead of the current one.
         :raises OSError: the local file cannot be written.
         """
         destination = local_files.Target(Path(target), dir_fd, overwrite, private)
-        return local_files.save(destination, lambda start, etag: self._open(path, start, None, etag), progress)
+        return local_files.save(
+            destination, lambda start, etag: self._open(path, version, start, None, etag), progress
+        )
 
-    def _open(self, path: ServerPath, start: int, end: int | None, etag: str | None) -> Download:
+    def _open(
+        self, path: ServerPath, version: str | None, start: int, end: int | None, etag: str | None
+    ) -> Download:
+        target = _version_target(path, version)
+
         def request(headers: Mapping[str, str]) -> Response:
-            return self._send(Request(method="GET", target=_target(path), headers=headers, repeatable=True))
+            return self._send(Request(method="GET", target=target, headers=headers, repeatable=True))
 
         return Download(path_text(path), request, start, end, {} if etag is None else {"If-Match": etag})
 
@@ -380,9 +398,16 @@ class Client(AccountMethods, GrantMethods, SignInMethods, PolicyMethods, UsageMe
             moved = self._json(_json_request("PATCH", _target(temporary), fields, _if_match(stored.etag)))
         except BaseException:
             with suppress(CallFSError):
-                self._send_once(Request(method="DELETE", target=_target(temporary))).read()
+                self._discard(temporary)
             raise
         return Stored(moved["path"], stored.etag, True)
+
+    def _discard(self, path: str) -> None:
+        """Delete a temporary file without retries, and keep it out of the trash if that is permitted."""
+        try:
+            self._send_once(Request(method="DELETE", target=_target(path, {"permanent": "true"}))).read()
+        except (PermissionDenied, Conflict):
+            self._send_once(Request(method="DELETE", target=_target(path))).read()
 
     def upload(
         self,
@@ -511,15 +536,22 @@ class Client(AccountMethods, GrantMethods, SignInMethods, PolicyMethods, UsageMe
         changes = {name: value for name, value in fields.items() if value is not None}
         self._patch(path, changes, _if_match(if_match), True)
 
-    def remove(self, path: ServerPath, *, recursive: bool = False, if_match: str | None = None) -> None:
+    def remove(
+        self, path: ServerPath, *, recursive: bool = False, if_match: str | None = None, permanent: bool = False
+    ) -> Retention | None:
         """
         Delete a file or a directory.
 
         :param recursive: whether to delete a directory's contents as well.
         :param if_match: the entity tag that the file must still have.
+        :param permanent: whether to bypass the trash. This requires the level ``manage``.
+        :return: how to restore the entry, or ``None`` if it was not retained.
         """
-        target = _target(path, {"recursive": "true"} if recursive else {})
-        self._execute(Request(method="DELETE", target=target, headers=_if_match(if_match)))
+        options = {"recursive": recursive, "permanent": permanent}
+        target = _target(path, {name: "true" for name, is_set in options.items() if is_set})
+        return parse_retention(
+            self._execute(Request(method="DELETE", target=target, headers=_if_match(if_match))).headers
+        )
 
     def share(
         self,
@@ -722,6 +754,10 @@ def _target(path: ServerPath, query: Mapping[str, str] | None = None, route: str
     # Send local names that are not valid UTF-8 unchanged, so that the server reports the problem.
     quoted = quote(path_text(path)[1:], errors="surrogateescape")
     return f"{route}/{quoted}" + (f"?{urlencode(query, errors='surrogateescape')}" if query else "")
+
+
+def _version_target(path: ServerPath, version: str | None) -> str:
+    return _target(path) if version is None else _target(path, {"version": version}, HISTORY)
 
 
 def _changes_request(

@@ -196,6 +196,8 @@ def _oidc(config: Config) -> Iterator[Problem]:
 def _link_expiry(config: Config) -> Iterator[Problem]:
     if not 1 <= config.limits.max_link_expiry <= MAX_LINK_SECONDS:
         yield Problem("limits.max_link_expiry", "must be from 1s to 365d")
+    if config.metadata_store.initial_keep > config.limits.max_retention:
+        yield Problem("metadata_store.initial_keep", "must not exceed limits.max_retention")
 
 
 def _certificates(config: Config) -> Iterator[Problem]:

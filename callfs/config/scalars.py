@@ -18,7 +18,6 @@ from callfs.config.secret import Secret
 from callfs.config.sources import Origin, RawText
 from callfs.config.types import ValueType
 
-MAX_DURATION_SECONDS = 366 * 86400.0
 MAX_INTEGER = 2**63 - 1
 _INTEGER = re.compile(r"[+-]?[0-9]{1,20}")
 _DECIMAL = re.compile(r"[+-]?[0-9]{1,20}(\.[0-9]{1,20})?")
@@ -167,15 +166,16 @@ class Rate(ValueType):
 class Duration(ValueType):
     """A duration, in seconds when parsed."""
 
-    def __init__(self, allow_zero: bool = False) -> None:
+    def __init__(self, allow_zero: bool = False, max_days: int = 366) -> None:
         """
         Create the type.
 
         :param allow_zero: whether 0 is allowed.
         """
         self._allow_zero = allow_zero
+        self._max_seconds = max_days * 86400
         limit = "at least 0" if allow_zero else "above 0"
-        self.allowed = f"a number of seconds or text like 250ms, 30s, 5m, 1h; {limit}, at most 366d"
+        self.allowed = f"a number of seconds or text like 250ms, 30s, 5m, 1h; {limit}, at most {max_days}d"
 
     def check(self, key: str, value: object, origin: Origin) -> float:
         seconds = seconds_from_text(value) if isinstance(value, str) else value
@@ -185,7 +185,7 @@ class Duration(ValueType):
             or not math.isfinite(_bounded(seconds))
         ):
             self.reject(key, value, origin)
-        if not 0 <= seconds <= MAX_DURATION_SECONDS or (seconds == 0 and not self._allow_zero):
+        if not 0 <= seconds <= self._max_seconds or (seconds == 0 and not self._allow_zero):
             self.reject(key, value, origin)
         return float(seconds)
 

@@ -56,6 +56,7 @@ ORIGIN = Matching(r"\*|https?://[a-z0-9.\-\[\]:]+", "an origin like https://app.
 
 Flag = Annotated[bool, Boolean()]
 Seconds = Annotated[float, Duration()]
+Retention = Annotated[float, Duration(allow_zero=True, max_days=36600)]
 Keys = tuple[Secret, ...]
 OptionalText = Annotated[str | None, Optional(Text())]
 OptionalSecret = Annotated[Secret | None, Optional(SecretText())]
@@ -187,6 +188,7 @@ class MetadataStoreConfig:
     redis_ca_file: ReadableFile = None
     redis_db: Annotated[int, Integer(0, 65535)] = 0
     redis_key_prefix: Annotated[str, Text(empty=True)] = "callfs:"
+    initial_keep: Retention = 0.0
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -279,6 +281,7 @@ class LimitsConfig:
     download_rate: Annotated[float, Rate()] = 10.0
     download_burst: Annotated[int, Integer(1)] = 5
     max_link_expiry: Seconds = float(MAX_LINK_SECONDS)
+    max_retention: Retention = 3653 * 86400.0
     auth_failures: Annotated[int, Integer(1)] = 10
     max_connections: Annotated[int, Integer(1)] = 10000
 

@@ -138,6 +138,8 @@ metadata_store:
   #redis_ca_file: null
   #redis_db: 0
   #redis_key_prefix: "callfs:"
+  # How long a new, empty store keeps deleted entries. `callfs config init` writes 7d.
+  #initial_keep: 0s
 
 # Metadata replicated among the nodes with Raft
 raft:
@@ -225,6 +227,8 @@ limits:
   #download_burst: 5
   # The longest lifetime of a share link. Lowering it also shortens existing links.
   #max_link_expiry: 365d
+  # The longest time that a policy may keep deleted entries
+  #max_retention: 3653d
   # Failed authentication attempts per minute before requests get 429
   #auth_failures: 10
   # New connections beyond this limit get 503

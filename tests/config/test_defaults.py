@@ -19,7 +19,8 @@ metrics: {listen_addr: "127.0.0.1:9090"}
 backend: {default_backend: localfs, localfs_root_path: /var/lib/callfs, inline_max_size: "0", garbage_delay: 1h,
   s3_key_prefix: "", s3_addressing: auto, s3_region: us-east-1, s3_server_side_encryption: "", s3_acl: "",
   internal_proxy_skip_tls_verify: false}
-metadata_store: {type: sqlite, pool_size: 8, redis_addr: "localhost:6379", redis_db: 0, redis_key_prefix: "callfs:"}
+metadata_store: {type: sqlite, pool_size: 8, redis_addr: "localhost:6379", redis_db: 0, redis_key_prefix: "callfs:",
+  initial_keep: 0s}
 raft: {enabled: false, bind_addr: "127.0.0.1:7000", bootstrap: false, apply_timeout: 10s, forward_timeout: 10s,
   election_timeout: 1s, heartbeat_interval: 100ms, snapshot_interval: 1m, snapshot_threshold: 8192,
   retain_snapshot_count: 2}
@@ -30,7 +31,7 @@ erasure: {enabled: false, data_shards: 4, parity_shards: 2, automatic: false, mi
   shard_backend: localfs, repair_delay: 15m, scrub_rate: 32MiB, chunk_size: 256KiB, scrub_interval: 24h}
 integrity: {verify_reads: true, strict: false}
 limits: {link_generate_rate: 100, link_generate_burst: 20, download_rate: 10, download_burst: 5, auth_failures: 10,
-  max_link_expiry: 8760h, max_connections: 10000}
+  max_link_expiry: 8760h, max_retention: 87672h, max_connections: 10000}
 auth: {oidc: {issuer: null, client_id: null, client_secret: null, name: single sign-on, scopes: [profile, email],
   create_users: false, name_claim: preferred_username, groups_claim: groups}}
 webhooks: {allowed_networks: []}

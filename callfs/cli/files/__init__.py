@@ -7,6 +7,8 @@ They use :mod:`callfs.client` and import no server code, so that they start quic
 ``login.py``          ``callfs login`` and ``whoami``
 ``browse.py``         ``callfs ls``, ``tree`` and ``cat``
 ``change.py``         ``callfs cp``, ``mv``, ``rm`` and ``mkdir``
+``history.py``        ``callfs trash``, ``versions`` and ``rollback``
+``undo.py``           Prints how to undo a deletion
 ``attributes.py``     ``callfs chmod``, ``chown`` and ``tag``
 ``find.py``           ``callfs find``
 ``grants.py``         ``callfs grant``, ``revoke`` and ``access``
@@ -49,6 +51,9 @@ COMMANDS = {
     "cp": (f"{_PACKAGE}.change", "cp", "Copy remote files and directories."),
     "mv": (f"{_PACKAGE}.change", "mv", "Move or rename files and directories."),
     "rm": (f"{_PACKAGE}.change", "rm", "Delete files and directories."),
+    "trash": (f"{_PACKAGE}.history", "trash", "List, restore and empty deleted entries."),
+    "versions": (f"{_PACKAGE}.history", "versions", "List, download and restore a file's earlier versions."),
+    "rollback": (f"{_PACKAGE}.history", "rollback", "Restore a directory to a point in time."),
     "mkdir": (f"{_PACKAGE}.change", "mkdir", "Create directories."),
     "chmod": (f"{_PACKAGE}.attributes", "chmod", "Change modes, for example to make files private."),
     "chown": (f"{_PACKAGE}.attributes", "chown", "Change the owner of files and directories."),

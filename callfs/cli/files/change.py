@@ -15,8 +15,9 @@ from callfs.cli.files.remote_paths import RemotePath, Servers, check_unique_name
 from callfs.cli.files.remote_tree import RemoteTree
 from callfs.cli.files.sync import Synchronizer, SyncOptions
 from callfs.cli.files.transfer_pool import TransferPool
+from callfs.cli.files.undo import removal_hints
 from callfs.cli.interrupt import exit_on_signals
-from callfs.client import DirectoryNotEmpty, FileAlreadyExists, FileNotFound
+from callfs.client import DirectoryNotEmpty, FileAlreadyExists, FileNotFound, Retention
 
 
 @click.command(epilog=STATUS_HELP)
@@ -109,24 +110,33 @@ def _pairs(
 @click.argument("paths", nargs=-1, required=True, metavar="[NAME:]PATH...")
 @click.option("-r", "-R", "--recursive", is_flag=True, help="Delete directories and their contents.")
 @click.option("-f", "--force", is_flag=True, help="Ignore paths that do not exist.")
-def rm(paths: tuple[str, ...], recursive: bool, force: bool) -> None:
+@click.option("--permanent", is_flag=True, help="Bypass the trash. This requires the level manage.")
+def rm(paths: tuple[str, ...], recursive: bool, force: bool, permanent: bool) -> None:
     """
     Delete files and empty directories on a server. Paths can contain the wildcards '*' and '?'.
 
-    With -r, each directory is deleted atomically: either completely or not at all.
+    With -r, each directory is deleted atomically: either completely or not at all. If the directory's policy keeps
+    deleted entries, the command prints how to restore them.
     """
     ignored = (FileNotFound,) if force else ()
+    retained: list[tuple[RemotePath, Retention]] = []
     with report_failures("rm") as failures:
         servers = Servers()
-        for pattern in [parse(text) for text in paths]:
-            with failures.continuing(), suppress(*ignored):
-                for remote in list(servers.glob(pattern)):
-                    with (
-                        failures.continuing(remote.path),
-                        suppress(*ignored),
-                        hint(DirectoryNotEmpty, "use -r to delete it with its contents"),
-                    ):
-                        servers.client(remote).remove(remote.path, recursive=recursive)
+        try:
+            for pattern in [parse(text) for text in paths]:
+                with failures.continuing(), suppress(*ignored):
+                    for remote in list(servers.glob(pattern)):
+                        with (
+                            failures.continuing(remote.path),
+                            suppress(*ignored),
+                            hint(DirectoryNotEmpty, "use -r to delete it with its contents"),
+                        ):
+                            client = servers.client(remote)
+                            if retention := client.remove(remote.path, recursive=recursive, permanent=permanent):
+                                retained.append((remote, retention))
+        finally:
+            for text in removal_hints(retained):
+                failures.note(text)
 
 
 @click.command(epilog=STATUS_HELP)

@@ -50,7 +50,10 @@ def find(
         required = {key: value if has_value else None for key, has_value, value in (t.partition("=") for t in tags)}
         if len(required) < len(tags) or any("," in tag for tag in tags):
             raise UsageFailure("give each tag once, with its own --tag option and without commas")
-        sizes, times = (parse_size(min_size), parse_size(max_size)), (_time(newer), _time(older))
+        sizes, times = (
+            (parse_size(min_size), parse_size(max_size)),
+            [None if text is None else parse_time(text) for text in (newer, older)],
+        )
         servers = Servers()
         for remote in servers.glob_all(paths or ("/",), failures):
             with failures.continuing(remote.path):
@@ -81,13 +84,12 @@ def parse_size(text: str | None) -> int | None:
     return int(float(match[1]) * base ** " kmgt".index(match[2].lower() or " "))
 
 
-def _time(text: str | None) -> datetime | None:
-    if text is None:
-        return None
+def parse_time(text: str) -> datetime:
+    """Parse an age, or a date or time. Without a time zone, it is local."""
     try:
         if match := _AGE.fullmatch(text):
             return datetime.now(UTC) - timedelta(seconds=int(match[1]) * _SECONDS[match[2]])
-        return datetime.fromisoformat(text).astimezone(UTC)
+        return datetime.fromisoformat(text.upper()).astimezone(UTC)
     except (ValueError, OverflowError):
         raise UsageFailure(
             f"'{text}' is not a time; use 2026-01-31, '2026-01-31 08:15', or an age such as 7d"

@@ -8,7 +8,7 @@ from itertools import islice
 
 from callfs.cli.files.failures import ChangedSinceListing
 from callfs.cli.files.trees import Item, Kind, Tree, join, parent
-from callfs.client import Client, Entry, PreconditionFailed
+from callfs.client import Client, Entry, PreconditionFailed, Retention
 from callfs.client.client import MAX_DEPTH, PAGE_ENTRIES
 from callfs.client.values import from_microseconds, to_microseconds
 
@@ -21,10 +21,12 @@ class RemoteTree(Tree):
     subdirectories that are complete in that page are cached until they are visited.
 
     :param root: the absolute path of the root. A trailing slash requires it to be a directory.
+    :ivar retained: the deletions that can be undone.
     """
 
     def __init__(self, client: Client, root: str) -> None:
         self.client = client
+        self.retained: list[Retention] = []
         self._root = root
         # A leading ".." is kept, so that the server rejects it.
         normalized = posixpath.normpath(root.lstrip("/"))
@@ -99,7 +101,9 @@ class RemoteTree(Tree):
     def remove(self, item: Item) -> None:
         try:
             # The trailing slash spares a file that has replaced the directory.
-            self.client.remove(self.locate(item.path) + ("/" if item.is_directory else ""), if_match=_etag(item))
+            path = self.locate(item.path) + ("/" if item.is_directory else "")
+            if retention := self.client.remove(path, if_match=_etag(item)):
+                self.retained.append(retention)
         except PreconditionFailed as error:
             raise ChangedSinceListing from error
 

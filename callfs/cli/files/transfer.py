@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import click
@@ -26,6 +28,7 @@ from callfs.cli.files.remote_tree import RemoteTree
 from callfs.cli.files.sync import Synchronizer, SyncOptions, SyncTotals
 from callfs.cli.files.transfer_pool import TransferPool
 from callfs.cli.files.trees import Item
+from callfs.cli.files.undo import rollback_hint
 from callfs.cli.interrupt import exit_on_signals
 from callfs.cli.output import count_text, size_text
 
@@ -258,7 +261,7 @@ def sync(
         report = (_report_json if as_json else _report) if verbose or dry_run or as_json else None
         servers, remote = Servers(), parse(source if is_remote(source) else target)
         tree = RemoteTree(servers.client(remote), remote.path)
-        with TransferPool(jobs, failures) as pool:
+        with _undo_hint(remote, tree, failures), TransferPool(jobs, failures) as pool:
             copier: Copier = (
                 Downloader(tree, LocalTree(target))
                 if is_remote(source)
@@ -273,6 +276,16 @@ def sync(
             synchronizer.delete()
         if not as_json:
             click.echo(_summary(synchronizer.totals, failures, dry_run))
+
+
+@contextmanager
+def _undo_hint(remote: RemotePath, tree: RemoteTree, failures: Failures) -> Iterator[None]:
+    """Print how to undo the deletions of the block, even if it is aborted."""
+    try:
+        yield
+    finally:
+        if tree.retained:
+            failures.note(rollback_hint(remote, tree.retained))
 
 
 def _report(action: str, item: Item) -> None:

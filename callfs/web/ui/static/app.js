@@ -119,7 +119,8 @@ const actions = {
   remove: async (entries) => {
     const label = entries.length === 1 ? entries[0].name : countText(entries.length, "item");
     const folders = entries.some((entry) => entry.type === "directory");
-    const warning = make("p", {}, `${folders ? "Folders are deleted with their contents. " : ""}This can't be undone.`);
+    const undo = "This can be undone only if the server keeps a trash for this folder.";
+    const warning = make("p", {}, `${folders ? "Folders are deleted with their contents. " : ""}${undo}`);
     if (!(await showDialog(`Delete ${label}?`, [warning], [["Delete", "yes", "danger"]]))) return;
     const removed = await applyToAll(entries, (entry) => api.remove(entry.path, entry.type === "directory"));
     update([], removed);

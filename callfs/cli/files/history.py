@@ -1,0 +1,255 @@
+"""``callfs trash``, ``versions`` and ``rollback``: recover deleted and overwritten entries."""
+
+from __future__ import annotations
+
+import shutil
+import sys
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from datetime import datetime
+from pathlib import Path
+
+import click
+
+from callfs.cli.files.common import json_option, long_line, print_entry, print_json, printable, utc_time
+from callfs.cli.files.failures import STATUS_HELP, Failures, UsageFailure, hint, report_failures
+from callfs.cli.files.find import parse_time
+from callfs.cli.files.remote_paths import RemotePath, Servers, parse
+from callfs.cli.output import count_text, size_text, table
+from callfs.client import CallFSError, Client, FileAlreadyExists, HistoryItem, PermissionDenied, RollbackStep
+
+_TRASH_KINDS = ("deleted", "replaced")
+_COLUMNS = ("VERSION", "KIND", "WHEN", "BY", "EXPIRES", "SIZE", "PATH")
+
+
+@contextmanager
+def _connected(command: str, path: str) -> Iterator[tuple[Client, RemotePath, Failures]]:
+    with report_failures(command) as failures:
+        remote = parse(path)
+        yield Servers().client(remote), remote, failures
+
+
+@click.group(epilog=STATUS_HELP)
+def trash() -> None:
+    """
+    List, restore and permanently delete the entries that were deleted on a server.
+
+    The server keeps them as long as the directory's policy specifies; see `callfs policy show`. Paths are those that
+    the entries had, and cannot contain wildcards.
+    """
+
+
+@trash.command("ls", epilog=STATUS_HELP)
+@click.argument("path", default="/", metavar="[[NAME:]PATH]")
+@click.option("-a", "--all", "all_kinds", is_flag=True, help="Include the versions of overwritten files.")
+@click.option("--version", metavar="ID", help="List the contents of this version of the directory PATH.")
+@json_option
+def list_command(path: str, all_kinds: bool, version: str | None, as_json: bool) -> None:
+    """List the entries that were deleted or replaced at and below PATH, which defaults to the root."""
+    with _connected("trash ls", path) as (client, remote, failures):
+        if version is None:
+            items = client.history(remote.path, recursive=True, kinds=() if all_kinds else _TRASH_KINDS)
+            if not _print_items(items, as_json):
+                failures.note(f"the trash has nothing at or below {remote.path} that you may restore")
+            return
+        if all_kinds:
+            raise UsageFailure("specify either --all or --version, not both")
+        for entry in client.list_version(remote.path, version):
+            if as_json:
+                print_entry(entry, version=version)
+            else:
+                click.echo(long_line(entry, printable(entry.name) + "/" * entry.is_directory))
+
+
+@trash.command(epilog=STATUS_HELP)
+@click.argument("path", metavar="[NAME:]PATH")
+@click.option("--version", metavar="ID", help="The version from `callfs trash ls`. The default is the newest.")
+@click.option("--to", "target", metavar="PATH", help="Restore to this path on the same server.")
+@click.option("--overwrite", is_flag=True, help="Replace an existing file. Its content goes into the history.")
+@json_option
+def restore(path: str, version: str | None, target: str | None, overwrite: bool, as_json: bool) -> None:
+    """Restore a deleted file or directory, or an entry inside a deleted directory."""
+    with _connected("trash restore", path) as (client, remote, _):
+        destination = None if target is None else parse(target)
+        if destination is not None and destination.server not in ("", remote.server):
+            raise UsageFailure("--to must be a path on the same server")
+        if destination is not None and destination.path.endswith("/"):
+            destination = RemotePath(destination.server, destination.join(remote.name))
+        advice = "use --to for another path" + ("" if overwrite else ", or --overwrite to replace a file")
+        with hint(FileAlreadyExists, advice):
+            _restore(client, remote.path, version, destination and destination.path, overwrite, as_json)
+
+
+def _restore(
+    client: Client, path: str, version: str | None, destination: str | None, overwrite: bool, as_json: bool
+) -> None:
+    restored = client.restore(path, version, destination=destination, overwrite=overwrite)
+    if as_json:
+        print_entry(restored.entry, partial=restored.is_partial)
+    else:
+        click.echo(printable(f"Restored {restored.entry.path}."))
+    if restored.is_partial:
+        raise CallFSError(
+            f"{restored.entry.path} may be incomplete, because a part of the deleted directory had been purged; "
+            "recover missing entries from a backup"
+        )
+
+
+@trash.command(epilog=STATUS_HELP)
+@click.argument("path", metavar="[NAME:]PATH")
+@click.option("--version", metavar="ID", help="Delete only this version of PATH.")
+@click.option("-y", "--yes", is_flag=True, help="Do not ask for confirmation.")
+@json_option
+def empty(path: str, version: str | None, yes: bool, as_json: bool) -> None:
+    """Permanently delete the trash and the old versions at and below PATH. This requires the level manage."""
+    with _connected("trash empty", path) as (client, remote, failures):
+        subject = "the trash and all old versions at and below" if version is None else f"version {version} of"
+        if not yes:
+            click.confirm(printable(f"Permanently delete {subject} {remote.path}?"), abort=True, err=True)
+        result = client.purge(remote.path, version, recursive=version is None)
+        if as_json:
+            print_json(purged=result.purged, protected=result.protected, denied=result.denied)
+        else:
+            click.echo(f"Permanently deleted {count_text(result.purged, 'item')}.")
+        if result.protected:
+            left = count_text(result.protected, "item")
+            failures.add(PermissionDenied(f"left {left} under firm retention, which ends only on expiry"))
+        if result.denied:
+            failures.add(PermissionDenied(f"left {count_text(result.denied, 'item')}; you need the level manage"))
+
+
+@click.command(epilog=STATUS_HELP)
+@click.argument("path", metavar="[NAME:]PATH")
+@click.option("--get", "get_version", metavar="ID", help="Download this version.")
+@click.option("-o", "--output", metavar="FILE", help="With --get: write to this file instead of standard output.")
+@click.option("--restore", "restore_version", metavar="ID", help="Make this version the current one.")
+@json_option
+def versions(
+    path: str, get_version: str | None, output: str | None, restore_version: str | None, as_json: bool
+) -> None:
+    """
+    List the earlier versions of a file, newest first, or download or restore one.
+
+    A restore keeps the content that it replaces as another version.
+    """
+    with _connected("versions", path) as (client, remote, failures):
+        if get_version is None and output is not None:
+            raise UsageFailure("--output requires --get")
+        if get_version is not None and (restore_version is not None or as_json):
+            raise UsageFailure("--get cannot be combined with --restore or --json")
+        if restore_version is not None:
+            _restore(client, remote.path, restore_version, None, True, as_json)
+        elif get_version is not None:
+            _download(client, remote, get_version, output)
+        elif not _print_items(client.history(remote.path), as_json):
+            client.stat(remote.path)
+            failures.note(
+                f"{remote.path} has no earlier versions that you may restore; they are kept only if its directory's "
+                "policy has keep and overwrites"
+            )
+
+
+def _download(client: Client, remote: RemotePath, version: str, output: str | None) -> None:
+    if output is None or output == "-":
+        with client.open(remote.path, version=version) as file:
+            shutil.copyfileobj(file, sys.stdout.buffer, 256 * 1024)
+        sys.stdout.buffer.flush()
+        return
+    target = Path(output, remote.name) if Path(output).is_dir() else Path(output)
+    # The directory that the version was in may have been private.
+    client.download(remote.path, target, version=version, private=True)
+
+
+def _print_items(items: Iterator[HistoryItem], as_json: bool) -> bool:
+    """Print items. Return whether there were any."""
+    rows, has_items = [], False
+    for item in items:
+        has_items = True
+        if not as_json:
+            rows.append(_row(item))
+            continue
+        print_entry(
+            item.entry,
+            version=item.version,
+            kind=item.kind,
+            retained_at=utc_time(item.retained_at),
+            retained_by=item.retained_by,
+            expires_at=utc_time(item.expires_at),
+            firm=item.is_firm,
+            partial=item.is_partial,
+        )
+    if rows:
+        click.echo("\n".join(table(_COLUMNS, rows, right={_COLUMNS.index("SIZE")})))
+    return has_items
+
+
+def _row(item: HistoryItem) -> Sequence[str]:
+    entry = item.entry
+    return (
+        item.version,
+        item.kind + ", partial" * item.is_partial,
+        _exact_time(item.retained_at),
+        item.retained_by,
+        f"{item.expires_at.astimezone():%Y-%m-%d %H:%M}" + ", firm" * item.is_firm,
+        "" if entry.is_directory else size_text(entry.size),
+        entry.path + "/" * entry.is_directory,
+    )
+
+
+def _exact_time(when: datetime) -> str:
+    """Format a local time, rounded down, so that a rollback to it undoes the change."""
+    return f"{when.astimezone():%Y-%m-%d %H:%M:%S}"
+
+
+@click.command(epilog=STATUS_HELP)
+@click.argument("path", metavar="[NAME:]PATH")
+@click.option(
+    "--to",
+    "time",
+    required=True,
+    metavar="TIME",
+    help="A time such as 2026-01-31T08:15:00Z, a local date or time, or an age such as 2h.",
+)
+@click.option("-n", "--dry-run", is_flag=True, help="Show what would be restored without changing anything.")
+@click.option("-v", "--verbose", is_flag=True, help="Show each restored entry.")
+@json_option
+def rollback(path: str, time: str, dry_run: bool, verbose: bool, as_json: bool) -> None:
+    """
+    Restore the entries at and below PATH that were deleted or overwritten after a time.
+
+    Newer files stay in place, renames are not undone, and the replaced content goes into the history. The exit
+    status is 1 if an entry cannot be restored or the history may be incomplete. It is safe to run the command again.
+    """
+    with _connected("rollback", path) as (client, remote, failures):
+        counts = Counter[str]()
+
+        def report(step: RollbackStep) -> None:
+            kind = "directory" if step.is_directory else "file"
+            counts["problem" if step.problem else kind] += 1
+            if as_json:
+                print_json(action="restore", path=step.path, type=kind, version=step.version, problem=step.problem)
+            elif not step.problem and (verbose or dry_run):
+                click.echo(f"restore  {printable(step.path)}{'/' * step.is_directory}")
+            if step.problem:
+                failures.add(CallFSError(step.problem), step.path)
+
+        result = client.rollback(remote.path, parse_time(time), dry_run=dry_run, on_step=report)
+        for warning in result.warnings:
+            failures.add(CallFSError(warning))
+        if as_json:
+            restored, warnings = counts["file"] + counts["directory"], result.warnings
+            totals = {"restored": restored, "problems": counts["problem"], "newer": result.newer}
+            print_json(action="summary", **totals, warnings=warnings, dry_run=dry_run)
+        else:
+            click.echo(_summary(counts, result.newer, dry_run))
+
+
+def _summary(counts: Counter[str], newer: int, dry_run: bool) -> str:
+    text = (
+        f"{count_text(counts['file'], 'file')} and {count_text(counts['directory'], 'directory', 'directories')} "
+        f"restored, {count_text(newer, 'newer file')} left in place"
+    )
+    if counts["problem"]:
+        text += f", {count_text(counts['problem'], 'problem')}"
+    return f"Dry run, nothing was changed. The result would be: {text}." if dry_run else f"{text}."

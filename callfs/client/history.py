@@ -1,0 +1,268 @@
+"""The history of deleted and overwritten entries: the values that describe it, and the client's methods."""
+
+from __future__ import annotations
+
+import json
+from abc import ABC, abstractmethod
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any
+from urllib.parse import quote, urlencode
+
+from callfs.client.arguments import ServerPath, path_text, time_text
+from callfs.client.bodies import body_of
+from callfs.client.connections import Request
+from callfs.client.errors import NotADirectory
+from callfs.client.values import Entry, from_listing
+
+HISTORY = "/v1/history"
+_ROLLBACK = "/v1/rollback"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Retention:
+    """
+    The result of a deletion that can be undone. Times are in UTC.
+
+    :ivar version: the version to pass to :meth:`Client.restore`.
+    """
+
+    version: str
+    retained_at: datetime
+    expires_at: datetime
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HistoryItem:
+    """
+    A file or directory tree in the history. Times are in UTC.
+
+    :ivar entry: the entry as it was, with its former path.
+    :ivar version: identifies the item, together with that path.
+    :ivar kind: ``deleted``, ``replaced`` (by a move or copy) or ``overwritten``.
+    :ivar retained_by: the user who made that change.
+    :ivar is_firm: whether the item cannot be purged before it expires.
+    :ivar is_partial: whether a part of the tree has been purged.
+    """
+
+    entry: Entry
+    version: str
+    kind: str
+    retained_at: datetime
+    retained_by: str
+    expires_at: datetime
+    is_firm: bool
+    is_partial: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Restored:
+    """
+    The result of a restore.
+
+    :ivar is_partial: whether a part of the tree had been purged and is missing.
+    """
+
+    entry: Entry
+    is_partial: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Purged:
+    """
+    The number of items that a purge destroyed and left.
+
+    :ivar protected: the items that were left because of firm retention.
+    :ivar denied: the items that were left because you lack the level ``manage``.
+    """
+
+    purged: int
+    protected: int
+    denied: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RollbackStep:
+    """
+    One restore of a rollback.
+
+    :ivar problem: why the entry is not, or not completely, as it was. ``None`` means success.
+    """
+
+    path: str
+    is_directory: bool
+    version: str | None
+    problem: str | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Rollback:
+    """
+    The result of a rollback.
+
+    :ivar newer: the number of files that were written after the time and left in place.
+    :ivar warnings: the reasons why the history may lack changes.
+    """
+
+    steps: tuple[RollbackStep, ...]
+    newer: int
+    warnings: tuple[str, ...]
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether there were no problems and no warnings."""
+        return not self.warnings and all(step.problem is None for step in self.steps)
+
+
+class HistoryMethods(ABC):
+    """The methods of :class:`~callfs.client.Client` for the history."""
+
+    @abstractmethod
+    def _json(self, request: Request) -> Any:
+        """Send a request and return the decoded response."""
+
+    @abstractmethod
+    def _pages(self, target: str, query: Mapping[str, str], field: str) -> Iterator[Any]:
+        """Yield the items in ``field`` of every page of a listing."""
+
+    @abstractmethod
+    def stat(self, path: ServerPath, *, version: str | None = None) -> Entry:
+        """Return the metadata of a file or directory."""
+
+    def history(
+        self, path: ServerPath = "/", *, recursive: bool = False, kinds: Iterable[str] = ()
+    ) -> Iterator[HistoryItem]:
+        """
+        Yield the items that were at a path, newest first. The path need not exist.
+
+        :param recursive: whether to continue with the items that were below the path.
+        :param kinds: the kinds of items to include. The default is all.
+        """
+        query = _query(recursive=recursive, kind=",".join(kinds) or None)
+        return map(_parse_item, self._pages(_target(HISTORY, path), query, "items"))
+
+    def list_version(self, path: ServerPath, version: str) -> Iterator[Entry]:
+        """Yield the entries of a directory in the history, with their former paths."""
+        if not self.stat(path, version=version).is_directory:
+            raise NotADirectory(f"this version of {path_text(path)} is a file", code=NotADirectory.code)
+        return map(from_listing, self._pages(_target(HISTORY, path), {"version": version}, "items"))
+
+    def restore(
+        self,
+        path: ServerPath,
+        version: str | None = None,
+        *,
+        destination: ServerPath | None = None,
+        overwrite: bool = False,
+    ) -> Restored:
+        """
+        Move an item out of the history. The request is not repeated if its response is lost.
+
+        :param version: the item to restore. The default is the newest one at the path.
+        :param destination: the path to restore it to, instead of its former path.
+        :param overwrite: whether to replace an existing file, whose content then goes into the history.
+        :raises FileAlreadyExists: the destination exists. Nothing was changed.
+        """
+        fields = {
+            "version": version,
+            "destination": None if destination is None else path_text(destination),
+            "overwrite": overwrite,
+        }
+        body = body_of(json.dumps({name: value for name, value in fields.items() if value is not None}).encode())
+        headers = {"Content-Type": "application/json"}
+        response = self._json(Request(method="POST", target=_target(HISTORY, path), headers=headers, body=body))
+        return Restored(entry=from_listing(response), is_partial=response["partial"])
+
+    def purge(self, path: ServerPath, version: str | None = None, *, recursive: bool = False) -> Purged:
+        """
+        Permanently delete the items that were at a path. This requires the level ``manage``.
+
+        :param version: the only item to delete.
+        :param recursive: whether to also delete the items that were below the path.
+        """
+        counts = Counter[str]()
+        for page in self._batches("DELETE", _target(HISTORY, path), _query(version=version, recursive=recursive)):
+            counts.update({name: page[name] for name in ("purged", "protected", "denied")})
+        return Purged(**counts)
+
+    def rollback(
+        self,
+        path: ServerPath,
+        to: datetime,
+        *,
+        dry_run: bool = False,
+        on_step: Callable[[RollbackStep], object] | None = None,
+    ) -> Rollback:
+        """
+        Restore the entries at and below a path that were deleted or overwritten after a time.
+
+        Newer files stay, and replaced content goes into the history. After an interruption, call it again.
+
+        :param to: a timezone-aware time in the past.
+        :param dry_run: whether to only report the steps.
+        :param on_step: called with each step as soon as the server has reported it.
+        """
+        steps, newer, warnings = list[RollbackStep](), 0, dict[str, None]()
+        query = _query(to=time_text(to, "to"), dry_run=dry_run)
+        for page in self._batches("POST", _target(_ROLLBACK, path), query, repeatable=dry_run):
+            for step in map(_parse_step, page["steps"]):
+                steps.append(step)
+                if on_step is not None:
+                    on_step(step)
+            newer += page["newer"]
+            warnings |= dict.fromkeys(page["warnings"])
+        return Rollback(steps=tuple(steps), newer=newer, warnings=tuple(warnings))
+
+    def _batches(self, method: str, target: str, query: dict[str, str], repeatable: bool = False) -> Iterator[Any]:
+        """Yield the responses of an operation that continues with a cursor."""
+        while True:
+            page = self._json(Request(method=method, target=f"{target}?{urlencode(query)}", repeatable=repeatable))
+            yield page
+            if "next_cursor" not in page:
+                return
+            query = query | {"cursor": page["next_cursor"]}
+
+
+def parse_retention(headers: Mapping[str, str]) -> Retention | None:
+    """Return what the response to a DELETE request says about the deleted entry, if it was retained."""
+    if "X-CallFS-Version" not in headers:
+        return None
+    return Retention(
+        version=headers["X-CallFS-Version"],
+        retained_at=datetime.fromisoformat(headers["X-CallFS-Retained-At"]),
+        expires_at=datetime.fromisoformat(headers["X-CallFS-Retained-Until"]),
+    )
+
+
+def _target(route: str, path: ServerPath) -> str:
+    return route + quote(path_text(path), errors="surrogateescape")
+
+
+def _query(**values: str | bool | None) -> dict[str, str]:
+    """Return the parameters that are set. An empty string is sent, so that the server rejects it."""
+    given = {name: "true" if value is True else value for name, value in values.items()}
+    return {name: value for name, value in given.items() if isinstance(value, str)}
+
+
+def _parse_item(item: Mapping[str, Any]) -> HistoryItem:
+    return HistoryItem(
+        entry=from_listing(item),
+        version=item["version"],
+        kind=item["kind"],
+        retained_at=datetime.fromisoformat(item["retained_at"]),
+        retained_by=item["retained_by"],
+        expires_at=datetime.fromisoformat(item["expires_at"]),
+        is_firm=item["firm"],
+        is_partial=item["partial"],
+    )
+
+
+def _parse_step(step: Mapping[str, Any]) -> RollbackStep:
+    return RollbackStep(
+        path=step["path"],
+        is_directory=step["type"] == "directory",
+        version=step["version"],
+        problem=step["problem"],
+    )
