@@ -205,6 +205,9 @@ class Metrics(MetricRegistry):
         self._usage_recounting = self._gauge(
             "callfs_usage_recounting", "1 while the usage is being recounted and quotas are inactive."
         )
+        self._history_bytes = self._gauges(
+            "callfs_history_bytes", "Size of the deleted files and old versions in the whole store.", "retention"
+        )
         self._job_finished = self._gauges(
             "callfs_job_last_finished_timestamp_seconds",
             "Unix time at which a background job last finished.",
@@ -438,6 +441,11 @@ class Metrics(MetricRegistry):
         """Set how far the stored usage totals lag behind the change feed, and whether they are incomplete."""
         self._usage_lag.set(lag_seconds)
         self._usage_recounting.set(int(is_recounting))
+
+    def history_size(self, ordinary_bytes: int, firm_bytes: int) -> None:
+        """Set the size of the store's history."""
+        self._history_bytes["ordinary",].set(ordinary_bytes)
+        self._history_bytes["firm",].set(firm_bytes)
 
     # The node
 
