@@ -232,6 +232,9 @@ class Inode(msgspec.Struct, frozen=True, kw_only=True):
 ROOT_INODE_ID = "0" * 32
 REMOVED_INODE_ID = "f" * 32
 """ID of the directory in which stores keep removed trees until they are purged. No path resolves to it."""
+HISTORY_ID = "f" * 31 + "e"
+FIRM_ID = "f" * 31 + "d"
+"""IDs of the hidden directories for ordinary and firm history; see :mod:`callfs.metadata.history.items`."""
 ROOT_INODE = Inode(
     id=ROOT_INODE_ID,
     path="/",

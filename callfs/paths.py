@@ -22,6 +22,10 @@ MAX_PATH_BYTES = 4096
 MAX_ANCESTOR_DEPTH = 4096
 """Maximum number of levels to walk up from an inode: twice the depth of any path that a request can specify."""
 ELLIPSIS = "..."
+HIDDEN_PREFIX = "/\x01"
+"""Starts the paths of the root's hidden directories. No request can contain it."""
+AFTER_HIDDEN = "\x02"
+"""A name that sorts after the hidden directories and before all others."""
 
 _FORBIDDEN = frozenset(
     [chr(code) for code in range(0x20)]
@@ -136,6 +140,16 @@ def ancestors(path: str) -> Iterator[str]:
 def is_within(path: str, directory: str) -> bool:
     """Return whether ``path`` is ``directory`` or one of its descendants."""
     return path == directory or path.startswith(subtree_start(directory))
+
+
+def is_hidden(path: str) -> bool:
+    """Return whether a path is at or below a hidden directory."""
+    return path.startswith(HIDDEN_PREFIX)
+
+
+def is_reachable(path: str) -> bool:
+    """Return whether a path returned by a store is neither hidden nor truncated."""
+    return path.startswith(ROOT) and not is_hidden(path)
 
 
 def is_addressable(path: str) -> bool:

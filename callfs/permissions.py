@@ -146,6 +146,11 @@ class Access(msgspec.Struct, frozen=True):
         """
         return self.level >= _MANAGE and (self.by_grants >= _MANAGE or not foreign_entries)
 
+    def may_destroy(self, foreign_entries: int) -> bool:
+        """Return whether the principal may delete the entry and its descendants beyond recovery."""
+        level = max(_NONE if foreign_entries else self.by_ownership, self.by_grants, self.on_parent)
+        return self._capped(level, self.chain[-1].path) >= _MANAGE
+
     def refusal(self, level: Level, path: str, default: str) -> PermissionDenied:
         """
         Return the error for an operation on ``path`` that needs ``level``.
@@ -163,8 +168,8 @@ class Access(msgspec.Struct, frozen=True):
 
 
 def is_in_scope(principal: Principal, path: str) -> bool:
-    """Return whether a path is covered by the principal's key."""
-    return principal.scope == paths.ROOT or paths.is_within(path, principal.scope)
+    """Return whether a path is covered by the principal's key. No key covers a hidden path."""
+    return not paths.is_hidden(path) if principal.scope == paths.ROOT else paths.is_within(path, principal.scope)
 
 
 def check_scope(principal: Principal, path: str) -> None:

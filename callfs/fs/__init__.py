@@ -14,6 +14,7 @@ The operations are built on the metadata store, the blob backends and the lock s
 - ``write_locks``: WebDAV locks
 - ``replace``: replaces files and keeps their mode, owner and links
 - ``users``: the configured users
+- ``display``: the paths by which messages name retained files
 - ``tree_walk``: traverses trees of any depth
 - ``tree_reader``: reads a tree's files while other clients change it
 - ``content/``: reads and writes file content
@@ -22,6 +23,7 @@ The operations are built on the metadata store, the blob backends and the lock s
 - ``links/``: share links
 - ``uploads/``: resumable uploads
 - ``changes/``: the change feed
+- ``history/``: the trash, versions, rollback and purging
 - ``usage/``: usage totals and quotas
 - ``webhooks/``: webhooks
 - ``erasure/``: erasure coding

@@ -109,7 +109,11 @@ async def _candidates(metadata: IMetadataStore, principal: Principal) -> AsyncGe
     for subject in subjects_of(principal):
         async for record in SHARED.read_all(metadata, subject + SEPARATOR):
             directory = await metadata.get_by_id(record.name.rpartition(SEPARATOR)[2])
-            if directory is not None and paths.is_addressable(directory.path):
+            if (
+                directory is not None
+                and paths.is_addressable(directory.path)
+                and not paths.is_hidden(directory.path)
+            ):
                 yield directory.path
 
 

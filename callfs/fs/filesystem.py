@@ -19,6 +19,8 @@ from callfs.fs.copies import copy_file
 from callfs.fs.copies.copy_tree import Copy
 from callfs.fs.erasure.interfaces import JobRunner
 from callfs.fs.grants import Grants
+from callfs.fs.history.items import Item
+from callfs.fs.history.service import History
 from callfs.fs.links import links
 from callfs.fs.links.shared import SharedLinks
 from callfs.fs.links.tokens import LinkTokens
@@ -126,6 +128,7 @@ class Filesystem:
     :ivar uploads: the resumable uploads.
     :ivar links: the service that issues, finds, lists and revokes links.
     :ivar grants: the access settings of directories.
+    :ivar history: the deleted and overwritten content that is retained.
     :ivar replacements: the writes and moves that keep the identity of the file that they replace.
     :ivar usage: the usage of directories and users.
     """
@@ -181,6 +184,7 @@ class Filesystem:
         self.replacements = Replacements(self._context)
         self.usage = UsageReports(self._context)
         self.grants = Grants(self._context)
+        self.history = History(self._context, lambda: tokens.derived_key(b"history cursors"))
         self.accounts = Accounts(self._context, self.links.revoke_of, self.uploads.remove_expired_soon)
 
     async def wait_for_background_tasks(self) -> None:
@@ -359,9 +363,25 @@ class Filesystem:
         recursive: bool = False,
         directory_expected: bool = False,
         preconditions: Preconditions = NO_PRECONDITIONS,
-    ) -> None:
-        """Remove a file or directory. Raises the errors of :class:`callfs.metadata.commands.Remove`."""
-        await namespace.remove(self._context, principal, path, recursive, directory_expected, preconditions)
+        *,
+        permanent: bool = False,
+        is_scratch: bool = False,
+    ) -> Item | None:
+        """
+        Remove a file or directory, and return it if it can be restored.
+
+        See :class:`callfs.metadata.commands.Remove` for the options and the errors.
+        """
+        return await namespace.remove(
+            self._context,
+            principal,
+            path,
+            recursive,
+            directory_expected,
+            preconditions,
+            permanent=permanent,
+            is_scratch=is_scratch,
+        )
 
     async def list_page(
         self,

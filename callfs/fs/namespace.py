@@ -1,5 +1,5 @@
 """
-Namespace operations: creating directories, and removing and moving files and trees.
+Namespace operations: creating directories, and removing, restoring and moving files and trees.
 
 Each change is a single command. Before a move relocates any content, it is validated with the command's own rules.
 The command validates it again when it is applied.
@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, cast
+from typing import Any, TypeVar, cast
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -17,12 +17,14 @@ from msgspec.structs import replace
 from callfs.errors import FileNotFound
 from callfs.fs.access import access_to
 from callfs.fs.context import FileContext, locked
+from callfs.fs.history.items import Item
 from callfs.fs.placement.rules import METADATA_ONLY, backend_type
 from callfs.fs.redundancy.relocation import Relocation, check_target
 from callfs.fs.types import MoveRequest
 from callfs.fs.usage.admission import apply_with_usage
 from callfs.metadata.commands import (
     AttributeChanges,
+    Command,
     CreateDirectory,
     Move,
     Remove,
@@ -33,10 +35,15 @@ from callfs.metadata.decisions.tree.lookup import check_may_write, existing_entr
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.metadata.decisions.tree.rename import move as decide_move
 from callfs.metadata.features import Feature, require, require_for_headers
+from callfs.metadata.history.commands import Restore, Restored
+from callfs.metadata.history.items import item_path
 from callfs.metadata.records import Row
 from callfs.model import Inode, Preconditions, Principal
+from callfs.paths import is_hidden
 from callfs.permissions import check_scope
 from callfs.runtime.deferreds import returns_deferred
+
+R = TypeVar("R")
 
 
 async def create_directory(
@@ -85,10 +92,55 @@ async def remove(
     recursive: bool,
     directory_expected: bool,
     preconditions: Preconditions,
-) -> None:
+    *,
+    permanent: bool = False,
+    is_scratch: bool = False,
+) -> Item | None:
+    """See :meth:`callfs.fs.filesystem.Filesystem.remove`."""
+    if permanent:
+        require(context.metadata, Feature.FORMAT_3, "deleting permanently")
     inode = await _visible(context, principal, path)
-    await context.background.shield(_remove(context, principal, path, recursive, directory_expected, preconditions))
+
+    def command(at: int) -> Remove:
+        return Remove(
+            at=at,
+            principal=principal,
+            path=path,
+            garbage_not_before_at=context.garbage_not_before(at),
+            recursive=recursive,
+            directory_expected=directory_expected,
+            preconditions=preconditions,
+            permanent=permanent or UNSET,
+            is_scratch=(is_scratch and context.metadata.supports(Feature.FORMAT_3)) or UNSET,
+        )
+
+    removed = await context.background.shield(_apply_locked(context, path, command))
     context.metrics.file_operation("delete", backend_type(inode))
+    item = None if removed.item is None else Item.of(removed.item)
+    return item if item is not None and item.retained.expires_at > item.retained.at else None
+
+
+async def restore(
+    context: FileContext, principal: Principal, item: Item, destination: str | None, overwrite: bool
+) -> Restored:
+    """Restore an item of the history. Raises the errors of :class:`callfs.metadata.history.commands.Restore`."""
+    ids = context.new_ids(destination or item.path)
+
+    def command(at: int) -> Restore:
+        return Restore(
+            at=at,
+            principal=principal,
+            item=item_path(item.hidden_path),
+            path=item.path,
+            inode_id=ids[0],
+            parent_ids=ids[1:],
+            destination=destination,
+            overwrite=overwrite,
+        )
+
+    restored = await context.background.shield(_apply_locked(context, destination or item.path, command))
+    context.metrics.file_operation("move", backend_type(restored.inode))
+    return restored
 
 
 async def _visible(context: FileContext, principal: Principal, path: str) -> Inode:
@@ -100,28 +152,12 @@ async def _visible(context: FileContext, principal: Principal, path: str) -> Ino
 
 
 @returns_deferred
-async def _remove(
-    context: FileContext,
-    principal: Principal,
-    path: str,
-    recursive: bool,
-    directory_expected: bool,
-    preconditions: Preconditions,
-) -> None:
+async def _apply_locked(context: FileContext, path: str, command: Callable[[int], Command[R]]) -> R:
+    """Apply a command that may leave garbage. It is built from the time at which the lock was acquired."""
     async with locked(context, path):
-        at = context.now()
-        await context.metadata.apply(
-            Remove(
-                at=at,
-                principal=principal,
-                path=path,
-                garbage_not_before_at=context.garbage_not_before(at),
-                recursive=recursive,
-                directory_expected=directory_expected,
-                preconditions=preconditions,
-            )
-        )
+        result = await apply_with_usage(context, command(context.now()))
     context.on_garbage_queued()
+    return result
 
 
 _PAGE_SIZE = 1000
@@ -174,6 +210,9 @@ class _PrefetchedFacts:
 
     def has_children(self, directory_id: str) -> bool:
         return directory_id in self._with_children
+
+    def foreign_entries(self, _directory_id: str) -> int:
+        return 0  # only the command itself checks the owners of a tree
 
     def longest_path_bytes(self, _directory: str) -> int:
         return self._longest
@@ -259,7 +298,7 @@ async def _relocate(context: FileContext, principal: Principal, request: MoveReq
     await check_move(context, _move_command(context, principal, request))
     await relocation.run()
     relocated = await context.metadata.get_by_id(source.id)
-    if relocated is None:
+    if relocated is None or is_hidden(relocated.path):
         raise FileNotFound(f"{request.source} was removed during the relocation")
     return relocated
 

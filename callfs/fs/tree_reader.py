@@ -11,7 +11,7 @@ from callfs.fs.context import FileContext, microseconds
 from callfs.fs.listing import open_listing
 from callfs.fs.types import OpenFile, Page
 from callfs.model import Inode, Principal
-from callfs.paths import is_too_long, parent
+from callfs.paths import is_hidden, is_too_long, parent
 from callfs.permissions import may_read_entry
 
 _MAX_CLOCK_SKEW = microseconds(300)
@@ -71,14 +71,18 @@ class TreeReader:
         except PermissionDenied:
             self.unreadable += 1
         except (FileNotFound, NotAFile, NotADirectory):
-            if await self._context.metadata.get_by_id(inode.id) is not None:
+            if await self._current_path(inode.id) is not None:
                 raise _moved() from None
         return None
 
     async def _check_in_place(self, inode_id: str, path: str) -> None:
-        inode = await self._context.metadata.get_by_id(inode_id)
-        if inode is not None and inode.path != path:
+        if await self._current_path(inode_id) not in (None, path):
             raise _moved()
+
+    async def _current_path(self, inode_id: str) -> str | None:
+        """Return an inode's path, or ``None`` if it has been deleted."""
+        inode = await self._context.metadata.get_by_id(inode_id)
+        return None if inode is None or is_hidden(inode.path) else inode.path
 
     async def _check_nothing_missed(self, top: Inode, started_at: int) -> None:
         """List the tree again to find entries that were moved behind the cursor."""

@@ -166,7 +166,7 @@ class PutFile(Command[Written], omit_defaults=True, frozen=True, kw_only=True, t
     """
     Create a file, or replace the content of an existing file while keeping its ID, owner and mode.
 
-    The replaced blob and its replicas are queued as garbage in the same transaction. A guess, or a command without
+    The replaced content is retained under the ID ``inode_id``, or queued as garbage. A guess, or a command without
     a goal, must keep the placement of content that is not inline. Inline content never replaces a blob.
 
     :param garbage_not_before_at: the earliest time at which replaced blobs that are not on a local disk may be
@@ -234,17 +234,28 @@ class CreateDirectory(Command[Written], frozen=True, kw_only=True, tag="create_d
         return (self.path,)
 
 
-class Removed(msgspec.Struct, frozen=True):
-    """The number of inodes removed, including the target. A tree that is purged later always counts as 2."""
+class Removed(msgspec.Struct, frozen=True, omit_defaults=True):
+    """
+    The result of a removal.
+
+    :param count: the number of inodes, including the target. A tree that is purged later always counts as 2.
+    :param item: the target in its hidden directory, if it was retained.
+    """
 
     count: int
+    item: Inode | None = None
 
 
 class Remove(Command[Removed], frozen=True, kw_only=True, tag="remove"):
     """
-    Remove a file, an empty directory, or a whole tree (with ``recursive``). Blobs are queued as garbage.
+    Remove a file, an empty directory, or a whole tree (with ``recursive``).
+
+    The entry is retained if the history policy asks for it. Otherwise its blobs are queued as garbage.
 
     :param directory_expected: whether the client's path had a trailing slash.
+    :param permanent: retain nothing. The principal must manage the entry, and the store must support format 3.
+    :param is_scratch: do not retain an empty file or directory. The store must support format 3.
+    :raises callfs.errors.Conflict: firm retention forbids the removal.
     :raises callfs.errors.FileNotFound: the path does not exist.
     :raises callfs.errors.NotADirectory: ``directory_expected`` is set and the path is a file.
     :raises callfs.errors.BadRequest: the path is the root.
@@ -259,6 +270,11 @@ class Remove(Command[Removed], frozen=True, kw_only=True, tag="remove"):
     recursive: bool = False
     directory_expected: bool = False
     preconditions: Preconditions = NO_PRECONDITIONS
+    permanent: bool | msgspec.UnsetType = msgspec.UNSET
+    is_scratch: bool | msgspec.UnsetType = msgspec.UNSET
+
+    def required_feature(self) -> Feature:
+        return Feature.BASIC if self.permanent is self.is_scratch is msgspec.UNSET else Feature.FORMAT_3
 
     def locks(self) -> tuple[str, ...]:
         return (self.path,)
@@ -313,7 +329,8 @@ class Move(Command[Moved], omit_defaults=True, frozen=True, kw_only=True, tag="m
     """
     Atomically rename or move a file or a whole tree, and set its attributes.
 
-    If ``destination`` equals ``source``, only the attributes are set. Overwritten content is queued as garbage.
+    If ``destination`` equals ``source``, only the attributes are set. A replaced entry is removed as by
+    :class:`Remove`.
 
     :param overwrite_tree: replace the destination regardless of its type, including all of its descendants.
     :param directory_expected: whether the client's source path had a trailing slash.
@@ -321,6 +338,7 @@ class Move(Command[Moved], omit_defaults=True, frozen=True, kw_only=True, tag="m
         that it actually overwrites pass instead.
     :param destination_if_match: entity tags, one of which the overwritten file must have.
     :param usage: see :class:`CreateFile`.
+    :raises callfs.errors.Conflict: the source would leave a protected directory, or replace one.
     :raises callfs.errors.QuotaExceeded: the source does not fit within a quota of the destination.
     :raises callfs.errors.FileNotFound: the source does not exist.
     :raises callfs.errors.NotADirectory: ``directory_expected`` is set and the source is a file.
@@ -701,6 +719,7 @@ class RegisterInstance(Command[None], frozen=True, kw_only=True, tag="register_i
 
     :param zone: the node's zone. It adds a node with a disk to the topology. The store must support format 3.
     :param report: the state of the node's disk and repairs. The store must support format 3.
+    :param initial_keep: the root's ``keep`` in seconds, if the store is new. It applies only with ``zone``.
     :raises callfs.errors.Conflict: the ID is registered with a different data directory and ``replace_root`` is
         false, or the store has an unfinished import.
     """
@@ -711,9 +730,10 @@ class RegisterInstance(Command[None], frozen=True, kw_only=True, tag="register_i
     replace_root: bool = False
     zone: str | msgspec.UnsetType = msgspec.UNSET
     report: NodeReport | msgspec.UnsetType = msgspec.UNSET
+    initial_keep: int | msgspec.UnsetType = msgspec.UNSET
 
     def required_feature(self) -> Feature:
-        return Feature.BASIC if self.zone is self.report is msgspec.UNSET else Feature.FORMAT_3
+        return Feature.BASIC if self.zone is self.report is self.initial_keep is msgspec.UNSET else Feature.FORMAT_3
 
     def locks(self) -> tuple[str, ...]:
         # A node that is starting may change the topology, which must not overlap the writes that have read it.

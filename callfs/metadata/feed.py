@@ -23,7 +23,11 @@ class ChangeKind(enum.IntEnum):
     """A file's content was replaced."""
     ATTRIBUTES = 3
     MOVE = 4
-    """An entry was moved with its descendants. Its attributes may have changed too."""
+    """
+    An entry was moved with its descendants. Its attributes may have changed too.
+
+    Retaining and restoring are moves into and out of a hidden directory.
+    """
     DELETE = 5
     """An entry was deleted with its descendants."""
     RESCAN = 6

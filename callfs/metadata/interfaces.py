@@ -150,7 +150,11 @@ class IMetadataStore(Interface):
         """Like :meth:`get_chain`, but optimized for reads of a path that exists."""
 
     def list_children(directory_id: str, after_name: str = "", limit: int = 1000) -> Deferred[Sequence[Inode]]:
-        """Return a page of a directory's children, sorted bytewise by name and starting after ``after_name``."""
+        """
+        Return a page of a directory's children, sorted bytewise by name and starting after ``after_name``.
+
+        The root's hidden directories are omitted; see :mod:`callfs.metadata.history.items`.
+        """
 
     def walk(
         directory: str, after_path: str = "", max_depth: int | None = None, limit: int = 1000
@@ -158,7 +162,8 @@ class IMetadataStore(Interface):
         """
         Return a page of a directory's descendants, sorted bytewise by path and starting after ``after_path``.
 
-        The contents of directories whose paths are too long for a request are omitted.
+        The contents of directories whose paths are too long for a request are omitted, and so are the root's
+        hidden directories.
 
         :param max_depth: the maximum depth to include, where direct children have depth 0. ``None`` means no limit.
         """
@@ -166,7 +171,7 @@ class IMetadataStore(Interface):
     def walk_below(directory_id: str, after_path: str = "", limit: int = 1000) -> Deferred[Sequence[Inode]]:
         """
         Like :meth:`walk`, but for a directory at any depth. In the paths, :data:`callfs.paths.ELLIPSIS` stands for
-        it.
+        it. A walk of the root includes the hidden directories.
 
         To traverse a tree of any depth, start a new walk at each directory whose path is too long.
         """
@@ -247,7 +252,7 @@ class IMetadataStore(Interface):
         """Return all nodes that have ever registered."""
 
     def statistics() -> Deferred[StoreStatistics]:
-        """Return store-wide counts for metrics and CLI commands. This can be slow on large stores."""
+        """Return store-wide counts, which include retained content. This can be slow on large stores."""
 
     def verify() -> Deferred[Sequence[str]]:
         """

@@ -6,13 +6,15 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred, fail, succeed
 
 from callfs.metadata.features import COMMAND_VERSION, Feature, rules_of
+from callfs.metadata.history.items import HIDDEN_DIRECTORIES, HISTORY_PATH
 from callfs.metadata.interfaces import ReplicationBacklog, StoredFile, StoreStatistics
 from callfs.metadata.records import Row, prefix_range
-from callfs.model import BlobRef, Garbage, Inode, Instance, Link, Principal, Replication
-from callfs.paths import ELLIPSIS
+from callfs.model import ROOT_INODE_ID, BlobRef, Garbage, Inode, Instance, Link, Principal, Replication
+from callfs.paths import AFTER_HIDDEN, ELLIPSIS, ROOT
 from callfs.permissions import passes_ancestors
 
 R = TypeVar("R")
@@ -108,12 +110,16 @@ class StoreReads(ABC):
         self, directory_id: str, after_name: str = "", limit: int = 1000
     ) -> Deferred[Sequence[Inode]]:
         """Return a page of a directory's children."""
+        if directory_id == ROOT_INODE_ID:
+            after_name = max(after_name, AFTER_HIDDEN)
         return self._page(limit, self.queries.list_children, directory_id, after_name)
 
     def walk(
         self, directory: str, after_path: str = "", max_depth: int | None = None, limit: int = 1000
     ) -> Deferred[Sequence[Inode]]:
         """Return a page of a directory's descendants."""
+        if directory == ROOT:
+            after_path = max(after_path if after_path.startswith(ROOT) else "", ROOT + AFTER_HIDDEN)
         return self._page(limit, self.queries.walk, directory, after_path, max_depth)
 
     def walk_below(self, directory_id: str, after_path: str = "", limit: int = 1000) -> Deferred[Sequence[Inode]]:
@@ -178,7 +184,12 @@ class StoreReads(ABC):
 
     def statistics(self) -> Deferred[StoreStatistics]:
         """Return store-wide counts. The read timeout does not apply."""
-        return self._threaded(self.queries.statistics, limited=False)
+        return Deferred.fromCoroutine(self._statistics())
+
+    async def _statistics(self) -> StoreStatistics:
+        hidden = 0 if await self.get(HISTORY_PATH) is None else len(HIDDEN_DIRECTORIES)
+        counts: StoreStatistics = await self._threaded(self.queries.statistics, limited=False)
+        return replace(counts, directories=counts.directories - hidden)
 
     def verify(self) -> Deferred[Sequence[str]]:
         """Check the whole store. The read timeout does not apply."""

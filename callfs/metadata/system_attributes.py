@@ -25,7 +25,17 @@ QUOTA = ":quota"
 WRITER = ":writer"
 """The attributes of :mod:`callfs.metadata.quotas`, for directories and files respectively."""
 
-_OF_INODE = (ACCESS_ATTRIBUTE, QUOTA, WRITER, LOCKED, STORED, STORAGE_POLICY, TOPOLOGY)
+HISTORY_POLICY = ":history"
+RETAINED = ":retained"
+RESTORED = ":restored"
+"""The attributes of :mod:`callfs.metadata.history`, for directories, retained items and restored inodes."""
+INHERITED_STORAGE = ":inherited"
+"""The storage policy that a retained item had from its former ancestors, apart from the root."""
+
+_OF_INODE = frozenset(
+    {ACCESS_ATTRIBUTE, QUOTA, WRITER, LOCKED, STORED, STORAGE_POLICY, TOPOLOGY}
+    | {HISTORY_POLICY, RETAINED, RESTORED, INHERITED_STORAGE}
+)
 """The attributes that belong to an inode rather than to its content. Only decisions set them."""
 
 
@@ -41,7 +51,7 @@ def belongs_to_inode(name: str) -> bool:
 
 def of_content(headers: dict[str, str] | None) -> dict[str, str] | None:
     """Return the stored headers without the attributes that belong to the inode."""
-    if not headers or headers.keys().isdisjoint(_OF_INODE):
+    if not headers or _OF_INODE.isdisjoint(headers):
         return headers
     return {name: value for name, value in headers.items() if name not in _OF_INODE} or None
 

@@ -25,7 +25,7 @@ from callfs.grants import settings_of, subjects_of
 from callfs.metadata.feed import Change, ChangeKind, EntryState
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import Inode, Principal
-from callfs.paths import ROOT, ancestors, is_addressable, is_within, parent
+from callfs.paths import ROOT, ancestors, is_addressable, is_hidden, is_within, parent
 from callfs.permissions import OTHERS_MAY_READ, Access, is_in_scope, owns
 
 _KINDS = {
@@ -72,8 +72,8 @@ class Event:
 
 
 def states(change: Change) -> list[EntryState]:
-    """Return the states that a change has."""
-    return [state for state in (change.before, change.after) if state is not None]
+    """Return the states that a change has, except those in the history."""
+    return [state for state in (change.before, change.after) if state is not None and not is_hidden(state.path)]
 
 
 def affects_descendants(change: Change) -> bool:
@@ -130,7 +130,7 @@ class View:
         if change.kind is not ChangeKind.MOVE:
             kind = "rescan" if _changes_access(change) else _KINDS[change.kind]
             return Event(kind, after.path, change, cursor, after.size)
-        if before is None:
+        if before is None:  # it arrived from elsewhere, or was restored
             return Event("rescan" if change.is_directory else "created", after.path, change, cursor, after.size)
         # The directory can hold entries that the reader was not shown, if the move opened it or its old path is
         # private now. Only a rescan of both paths corrects that.

@@ -104,5 +104,7 @@ class UnfinishedCopies:
             # If the removal fails, the lease stays recorded and the janitor cleans up later.
             with suppress(CallFSError):
                 with suppress(FileNotFound):
-                    await namespace.remove(context, principal, directory.path, True, False, preconditions)
+                    await namespace.remove(
+                        context, principal, directory.path, True, False, preconditions, is_scratch=True
+                    )
                 await directory.record_lease(0)

@@ -22,7 +22,7 @@ from callfs.model import (
     LinkTerms,
     Principal,
 )
-from callfs.paths import ELLIPSIS
+from callfs.paths import is_reachable
 from callfs.permissions import Access
 
 
@@ -52,7 +52,7 @@ async def as_seen_by(
     if principal.is_admin or not context.metadata.enforces_mode:
         return inode
     for _ in range(MAX_LOOKUP_ATTEMPTS):
-        if found is None or found.path.startswith(ELLIPSIS):
+        if found is None or not is_reachable(found.path):
             break
         chain = await context.metadata.get_chain(found.path)
         if chain[-1].id == inode.id:

@@ -17,7 +17,7 @@ from callfs.metadata.commands import ConsumeLink, IssueLink
 from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import StoredFile
 from callfs.model import DEFAULT_LINK_TERMS, Inode, Level, Link, LinkKind, LinkTerms, Principal
-from callfs.paths import ELLIPSIS
+from callfs.paths import is_reachable
 from callfs.runtime.deferreds import returns_deferred
 
 
@@ -98,7 +98,7 @@ async def authorize(context: FileContext, link: Link, inode: Inode) -> tuple[Pri
 
 async def _link_target(context: FileContext, link: Link) -> Inode:
     inode = await context.metadata.get_by_id(link.inode_id)
-    if inode is None or inode.path.startswith(ELLIPSIS):
+    if inode is None or not is_reachable(inode.path):
         raise LinkNotFound(NOT_FOUND)
     return inode
 

@@ -220,7 +220,7 @@ class SharedLinks:
         context = self._context
         async for link in self._unexpired(ANY_CREATOR if of_everyone else principal.user, after):
             inode = await context.metadata.get_by_id(link.inode_id)
-            if inode is not None and _key_covers(principal, link, inode.path):
+            if inode is not None and not paths.is_hidden(inode.path) and _key_covers(principal, link, inode.path):
                 readable = await as_seen_by(context, principal, inode)
                 path = None if readable is None else readable.path
                 yield ListedLink(link, self.lifetime.end_of(link), inode.type, path)
@@ -293,7 +293,7 @@ class SharedLinks:
         metadata = self._context.metadata
         link = await metadata.get_link(_token_hash_of(link_id))
         inode = None if link is None else await metadata.get_by_id(link.inode_id)
-        return None if inode is None else inode.path
+        return None if inode is None or paths.is_hidden(inode.path) else inode.path
 
 
 def _key_covers(principal: Principal, link: Link, path: str | None) -> bool:

@@ -41,6 +41,10 @@ class LinkTokens:
         """Replace the secrets. Tokens signed with a secret that is no longer listed become unknown."""
         self._secrets = _validate_secrets(secrets)
 
+    def derived_key(self, purpose: bytes) -> bytes:
+        """Return a key of 32 bytes for another purpose. It changes with the first secret."""
+        return hmac.digest(self._secrets[0], b"a key for " + purpose, "sha256")
+
     def new_random(self, token_bytes: TokenBytes) -> bytes:
         """Return the random part of a new token."""
         return token_bytes(RANDOM_BYTES)

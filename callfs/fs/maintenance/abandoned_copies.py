@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from msgspec import UNSET
 from twisted.logger import Logger
 
 from callfs import paths
@@ -12,6 +13,7 @@ from callfs.fs.copies.unfinished import has_temporary_name
 from callfs.metadata.commands import NoteCopy, Remove
 from callfs.metadata.decisions.root_values import copies_in
 from callfs.metadata.decisions.tree.unfinished_copies import COPY_LEASES
+from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import ROOT_USER, Principal
 
@@ -40,7 +42,7 @@ async def remove_abandoned(metadata: IMetadataStore, now: Callable[[], int], gar
     removed, leases = 0, await copy_leases(metadata)
     for inode_id in [inode_id for inode_id, ends_at in leases.items() if ends_at <= now()]:
         inode = await metadata.get_by_id(inode_id)
-        if inode is not None and has_temporary_name(inode.path):
+        if inode is not None and has_temporary_name(inode.path) and not paths.is_hidden(inode.path):
             at = now()
             removal = Remove(
                 at=at,
@@ -48,6 +50,7 @@ async def remove_abandoned(metadata: IMetadataStore, now: Callable[[], int], gar
                 path=inode.path,
                 garbage_not_before_at=at + garbage_delay,
                 recursive=True,
+                is_scratch=metadata.supports(Feature.FORMAT_3) or UNSET,
             )
             try:
                 await metadata.apply(removal)

@@ -1,4 +1,4 @@
-"""Background cleanup of garbage, ended links and locks, abandoned staged blobs and copies, and orphaned blobs."""
+"""Background cleanup of expired history, garbage, ended links and locks, abandoned work, and orphaned blobs."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from callfs.backends.interfaces import IBlobBackend
 from callfs.errors import ResourceLocked
 from callfs.fs import write_locks
 from callfs.fs.context import microseconds
+from callfs.fs.history.expiry import Expiry
 from callfs.fs.maintenance.abandoned_copies import remove_abandoned
 from callfs.fs.maintenance.garbage import GarbageQueue
 from callfs.fs.maintenance.orphans import Sweep
@@ -82,6 +83,15 @@ class Janitor(Service):
         self._removed_trees = self._job(
             "removed_trees", self._purge_removed_trees, settings.garbage_interval_seconds
         )
+        expiry = Expiry(
+            metadata,
+            now,
+            clock,
+            microseconds(settings.garbage_delay_seconds),
+            self._collect,
+            lambda: self._history.should_stop(),
+        )
+        self._history: PeriodicJob = self._job("history", expiry.run, settings.garbage_interval_seconds)
         self._garbage = [self._garbage_job(name, backend) for name, backend in backends.items()]
         self._staging = [self._staging_job(name, backend) for name, backend in backends.items()]
         sweeps = [
@@ -97,7 +107,7 @@ class Janitor(Service):
         Start the jobs. Garbage collection, restores and statistics run immediately, the rest after one interval.
         """
         Service.startService(self)
-        for job in (self._removed_trees, *self._garbage, *self._restores, self._statistics):
+        for job in (self._history, self._removed_trees, *self._garbage, *self._restores, self._statistics):
             job.start(immediately=True)
         for job in (self._links, self._copies, self._write_locks, *self._staging, *self._sweeps):
             job.start()
@@ -109,7 +119,7 @@ class Janitor(Service):
             return
         Service.stopService(self)
         jobs = (self._removed_trees, *self._garbage, *self._restores, self._statistics, self._links)
-        jobs += (self._copies, self._write_locks, *self._staging, *self._sweeps)
+        jobs += (self._history, self._copies, self._write_locks, *self._staging, *self._sweeps)
         stopped = [job.stop() for job in jobs]
         for pending in list(self._cancellable):
             pending.cancel()
@@ -122,7 +132,11 @@ class Janitor(Service):
             job.trigger()
 
     def kick(self) -> None:
-        """Schedule a check for garbage and removed trees. Repeated calls are coalesced."""
+        """Schedule a check for expired history, removed trees and garbage. Repeated calls are coalesced."""
+        self._history.trigger()
+        self._collect()
+
+    def _collect(self) -> None:
         self._removed_trees.trigger()
         for job in self._garbage:
             job.trigger()

@@ -27,7 +27,7 @@ from callfs.metadata.storage.layout import BUCKET
 from callfs.metadata.storage.policy import policy_of
 from callfs.metadata.storage.stored import S3, Goal, coded_form, form_of, recorded, shard_counts, stored_of
 from callfs.model import Inode, LocalPlacement, Principal
-from callfs.paths import ROOT
+from callfs.paths import ROOT, is_hidden
 from callfs.permissions import owns
 from callfs.runtime.deferreds import MAX_CONCURRENT, gather_all, returns_deferred
 
@@ -117,7 +117,7 @@ class Relocation:
     async def _pages(self) -> AsyncGenerator[Sequence[Inode], None]:
         """Yield the source and then all its descendants, in pages."""
         source = await self._context.metadata.get_by_id(self._source.id)
-        if source is None:
+        if source is None or is_hidden(source.path):
             return
         yield [source]
         if source.is_directory:

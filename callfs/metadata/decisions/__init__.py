@@ -7,6 +7,7 @@ result and the effects that the store must apply, or raises an error that reject
 - ``table``: maps each command to its decision
 - ``facts``, ``effects``: the inputs and outputs of a decision
 - ``tree/``: files, directories, preconditions, and WebDAV locks and properties
+- ``history/``: retaining, restoring and purging deleted and overwritten content
 - ``placement/``: relocation, replicas and shard repair
 - ``links``: share links
 - ``instances``: node registration and draining

@@ -90,21 +90,27 @@ class ReplaceBlob(msgspec.Struct, frozen=True):
     Inline data never becomes garbage. This effect, like all others, deletes it immediately.
 
     :param old: the inode's current blob.
-    :param content: see :class:`AddInode`.
+    :param content: see :class:`AddInode`. ``None`` if the store already has the inline data.
+    :param heir: an inode to add, which takes over the old blob and its inline data. Nothing then becomes garbage.
     """
 
     inode_id: str
     old: BlobRef
     blob: BlobRef
     retention: Retention
-    content: bytes = b""
+    content: bytes | None = b""
+    heir: Inode | None = None
 
 
 class RemoveInode(msgspec.Struct, frozen=True):
-    """Remove a childless inode with its links and replication queue entry, and queue its blobs as garbage."""
+    """
+    Remove a childless inode with its links and replication queue entry, and queue its blobs as garbage.
+
+    :param retention: ``None`` if a later effect gives the blob and its inline data to another inode.
+    """
 
     inode: Inode
-    retention: Retention
+    retention: Retention | None
 
 
 class ReplaceCopies(msgspec.Struct, frozen=True):

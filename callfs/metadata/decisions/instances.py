@@ -9,7 +9,9 @@ from callfs.errors import Conflict
 from callfs.metadata.commands import ForgetInstance, MarkDraining, Purged, RegisterInstance
 from callfs.metadata.decisions.effects import ChangeInode, Decision, Effect, PutInstance, RemoveInstance
 from callfs.metadata.decisions.facts import Facts
+from callfs.metadata.decisions.history.settings import hidden_directory_effects
 from callfs.metadata.decisions.root_values import set_root_value
+from callfs.metadata.history.policy import own_history, with_history
 from callfs.metadata.records import DropRecords, key_range
 from callfs.metadata.storage.layout import node_tag
 from callfs.metadata.storage.policy import NEW_STORE_POLICY, own_policy, with_policy
@@ -68,12 +70,15 @@ def _topology_effects(command: RegisterInstance, zone: str, facts: Facts) -> tup
         return ()
     if len(set(map(node_tag, zones))) < len(zones):
         raise Conflict(f"the hash of the ID {node} collides with another node's; choose a different ID")
-    changed = with_topology(root, new)
+    changed, hidden = with_topology(root, new), []
     if old is NO_TOPOLOGY and not facts.has_children(root.id):
         changed = with_policy(changed, own_policy(root).over(NEW_STORE_POLICY))
+        if isinstance(command.initial_keep, int) and command.initial_keep and own_history(root).keep is None:
+            changed = with_history(changed, msgspec.structs.replace(own_history(root), keep=command.initial_keep))
+            hidden = hidden_directory_effects(facts, command.at)
     is_unindexed = old is NO_TOPOLOGY or old.is_single_node != new.is_single_node
     walk = restart(WALKS, root.id, command.at) if is_unindexed and facts.has_children(root.id) else ()
-    return ChangeInode(msgspec.structs.replace(changed, generation=root.generation + 1)), *walk
+    return ChangeInode(msgspec.structs.replace(changed, generation=root.generation + 1)), *hidden, *walk
 
 
 def forget_instance(command: ForgetInstance, facts: Facts) -> Decision:

@@ -54,7 +54,7 @@ def consume_link(command: ConsumeLink, facts: Facts) -> Decision:
     """Decide :class:`callfs.metadata.commands.ConsumeLink`."""
     link = facts.link(command.token_hash)
     inode = None if link is None else facts.inode(link.inode_id)
-    if link is None or inode is None or inode.path.startswith(paths.ELLIPSIS):
+    if link is None or inode is None or not paths.is_reachable(inode.path):
         raise LinkNotFound("no such link, or its file no longer exists")
     if command.at >= link.expires_at:
         raise LinkExpired("the link has expired")
@@ -71,7 +71,7 @@ def claim_link(command: ClaimLink, facts: Facts) -> Decision:
     """Decide :class:`ClaimLink`."""
     link = facts.link(command.token_hash)
     inode = None if link is None else facts.inode(link.inode_id)
-    if link is None or inode is None or inode.path.startswith(paths.ELLIPSIS):
+    if link is None or inode is None or not paths.is_reachable(inode.path):
         raise LinkNotFound(_NOT_FOUND)
     at, new, claims = command.at, command.claim, link.terms.claims
     is_renewal = any(claim.id == new.id for claim in claims)

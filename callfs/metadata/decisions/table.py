@@ -50,6 +50,8 @@ from callfs.metadata.decisions import legacy
 from callfs.metadata.decisions.activate import activate
 from callfs.metadata.decisions.effects import Decision
 from callfs.metadata.decisions.facts import Facts
+from callfs.metadata.decisions.history.purge import postpone_expiry, purge
+from callfs.metadata.decisions.history.restore import restore
 from callfs.metadata.decisions.imports import begin_import, finish_import, import_records
 from callfs.metadata.decisions.instances import forget_instance, mark_draining, register_instance
 from callfs.metadata.decisions.links import claim_link, consume_link, issue_link, revoke_link, settle_claim
@@ -66,6 +68,7 @@ from callfs.metadata.decisions.tree.remove import remove
 from callfs.metadata.decisions.tree.rename import move
 from callfs.metadata.decisions.tree.unfinished_copies import note_copy
 from callfs.metadata.decisions.tree.write_locks import lock_path, refresh_lock, unlock_path
+from callfs.metadata.history.commands import PostponeExpiry, Purge, Restore
 from callfs.metadata.storage.commands import AbandonBlobs, MarkDamaged, SetDirectory, UpdateGoal
 
 _UNINDEXED: Mapping[type[Command[Any]], Callable[[Any, Facts], Decision]] = MappingProxyType(
@@ -75,6 +78,9 @@ _UNINDEXED: Mapping[type[Command[Any]], Callable[[Any, Facts], Decision]] = Mapp
         CreateDirectory: create_directory,
         Remove: remove,
         TakeApart: take_apart,
+        Restore: restore,
+        Purge: purge,
+        PostponeExpiry: postpone_expiry,
         Move: move,
         Relocate: relocate,
         QueueRepair: queue_repair,

@@ -132,6 +132,8 @@ def feature_of(record: Record) -> Feature:
             return Feature.FORMAT_3 if record.link.terms.needs_format_3 else Feature.LINK_TERMS
         case ReplicationRecord() if isinstance(record.replication.order.target, DamagedShards):
             return Feature.SHARDS
+        case InodeRecord(inode=inode) if paths.is_hidden(inode.path):
+            return Feature.FORMAT_3
         case InodeRecord(inode=inode) if inode.headers is not None:
             if system_attributes.has_any(inode.headers):
                 return Feature.FORMAT_3

@@ -31,7 +31,9 @@ from callfs.metadata.export.format import (
     feature_of,
 )
 from callfs.metadata.features import Feature
+from callfs.metadata.history.items import HIDDEN_DIRECTORIES, retained_of
 from callfs.metadata.records import EXPORTED_RANGES, key_problem
+from callfs.metadata.system_attributes import RETAINED
 from callfs.model import (
     MAX_CHECKSUM_BYTES,
     MAX_INLINE_BYTES,
@@ -284,6 +286,8 @@ def _inode_problem(record: InodeRecord) -> str | None:
     try:
         # Earlier versions exported paths of any length.
         path = inode.path.removeprefix(paths.ELLIPSIS)
+        if paths.is_hidden(inode.path):
+            path = path.replace(paths.HIDDEN_PREFIX, paths.ROOT, 1)
         if paths.canonical(path, MAX_LINE_BYTES) != path or (path == paths.ROOT != inode.path):
             return "the path isn't canonical"
     except InvalidPath as error:
@@ -305,6 +309,24 @@ def _inode_problem(record: InodeRecord) -> str | None:
     if inode.blob is None:
         return "a directory can't have inline content" if record.content else None
     return _blob_problem(inode.blob) or _content_problem(inode.blob, record.content)
+
+
+def _history_problem(record: InodeRecord) -> str | None:
+    """Check that the hidden directories have their reserved IDs, and that exactly their entries are items."""
+    inode = record.inode
+    is_hidden = paths.is_hidden(inode.path) and inode.parent_id == ROOT_INODE_ID
+    if (is_hidden or inode.id in HIDDEN_DIRECTORIES.values()) and (
+        HIDDEN_DIRECTORIES.get(inode.path) != inode.id or not inode.is_directory
+    ):
+        return "invalid hidden directory"
+    if (inode.parent_id in HIDDEN_DIRECTORIES.values()) != (RETAINED in (inode.headers or ())):
+        return "a retained item is out of place"
+    try:
+        if RETAINED in (inode.headers or ()):
+            paths.canonical(retained_of(inode).path)
+    except (msgspec.DecodeError, InvalidPath):
+        return "invalid retained item"
+    return None
 
 
 def _content_problem(blob: BlobRef, content: bytes) -> str | None:
@@ -403,7 +425,7 @@ def _table_problem(record: TableRecord) -> str | None:
 
 _PROBLEMS: Mapping[type[Any], Callable[[Any], str | None]] = MappingProxyType(
     {
-        InodeRecord: _inode_problem,
+        InodeRecord: lambda record: _inode_problem(record) or _history_problem(record),
         LinkRecord: _link_problem,
         GarbageRecord: _garbage_problem,
         CondemnedRecord: _condemned_problem,

@@ -11,6 +11,7 @@ from itertools import groupby
 from types import MappingProxyType
 from typing import Any, NamedTuple, cast
 
+from callfs import paths
 from callfs.metadata.decisions.effects import (
     AddCondemned,
     AddGarbage,
@@ -166,15 +167,17 @@ def _add_blob(inode_id: str, blob: BlobRef) -> Iterator[Statement]:
         yield Statement(_ADD_BLOB, values, independent=True)
 
 
-def _add_content(blob: BlobRef, content: bytes) -> Iterator[Statement]:
-    if blob.metadata_bytes is not None:
+def _add_content(blob: BlobRef, content: bytes | None) -> Iterator[Statement]:
+    if blob.metadata_bytes is not None and content is not None:
         yield Statement(_ADD_CONTENT, (blob.id, content), independent=True)
 
 
 def _change_inode(effect: ChangeInode) -> Iterator[Statement]:
     """Update an inode. A directory's count may change too, and one statement cannot update a row twice."""
     values = (*inode_values(effect.inode), effect.inode.generation - 1)
-    yield Statement(_CHANGE_INODE, values, rows=1, independent=not effect.inode.is_directory)
+    # A retained inode makes way for the one that takes its name.
+    is_independent = not effect.inode.is_directory and not paths.is_hidden(effect.inode.path)
+    yield Statement(_CHANGE_INODE, values, rows=1, independent=is_independent)
 
 
 def _detach_tree(effect: DetachTree) -> Iterator[Statement]:
@@ -183,24 +186,29 @@ def _detach_tree(effect: DetachTree) -> Iterator[Statement]:
 
 def _replace_blob(effect: ReplaceBlob) -> Iterator[Statement]:
     """Replace a file's blob. The preceding effect updated the inode, so its row is locked."""
-    old, new = effect.old, effect.blob
+    old, new, heir = effect.old, effect.blob, effect.heir
     if old.placement == new.placement == INLINE:
-        yield Statement(_REPLACE_CONTENT, (new.id, effect.content, old.id), rows=1, independent=True)
+        if heir is None:
+            yield Statement(_REPLACE_CONTENT, (new.id, effect.content, old.id), rows=1, independent=True)
+        else:
+            yield from _add_content(new, effect.content)
         yield Statement(
             _REPLACE_ONLY_COPY, (new.id, new.size, new.sha256, effect.inode_id), rows=1, independent=True
         )
-        return
-    yield from _discard_blobs([effect.inode_id], [old], effect.retention)
-    yield from _add_blob(effect.inode_id, new)
-    yield from _add_content(new, effect.content)
+    else:
+        yield from _discard_blobs([effect.inode_id], [old], effect.retention if heir is None else None)
+        yield from _add_blob(effect.inode_id, new)
+        yield from _add_content(new, effect.content)
+    if heir is not None:
+        yield Statement(_ADD_INODE, inode_values(heir), independent=True)
+        yield from _add_blob(heir.id, old)
 
 
 def _replace_copies(effect: ReplaceCopies) -> Iterator[Statement]:
     """Replace a file's copies. The preceding effect updated the inode, so its row is locked."""
     yield from detach_blobs([effect.inode_id])
     yield from _add_blob(effect.inode_id, effect.blob)
-    if effect.content is not None:
-        yield from _add_content(effect.blob, effect.content)
+    yield from _add_content(effect.blob, effect.content)
 
 
 def _queue_replication(effect: QueueReplication) -> Iterator[Statement]:
@@ -228,11 +236,17 @@ def _remove_inodes(effects: Iterator[RemoveInode]) -> Iterator[Statement]:
         yield Statement(REMOVE_INODES, (ids,), rows=len(ids))
 
 
-def _discard_blobs(inode_ids: list[str], blobs: Sequence[BlobRef], retention: Retention) -> Iterator[Statement]:
-    """Detach the blobs of inodes. Content in the metadata store is deleted, and the rest is queued for deletion."""
-    if any(blob.metadata_bytes is not None for blob in blobs):
+def _discard_blobs(
+    inode_ids: list[str], blobs: Sequence[BlobRef], retention: Retention | None
+) -> Iterator[Statement]:
+    """
+    Detach the blobs of inodes. Content in the metadata store is deleted, and the rest is queued for deletion.
+
+    :param retention: ``None`` to keep the content for another inode.
+    """
+    if retention is not None and any(blob.metadata_bytes is not None for blob in blobs):
         yield Statement(DROP_CONTENTS, (inode_ids,))
-    if any(blob.stored_blobs() for blob in blobs):
+    if retention is not None and any(blob.stored_blobs() for blob in blobs):
         yield Statement(QUEUE_GARBAGE, (LOCAL_KIND, retention.local_at, retention.remote_at, inode_ids))
     yield from detach_blobs(inode_ids)
 

@@ -28,7 +28,7 @@ from callfs.metadata.sql.rows import (
     placement,
     replication_from_row,
 )
-from callfs.model import REMOVED_INODE_ID, ROOT_INODE_ID, BlobRef, Garbage, Inode, Instance, Link, Replication
+from callfs.model import ROOT_INODE_ID, BlobRef, Garbage, Inode, Instance, Link, Replication
 from callfs.paths import ELLIPSIS, MAX_PATH_BYTES
 
 # ruff: noqa: S608 -- statements are built only from constants
@@ -57,7 +57,7 @@ _DISPLAY_ID = r"ltrim(replace({}::text, '-', ''), '\x')".format
 INVARIANTS = tuple(
     (sentence, adapt_sql(query))
     for sentence, query in (
-        *sql.invariants(f"'{REMOVED_INODE_ID}'", _DISPLAY_ID),
+        *sql.invariants("'{}'".format, _DISPLAY_ID),
         *sql.invariants_of_contents(f"b.kind = '{INLINE_KIND}'", f"b.kind = '{ERASURE_KIND}'", _DISPLAY_ID),
     )
 )

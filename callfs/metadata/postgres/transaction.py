@@ -94,7 +94,8 @@ def decide(connection: Connection, command: Command[Any], locks: Sequence[str]) 
 def _check_locks(effects: Sequence[Effect], locks: Sequence[str]) -> None:
     """Require a lock on each changed directory, because writes to its entries could starve the command."""
     for effect in effects:
-        if type(effect) is ChangeInode and effect.inode.is_directory:
+        # A directory that is being retained is locked under its former path.
+        if type(effect) is ChangeInode and effect.inode.is_directory and not paths.is_hidden(effect.inode.path):
             path = effect.inode.path if effect.inode.path.startswith(paths.ROOT) else paths.ROOT
             if not any(lock.startswith(paths.ROOT) and paths.is_within(path, lock) for lock in locks):
                 raise NeedsLock(path)

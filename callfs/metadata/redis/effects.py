@@ -16,6 +16,7 @@ from callfs.metadata.commands import (
     PostponeReplication,
     Purged,
     PurgeLinks,
+    Remove,
 )
 from callfs.metadata.decisions.effects import (
     AddCondemned,
@@ -44,6 +45,7 @@ from callfs.metadata.decisions.effects import (
     TouchDirectory,
     UseLink,
 )
+from callfs.metadata.history.commands import PostponeExpiry, Purge
 from callfs.metadata.records import EXPORTED_RANGES, DropRecords, SetRecord, key_range
 from callfs.metadata.redis.records import (
     blob_record,
@@ -73,7 +75,8 @@ def script_options(command: Command[Any], effects: Sequence[Effect]) -> Iterator
     """Yield the effects that precede a command's own and change how the script behaves."""
     # A server at maxmemory still accepts deletions and upkeep. With attribute changes, clients could add any amount
     # of data.
-    if not (command.needs_space or any(isinstance(effect, ChangeInode) for effect in effects)):
+    may_grow = command.needs_space or any(isinstance(effect, ChangeInode) for effect in effects)
+    if not may_grow or isinstance(command, Remove | Purge | PostponeExpiry):
         yield ("ignore_memory_limit",)
     elif effects and isinstance(effects[0], DropRecords):
         yield ("check_memory_limit",)
@@ -96,17 +99,19 @@ def _encode_effect(effect: Effect) -> Iterator[ScriptArgs]:
         if effect.new is not None:
             yield "add_record", effect.key, effect.new
         return
+    if isinstance(effect, RemoveInode) and effect.retention is None:
+        yield "copies", packed_id(effect.inode.id), b""  # leave no blob to discard
     yield _ENCODERS[type(effect)](effect)
-    if isinstance(effect, AddInode | ReplaceBlob):
+    if isinstance(effect, AddInode | ReplaceBlob | ReplaceCopies):
         blob = effect.inode.blob if isinstance(effect, AddInode) else effect.blob
-        if blob is not None and blob.metadata_bytes is not None:
+        if blob is not None and blob.metadata_bytes is not None and effect.content is not None:
             yield "content", blob.id, effect.content
-    if isinstance(effect, ReplaceCopies) and effect.content is not None:
-        yield "content", effect.blob.id, effect.content
+    if isinstance(effect, ReplaceBlob) and effect.heir is not None:
+        yield _add_inode(AddInode(effect.heir))
 
 
-def _retention_args(retention: Retention) -> tuple[int, int]:
-    return retention.local_at, retention.remote_at
+def _retention_args(retention: Retention | None) -> tuple[int, int]:
+    return (0, 0) if retention is None else (retention.local_at, retention.remote_at)
 
 
 def _add_inode(effect: AddInode) -> ScriptArgs:
@@ -122,10 +127,12 @@ def _touch_directory(effect: TouchDirectory) -> ScriptArgs:
 
 
 def _replace_blob(effect: ReplaceBlob) -> ScriptArgs:
+    if effect.heir is not None:
+        return _replace_copies(effect)
     return "replace", packed_id(effect.inode_id), blob_record(effect.blob), *_retention_args(effect.retention)
 
 
-def _replace_copies(effect: ReplaceCopies) -> ScriptArgs:
+def _replace_copies(effect: ReplaceCopies | ReplaceBlob) -> ScriptArgs:
     return "copies", packed_id(effect.inode_id), blob_record(effect.blob)
 
 

@@ -9,6 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from callfs.model import FIRM_ID, HISTORY_ID, REMOVED_INODE_ID
+
 # ruff: noqa: S608 -- statements are built only from constants and "?" placeholders
 
 
@@ -106,13 +108,14 @@ def removed_trees(removed: str) -> str:
     WHERE removed.is_directory)"""
 
 
-def invariants(removed: str, as_text: Callable[[str], str]) -> tuple[tuple[str, str], ...]:
+def invariants(id_literal: Callable[[str], str], as_text: Callable[[str], str]) -> tuple[tuple[str, str], ...]:
     """
     Return a message template and a query for violations of each invariant that CallFS relies on.
 
-    :param removed: see :func:`removed_trees`.
+    :param id_literal: returns an inode ID as an SQL literal.
     :param as_text: returns an SQL expression that renders an ID or hash column as text.
     """
+    removed, uncounted = id_literal(REMOVED_INODE_ID), map(id_literal, (REMOVED_INODE_ID, HISTORY_ID, FIRM_ID))
     return (
         (
             "the parent of the inode {} is missing",
@@ -133,8 +136,8 @@ def invariants(removed: str, as_text: Callable[[str], str]) -> tuple[tuple[str, 
             # Counts are computed only at the end of an import, and are not maintained while a tree is purged.
             f"""{removed_trees(removed)}
             SELECT {as_text("d.id")} FROM inodes d LEFT JOIN removed r ON r.id = d.id
-            WHERE (SELECT import_id FROM store) IS NULL AND d.is_directory AND d.id <> {removed} AND r.id IS NULL
-            AND d.others <> (SELECT count(*) FROM inodes c
+            WHERE (SELECT import_id FROM store) IS NULL AND d.is_directory AND r.id IS NULL
+            AND d.id NOT IN ({", ".join(uncounted)}) AND d.others <> (SELECT count(*) FROM inodes c
             WHERE c.parent_id = d.id AND c.name > '' AND (c.owner <> d.owner OR c.others > 0))""",
         ),
         (

@@ -68,9 +68,11 @@ _DELETE_LINKS, _DELETE_TREE_LINKS = sql.delete_links(sql.OF_INODE), in_tree(sql.
 _ADDING: Group = (sql.ADD_INODE, statements.ADD_BLOB, statements.ADD_CONTENT)
 _MOVING: Group = (sql.CHANGE_INODE,)
 _REPLACING: Group = (
+    sql.ADD_INODE,
     statements.UPDATE_ATTRIBUTES,
     sql.ADD_GARBAGE,
     statements.REPLACE_ONLY_COPY,
+    statements.ADD_BLOB,
     statements.ADD_CONTENT,
     # This comes last because a command may replace the content added by an earlier command in the batch.
     statements.DROP_CONTENT,
@@ -79,17 +81,21 @@ _REMOVING: Group = (sql.ADD_GARBAGE, statements.DROP_CONTENT, _DELETE_BLOBS, sql
 
 
 def _add_inode(cache: TransactionCache, effect: AddInode) -> None:
-    inode = effect.inode
-    cache.defer_write(_ADDING, sql.ADD_INODE, inode_values(inode))
+    _add_rows(cache, _ADDING, effect.inode)
+    if effect.inode.blob is not None:
+        _add_content(cache, _ADDING, effect.inode.blob, effect.content)
+
+
+def _add_rows(cache: TransactionCache, group: Group, inode: Inode) -> None:
+    cache.defer_write(group, sql.ADD_INODE, inode_values(inode))
     if inode.blob is not None:
         for values in _blob_values(cache, inode.id, inode.blob):
-            cache.defer_write(_ADDING, statements.ADD_BLOB, values)
-        _add_content(cache, _ADDING, inode.blob, effect.content)
+            cache.defer_write(group, statements.ADD_BLOB, values)
     cache.inodes.put(inode)
 
 
-def _add_content(cache: TransactionCache, group: Group, blob: BlobRef, content: bytes) -> None:
-    if blob.metadata_bytes is not None:
+def _add_content(cache: TransactionCache, group: Group, blob: BlobRef, content: bytes | None) -> None:
+    if blob.metadata_bytes is not None and content is not None:
         cache.defer_write(group, statements.ADD_CONTENT, (blob.id, content))
 
 
@@ -154,7 +160,8 @@ def _touch_directory(cache: TransactionCache, effect: TouchDirectory) -> None:
 
 def _replace_blob(cache: TransactionCache, effect: ReplaceBlob) -> None:
     old, new = effect.old, effect.blob
-    _queue_garbage(cache, _REPLACING, old, effect.retention)
+    if effect.heir is None:
+        _queue_garbage(cache, _REPLACING, old, effect.retention)
     _delete_replication(cache, effect.inode_id)
     if _has_one_row(old) and _has_one_row(new):
         (values,) = _blob_values(cache, effect.inode_id, new)
@@ -163,6 +170,8 @@ def _replace_blob(cache: TransactionCache, effect: ReplaceBlob) -> None:
         cache.connection.execute(_DELETE_BLOBS, (pack_id(effect.inode_id),))
         _add_blob(cache, effect.inode_id, new)
     _add_content(cache, _REPLACING, new, effect.content)
+    if effect.heir is not None:
+        _add_rows(cache, _REPLACING, effect.heir)
 
 
 def _has_one_row(blob: BlobRef) -> bool:
@@ -195,7 +204,7 @@ def _delete_replication(cache: TransactionCache, inode_id: str) -> None:
 def _remove_inode(cache: TransactionCache, effect: RemoveInode) -> None:
     inode = effect.inode
     if not inode.is_directory:
-        if inode.blob is not None:
+        if inode.blob is not None and effect.retention is not None:
             _queue_garbage(cache, _REMOVING, inode.blob, effect.retention)
         _delete_replication(cache, inode.id)
         cache.defer_write(_REMOVING, _DELETE_BLOBS, (pack_id(inode.id),))

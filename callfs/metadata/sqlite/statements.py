@@ -202,6 +202,6 @@ def invariants() -> tuple[tuple[str, str], ...]:
     """Return a message template and a query for violations of each invariant that CallFS relies on."""
     as_text = "hex({})".format
     return (
-        *shared_invariants(_REMOVED, as_text),
+        *shared_invariants("x'{}'".format, as_text),
         *invariants_of_contents(f"b.place = {_INLINE_PLACE}", f"b.place = {ERASURE_PLACE}", as_text),
     )

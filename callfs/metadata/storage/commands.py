@@ -5,6 +5,7 @@ from __future__ import annotations
 from callfs import paths
 from callfs.metadata.commands import Command, Purged
 from callfs.metadata.features import Feature
+from callfs.metadata.history.policy import NO_HISTORY, HistoryPolicy
 from callfs.metadata.storage.policy import NO_POLICY, StoragePolicy
 from callfs.model import BlobRef, Inode, Principal
 
@@ -18,7 +19,9 @@ class SetDirectory(Command[Inode], omit_defaults=True, frozen=True, kw_only=True
     :param storage: the fields of the storage policy to set.
     :param unset: the names of the fields to inherit again.
     :param quota: the limits of the quota to set, by name. ``None`` removes a limit.
-    :raises callfs.errors.PermissionDenied: the principal is not an administrator.
+    :param history: the fields of the history policy to set. ``unset_history`` names those to inherit again.
+    :raises callfs.errors.PermissionDenied: the principal does not manage the directory, or changes anything but
+        ordinary history without being an administrator.
     :raises callfs.errors.FileNotFound: the path does not exist.
     :raises callfs.errors.NotADirectory: the path is a file.
     :raises callfs.errors.BadRequest: a field is unknown or invalid.
@@ -29,6 +32,8 @@ class SetDirectory(Command[Inode], omit_defaults=True, frozen=True, kw_only=True
     storage: StoragePolicy = NO_POLICY
     unset: tuple[str, ...] = ()
     quota: dict[str, int | None] = {}
+    history: HistoryPolicy = NO_HISTORY
+    unset_history: tuple[str, ...] = ()
 
     since = Feature.FORMAT_3
 

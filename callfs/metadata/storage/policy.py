@@ -11,7 +11,7 @@ from msgspec.structs import asdict, replace
 
 from callfs.errors import BadRequest
 from callfs.metadata.storage.stored import COPIES, S3, Goal, shard_counts
-from callfs.metadata.system_attributes import STORAGE_POLICY, with_attribute
+from callfs.metadata.system_attributes import INHERITED_STORAGE, STORAGE_POLICY, with_attribute
 from callfs.model import MAX_SHARDS, ErasurePlacement, Inode
 
 MAX_SURVIVE = 7
@@ -120,10 +120,10 @@ def own_policy(directory: Inode) -> StoragePolicy:
     return NO_POLICY if text is None else _decode(text)
 
 
-def with_policy(directory: Inode, policy: StoragePolicy) -> Inode:
+def with_policy(directory: Inode, policy: StoragePolicy, attribute: str = STORAGE_POLICY) -> Inode:
     """Return the directory with its own fields replaced."""
     return with_attribute(
-        directory, STORAGE_POLICY, None if policy == NO_POLICY else msgspec.json.encode(policy).decode()
+        directory, attribute, None if policy == NO_POLICY else msgspec.json.encode(policy).decode()
     )
 
 
@@ -131,6 +131,9 @@ def policy_of(chain: Iterable[Inode]) -> StoragePolicy:
     """Return the policy in effect at the end of a chain of inodes, root first."""
     policy = NO_POLICY
     for inode in chain:
-        if inode.headers and (own := own_policy(inode)) is not NO_POLICY:
-            policy = own if policy is NO_POLICY else own.over(policy)
+        if headers := inode.headers:
+            if INHERITED_STORAGE in headers:
+                policy = _decode(headers[INHERITED_STORAGE]).over(policy)
+            if (own := own_policy(inode)) is not NO_POLICY:
+                policy = own if policy is NO_POLICY else own.over(policy)
     return policy

@@ -95,7 +95,7 @@ class LockResource:
         assert created.etag is not None
         unchanged = Preconditions(if_match=(created.etag,), lock_tokens=conditional.lock_tokens(request.headers))
         with suppress(CallFSError):
-            await self._filesystem.remove(request.principal, created.path, preconditions=unchanged)
+            await self._filesystem.remove(request.principal, created.path, preconditions=unchanged, is_scratch=True)
 
     @route(router, PATTERN, methods=("UNLOCK",))
     async def unlock(self, request: Request) -> Response:

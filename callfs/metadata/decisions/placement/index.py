@@ -9,8 +9,10 @@ from callfs.grants import settings_of
 from callfs.metadata.decisions.effects import AddInode, Decision, Effect, RemoveInode
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.tree.grants import unindex
+from callfs.metadata.history.items import index_item, retained_of, unindex_item
 from callfs.metadata.records import DropRecords, SetRecord, key_range
 from callfs.metadata.storage.layout import index_record
+from callfs.metadata.system_attributes import RETAINED
 from callfs.model import Inode
 
 
@@ -32,8 +34,12 @@ def indexing(decide: Callable[[Any, Facts], Decision]) -> Callable[[Any, Facts],
         for effect in decision.effects:
             if type(effect) is AddInode and effect.inode.headers:
                 effects += reindex(None, effect.inode)
+                if RETAINED in effect.inode.headers:
+                    effects += index_item(effect.inode, retained_of(effect.inode))
             elif type(effect) is RemoveInode and effect.inode.headers:
                 effects += (*reindex(effect.inode, None), *unindex(effect.inode, settings_of(effect.inode).grants))
+                if RETAINED in effect.inode.headers:
+                    effects += unindex_item(effect.inode)
         return Decision(decision.result, (*decision.effects, *effects)) if effects else decision
 
     return decide_and_index

@@ -15,6 +15,7 @@ from callfs.metadata import system_attributes
 from callfs.metadata.commands import CreateDirectory, CreateFile, PutFile, Written
 from callfs.metadata.decisions.effects import AddInode, ChangeInode, Decision, Effect, ReplaceBlob, Retention
 from callfs.metadata.decisions.facts import Facts
+from callfs.metadata.decisions.history.retention import retain_content
 from callfs.metadata.decisions.placement.goals import with_written_goal
 from callfs.metadata.decisions.placement.index import reindex
 from callfs.metadata.decisions.placement.relocate import replication_effects
@@ -36,6 +37,7 @@ from callfs.metadata.decisions.tree.quotas import admit_write
 from callfs.metadata.decisions.tree.succession import pass_links
 from callfs.metadata.decisions.tree.write_locks import check_locks
 from callfs.metadata.feed import ChangeKind
+from callfs.metadata.history.policy import rule_of
 from callfs.model import FILE_MODE, INLINE, BlobRef, Inode, InodeType
 
 
@@ -158,11 +160,16 @@ def _replace_content(command: PutFile, old: Inode, old_blob: BlobRef, lookup: Pa
     inode = with_written_goal(command, inode, old, lookup.ancestors)
     retention = Retention(command.at, command.garbage_not_before_at)
     replication = replication_effects(command.blob.id, inode.id, command.replicate, command.at)
-    replaced = ReplaceBlob(inode.id, old_blob, command.blob, retention, command.content)
+    heir, retaining = None, []
+    if (rule := rule_of(lookup.ancestors, command.at)).overwrites:
+        heir, retaining = retain_content(
+            facts, command.at, command.principal.user, lookup.chain, rule, command.inode_id
+        )
+    replaced = ReplaceBlob(inode.id, old_blob, command.blob, retention, command.content, heir)
     links = () if command.succeeds is None else pass_links(facts, command.principal, command.succeeds, inode)
     before, after = (old, lookup.ancestors), (inode, lookup.ancestors)
     appends = changes.record(facts, ChangeKind.WRITE, command.at, command.principal.user, before, after)
-    effects = (ChangeInode(inode), replaced, *replication, *links, *reindex(old, inode), *appends)
+    effects = (ChangeInode(inode), replaced, *replication, *links, *reindex(old, inode), *appends, *retaining)
     return Decision(Written(inode, created=False), effects)
 
 

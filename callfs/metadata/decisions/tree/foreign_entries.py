@@ -11,8 +11,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
+from callfs import paths
 from callfs.metadata.decisions.effects import Effect, SetForeignCount
 from callfs.metadata.decisions.facts import Facts
+from callfs.metadata.history.items import ITEM_DEPTH
 from callfs.model import Inode
 
 
@@ -52,6 +54,8 @@ class ForeignEntries:
         :param before: whether the entry existed and was foreign before the change.
         :param after: whether the entry exists and is foreign after the change.
         """
+        if len(ancestors) > 1 and paths.is_hidden(ancestors[1].path):
+            ancestors = ancestors[ITEM_DEPTH:]  # a hidden directory has no count, which every removal would change
         for position in reversed(range(len(ancestors) if self._facts.counts_foreign else 0)):
             if before == after:
                 return

@@ -23,7 +23,7 @@ from callfs.metadata.commands import Command
 from callfs.metadata.decisions.effects import ChangeInode, Decision, Effect
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.tree import changes
-from callfs.metadata.decisions.tree.lookup import existing_entry
+from callfs.metadata.decisions.tree.lookup import check_may_manage, existing_entry
 from callfs.metadata.features import Feature
 from callfs.metadata.feed import ChangeKind
 from callfs.metadata.records import SEPARATOR, DropRecords, RecordKind, key_range
@@ -66,12 +66,7 @@ def set_access(command: SetAccess, facts: Facts) -> Decision:
     directory, ancestors = access.inode, access.chain[:-1]
     if not directory.is_directory:
         raise NotADirectory(f"{command.path} is a file; grants belong to a directory")
-    if not access.may_manage(facts.foreign_entries(directory.id)):
-        if access.level >= Level.MANAGE:
-            raise PermissionDenied(
-                f"{command.path} contains entries of other users, so only an administrator can change its access"
-            )
-        raise access.refusal(Level.MANAGE, command.path, f"{command.path} belongs to another user")
+    check_may_manage(access, facts, "access")
     old = settings_of(directory)
     new = _changed(command, old, access)
     if new == old:

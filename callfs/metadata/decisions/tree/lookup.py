@@ -105,6 +105,18 @@ def check_may_delete(access: Access) -> None:
         raise _not_writable(access)
 
 
+def check_may_manage(access: Access, facts: Facts, setting: str) -> None:
+    """Check that a setting of a directory may be changed."""
+    path = access.inode.path
+    if access.may_manage(facts.foreign_entries(access.inode.id)):
+        return
+    if access.level >= Level.MANAGE:
+        raise PermissionDenied(
+            f"{path} contains entries of other users, so only an administrator can change its {setting}"
+        )
+    raise access.refusal(Level.MANAGE, path, f"{path} belongs to another user")
+
+
 def _not_writable(access: Access) -> PermissionDenied:
     return access.refusal(Level.WRITE, access.inode.path, f"{access.inode.path} belongs to another user")
 

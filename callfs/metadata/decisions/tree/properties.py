@@ -26,6 +26,6 @@ def with_new_headers(old: Inode, headers: dict[str, str] | None) -> dict[str, st
     kept = {
         name: value
         for name, value in old.headers.items()
-        if name.startswith("{") or system_attributes.belongs_to_inode(name)
+        if name.startswith("{") or (system_attributes.belongs_to_inode(name) and name != system_attributes.RESTORED)
     }
     return kept | (headers or {}) if kept else headers

@@ -17,13 +17,17 @@ from callfs.metadata.decisions.effects import (
     TouchDirectory,
 )
 from callfs.metadata.decisions.facts import Facts, FactsForRules1
+from callfs.metadata.decisions.history.protection import check_not_protected, check_protection_may_end
+from callfs.metadata.decisions.history.retention import retain_entry
 from callfs.metadata.decisions.tree import changes
 from callfs.metadata.decisions.tree.foreign_entries import ForeignEntries
 from callfs.metadata.decisions.tree.lookup import check_may_delete, existing_entry
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.metadata.decisions.tree.write_locks import check_locks, end_locks
 from callfs.metadata.feed import ChangeKind
-from callfs.model import Inode
+from callfs.metadata.history.items import Kind
+from callfs.metadata.history.policy import firm_keep
+from callfs.model import Inode, Level
 from callfs.permissions import Access
 
 
@@ -40,18 +44,32 @@ def remove(command: Remove, facts: Facts) -> Decision:
     check_may_delete(access)
     inode, chain, ancestors = access.inode, access.chain, access.chain[:-1]
     descendants = _check_descendants(command, access, facts)
+    is_retainable = _check_history(command, access, descendants, facts)
     check_preconditions(inode, command.preconditions)
     check_locks(facts, chain, command.path, command.at, command.principal, command.preconditions, renames=True)
     entries = ForeignEntries(facts)
     entries.change(ancestors, entries.is_foreign(inode, ancestors[-1]), after=False)
-    effects = (
-        *_removal_effects(command, inode, descendants, facts),
-        TouchDirectory(ancestors[-1].id, command.at),
-        *entries.effects(),
-        *end_locks(facts, inode),
-        *changes.record(facts, ChangeKind.DELETE, command.at, command.principal.user, (inode, ancestors), None),
-    )
-    return Decision(Removed(descendants + 1), effects)
+    at, user = command.at, command.principal.user
+    item, effects = retain_entry(facts, at, user, chain, Kind.DELETED) if is_retainable else (None, [])
+    if item is None:
+        effects += _removal_effects(command, inode, descendants, facts)
+        effects += changes.record(facts, ChangeKind.DELETE, at, user, (inode, ancestors), None)
+    effects += (TouchDirectory(ancestors[-1].id, at), *entries.effects(), *end_locks(facts, inode))
+    return Decision(Removed(descendants + 1, item), tuple(effects))
+
+
+def _check_history(command: Remove, access: Access, descendants: int, facts: Facts) -> bool:
+    """Check a removal against the rules of the history, and return whether the entry may be retained."""
+    inode = access.inode
+    if paths.depth(inode.path) == 1 and firm_keep(access.chain, command.at):
+        check_protection_may_end(facts, inode)
+        return False
+    if command.permanent is True:
+        if not access.may_destroy(facts.foreign_entries(inode.id) if descendants else 0):
+            raise access.refusal(Level.MANAGE, inode.path, f"deleting {inode.path} permanently needs manage")
+        check_not_protected(access.chain, command.at, "deleted permanently")
+        return False
+    return not (command.is_scratch is True and not descendants and not inode.size)
 
 
 def _removal_effects(command: Remove, inode: Inode, descendants: int, facts: Facts) -> tuple[Effect, ...]:

@@ -6,7 +6,7 @@ The checks run in this order:
 1. The request itself.
 2. The source: existence, expected type and permissions.
 3. The attributes.
-4. The destination: parents, existence, type, permissions, emptiness and path length.
+4. The destination: parents, existence, type, permissions, emptiness, path length and firm retention.
 5. The preconditions, which are ignored if the request would fail anyway (RFC 9110, section 13.2.1).
 6. The locks, and the quotas of the destination.
 """
@@ -34,6 +34,8 @@ from callfs.metadata.decisions.effects import (
     TouchDirectory,
 )
 from callfs.metadata.decisions.facts import Facts, FactsForRules1
+from callfs.metadata.decisions.history.protection import check_not_protected, check_stays_inside
+from callfs.metadata.decisions.history.retention import retain_entry
 from callfs.metadata.decisions.placement.goals import moved_goals
 from callfs.metadata.decisions.tree import changes, lock_records
 from callfs.metadata.decisions.tree.foreign_entries import ForeignEntries
@@ -54,6 +56,7 @@ from callfs.metadata.decisions.tree.quotas import charged_after_move, check_move
 from callfs.metadata.decisions.tree.succession import moved_links, pass_links
 from callfs.metadata.decisions.tree.write_locks import check_locks, end_locks
 from callfs.metadata.feed import ChangeKind
+from callfs.metadata.history.items import Kind
 from callfs.model import Inode, Level, Preconditions
 from callfs.permissions import Access, may_change_owner
 
@@ -82,16 +85,24 @@ def move(command: Move, facts: Facts) -> Decision:
             entries.change(ancestors, was_foreign, entries.is_foreign(changed, ancestors[-1]))
         appends = _record(command, facts, ChangeKind.ATTRIBUTES, (inode, ancestors), (changed, ancestors))
         return Decision(Moved(changed), (ChangeInode(changed), *entries.effects(), *appends))
-    lookup = _resolve_destination(command, inode, facts)
-    _check_takeover(access, lookup, facts)
+    if inode.is_directory and paths.is_within(command.destination, inode.path):
+        raise BadRequest("a directory can't be moved into itself")
+    lookup = resolve_path(facts, command.destination, command.principal)
+    check_destination(command, access, lookup, facts)
+    check_stays_inside(access.chain, command.destination, command.at)
     check_preconditions(inode, command.preconditions)
     check_preconditions(lookup.inode, Preconditions(if_match=command.destination_if_match))
     _check_locks(command, (*ancestors, inode), facts, command.source, renames=True)
-    _check_locks(
-        command, lookup.chain, facts, lookup.missing[0] if lookup.missing else command.destination, renames=True
-    )
+    check_destination_locks(command, lookup, facts)
     check_move_fits(command, inode, lookup.inode, ancestors, lookup.ancestors)
-    return _move_decision(command, inode, ancestors, lookup, facts)
+    moved, effects = move_effects(command, inode, ancestors, lookup, facts)
+    return Decision(Moved(moved), effects)
+
+
+def check_destination_locks(command: Move, lookup: PathLookup, facts: Facts) -> None:
+    """Check the locks that affect the destination."""
+    topmost = lookup.missing[0] if lookup.missing else command.destination
+    _check_locks(command, lookup.chain, facts, topmost, renames=True)
 
 
 def _check_locks(command: Move, chain: Sequence[Inode], facts: Facts, path: str, *, renames: bool) -> None:
@@ -132,11 +143,9 @@ def _check_attributes(command: Move, access: Access, facts: Facts) -> None:
         raise BadRequest("a directory can't have a content type, other headers, tags or user metadata")
 
 
-def _resolve_destination(command: Move, inode: Inode, facts: Facts) -> PathLookup:
-    """Resolve and validate the destination."""
-    if inode.is_directory and paths.is_within(command.destination, inode.path):
-        raise BadRequest("a directory can't be moved into itself")
-    lookup = resolve_path(facts, command.destination, command.principal)
+def check_destination(command: Move, source: Access, lookup: PathLookup, facts: Facts) -> None:
+    """Check that the inode of ``source`` may be put at the destination."""
+    inode = source.inode
     check_parents(lookup)
     if lookup.missing and not command.create_parents:
         raise BadRequest(f"{lookup.missing[-1]} does not exist; set create_parents to create it")
@@ -147,12 +156,14 @@ def _resolve_destination(command: Move, inode: Inode, facts: Facts) -> PathLooku
     if lookup.inode is not None:
         _check_overwrite(command, inode, lookup.access, facts)
     _check_length(command, inode, facts)
-    return lookup
+    _check_takeover(source, lookup, facts)
+    if lookup.inode is not None and paths.depth(command.destination) == 1:
+        check_not_protected(lookup.chain, command.at, "replaced")
 
 
 def _check_takeover(source: Access, destination: PathLookup, facts: Facts) -> None:
     """Refuse to bring other users' entries under new grants, unless the principal could also delete them."""
-    if not source.inode.is_directory or source.may_delete_foreign() or not facts.counts_foreign:
+    if not source.inode.is_directory or source.may_delete_foreign():
         return
     shared = {ancestor.id for ancestor in destination.ancestors if settings_of(ancestor).grants}
     if shared.difference(ancestor.id for ancestor in source.chain) and facts.foreign_entries(source.inode.id):
@@ -188,10 +199,14 @@ def _check_length(command: Move, inode: Inode, facts: Facts) -> None:
         raise InvalidPath(f"the move would make a path longer than {allowed} bytes")
 
 
-def _move_decision(
-    command: Move, inode: Inode, ancestors: Sequence[Inode], lookup: PathLookup, facts: Facts
-) -> Decision:
-    retention = Retention(command.at, command.garbage_not_before_at)
+def move_effects(
+    command: Move, inode: Inode, ancestors: Sequence[Inode], lookup: PathLookup, facts: Facts, min_keep: int = 0
+) -> tuple[Inode, tuple[Effect, ...]]:
+    """
+    Return the moved inode and the effects of a move that has been checked.
+
+    :param min_keep: the shortest time in seconds for which a replaced entry is retained.
+    """
     parents, parent_id = new_parents(lookup, command.parent_ids, command.principal.user, command.at)
     moved, effects = _move_locks(command, inode, _updated_inode(command, inode, parent_id), lookup, facts)
     moved, goal_effects = moved_goals(facts, moved, ancestors, lookup.ancestors, command.at)
@@ -200,20 +215,36 @@ def _move_decision(
     elif not (command.overwrite or command.overwrite_tree):
         effects += pass_links(facts, command.principal, command.succeeds, moved)
     if lookup.inode is not None:
-        tree = lookup.inode.is_directory and facts.has_children(lookup.inode.id)
-        effects.append(DetachTree(lookup.inode) if tree else RemoveInode(lookup.inode, retention))
-        effects += _record(command, facts, ChangeKind.DELETE, (lookup.inode, lookup.ancestors), None)
+        effects += _replacement_effects(command, inode, lookup, facts, min_keep)
     effects += parents
     effects += changes.record_created(facts, command.at, command.principal.user, parents, lookup.ancestors)
     if inode.is_directory:
         effects.append(MoveTree(inode.path, command.destination))
     effects += (ChangeInode(moved), *goal_effects)
     effects += _record(command, facts, ChangeKind.MOVE, (inode, ancestors), (moved, lookup.ancestors))
-    if ancestors[-1].id != lookup.nearest_ancestor.id:
+    if ancestors[-1].id != lookup.nearest_ancestor.id and not paths.is_hidden(inode.path):
         effects.append(TouchDirectory(ancestors[-1].id, command.at))
-    return Decision(
-        Moved(moved), (*effects, *_foreign_count_effects(command, inode, moved, ancestors, lookup, facts))
+    return moved, (*effects, *_foreign_count_effects(command, inode, moved, ancestors, lookup, facts))
+
+
+def _replacement_effects(
+    command: Move, inode: Inode, lookup: PathLookup, facts: Facts, min_keep: int
+) -> list[Effect]:
+    """Return the effects that retain or remove the entry at the destination."""
+    replaced, kind = (
+        lookup.chain[-1],
+        Kind.OVERWRITTEN if _succeeds_replaced(command, inode, lookup) else Kind.REPLACED,
     )
+    item, effects = retain_entry(facts, command.at, command.principal.user, lookup.chain, kind, min_keep)
+    if item is not None:
+        return effects
+    is_tree = replaced.is_directory and facts.has_children(replaced.id)
+    return [
+        DetachTree(replaced)
+        if is_tree
+        else RemoveInode(replaced, Retention(command.at, command.garbage_not_before_at)),
+        *_record(command, facts, ChangeKind.DELETE, (replaced, lookup.ancestors), None),
+    ]
 
 
 def _succeeds_replaced(command: Move, inode: Inode, lookup: PathLookup) -> bool:

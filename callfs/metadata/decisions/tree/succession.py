@@ -6,6 +6,7 @@ from collections.abc import Iterable
 
 import msgspec
 
+from callfs import paths
 from callfs.errors import BadRequest, PermissionDenied
 from callfs.metadata.decisions.effects import AddLink, Effect, RemoveLink, UseLink
 from callfs.metadata.decisions.facts import Facts
@@ -20,10 +21,10 @@ def pass_links(facts: Facts, principal: Principal, predecessor_id: str | None, s
 
     A link that was created after the rename was meant for the old content, and stays.
 
-    :param predecessor_id: the renamed file. If it is ``None`` or no longer exists, nothing is passed.
+    :param predecessor_id: the renamed file. If it is ``None`` or has been deleted, nothing is passed.
     """
     predecessor = None if predecessor_id in (None, successor.id) else facts.inode(str(predecessor_id))
-    if predecessor is None:
+    if predecessor is None or paths.is_hidden(predecessor.path):
         return []
     if Access.along(principal, chain_of(facts, predecessor)).level_at(predecessor.path) < Level.WRITE:
         raise PermissionDenied("the replaced file belongs to another user")

@@ -1,0 +1,52 @@
+"""
+Cursors for pages of the history.
+
+A page can end at an item that its reader may not see. The position contains that item's path, so it is encrypted.
+"""
+
+from __future__ import annotations
+
+from base64 import urlsafe_b64decode, urlsafe_b64encode
+from collections.abc import Callable
+
+import msgspec
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+from callfs.errors import BadRequest
+from callfs.ids import TokenBytes
+
+Position = tuple[str, ...]
+
+_NONCE_BYTES = 12
+
+
+class Cursors:
+    """
+    Converts between positions and cursors. A cursor is valid only for the ``request`` for which it was made.
+
+    :param key: returns a key of 32 bytes that all nodes share.
+    """
+
+    def __init__(self, key: Callable[[], bytes], token_bytes: TokenBytes) -> None:
+        self._key = key
+        self._token_bytes = token_bytes
+
+    def encode(self, request: str, position: Position | None) -> str | None:
+        """Return the cursor for a position, or ``None`` after the last page."""
+        if position is None:
+            return None
+        nonce = self._token_bytes(_NONCE_BYTES)
+        sealed = AESGCM(self._key()).encrypt(nonce, msgspec.msgpack.encode(position), request.encode())
+        return urlsafe_b64encode(nonce + sealed).decode().rstrip("=")
+
+    def decode(self, request: str, cursor: str | None) -> Position:
+        """Return the position of a cursor, which is empty for the first page."""
+        if not cursor:
+            return ()
+        try:
+            data = urlsafe_b64decode(cursor + "==")
+            plain = AESGCM(self._key()).decrypt(data[:_NONCE_BYTES], data[_NONCE_BYTES:], request.encode())
+        except (InvalidTag, ValueError):
+            raise BadRequest("the cursor is invalid or belongs to another request; start without one") from None
+        return msgspec.msgpack.decode(plain, type=Position)

@@ -1,0 +1,180 @@
+"""Purges expired items. All nodes may do so concurrently, because a purge skips what no longer exists."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+
+import msgspec
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import deferLater
+from twisted.logger import Logger
+
+from callfs import paths
+from callfs.errors import Conflict
+from callfs.metadata.commands import WriteRecords
+from callfs.metadata.features import Feature
+from callfs.metadata.history.commands import PostponeExpiry, Purge, PurgeReason
+from callfs.metadata.history.items import BY_EXPIRY, FIRM_PATH, retained_of
+from callfs.metadata.history.policy import SECOND, own_history
+from callfs.metadata.interfaces import IMetadataStore
+from callfs.metadata.records import RecordKind, SetRecord
+from callfs.model import Inode
+
+MAX_CLOCK_JUMP = 7 * 86_400 * SECOND
+PAUSE = 86_400 * SECOND
+"""How long expiry pauses after a larger jump, so that an operator can correct the clock."""
+
+_RECORD_INTERVAL = 3600 * SECOND
+_BATCH_SIZE = 20
+_WALK_PAGE_SIZE = 100
+"""These sizes keep each step as short as a few writes."""
+
+_log = Logger()
+
+
+class _Clock(msgspec.Struct, frozen=True):
+    """A recent time, and the time at which the clock was last found to have jumped."""
+
+    seen_at: int
+    jumped_at: int | None = None
+
+
+_CLOCKS = RecordKind("job", _Clock)
+_CLOCK_NAME = "history"
+
+
+class Expiry:
+    """
+    The expiry job. It pauses after each step for as long as the step took.
+
+    :param garbage_delay: how long blobs that are not on a local disk outlive their item, in microseconds.
+    :param on_purged: called when there may be new garbage or removed trees.
+    :param stopping: returns whether to stop.
+    """
+
+    def __init__(
+        self,
+        metadata: IMetadataStore,
+        now: Callable[[], int],
+        clock: IReactorTime,
+        garbage_delay: int,
+        on_purged: Callable[[], None],
+        stopping: Callable[[], bool],
+    ) -> None:
+        self._metadata = metadata
+        self._now = now
+        self._clock = clock
+        self._garbage_delay = garbage_delay
+        self._on_purged = on_purged
+        self._stopping = stopping
+        self._step_began_seconds = 0.0
+
+    async def run(self) -> None:
+        """Purge everything that has expired."""
+        after = None
+        while self._metadata.supports(Feature.FORMAT_3) and not self._stopping():
+            self._step_began_seconds = self._clock.seconds()
+            page, now = await BY_EXPIRY.read_page(self._metadata, "", after, _BATCH_SIZE), self._now()
+            if after is None and await self._is_paused(now, has_history=bool(page)):
+                return
+            due = [record.value for record in page if int(record.name[:16], 16) <= now]
+            # A firm period overrides the policies of subdirectories.
+            trees = [path for path, is_directory in due if is_directory and paths.parent(path) != FIRM_PATH]
+            expired = [path for path, _ in due if path not in trees]
+            for path in trees:
+                if not await self._spare_longer_keeps(path):
+                    expired.append(path)
+            await self._purge(expired)
+            if len(due) < _BATCH_SIZE:
+                return
+            after = page[-1].name
+            await self._pause()
+
+    async def _is_paused(self, now: int, has_history: bool) -> bool:
+        """Record the time, and return whether the clock has recently jumped forward."""
+        stored = await _CLOCKS.read(self._metadata, _CLOCK_NAME)
+        if stored is None or not has_history:
+            if stored is not None or has_history:
+                await self._write(stored.delete() if stored else _CLOCKS.create(_CLOCK_NAME, _Clock(now)))
+            return False
+        seen_at, jumped_at = stored.value.seen_at, stored.value.jumped_at
+        if now - seen_at > MAX_CLOCK_JUMP:
+            jumped_at = now
+            _log.warn(
+                "the clock is {days} days ahead of the last run, so the history does not expire for one day; check "
+                "the clock, unless all nodes were stopped for that long",
+                event="history_expiry_paused",
+                days=(now - seen_at) // PAUSE,
+            )
+        if abs(now - seen_at) > _RECORD_INTERVAL:
+            await self._write(stored.replace(_Clock(now, jumped_at)))
+        return jumped_at is not None and abs(now - jumped_at) < PAUSE
+
+    async def _write(self, change: SetRecord) -> None:
+        with suppress(Conflict):  # another node came first
+            await self._metadata.apply(WriteRecords(at=self._now(), lock=_CLOCK_NAME, writes=(change,)))
+
+    async def _spare_longer_keeps(self, path: str) -> bool:
+        """
+        Return whether a tree must stay. If subdirectories have a longer ``keep``, purge the rest of it.
+
+        Deleting a tree must not take time to find them, so its expiry reflects only the policy of its top.
+        """
+        top = await self._metadata.get(path)
+        spared = {} if top is None else await self._unexpired_directories(top)
+        if top is None or self._stopping():
+            return True
+        leading = {
+            each for directory in spared for each in paths.ancestors(directory) if paths.is_within(each, path)
+        }
+        for each in sorted(leading):
+            directory, after = await self._metadata.get(each), ""
+            while directory and (page := await self._metadata.list_children(directory.id, after, _BATCH_SIZE)):
+                await self._purge(
+                    [child.path for child in page if child.path not in leading and child.path not in spared]
+                )
+                after = paths.name(page[-1].path)
+                await self._pause()
+                if self._stopping():
+                    return True
+        if spared:
+            await self._metadata.apply(PostponeExpiry(at=self._now(), item=path, expires_at=min(spared.values())))
+        return bool(spared)
+
+    async def _unexpired_directories(self, top: Inode) -> dict[str, int]:
+        """Return the expiry of the topmost directories in a tree whose own ``keep`` has not elapsed, by path."""
+        retained_at, now, found, after = retained_of(top).at, self._now(), dict[str, int](), ""
+        while not self._stopping():
+            page = await self._metadata.walk_below(top.id, after, _WALK_PAGE_SIZE)
+            for inode, keep in _with_keep(page):
+                path = top.path + inode.path.removeprefix(paths.ELLIPSIS)
+                if retained_at + keep * SECOND > now and found.keys().isdisjoint(paths.ancestors(path)):
+                    found[path] = retained_at + keep * SECOND
+            if len(page) < _WALK_PAGE_SIZE:
+                break
+            after = page[-1].path
+            await self._pause()
+        return found
+
+    async def _purge(self, hidden_paths: Sequence[str]) -> None:
+        if hidden_paths:
+            at = self._now()
+            not_before_at = at + self._garbage_delay
+            await self._metadata.apply(
+                Purge(
+                    at=at,
+                    paths=tuple(hidden_paths),
+                    garbage_not_before_at=not_before_at,
+                    reason=PurgeReason.EXPIRED,
+                )
+            )
+            self._on_purged()
+
+    async def _pause(self) -> None:
+        await deferLater(self._clock, self._clock.seconds() - self._step_began_seconds)
+        self._step_began_seconds = self._clock.seconds()
+
+
+def _with_keep(inodes: Iterable[Inode]) -> Iterable[tuple[Inode, int]]:
+    return ((inode, keep) for inode in inodes if (keep := own_history(inode).keep))

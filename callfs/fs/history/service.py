@@ -1,0 +1,253 @@
+"""The operations on the history: listing, downloading, restoring, purging and rolling back."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+from contextlib import aclosing
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+
+from callfs import paths
+from callfs.errors import BadRequest, FileNotFound, NotADirectory, PermissionDenied
+from callfs.fs.content.read import open_with_retry
+from callfs.fs.context import FileContext
+from callfs.fs.history.cursors import Cursors, Position
+from callfs.fs.history.items import Item, ItemReader
+from callfs.fs.history.rollback import Rollback, Step
+from callfs.fs.namespace import restore
+from callfs.fs.placement.rules import backend_type
+from callfs.fs.types import OpenFile
+from callfs.metadata.features import Feature, require
+from callfs.metadata.history.access import access_to_item
+from callfs.metadata.history.commands import MAX_PURGE_PATHS, Purge, PurgeReason, Restored
+from callfs.metadata.history.items import Kind
+from callfs.metadata.interfaces import StoredFile
+from callfs.model import Level, Principal
+from callfs.permissions import Access, check_scope
+
+MAX_EXAMINED = 10_000
+"""The number of items after which a page ends, even if it is not full."""
+MAX_SECONDS = 5.0
+"""The time after which a page ends."""
+
+_MAX_CHANGES = 1000
+"""The number of items that one request purges or rolls back."""
+
+
+@dataclass(frozen=True)
+class ItemPage:
+    """Some items, and the cursor of the next page if there may be one."""
+
+    items: Sequence[Item]
+    cursor: str | None
+
+
+@dataclass(frozen=True)
+class PurgePage:
+    """The numbers of items that were purged, that are firm, and that the principal does not manage."""
+
+    purged: int
+    protected: int
+    denied: int
+    cursor: str | None
+
+
+@dataclass(frozen=True)
+class RollbackPage:
+    """
+    A part of a rollback.
+
+    :param newer: the number of files that were created later. They stay.
+    :param warnings: the reasons why the steps may be incomplete. Only the first page has any.
+    """
+
+    steps: Sequence[Step]
+    newer: int
+    warnings: Sequence[str]
+    cursor: str | None
+
+
+class History:
+    """
+    The history, as far as a principal may see it; see :mod:`callfs.metadata.history.access`.
+
+    All methods raise ``ServiceUnavailable`` during a rolling upgrade, and ``PermissionDenied`` for a key below
+    ``write``. Those that take a version raise ``FileNotFound`` if it has expired or is not visible.
+
+    :param cursor_key: see :class:`callfs.fs.history.cursors.Cursors`.
+    """
+
+    def __init__(self, context: FileContext, cursor_key: Callable[[], bytes]) -> None:
+        self._context = context
+        self._cursors = Cursors(cursor_key, context.token_bytes)
+
+    async def list(
+        self,
+        principal: Principal,
+        path: str,
+        recursive: bool = False,
+        kinds: Collection[Kind] | None = None,
+        cursor: str | None = None,
+        limit: int = 1000,
+    ) -> ItemPage:
+        """Return a page of the versions of a path, newest first, and with ``recursive`` of the paths below it."""
+        if recursive and paths.is_within(principal.scope, path):
+            path = principal.scope
+        request, reader = f"list {path}", self._reader(principal, path)
+        items, position = await self._collect(
+            reader, path, recursive, kinds, self._cursors.decode(request, cursor), limit
+        )
+        return ItemPage(items, self._cursors.encode(request, position))
+
+    async def find(self, principal: Principal, path: str, version: str) -> Item:
+        """Return a version of a path that the principal may read."""
+        return (await self._readable(principal, path, version))[0]
+
+    async def open(self, principal: Principal, path: str, version: str) -> OpenFile:
+        """Open a version of a file. Raises the errors of :func:`callfs.fs.content.read.open_with_retry`."""
+
+        async def find() -> StoredFile:
+            return StoredFile((await self.find(principal, path, version)).inode)
+
+        opened = await open_with_retry(self._context, find)
+        self._context.metrics.file_operation("read", backend_type(opened.inode))
+        return opened
+
+    async def children(
+        self, principal: Principal, path: str, version: str, cursor: str | None = None, limit: int = 1000
+    ) -> ItemPage:
+        """Return a page of the entries of a deleted directory, sorted by name."""
+        directory, access = await self._readable(principal, path, version)
+        if not directory.inode.is_directory:
+            raise NotADirectory(f"this version of {path} is a file")
+        request = f"children {version} {path}"
+        (after,) = self._cursors.decode(request, cursor) or ("",)
+        page = await self._context.metadata.list_children(directory.inode.id, after, limit + 1)
+        items = []
+        for child in page[:limit]:
+            former = replace(child, path=paths.join(path, paths.name(child.path)))
+            if access_to_item(principal, (*access.chain, former)) is not None:
+                items.append(Item(former, child.path, directory.retained))
+        position = (paths.name(page[limit - 1].path),) if len(page) > limit else None
+        return ItemPage(items, self._cursors.encode(request, position))
+
+    async def restore(
+        self,
+        principal: Principal,
+        path: str,
+        version: str | None = None,
+        destination: str | None = None,
+        overwrite: bool = False,
+    ) -> Restored:
+        """
+        Restore a version of a path, by default the newest.
+
+        Raises the errors of :class:`callfs.metadata.history.commands.Restore`.
+        """
+        reader = self._reader(principal, path)
+        if version is not None:
+            return await restore(
+                self._context, principal, (await reader.find(path, version))[0], destination, overwrite
+            )
+        async with aclosing(reader.scan(path, recursive=False)) as scan:
+            async for _, item in scan:
+                if item is not None:
+                    return await restore(self._context, principal, item, destination, overwrite)
+        raise FileNotFound(
+            f"the history has nothing for {path}: it has expired, was not kept, or was deleted under another path"
+        )
+
+    async def purge(
+        self,
+        principal: Principal,
+        path: str,
+        recursive: bool = False,
+        version: str | None = None,
+        cursor: str | None = None,
+    ) -> PurgePage:
+        """Destroy one version of a path, or a page of the items that :meth:`list` returns. Firm items stay."""
+        context = self._context
+        if principal.level < Level.MANAGE:
+            raise PermissionDenied(f"this key allows only {principal.level.label}, and purging needs manage")
+        if version is None:
+            page = await self.list(principal, path, recursive, None, cursor, _MAX_CHANGES)
+        elif recursive or cursor:
+            raise BadRequest("a version can't be combined with recursive or a cursor")
+        else:
+            page = ItemPage([(await self._reader(principal, path).find(path, version))[0]], None)
+        ordinary, purged = [item.hidden_path for item in page.items if not item.is_firm], 0
+        for start in range(0, len(ordinary), MAX_PURGE_PATHS):
+            at, batch = context.now(), tuple(ordinary[start : start + MAX_PURGE_PATHS])
+            command = Purge(
+                at=at,
+                paths=batch,
+                garbage_not_before_at=context.garbage_not_before(at),
+                reason=PurgeReason.REQUESTED,
+                principal=principal,
+            )
+            purged += len((await context.metadata.apply(command)).paths)
+            context.on_garbage_queued()
+        return PurgePage(purged, len(page.items) - len(ordinary), len(ordinary) - purged, page.cursor)
+
+    async def rollback(
+        self, principal: Principal, path: str, to: int, dry_run: bool = False, cursor: str | None = None
+    ) -> RollbackPage:
+        """
+        Continue to return a directory or file to its state at the timestamp ``to``.
+
+        :raises callfs.errors.BadRequest: the time is in the future.
+        :raises callfs.errors.FileNotFound: the path has neither an entry nor a history since that time.
+        """
+        context, request = self._context, f"rollback {to} {dry_run} {path}"
+        rollback = Rollback(context, principal, self._reader(principal, path), path, to, dry_run)
+        after = self._cursors.decode(request, cursor)
+        warnings = [] if after else await rollback.check()
+        deadline, examined, position = context.clock.seconds() + MAX_SECONDS, 0, None
+        async with aclosing(rollback.run(after)) as positions:
+            async for reached in positions:
+                examined += 1
+                if (
+                    examined == MAX_EXAMINED
+                    or len(rollback.steps) >= _MAX_CHANGES
+                    or context.clock.seconds() >= deadline
+                ):
+                    position = reached
+                    break
+        return RollbackPage(rollback.steps, rollback.newer, warnings, self._cursors.encode(request, position))
+
+    def _reader(self, principal: Principal, path: str) -> ItemReader:
+        require(self._context.metadata, Feature.FORMAT_3, "the history")
+        check_scope(principal, path)
+        if principal.level < Level.WRITE:
+            raise PermissionDenied(f"this key allows only {principal.level.label}, and the history needs write")
+        return ItemReader(self._context.metadata, principal, self._context.now())
+
+    async def _readable(self, principal: Principal, path: str, version: str) -> tuple[Item, Access]:
+        item, access = await self._reader(principal, path).find(path, version)
+        if access.level < Level.WRITE:
+            raise PermissionDenied(f"this version of {path} is private to {item.inode.owner}")
+        return item, access
+
+    async def _collect(
+        self,
+        reader: ItemReader,
+        path: str,
+        recursive: bool,
+        kinds: Collection[Kind] | None,
+        after: Position,
+        limit: int,
+    ) -> tuple[Sequence[Item], Position | None]:
+        """Return a page of items, and its last position unless it is the last page."""
+        clock, items, examined = self._context.clock, [], 0
+        deadline = clock.seconds() + MAX_SECONDS
+        async with aclosing(reader.scan(path, recursive, after)) as scan:
+            async for position, item in scan:
+                if item is not None and (kinds is None or item.retained.kind in kinds):
+                    if len(items) == limit:
+                        return items, after
+                    items.append(item)
+                after, examined = position, examined + 1
+                if examined == MAX_EXAMINED or clock.seconds() >= deadline:
+                    return items, after
+        return items, None

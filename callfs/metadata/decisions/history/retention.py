@@ -1,0 +1,107 @@
+"""The effects that move a deleted entry, or the old content of a file, into the history."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from callfs import paths
+from callfs.metadata.decisions.effects import ChangeInode, Effect, MoveTree
+from callfs.metadata.decisions.facts import Facts
+from callfs.metadata.decisions.placement.goals import moved_goals, with_current_goal
+from callfs.metadata.decisions.placement.index import reindex
+from callfs.metadata.decisions.tree import changes
+from callfs.metadata.feed import ChangeKind
+from callfs.metadata.history.items import FIRM_PATH, HISTORY_PATH, Kind, Retained, index_item, version_of
+from callfs.metadata.history.policy import SECOND, Rule, rule_of
+from callfs.metadata.storage.policy import NO_POLICY, policy_of, with_policy
+from callfs.metadata.storage.topology import NO_TOPOLOGY, topology_of
+from callfs.metadata.system_attributes import INHERITED_STORAGE, LOCKED, RETAINED, STORED
+from callfs.model import FIRM_ID, HISTORY_ID, Inode
+from callfs.permissions import OTHERS_MAY_READ
+
+
+def retain_entry(
+    facts: Facts, at: int, user: str, chain: Sequence[Inode], kind: Kind, min_keep: int = 0
+) -> tuple[Inode | None, list[Effect]]:
+    """
+    Return the item and the effects that retain the last inode of a chain, or nothing if no policy asks for it.
+
+    The caller must still end its locks, and update its parent.
+    """
+    inode, ancestors, rule = chain[-1], chain[:-1], rule_of(chain, at)
+    if min_keep > rule.keep and not rule.is_firm:
+        rule = rule._replace(keep=min_keep)
+    # A subdirectory may have a policy of its own. The tree expires immediately, and the expiry job spares that part.
+    if not rule.keep and not (
+        inode.is_directory and facts.has_children(inode.id) and has_hidden_directories(facts)
+    ):
+        return None, []
+    updated, goal_effects = moved_goals(facts, inode, ancestors, ancestors, at)
+    item, index = _as_item(updated, inode.id, ancestors, rule, kind, at, user)
+    return item, [
+        *([MoveTree(inode.path, item.path)] if inode.is_directory else []),
+        ChangeInode(item),
+        *goal_effects,
+        *index,
+        *changes.record(facts, ChangeKind.MOVE, at, user, (inode, ancestors), (item, ())),
+    ]
+
+
+def retain_content(
+    facts: Facts, at: int, user: str, chain: Sequence[Inode], rule: Rule, inode_id: str
+) -> tuple[Inode, list[Effect]]:
+    """
+    Return the item that takes over the content of the last inode of a chain, and the effects that index it.
+
+    :param inode_id: the item's ID.
+    """
+    file, ancestors = chain[-1], chain[:-1]
+    if file.headers and STORED in file.headers and (topology := topology_of(chain[0])) is not NO_TOPOLOGY:
+        file = with_current_goal(file, policy_of(ancestors), topology, at)
+    item, index = _as_item(file, inode_id, ancestors, rule, Kind.OVERWRITTEN, at, user)
+    return item, [
+        *index,
+        *reindex(None, item),
+        *changes.record(facts, ChangeKind.CREATE, at, user, None, (item, ())),
+    ]
+
+
+def has_hidden_directories(facts: Facts) -> bool:
+    """Return whether the store has ever had a ``keep``."""
+    return facts.rules >= 3 and len(facts.chain(HISTORY_PATH)) > 1
+
+
+def _as_item(
+    inode: Inode, inode_id: str, ancestors: Sequence[Inode], rule: Rule, kind: Kind, at: int, user: str
+) -> tuple[Inode, Sequence[Effect]]:
+    retained = Retained(
+        inode.path,
+        kind,
+        at,
+        user,
+        at + rule.keep * SECOND,
+        inode.id,
+        tuple([each.id for each in ancestors[1:]]),
+        tuple(
+            [
+                (depth, each.owner)
+                for depth, each in enumerate(ancestors)
+                if depth and not each.mode & OTHERS_MAY_READ
+            ]
+        ),
+    )
+    headers = {**(inode.headers or {}), RETAINED: retained.encode()}
+    headers.pop(LOCKED, None)
+    item = replace(
+        inode,
+        id=inode_id,
+        path=paths.join(FIRM_PATH if rule.is_firm else HISTORY_PATH, version_of(inode_id, at)),
+        parent_id=FIRM_ID if rule.is_firm else HISTORY_ID,
+        generation=inode.generation + 1,
+        headers=headers,
+    )
+    if (storage := policy_of(ancestors[1:])) is not NO_POLICY:
+        item = with_policy(item, storage, INHERITED_STORAGE)
+    return item, index_item(item, retained)

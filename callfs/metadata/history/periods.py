@@ -1,0 +1,53 @@
+"""
+The periods during which an inode was the content of its path, which tell a rollback what to restore.
+
+Clients can set the mtime, so a period starts when the blob was written. Restoring an inode starts a new period. Its
+``:restored`` attribute then holds the start and end of the earlier ones, followed by the start of the current one.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from callfs.metadata.storage.stored import written_at
+from callfs.metadata.system_attributes import RESTORED, with_attribute
+from callfs.model import Inode
+
+NEVER = 1 << 62
+"""The end of a live inode's current period."""
+
+_MAX_EARLIER_PERIODS = 16
+_decode = msgspec.json.Decoder(list[int]).decode
+
+
+def _bounds(inode: Inode, ended_at: int) -> list[int]:
+    if inode.headers and RESTORED in inode.headers:
+        return [*_decode(inode.headers[RESTORED]), ended_at]
+    if inode.is_directory:
+        return [inode.created_at, ended_at]
+    # Before format 3, a relocation did not preserve the time of the write.
+    return [max(inode.created_at, min(written_at(inode), inode.ctime)), ended_at]
+
+
+def end_of_period(inode: Inode, ended_at: int, at: int) -> int | None:
+    """
+    Return the end of the period that includes ``at``, or ``None`` if there is none.
+
+    Periods of different inodes overlap during an upload, and if one was moved to the path. The one that ends first
+    is the one that was in place.
+
+    :param ended_at: when the inode was retained, or :data:`NEVER`.
+    """
+    bounds = _bounds(inode, ended_at)
+    return next((end for start, end in zip(bounds[::2], bounds[1::2], strict=True) if start <= at < end), None)
+
+
+def was_changed_since(file: Inode, at: int) -> bool:
+    """Return whether a file existed at a time, with content from before all of its periods."""
+    return file.created_at <= at < _bounds(file, NEVER)[0]
+
+
+def with_new_period(inode: Inode, retained_at: int, at: int) -> Inode:
+    """Return a retained inode with the attribute that it has after a restore to its former path."""
+    bounds = _bounds(inode, retained_at)[-2 * _MAX_EARLIER_PERIODS :]
+    return with_attribute(inode, RESTORED, msgspec.json.encode([*bounds, at]).decode())
