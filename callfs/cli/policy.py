@@ -1,4 +1,4 @@
-"""``callfs policy``: shows and changes storage policies and quotas, from any machine or on a node."""
+"""``callfs policy``: shows and changes the policies of directories, from any machine or on a node."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import click
 
 from callfs.cli.administrator import connected, server_options
 from callfs.cli.files import remote_paths
-from callfs.cli.files.common import json_option, print_json, printable
+from callfs.cli.files.common import json_option, local_time, print_json, printable, utc_time
 from callfs.cli.files.failures import STATUS_HELP, UsageFailure, report_failures
 from callfs.cli.files.find import parse_size
 from callfs.cli.options import config_option
@@ -23,6 +23,7 @@ from callfs.client.policies import PolicyValue
 FIELDS = ("survive", "min_survive", "shards", "shards_from", "s3_after")
 QUOTA_FIELDS = {"quota": "bytes", "quota_files": "files"}
 """The names of a quota's limits on the command line and in the API."""
+HISTORY_FIELDS = ("keep", "overwrites", "firm")
 OTHERS_MAY_CREATE = "others_may_create"
 PREVIEW_SECONDS = 5.0
 """How long a change examines files for its estimate. A dry run examines all."""
@@ -37,9 +38,9 @@ _dry_run_option = click.option("--dry-run", is_flag=True, help="Only show the re
 @config_option
 def policy() -> None:
     """
-    Show or set a directory's quota, who may create entries in it, and how its files are stored.
+    Show or set a directory's retention and quota, who may create entries in it, and how its files are stored.
 
-    Only administrators can change a policy, except that others-may-create needs only the level manage.
+    Changing keep, overwrites or others-may-create needs the level manage. Only administrators can change the rest.
 
     The commands use the same server as `callfs ls`. With -c, or if you have not logged in to a server, they use the
     running daemon of this machine's configuration and need no API key.
@@ -55,13 +56,20 @@ def show(path: str, server: str, as_json: bool) -> None:
     with _directory("show", path, server) as (client, directory):
         found = client.policy(directory)
         if as_json:
-            print_json(**asdict(found))
+            _print_json(found)
         else:
             _print_policy(found)
 
 
 @policy.command("set", epilog=STATUS_HELP)
 @click.argument("path", metavar="[NAME:]PATH")
+@click.option("--keep", metavar="AGE|0", help="Keep deleted entries in the trash for this long, such as 30d.")
+@click.option("--overwrites/--no-overwrites", default=None, help="Also keep the old content of overwritten files.")
+@click.option(
+    "--firm/--no-firm",
+    default=None,
+    help="Let nobody destroy content before keep ends. Top-level directories only.",
+)
 @click.option("--survive", type=int, metavar="N", help="Number of zones that a file should be able to lose.")
 @click.option("--min-survive", type=int, metavar="N", help="Tolerance that a write needs to be acknowledged.")
 @click.option("--shards", metavar="K+M|none", help="Erasure-code large files, such as 4+2, or keep whole copies.")
@@ -76,6 +84,9 @@ def show(path: str, server: str, as_json: bool) -> None:
 @json_option
 def set_command(
     path: str,
+    keep: str | None,
+    overwrites: bool | None,
+    firm: bool | None,
     survive: int | None,
     min_survive: int | None,
     shards: str | None,
@@ -91,38 +102,46 @@ def set_command(
     """
     Set fields of a directory's policy, and show the space that its files will need.
 
-    Subdirectories inherit each storage field unless they set it. Existing files follow in the background. A quota
-    limits the directory and all its subdirectories together.
+    Subdirectories inherit each field unless they set it. Existing files follow a storage policy in the background. A
+    quota limits the directory and all its subdirectories together. Firm retention cannot be ended early: a reduction
+    takes effect only after the old keep has passed.
     """
     with _directory("set", path, server) as (client, directory):
-        values = (survive, min_survive, shards, parse_size(shards_from), _parse_age(s3_after))
+        values = (survive, min_survive, shards, parse_size(shards_from), _parse_age(s3_after, "never"))
         fields = {name: value for name, value in zip(FIELDS, values, strict=True) if value is not None}
         limits = parse_quota(quota, quota_files)
         access = {} if others_may_create is None else {OTHERS_MAY_CREATE: others_may_create}
-        if not (fields or limits or access):
-            raise UsageFailure("specify at least one field, such as --survive 1 or --quota 10GiB")
-        _change(client, directory, fields, limits, access, dry_run, as_json)
+        retention = zip(HISTORY_FIELDS, (_parse_age(keep, "0"), overwrites, firm), strict=True)
+        history = {name: value for name, value in retention if value is not None}
+        if not (fields or limits or access or history):
+            raise UsageFailure("specify at least one field, such as --keep 30d, --survive 1 or --quota 10GiB")
+        _change(client, directory, fields, limits, history, access, dry_run, as_json)
 
 
 @policy.command(epilog=STATUS_HELP)
 @click.argument("path", metavar="[NAME:]PATH")
 @click.argument("fields", nargs=-1, metavar="FIELD...")
-@click.option("--all", "unset_all", is_flag=True, help="Unset every field except others-may-create.")
+@click.option("--all", "unset_all", is_flag=True, help="Unset the quota and all storage fields.")
 @_dry_run_option
 @server_options
 @json_option
 def unset(path: str, fields: tuple[str, ...], unset_all: bool, dry_run: bool, server: str, as_json: bool) -> None:
-    """Unset survive, min-survive, shards, shards-from, s3-after, quota, quota-files or others-may-create."""
+    """
+    Unset fields of a directory's policy, so that it inherits them.
+
+    The fields are keep, overwrites, firm, survive, min-survive, shards, shards-from, s3-after, quota, quota-files and
+    others-may-create.
+    """
     with _directory("unset", path, server) as (client, directory):
-        known = (*FIELDS, *QUOTA_FIELDS, OTHERS_MAY_CREATE)
+        known = (*HISTORY_FIELDS, *FIELDS, *QUOTA_FIELDS, OTHERS_MAY_CREATE)
         names = [name.replace("-", "_") for name in fields]
         if bool(names) == unset_all or not set(names) <= set(known):
             raise UsageFailure(f"specify either --all, or some of {', '.join(known).replace('_', '-')}")
         storage = dict.fromkeys(name for name in names or known if name in FIELDS)
         limits = dict.fromkeys(QUOTA_FIELDS[name] for name in names or known if name in QUOTA_FIELDS)
-        _change(
-            client, directory, storage, limits, dict.fromkeys({OTHERS_MAY_CREATE} & set(names)), dry_run, as_json
-        )
+        history = dict.fromkeys(name for name in names if name in HISTORY_FIELDS)
+        access = dict.fromkeys({OTHERS_MAY_CREATE} & set(names))
+        _change(client, directory, storage, limits, history, access, dry_run, as_json)
 
 
 @contextmanager
@@ -140,39 +159,53 @@ def _change(
     path: str,
     fields: Mapping[str, PolicyValue],
     limits: Mapping[str, int | None],
+    history: Mapping[str, int | bool | None],
     access: Mapping[str, bool | None],
     dry_run: bool,
     as_json: bool,
 ) -> None:
     if access and dry_run:
         raise UsageFailure("others-may-create needs no space, and cannot be part of a dry run")
+    if history and dry_run:
+        raise UsageFailure("keep, overwrites and firm apply only to later changes, and cannot be part of a dry run")
     # Only a change of the storage policy has a cost to estimate.
     preview = None
     if fields or dry_run:
         max_seconds = 0.0 if not fields else None if dry_run else PREVIEW_SECONDS
         preview = client.preview_policy(path, storage=fields, quota=limits, max_seconds=max_seconds)
-    if fields or limits:
-        result = preview.policy if preview and dry_run else client.set_policy(path, storage=fields, quota=limits)
+    if preview and dry_run:
+        result = preview.policy
+    elif fields or limits or history:
+        result = client.set_policy(path, storage=fields, quota=limits, history=history)
     if access:
         result = client.set_others_may_create(path, access[OTHERS_MAY_CREATE])
     if as_json:
         estimate = None
         if preview and fields:
             estimate = {name: value for name, value in asdict(preview).items() if name != "policy"}
-        print_json(**asdict(result), estimate=estimate, dry_run=dry_run)
+        _print_json(result, estimate=estimate, dry_run=dry_run)
         return
-    # The warnings are about the storage policy.
-    _print_policy(result if fields else replace(result, warnings=()))
+    # Warn only about the parts of the policy that the command changed.
+    result = result if fields else replace(result, warnings=())
+    _print_policy(result if history else replace(result, history_warnings=()))
     if preview and fields:
         _print_cost(preview)
     if dry_run or fields:
         click.echo("Nothing was changed." if dry_run else "Existing files follow in the background.")
 
 
+def _print_json(found: Policy, **more: object) -> None:
+    print_json(**asdict(found) | {"held_until": found.held_until and utc_time(found.held_until)}, **more)
+
+
 def _print_policy(found: Policy) -> None:
     rows = [
         (name.replace("_", "-"), _value_text(name, value), found.storage_sources[name] or "default")
         for name, value in found.effective_storage.items()
+    ]
+    rows += [
+        (name, _value_text(name, value), found.history_sources[name] or "default")
+        for name, value in found.effective_history.items()
     ]
     for source, limits in found.effective_quotas.items():
         if limits["bytes"] is not None:
@@ -184,7 +217,12 @@ def _print_policy(found: Policy) -> None:
             ("others-may-create", "yes" if found.others_may_create else "no", found.others_may_create_source)
         )
     click.echo("\n".join(table(("FIELD", "VALUE", "FROM"), rows)))
-    for warning in found.warnings:
+    if found.held_keep and found.held_until:
+        click.echo(
+            f"The reduction of firm retention takes effect on {local_time(found.held_until)}. Until then, deleted "
+            f"and overwritten content is still protected for {_age_text(found.held_keep)}."
+        )
+    for warning in (*found.warnings, *found.history_warnings):
         click.echo(printable(f"Warning: {warning}."), err=True)
 
 
@@ -201,19 +239,28 @@ def _print_cost(preview: PolicyPreview) -> None:
 
 
 def _value_text(name: str, value: PolicyValue) -> str:
+    if isinstance(value, bool):
+        return "yes" if value else "no"
     if name == "s3_after" and not isinstance(value, str):
-        unit = next(unit for unit, seconds in _UNITS.items() if (value or 0) % seconds == 0)
-        return f"{value // _UNITS[unit]}{unit}" if value else "never"
+        return _age_text(value) if value else "never"
+    if name == "keep" and isinstance(value, int) and value:
+        return _age_text(value)
     if name == "shards_from" and isinstance(value, int):
         return size_text(value)
     return "not set" if value is None else str(value)
 
 
-def _parse_age(text: str | None) -> int | None:
-    if text is None or text == "never":
+def _age_text(seconds: int) -> str:
+    unit = next(unit for unit, length in _UNITS.items() if seconds % length == 0)
+    return f"{seconds // _UNITS[unit]}{unit}"
+
+
+def _parse_age(text: str | None, off: str) -> int | None:
+    """Return an age in seconds, or 0 for the word ``off``."""
+    if text is None or text == off:
         return None if text is None else 0
     if (match := _AGE.fullmatch(text)) is None or not int(match[1]):
         raise UsageFailure(
-            f"'{text}' is not an age; use a positive number and a unit, such as 90d or 12h, or never"
+            f"'{text}' is not an age; use a positive number and a unit, such as 90d or 12h, or {off}"
         )
     return int(match[1]) * _UNITS[match[2]]

@@ -102,7 +102,7 @@ class Rollback:
     """
     The result of a rollback.
 
-    :ivar newer: the number of files that were written after the time and left in place.
+    :ivar newer: the number of files that were created after the time and left in place.
     :ivar warnings: the reasons why the history may lack changes.
     """
 

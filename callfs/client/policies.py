@@ -8,6 +8,7 @@ from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass
+from datetime import datetime
 from typing import Any
 from urllib.parse import quote, urlencode
 
@@ -32,6 +33,11 @@ class Policy:
     :ivar effective_quotas: the limits of the directory and of the ancestors that you may read, by path.
     :ivar others_may_create: whether users without a grant may create entries.
     :ivar others_may_create_source: the directory that this value comes from, or ``None`` for the default.
+    :ivar history: the fields of the history policy that the directory sets: ``keep``, ``overwrites`` and ``firm``.
+    :ivar effective_history: the value in effect for each, and ``history_sources`` the directory that it comes from.
+    :ivar history_warnings: the fields that have no effect here, and why.
+    :ivar held_keep: the earlier firm ``keep`` that still applies after it was reduced, if any.
+    :ivar held_until: when that reduction takes effect.
     """
 
     path: str
@@ -43,6 +49,12 @@ class Policy:
     effective_quotas: Mapping[str, Mapping[str, int | None]]
     others_may_create: bool
     others_may_create_source: str | None
+    history: Mapping[str, int | bool]
+    effective_history: Mapping[str, int | bool]
+    history_sources: Mapping[str, str | None]
+    history_warnings: tuple[str, ...]
+    held_keep: int | None
+    held_until: datetime | None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -82,14 +94,16 @@ class PolicyMethods(ABC):
         *,
         storage: Mapping[str, PolicyValue] | None = None,
         quota: Mapping[str, int | None] | None = None,
+        history: Mapping[str, int | bool | None] | None = None,
     ) -> Policy:
         """
-        Change the policy of a directory. Only administrators can do this.
+        Change the policy of a directory. ``keep`` and ``overwrites`` need ``manage``, and the rest an administrator.
 
         :param storage: the fields to change, such as ``{"survive": 1, "shards": "4+2"}``. ``None`` unsets a field.
         :param quota: the limits to change, such as ``{"bytes": 2**30, "files": 1000}``. ``None`` removes a limit.
+        :param history: the fields to change, such as ``{"keep": 86400, "overwrites": True}``. ``None`` unsets one.
         """
-        return _parse(self._json(_change(_target(path), storage=storage, quota=quota)))
+        return _parse(self._json(_change(_target(path), storage=storage, quota=quota, history=history)))
 
     def set_others_may_create(self, path: ServerPath, value: bool | None) -> Policy:
         """Set whether users without a grant may create entries in a directory. ``None`` inherits the value."""
@@ -136,7 +150,8 @@ def _patch(target: str, fields: Mapping[str, Any]) -> Request:
 
 
 def _parse(response: Mapping[str, Any]) -> Policy:
-    effective = response["effective"]["storage"]
+    effective, history = response["effective"]["storage"], response["effective"]["history"]
+    held = response["effective"]["held"]
     return Policy(
         path=response["path"],
         storage=response["storage"],
@@ -147,4 +162,10 @@ def _parse(response: Mapping[str, Any]) -> Policy:
         effective_quotas={each.pop("source"): each for each in response["effective"]["quotas"]},
         others_may_create=response["effective"]["others_may_create"]["value"],
         others_may_create_source=response["effective"]["others_may_create"]["source"],
+        history=response["history"],
+        effective_history={name: each["value"] for name, each in history.items()},
+        history_sources={name: each["source"] for name, each in history.items()},
+        history_warnings=tuple(response["history_warnings"]),
+        held_keep=held and held["keep"],
+        held_until=held and datetime.fromisoformat(held["until"]),
     )

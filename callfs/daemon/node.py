@@ -68,6 +68,7 @@ from callfs.web.resources.files.resource import FileResource
 from callfs.web.resources.files.search import SearchResource
 from callfs.web.resources.files.shards import ShardResource
 from callfs.web.resources.grants import GrantResource
+from callfs.web.resources.history import HistoryResource
 from callfs.web.resources.internal.blobs import InternalBlobResource
 from callfs.web.resources.internal.cluster import ClusterResource
 from callfs.web.resources.internal.nodes import NodeResource
@@ -175,6 +176,7 @@ class Node:
     monitor: Monitor
     changes: ChangeServices
     filesystem: Filesystem
+    policies: Policies
     keys: ApiKeys
     limits: RateLimits
     sign_in: SignIn
@@ -325,9 +327,11 @@ def build(
     changes = build_change_services(config, reactor, store, metrics)
     render = processes.metrics_renderer(metrics)
     sign_in = SignIn(config, reactor, filesystem, storage)
+    policies = Policies(storage, int(config.limits.max_retention))
     resources = _resources(
         config,
         filesystem,
+        policies,
         storage,
         disk,
         peer_clients,
@@ -390,6 +394,7 @@ def build(
         monitor=monitor,
         changes=changes,
         filesystem=filesystem,
+        policies=policies,
         keys=keys,
         limits=limits,
         sign_in=sign_in,
@@ -402,6 +407,7 @@ def build(
 def _resources(
     config: Config,
     filesystem: Filesystem,
+    policies: Policies,
     storage: StorageContext,
     disk: LocalDisk | None,
     peer_clients: PeerClients,
@@ -435,7 +441,8 @@ def _resources(
         ChangeResource(changes.feed, lambda authorization: authenticator.authenticate(authorization, Access.USER)),
         *sign_in.resources,
         WebhookResource(changes.webhooks),
-        PolicyResource(filesystem, Policies(storage)),
+        HistoryResource(filesystem.history, instance_id),
+        PolicyResource(filesystem, policies),
         GrantResource(filesystem.grants),
         PublicResource(filesystem, base_path),
         UsageResource(filesystem.usage),

@@ -24,6 +24,7 @@ async def register(
     identity: Identity | None,
     reactor: Any,
     *,
+    initial_keep: int,
     displaced: Callable[[str], None],
 ) -> Heartbeat:
     """
@@ -32,6 +33,7 @@ async def register(
     :param url: the URL at which other nodes reach this one.
     :param zone: its zone, if it has one.
     :param identity: the identity of its data directory, if it has one.
+    :param initial_keep: for how many seconds a new store keeps deleted entries.
     :param displaced: called if another node takes over this node's registration.
     :raises callfs.errors.StartupError: another node holds this node's registration.
     """
@@ -55,6 +57,7 @@ async def register(
         on_displaced=displaced,
         has_data_directory=None if node.disk is None else node.disk.presence.check,
         zone=zone,
+        initial_keep=initial_keep,
         report=report,
     )
     try:

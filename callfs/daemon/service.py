@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -311,6 +312,7 @@ class NodeService(Service):
             self._config.instance_discovery.zone,
             identity,
             self._reactor,
+            initial_keep=math.ceil(self._config.metadata_store.initial_keep),
             displaced=self._fail_running_node,
         )
 

@@ -24,6 +24,7 @@ from callfs.web.resources.files.resource import FileResource
 from callfs.web.resources.files.search import SearchResource
 from callfs.web.resources.files.shards import ShardResource
 from callfs.web.resources.grants import GrantResource
+from callfs.web.resources.history import HistoryResource
 from callfs.web.resources.links.browse import BrowseResource
 from callfs.web.resources.links.download import DownloadResource
 from callfs.web.resources.links.guard import LinkLimits
@@ -143,6 +144,7 @@ class RouteCase(EngineCase):
                 ),
                 ShardResource(self.filesystem),
                 GrantResource(self.filesystem.grants),
+                HistoryResource(self.filesystem.history, NODE),
                 PublicResource(self.filesystem, self.base_path),
                 DirectoryResource(self.filesystem, NODE),
                 SearchResource(self.filesystem, NODE),

@@ -35,8 +35,8 @@ def trash() -> None:
     """
     List, restore and permanently delete the entries that were deleted on a server.
 
-    The server keeps them as long as the directory's policy specifies; see `callfs policy show`. Paths are those that
-    the entries had, and cannot contain wildcards.
+    The server keeps them as long as the directory's policy specifies; see `callfs policy show`. Paths are those
+    that the entries had, and cannot contain wildcards.
     """
 
 
@@ -145,8 +145,8 @@ def versions(
         elif not _print_items(client.history(remote.path), as_json):
             client.stat(remote.path)
             failures.note(
-                f"{remote.path} has no earlier versions that you may restore; they are kept only if its directory's "
-                "policy has keep and overwrites"
+                f"{remote.path} has no earlier versions that you may restore; they are kept only if its "
+                "directory's policy has keep and overwrites"
             )
 
 
@@ -219,7 +219,7 @@ def rollback(path: str, time: str, dry_run: bool, verbose: bool, as_json: bool) 
     Restore the entries at and below PATH that were deleted or overwritten after a time.
 
     Newer files stay in place, renames are not undone, and the replaced content goes into the history. The exit
-    status is 1 if an entry cannot be restored or the history may be incomplete. It is safe to run the command again.
+    status is 1 if an entry cannot be restored or the history may be incomplete. The command can be repeated.
     """
     with _connected("rollback", path) as (client, remote, failures):
         counts = Counter[str]()

@@ -58,6 +58,7 @@ from callfs.web.resources.files.resource import FileResource
 from callfs.web.resources.files.search import SearchResource
 from callfs.web.resources.files.shards import ShardResource
 from callfs.web.resources.grants import GrantResource
+from callfs.web.resources.history import HistoryResource
 from callfs.web.resources.internal.blobs import InternalBlobResource
 from callfs.web.resources.links.browse import BrowseResource
 from callfs.web.resources.links.download import DownloadResource
@@ -80,6 +81,7 @@ _WORKER_RESOURCES = (
     SearchResource,
     UsageResource,
     GrantResource,
+    HistoryResource,
     PublicResource,
     ChangeResource,
     LinkResource,

@@ -8,6 +8,8 @@ from callfs.fs.grants import change_grants
 from callfs.fs.namespace import set_attributes
 from callfs.grants import USER, settings_of
 from callfs.metadata.commands import AttributeChanges, CreateDirectory, Written
+from callfs.metadata.history.policy import HistoryPolicy, own_history
+from callfs.metadata.storage.commands import SetDirectory
 from callfs.model import DIRECTORY_MODE, INTERNAL_USER, NO_PRECONDITIONS, ROOT_USER, Level, Principal
 
 HOMES = "/home"
@@ -21,10 +23,15 @@ async def create_home(context: FileContext, name: str) -> tuple[str | None, str 
     path = f"{HOMES}/{name}"
     try:
         await _prepare_parent(context)
-        owner = (await _create_closed(context, name, path)).inode.owner
-        if owner != name:
-            raise Conflict(f"{path} belongs to {owner}")
+        home = (await _create_closed(context, name, path)).inode
+        if home.owner != name:
+            raise Conflict(f"{path} belongs to {home.owner}")
         await change_grants(context, _ROOT, path, {USER + name: Level.MANAGE})
+        if own_history(home).overwrites is None:
+            history = HistoryPolicy(overwrites=True)
+            await context.metadata.apply(
+                SetDirectory(at=context.now(), principal=_ROOT, path=path, history=history)
+            )
     except CallFSError as error:
         return None, f"{name} has no home directory: {error.message}"
     return path, None

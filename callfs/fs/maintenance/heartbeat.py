@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 
+from msgspec import UNSET
 from msgspec.structs import replace
 from twisted.application.service import Service
 from twisted.internet.interfaces import IReactorTime
@@ -42,6 +43,7 @@ class Heartbeat(Service):
     :param has_data_directory: a function that returns whether the data directory still exists. Without the
         directory the node sends no heartbeats, so its peers eventually treat its content as lost.
     :param zone: the node's zone, or ``None`` if it is its own.
+    :param initial_keep: for how many seconds a new store keeps deleted entries.
     :param report: a function that returns the state to publish.
     :param on_displaced: called with a message for the operator if another data directory has taken this node's ID.
     """
@@ -59,10 +61,12 @@ class Heartbeat(Service):
         on_displaced: Callable[[str], None],
         has_data_directory: Callable[[], Awaitable[bool]] | None = None,
         zone: str | None = None,
+        initial_keep: int = 0,
         report: Callable[[], NodeReport] = NodeReport,
         interval_seconds: float = HEARTBEAT_SECONDS,
     ) -> None:
         self._zone = zone or instance_id
+        self._initial_keep = initial_keep
         self._report = report
         self._metadata = metadata
         self._instance_id = instance_id
@@ -95,7 +99,9 @@ class Heartbeat(Service):
             at=self._now(), instance_id=self._instance_id, root_id=self._root_id, api_endpoint=self._api_endpoint
         )
         if self._metadata.supports(Feature.FORMAT_3):
-            command = replace(command, zone=self._zone, report=self._report())
+            command = replace(
+                command, zone=self._zone, report=self._report(), initial_keep=self._initial_keep or UNSET
+            )
         await self._metadata.apply(command)
 
     def beat_soon(self) -> None:

@@ -17,6 +17,7 @@ from callfs.fs.redundancy.planner import Planner
 from callfs.fs.tree_walk import with_deep_descendants
 from callfs.grants import settings_of
 from callfs.metadata.features import Feature, require
+from callfs.metadata.history.policy import FIELDS, MAX_KEEP, NO_HISTORY, HistoryPolicy, firm_keep, own_history
 from callfs.metadata.quotas import NO_QUOTA, changed_quota, own_quota, quotas_along, with_quota
 from callfs.metadata.storage.commands import SetDirectory
 from callfs.metadata.storage.layout import BUCKET, Layout
@@ -47,6 +48,21 @@ class EffectiveValue:
 
 
 @dataclass(frozen=True)
+class HistoryView:
+    """
+    The history policy of a directory.
+
+    :param held: the earlier firm ``keep`` and the timestamp until which it applies, if a reduction is held back.
+    :param warnings: the directory's own fields that have no effect.
+    """
+
+    own: dict[str, int | bool]
+    effective: dict[str, EffectiveValue]
+    held: tuple[int, int] | None
+    warnings: list[str]
+
+
+@dataclass(frozen=True)
 class PolicyView:
     """
     The policy of a directory.
@@ -63,6 +79,7 @@ class PolicyView:
     quota: Quota
     quotas: dict[str, Quota]
     others_may_create: EffectiveValue
+    history: HistoryView
 
 
 @dataclass
@@ -90,17 +107,29 @@ class PolicyChange:
     storage: StoragePolicy = field(default_factory=StoragePolicy)
     unset: tuple[str, ...] = ()
     quota: dict[str, int | None] = field(default_factory=dict)
+    history: HistoryPolicy = NO_HISTORY
+    unset_history: tuple[str, ...] = ()
+
+    @property
+    def is_only_history(self) -> bool:
+        """Whether it changes the history policy and nothing else."""
+        return self != PolicyChange() and replace(self, history=NO_HISTORY, unset_history=()) == PolicyChange()
 
 
 class Policies:
-    """The policies. For anything but a directory, the methods raise an error."""
+    """
+    The policies. For anything but a directory, the methods raise an error.
 
-    def __init__(self, context: StorageContext) -> None:
+    :ivar max_keep: the current value of ``limits.max_retention``, in seconds.
+    """
+
+    def __init__(self, context: StorageContext, max_keep: int = MAX_KEEP) -> None:
         self._context = context
+        self.max_keep = max_keep
 
     async def read(self, principal: Principal, path: str) -> PolicyView:
         """Return the policy of a directory. The caller must have checked access to it."""
-        return _view(principal, await self._chain(path), await read_cluster(self._context))
+        return _view(principal, await self._chain(path), await read_cluster(self._context), self._context.now())
 
     async def change(self, principal: Principal, path: str, change: PolicyChange) -> None:
         """Change a policy. Raises the errors of :meth:`preview`."""
@@ -114,6 +143,8 @@ class Policies:
                 storage=change.storage,
                 unset=change.unset,
                 quota=change.quota,
+                history=change.history,
+                unset_history=change.unset_history,
             )
         )
 
@@ -127,18 +158,24 @@ class Policies:
         :raises callfs.errors.BadRequest: a value is invalid.
         :raises callfs.errors.ServiceUnavailable: a rolling upgrade is in progress.
         """
+        if change.history != NO_HISTORY or change.unset_history:
+            raise BadRequest("history applies only to later changes, and can't be part of a dry run")
         self._check(principal, change)
         *ancestors, directory = await self._chain(path)
         policy = change.storage.over(msgspec.structs.replace(own_policy(directory), **dict.fromkeys(change.unset)))
         policy.check()
         changed = with_quota(with_policy(directory, policy), changed_quota(own_quota(directory), change.quota))
         cluster = await read_cluster(self._context)
-        return _view(principal, [*ancestors, changed], cluster), await self._estimate(changed, cluster, after)
+        view = _view(principal, [*ancestors, changed], cluster, self._context.now())
+        return view, await self._estimate(changed, cluster, after)
 
     def _check(self, principal: Principal, change: PolicyChange) -> None:
-        if not principal.is_admin:
-            raise PermissionDenied("only administrators may change a policy")
+        if not principal.is_admin and not change.is_only_history:
+            raise PermissionDenied("only administrators may change a storage policy or a quota")
         require(self._context.metadata, Feature.FORMAT_3, "changing a policy")
+        if not 0 <= (change.history.keep or 0) <= self.max_keep:
+            days = self.max_keep / 86_400
+            raise BadRequest(f"keep must be from 0 to {self.max_keep} seconds ({days:g}d, limits.max_retention)")
         change.storage.check()
         changed_quota(NO_QUOTA, change.quota)
         if change.storage.s3_after and S3_BACKEND not in self._context.backends:
@@ -204,7 +241,7 @@ def _space(layout: Layout, size: int) -> tuple[int, int]:
     return piece_size * (sum(layout.intact.values()) - in_bucket), piece_size * in_bucket
 
 
-def _view(principal: Principal, chain: Sequence[Inode], cluster: Cluster) -> PolicyView:
+def _view(principal: Principal, chain: Sequence[Inode], cluster: Cluster, now: int) -> PolicyView:
     policy = policy_of(chain)
     defaults = StoragePolicy(
         min_survive=min(DEFAULT_MIN_SURVIVE, policy.survive or 0), shards_from=DEFAULT_SHARDS_FROM
@@ -230,7 +267,28 @@ def _view(principal: Principal, chain: Sequence[Inode], cluster: Cluster) -> Pol
         own_quota(chain[-1]),
         quotas,
         others_may_create,
+        _history_view(chain, now),
     )
+
+
+def _history_view(chain: Sequence[Inode], now: int) -> HistoryView:
+    effective = {name: EffectiveValue(0 if name == "keep" else False, None) for name in FIELDS}
+    own: dict[str, int | bool] = {}
+    for directory in chain:
+        policy = own_history(directory)
+        own = {name: value for name in FIELDS if (value := getattr(policy, name)) is not None}
+        effective |= {name: EffectiveValue(value, directory.path) for name, value in own.items()}
+    held, warnings = None, []
+    if keep := firm_keep(chain, now):
+        top, policy = chain[1].path, own_history(chain[1])
+        effective = {name: EffectiveValue(keep if name == "keep" else True, top) for name in FIELDS}
+        if keep != policy.firm_keep(policy.held_until):
+            held = keep, policy.held_until
+        if own and top != chain[-1].path:
+            warnings.append(f"the history policy of {chain[-1].path} has no effect while {top} has firm retention")
+    elif own.get("overwrites") and not effective["keep"].value:
+        warnings.append("overwrites has no effect while keep is 0; set keep too")
+    return HistoryView(own, effective, held, warnings)
 
 
 def shortcomings(policy: StoragePolicy, cluster: Cluster) -> list[str]:

@@ -6,6 +6,7 @@ The OpenAPI 3.1 description of the API.
 ``operations.py``  The inputs and responses of each operation
 ``links.py``       The operations for share links
 ``changes.py``     The operations for the change feed and webhooks
+``history.py``     The operations for the history and rollbacks
 ``policy.py``      The operations for directory policies
 ``grants.py``      The operations for grants and public files
 ``usage.py``       The operations for usage

@@ -8,6 +8,7 @@ from callfs import __version__
 from callfs.web.openapi.accounts import ACCOUNT_OPERATIONS, ACCOUNT_SCHEMAS
 from callfs.web.openapi.changes import CHANGE_OPERATIONS, CHANGE_SCHEMAS
 from callfs.web.openapi.grants import GRANT_OPERATIONS, GRANT_SCHEMAS
+from callfs.web.openapi.history import HISTORY_OPERATIONS, HISTORY_SCHEMAS
 from callfs.web.openapi.links import LINK_OPERATIONS
 from callfs.web.openapi.operations import OPERATIONS, SYSTEM_OPERATIONS, UPLOAD_OPERATIONS, Operation
 from callfs.web.openapi.policy import POLICY_OPERATIONS, POLICY_SCHEMAS
@@ -21,6 +22,7 @@ ALL_OPERATIONS = (
     | LINK_OPERATIONS
     | UPLOAD_OPERATIONS
     | CHANGE_OPERATIONS
+    | HISTORY_OPERATIONS
     | POLICY_OPERATIONS
     | GRANT_OPERATIONS
     | USAGE_OPERATIONS
@@ -56,11 +58,27 @@ def document(rows: Iterable[RouteEntry], external_url: str) -> Schema:
         "security": [{"bearer": []}],
         "tags": [
             {"name": name}
-            for name in ("files", "uploads", "directories", "links", "changes", "users", "sign-in", "system")
+            for name in (
+                "files",
+                "uploads",
+                "directories",
+                "history",
+                "links",
+                "changes",
+                "users",
+                "sign-in",
+                "system",
+            )
         ],
         "paths": _paths(rows),
         "components": {
-            "schemas": SCHEMAS | ACCOUNT_SCHEMAS | CHANGE_SCHEMAS | POLICY_SCHEMAS | USAGE_SCHEMAS | GRANT_SCHEMAS,
+            "schemas": SCHEMAS
+            | ACCOUNT_SCHEMAS
+            | CHANGE_SCHEMAS
+            | POLICY_SCHEMAS
+            | USAGE_SCHEMAS
+            | GRANT_SCHEMAS
+            | HISTORY_SCHEMAS,
             "securitySchemes": {"bearer": {"type": "http", "scheme": "bearer", "description": "An API key."}},
             "responses": {status: _error(description) for status, description in ERRORS.items()},
         },

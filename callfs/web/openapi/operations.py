@@ -140,7 +140,7 @@ OPERATIONS: dict[tuple[str, str], Operation] = {
         id="deleteFile",
         tag="files",
         summary="Delete a file or directory",
-        results={"204": ("Deleted.", {})},
+        results={"204": ("Deleted. If the entry is in the trash, X-CallFS-Version identifies it.", {})},
         errors=("400", "403", "404", *_WRITE_ERRORS),
         parameters=_CONDITIONS,
     ),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from callfs.metadata.quotas import MAX_LIMIT
 from callfs.metadata.storage.policy import MAX_S3_AFTER, MAX_SHARDS_FROM, MAX_SURVIVE
 from callfs.web.openapi.operations import Operation
-from callfs.web.openapi.schemas import Schema, integer, json_body, json_content, object_schema, ref, text
+from callfs.web.openapi.schemas import Schema, boolean, integer, json_body, json_content, object_schema, ref, text
 
 _POLICY = "/v1/policy/{path}"
 
@@ -19,6 +19,12 @@ _STORAGE: dict[str, Schema] = {
     "s3_after": integer(
         "The age in seconds at which content moves to S3, or 0 for never.", minimum=0, maximum=MAX_S3_AFTER
     ),
+}
+
+_HISTORY: dict[str, Schema] = {
+    "keep": integer("How many seconds deleted entries are kept, at most limits.max_retention.", minimum=0),
+    "overwrites": boolean("Whether the old content of overwritten files is kept too."),
+    "firm": boolean("Whether nobody can destroy content before keep has passed. Top-level directories only."),
 }
 
 _QUOTA: dict[str, Schema] = {
@@ -40,15 +46,21 @@ _EFFECTIVE_VALUE = object_schema(
     }
 )
 
+
+def _changes(fields: dict[str, Schema]) -> Schema:
+    return object_schema(
+        {name: each | {"type": [each["type"], "null"]} for name, each in fields.items()},
+        (),
+        additionalProperties=False,
+        description="null unsets a field, and omitted fields are unchanged.",
+    )
+
+
 POLICY_SCHEMAS: dict[str, Schema] = {
     "PolicyChange": object_schema(
         {
-            "storage": object_schema(
-                {name: each | {"type": [each["type"], "null"]} for name, each in _STORAGE.items()},
-                (),
-                additionalProperties=False,
-                description="null unsets a field, and omitted fields are unchanged.",
-            ),
+            "storage": _changes(_STORAGE),
+            "history": _changes(_HISTORY),
             "quota": object_schema(
                 QUOTA_LIMITS,
                 (),
@@ -67,10 +79,20 @@ POLICY_SCHEMAS: dict[str, Schema] = {
         {
             "path": text(),
             "storage": object_schema(_STORAGE, (), description="The fields that the directory sets itself."),
+            "history": object_schema(_HISTORY, (), description="The fields that the directory sets itself."),
             "quota": object_schema(_QUOTA, (), description="The limits that the directory sets itself."),
             "effective": object_schema(
                 {
                     "storage": object_schema(dict.fromkeys(_STORAGE, _EFFECTIVE_VALUE)),
+                    "history": object_schema(dict.fromkeys(_HISTORY, _EFFECTIVE_VALUE)),
+                    "held": object_schema(
+                        {
+                            "keep": integer("The earlier firm keep, which still applies.", minimum=0),
+                            "until": text("When the reduction takes effect.", format="date-time"),
+                        },
+                        type=["object", "null"],
+                        description="A reduction of firm retention that is held back.",
+                    ),
                     "others_may_create": _EFFECTIVE_VALUE,
                     "quotas": {
                         "type": "array",
@@ -80,9 +102,10 @@ POLICY_SCHEMAS: dict[str, Schema] = {
                 }
             ),
             "warnings": {"type": "array", "items": text("A part of the policy that the cluster is too small for.")},
+            "history_warnings": {"type": "array", "items": text("A history field that has no effect, and why.")},
             "estimate": ref("PolicyEstimate"),
         },
-        ("path", "storage", "quota", "effective", "warnings"),
+        ("path", "storage", "history", "quota", "effective", "warnings", "history_warnings"),
     ),
     "PolicyEstimate": object_schema(
         {
@@ -110,8 +133,8 @@ POLICY_OPERATIONS: dict[tuple[str, str], Operation] = {
         id="changePolicy",
         tag="directories",
         summary="Change the policy of a directory",
-        description="others_may_create requires manage, and the rest is for administrators. Existing files "
-        "follow a new storage policy in the background.",
+        description="keep, overwrites and others_may_create require manage, and the rest is for administrators. "
+        "Existing files follow a new storage policy in the background.",
         results={"200": ("The new policy, and with dry_run an estimate.", json_content(ref("Policy")))},
         errors=("400", "403", "404", "409", "413", "504", "507"),
         body=json_body(ref("PolicyChange"), "At most 16 KiB."),

@@ -4,6 +4,7 @@ The REST API, with one resource class for each group of routes.
 - ``files/``: ``/v1/files``, ``/v1/directories`` and ``/v1/shards``
 - ``links/``: ``/v1/links`` and ``/download``
 - ``changes``, ``webhooks``: ``/v1/changes`` and ``/v1/webhooks``
+- ``history``: ``/v1/history`` and ``/v1/rollback``
 - ``policy``: ``/v1/policy``
 - ``grants``, ``public``: ``/v1/grants``, ``/v1/shared`` and ``/public``
 - ``usage``: ``/v1/usage`` and the usage of users

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 
 from callfs.errors import BadRequest
+from callfs.web.semantics.dates import parse_rfc3339
 
 _TRUE = frozenset(["true", "1", "yes"])
 _FALSE = frozenset(["false", "0", "no"])
@@ -45,3 +46,16 @@ def parse_integer_or_none(text: str | None) -> int | None:
     if text is None or _INTEGER.fullmatch(text.strip()) is None:
         return None
     return int(text)
+
+
+def parse_time(name: str, text: str) -> int:
+    """
+    Parse an RFC 3339 time or a UTC date into a timestamp.
+
+    :raises BadRequest: the value is anything else.
+    """
+    # An unencoded plus sign in the time zone arrives as a space.
+    timestamp = parse_rfc3339(text.replace(" ", "+") if "T" in text.upper() else text + "T00:00:00Z")
+    if timestamp is None:
+        raise BadRequest(f"{name} must be a date or an RFC 3339 time, such as 2026-01-31 or 2026-01-31T08:15:00Z")
+    return timestamp

@@ -11,6 +11,7 @@ from klein import Klein
 from callfs.errors import BadRequest
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.redundancy.policies import Policies, PolicyChange, PolicyView
+from callfs.metadata.history.policy import HistoryPolicy
 from callfs.metadata.storage.policy import StoragePolicy
 from callfs.model import Level, Principal
 from callfs.web.messages import Request, Response
@@ -21,6 +22,7 @@ from callfs.web.resources.files.cursors import decode_cursor, encode_cursor
 from callfs.web.resources.parameters import parse_boolean
 from callfs.web.resources.responses import json_response
 from callfs.web.routing import route
+from callfs.web.semantics.dates import rfc3339
 
 _MAX_BODY_BYTES = 16 * 1024
 _NO_STORE = {"Cache-Control": "no-store"}
@@ -30,9 +32,16 @@ _PARAMETERS = (
 )
 
 
+class _History(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    keep: int | msgspec.UnsetType | None = msgspec.UNSET
+    overwrites: bool | msgspec.UnsetType | None = msgspec.UNSET
+    firm: bool | msgspec.UnsetType | None = msgspec.UNSET
+
+
 class _Body(msgspec.Struct, frozen=True):
     storage: dict[str, Any] = {}
     quota: dict[str, int | None] = {}
+    history: _History = _History()
     others_may_create: bool | msgspec.UnsetType | None = msgspec.UNSET
 
 
@@ -74,9 +83,10 @@ class PolicyResource:
         return json_response(request, _describe(path, view) | {"estimate": page})
 
     async def _apply(self, principal: Principal, path: str, body: _Body) -> PolicyView:
-        """Apply the fields for administrators first, so that a refused request changes nothing."""
-        if body.storage or body.quota or body.others_may_create is msgspec.UNSET:
-            await self._policies.change(principal, path, _parse(body))
+        """Apply the fields that need the most permissions first, so that a refused request changes nothing."""
+        change = _parse(body)
+        if change != PolicyChange() or body.others_may_create is msgspec.UNSET:
+            await self._policies.change(principal, path, change)
         if body.others_may_create is not msgspec.UNSET:
             await self._filesystem.grants.set_others_may_create(principal, path, body.others_may_create)
         return await self._policies.read(principal, path)
@@ -84,15 +94,29 @@ class PolicyResource:
 
 def _parse(body: _Body) -> PolicyChange:
     storage = decode(msgspec.json.encode(body.storage), StoragePolicy)
-    return PolicyChange(storage, tuple(name for name, value in body.storage.items() if value is None), body.quota)
+    history = msgspec.to_builtins(body.history)
+    return PolicyChange(storage, _unset(body.storage), body.quota, HistoryPolicy(**history), _unset(history))
+
+
+def _unset(fields: dict[str, Any]) -> tuple[str, ...]:
+    return tuple(name for name, value in fields.items() if value is None)
 
 
 def _describe(path: str, view: PolicyView) -> dict[str, Any]:
     quotas = [{"source": source, **msgspec.structs.asdict(quota)} for source, quota in view.quotas.items()]
+    held = view.history.held
     return {
         "path": path,
         "storage": view.own,
         "quota": view.quota,
-        "effective": {"storage": view.effective, "quotas": quotas, "others_may_create": view.others_may_create},
+        "history": view.history.own,
+        "effective": {
+            "storage": view.effective,
+            "quotas": quotas,
+            "others_may_create": view.others_may_create,
+            "history": view.history.effective,
+            "held": held and {"keep": held[0], "until": rfc3339(held[1])},
+        },
         "warnings": view.warnings,
+        "history_warnings": view.history.warnings,
     }

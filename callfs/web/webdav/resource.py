@@ -28,6 +28,7 @@ from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.web.messages import Request, Response
 from callfs.web.resources.bodies import has_empty_body
 from callfs.web.resources.files.resource import FileResource
+from callfs.web.resources.history import retention_headers
 from callfs.web.routing import route
 from callfs.web.semantics import conditional, initial_attributes
 from callfs.web.semantics.representation import tolerance_header, validators
@@ -123,10 +124,10 @@ class WebdavResource:
         inode = await self._resolver.require(request)
         headers.depth(request, headers.INFINITY, *(() if inode.is_directory else ("0",)))
         conditions = await self._resolver.check_conditions(request, inode)
-        await self._filesystem.remove(
+        item = await self._filesystem.remove(
             request.principal, inode.path, recursive=True, preconditions=conditions.target
         )
-        return Response(status=204)
+        return Response(status=204, headers=retention_headers(item))
 
     @route(router, PATTERN, methods=("MKCOL",))
     async def mkcol(self, request: Request) -> Response:

@@ -21,6 +21,7 @@ from callfs.web.resources.files.resource import FileResource
 from callfs.web.resources.files.search import SearchResource
 from callfs.web.resources.files.shards import ShardResource
 from callfs.web.resources.grants import GrantResource
+from callfs.web.resources.history import HistoryResource
 from callfs.web.resources.links.browse import BrowseResource
 from callfs.web.resources.links.download import DownloadResource
 from callfs.web.resources.links.resource import LinkResource
@@ -55,6 +56,7 @@ RESOURCES = (
     PolicyResource,
     UsageResource,
     GrantResource,
+    HistoryResource,
     PublicResource,
     SessionResource,
     HealthResource,

@@ -35,6 +35,7 @@ from callfs.web.resources.files.directory_archive import is_requested as is_arch
 from callfs.web.resources.files.placement_options import PARAMETERS as PLACEMENT
 from callfs.web.resources.files.placement_options import PlacementValidator
 from callfs.web.resources.files.shards import build_manifest
+from callfs.web.resources.history import retention_headers
 from callfs.web.resources.parameters import parse_boolean, parse_integer
 from callfs.web.resources.responses import json_response
 from callfs.web.routing import route
@@ -208,18 +209,22 @@ class FileResource:
         router,
         PATTERN,
         methods=("DELETE",),
-        parameters=(Parameter("recursive", "Delete a directory and all of its contents.", boolean()),),
+        parameters=(
+            Parameter("recursive", "Delete a directory and all of its contents.", boolean()),
+            Parameter("permanent", "Bypass the trash. It requires manage.", boolean(), is_reserved=False),
+        ),
     )
     async def delete(self, request: Request) -> Response:
         """Delete a file, an empty directory, or with ``recursive`` a whole tree."""
-        await self._filesystem.remove(
+        item = await self._filesystem.remove(
             request.principal,
             request.path,
             recursive=parse_boolean("recursive", request.query("recursive")),
             directory_expected=request.directory_expected,
             preconditions=await self._preconditions(request),
+            permanent=parse_boolean("permanent", request.query("permanent")),
         )
-        return Response(status=204)
+        return Response(status=204, headers=retention_headers(item))
 
     def _preconditions(self, request: Request) -> Awaitable[Preconditions]:
         return conditional.commit_preconditions(

@@ -18,10 +18,9 @@ from callfs.web.messages import Request, Response
 from callfs.web.openapi.schemas import integer, text
 from callfs.web.query import Parameter
 from callfs.web.resources.files.cursors import MAX_LIMIT, PAGE_PARAMETERS, decode_cursor, encode_cursor
-from callfs.web.resources.parameters import parse_integer
+from callfs.web.resources.parameters import parse_integer, parse_time
 from callfs.web.resources.responses import json_response
 from callfs.web.routing import route
-from callfs.web.semantics.dates import parse_rfc3339
 from callfs.web.semantics.representation import entry
 
 DEFAULT_LIMIT = 1000
@@ -107,13 +106,8 @@ def _size(request: Request, name: str) -> int | None:
 
 
 def _time(request: Request, name: str) -> int | None:
-    if (value := request.query(name)) is None:
-        return None
-    # An unencoded plus sign in the time zone arrives as a space.
-    timestamp = parse_rfc3339(value.replace(" ", "+") if "T" in value.upper() else value + "T00:00:00Z")
-    if timestamp is None:
-        raise BadRequest(f"{name} must be a date or an RFC 3339 time, such as 2026-01-31 or 2026-01-31T08:15:00Z")
-    return timestamp
+    value = request.query(name)
+    return None if value is None else parse_time(name, value)
 
 
 def _tags(value: str | None) -> list[tuple[str, str | None]]:
