@@ -84,6 +84,7 @@ class ServerConfig:
     shutdown_timeout: Annotated[float, Duration(allow_zero=True)] = 30.0
     trusted_proxies: Annotated[tuple[Network, ...], ListOf(NetworkAddress())] = ()
     min_free_bytes: Annotated[int, Size()] = GIB
+    purge_below_bytes: Annotated[int | None, Optional(Size())] = None
     max_upload_bytes: Annotated[int, Size(minimum=1)] = 10 * GIB
     max_websocket_upload_bytes: Annotated[int, Size(minimum=1)] = 100 * MIB
     page: Flag = True

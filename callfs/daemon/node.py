@@ -22,6 +22,7 @@ from callfs.daemon.outages import needs_account
 from callfs.daemon.process import random_source, wall_clock
 from callfs.daemon.settings import configured_users, encode_secrets, engine_settings, load_keys, scrub_settings
 from callfs.daemon.sign_in import SignIn
+from callfs.daemon.space import connect_writes, purge_tools
 from callfs.daemon.storage import (
     LocalDisk,
     PeerClients,
@@ -35,8 +36,9 @@ from callfs.daemon.tls.server_tls import ServerTLS
 from callfs.daemon.uploads import upload_resources
 from callfs.daemon.workers.processes import ProcessModel
 from callfs.fs.accounts.lookups import KeyLookups
-from callfs.fs.context import MAX_S3_CODED_UPLOADS, StorageContext, disk_is_present
+from callfs.fs.context import MAX_S3_CODED_UPLOADS, StorageContext, disk_is_present, nothing_to_free
 from callfs.fs.filesystem import Filesystem
+from callfs.fs.history.early_purge import EarlyPurge
 from callfs.fs.maintenance.janitor import Janitor
 from callfs.fs.placement.cluster_state import read_cluster
 from callfs.fs.placement.rules import LOCAL_BACKEND, S3_BACKEND
@@ -171,6 +173,7 @@ class Node:
     store: IMetadataStore
     locks: Locks
     janitor: Janitor
+    early_purge: EarlyPurge
     reconciler: Reconciler
     scrubber: Scrubber
     monitor: Monitor
@@ -240,6 +243,7 @@ def build(
         activity = processes.writer_activity
         raw_store = membership.store() if membership else build_store(*store_args, failpoint, activity=activity)
     store = instrumented_store(raw_store, metrics.metadata_query, reactor.seconds)
+    space_requests = connect_writes(config, reactor, processes, store, disk, lambda: early_purge)
     peer_clients = build_peer_clients(config, reactor, pools.disk, metrics, store.instances, processes.suspected)
     raft_tls = None if membership is None else membership.tls
     certificates = Certificates(config, peer_clients, raft_tls, metrics.registry, reactor)
@@ -288,6 +292,7 @@ def build(
         on_replication_queued=processes.notifier("replication", reconciler.kick),
         has_disk=storage.has_disk,
         has_inline_space=inline_space_check(config, raw_store, reactor.seconds),
+        free_inline_space=nothing_to_free if config.raft_metadata else space_requests.free_inline_space,
         failpoint=failpoint,
         jobs=ThreadRunner(reactor, pools.disk),
         s3_upload_slots=processes.semaphore(MAX_S3_CODED_UPLOADS),
@@ -325,6 +330,8 @@ def build(
         metrics=metrics,
     )
     changes = build_change_services(config, reactor, store, metrics)
+    tools = purge_tools(config, raw_store, disk, ThreadRunner(reactor, pools.queries), changes.trimmer.trim)
+    early_purge: EarlyPurge = EarlyPurge(storage, filesystem.users, tools)
     render = processes.metrics_renderer(metrics)
     sign_in = SignIn(config, reactor, filesystem, storage)
     policies = Policies(storage, int(config.limits.max_retention))
@@ -389,6 +396,7 @@ def build(
         store=store,
         locks=locks,
         janitor=janitor,
+        early_purge=early_purge,
         reconciler=reconciler,
         scrubber=scrubber,
         monitor=monitor,

@@ -65,6 +65,7 @@ class Shutdown:
             "the redundancy monitor": node.monitor,
             "the scrubber": node.scrubber,
             "the reconciler": node.reconciler,
+            "the early purge": node.early_purge,
             "the janitor": node.janitor,
         }
         # Together, because each may have to wait for an unavailable store.

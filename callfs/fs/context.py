@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from typing import Any, Protocol
@@ -53,6 +53,11 @@ def do_nothing() -> None:
 def always_true() -> bool:
     """Return ``True``. This is the default for free space checks."""
     return True
+
+
+def nothing_to_free() -> Deferred[bool]:
+    """Return ``False``. This is the default for attempts to free space."""
+    return succeed(False)
 
 
 class Semaphore(Protocol):
@@ -167,6 +172,7 @@ class FileContext(StorageContext):
     :param users: the users on whose behalf links and unfinished uploads exist.
     :param on_garbage_queued: called when a command may have queued garbage for this node.
     :param has_inline_space: a function that returns whether the metadata store's disk has space for inline content.
+    :param free_inline_space: a function that purges history to make such space, and returns whether it has.
     """
 
     locks: ILockService
@@ -174,6 +180,7 @@ class FileContext(StorageContext):
     link_lifetime: LinkLifetime = field(default_factory=LinkLifetime)
     on_garbage_queued: Callable[[], None]
     has_inline_space: Callable[[], bool] = always_true
+    free_inline_space: Callable[[], Awaitable[bool]] = nothing_to_free
 
     def parent_ids(self, path: str) -> tuple[str, ...]:
         """Return enough new inode IDs for all ancestors of ``path``."""

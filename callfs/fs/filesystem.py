@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 
 from twisted.internet.defer import Deferred, DeferredSemaphore, fail, succeed
 from twisted.internet.interfaces import IReactorTime
@@ -14,7 +14,15 @@ from callfs.fs import access, namespace, write_locks
 from callfs.fs.accounts.registry import Accounts
 from callfs.fs.content import read, write
 from callfs.fs.content.shard import open_shard
-from callfs.fs.context import MAX_S3_CODED_UPLOADS, FileContext, Semaphore, always_true, disk_is_present, do_nothing
+from callfs.fs.context import (
+    MAX_S3_CODED_UPLOADS,
+    FileContext,
+    Semaphore,
+    always_true,
+    disk_is_present,
+    do_nothing,
+    nothing_to_free,
+)
 from callfs.fs.copies import copy_file
 from callfs.fs.copies.copy_tree import Copy
 from callfs.fs.erasure.interfaces import JobRunner
@@ -118,6 +126,7 @@ class Filesystem:
     :param on_replication_queued: called when a command may have given the reconciler work. Normally its ``kick``.
     :param has_disk: see :class:`callfs.fs.context.StorageContext`.
     :param has_inline_space: a function that returns whether the metadata store's disk has space for inline content.
+    :param free_inline_space: a function that purges history to make such space, and returns whether it has.
         If it does not, small files are stored as blobs.
     :param failpoint: a hook called at named points of a write, where a test can terminate the process.
     :param jobs: the runner for erasure encoding and decoding, or ``None`` to use the calling thread.
@@ -152,6 +161,7 @@ class Filesystem:
         on_replication_queued: Callable[[], None] = do_nothing,
         has_disk: Callable[[], Deferred[bool]] = disk_is_present,
         has_inline_space: Callable[[], bool] = always_true,
+        free_inline_space: Callable[[], Awaitable[bool]] = nothing_to_free,
         failpoint: Failpoint = no_failpoint,
         jobs: JobRunner | None = None,
         s3_upload_slots: Semaphore | None = None,
@@ -174,6 +184,7 @@ class Filesystem:
             on_replication_queued=on_replication_queued,
             has_disk=has_disk,
             has_inline_space=has_inline_space,
+            free_inline_space=free_inline_space,
             failpoint=failpoint,
             jobs=jobs or SynchronousRunner(),
             s3_upload_slots=s3_upload_slots or DeferredSemaphore(MAX_S3_CODED_UPLOADS),
@@ -182,9 +193,9 @@ class Filesystem:
         self.uploads = UnfinishedUploads(self._context, upload_store, upload_expiry_seconds)
         self.links = SharedLinks(self._context, tokens)
         self.replacements = Replacements(self._context)
-        self.usage = UsageReports(self._context)
         self.grants = Grants(self._context)
         self.history = History(self._context, lambda: tokens.derived_key(b"history cursors"))
+        self.usage = UsageReports(self._context, self.history)
         self.accounts = Accounts(self._context, self.links.revoke_of, self.uploads.remove_expired_soon)
 
     async def wait_for_background_tasks(self) -> None:

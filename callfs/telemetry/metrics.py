@@ -149,6 +149,14 @@ class Metrics(MetricRegistry):
         self._sweep_alarm = self._gauges(
             "callfs_sweep_alarm", "1 while the sweep is halted: too many blobs look orphaned.", "backend_type"
         )
+        self._history_purged_early = self._counters(
+            "callfs_history_purged_early_bytes_total", "Bytes of history purged before they expired.", "reason"
+        )
+        for reason in ("disk", "metadata", "quota"):  # export from startup, so that the first purge is an increase
+            self._history_purged_early[reason,].inc(0)
+        self._history_purge_paused = self._gauges(
+            "callfs_history_purge_paused", "1 while space is low but purging history frees none.", "reason"
+        )
         self._replications = self._counters(
             "callfs_replications_total", "Background replication attempts, by outcome.", "status"
         )
@@ -375,6 +383,14 @@ class Metrics(MetricRegistry):
     def sweep_blobs(self, finding: SweepFinding, count: int) -> None:
         """Count blobs by the action that the sweep took on them."""
         self._sweep_blobs[finding,].inc(count)
+
+    def history_purged_early(self, reason: str, size: int) -> None:
+        """Count the bytes of files that were purged from the history before they expired."""
+        self._history_purged_early[reason,].inc(size)
+
+    def history_purge_paused(self, reason: str, is_paused: bool) -> None:
+        """Set whether the early purge is paused because it frees no space."""
+        self._history_purge_paused[reason,].set(int(is_paused))
 
     def sweep_alarm(self, raised: bool, backend_type: str) -> None:
         """Set whether the sweep of a backend is halted because too many blobs look orphaned."""

@@ -40,6 +40,8 @@ server:
   #trusted_proxies: []
   # Uploads are rejected with 507 if free disk space would fall below this
   #min_free_bytes: 1GiB
+  # The oldest history is purged early while free disk space is below this; twice min_free_bytes by default
+  #purge_below_bytes: null
   #max_upload_bytes: 10GiB
   #max_websocket_upload_bytes: 100MiB
   #page: true   # serve the web UI at /

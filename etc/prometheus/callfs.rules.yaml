@@ -56,6 +56,21 @@ groups:
           summary: "The disk of {{ $labels.instance }} is predicted to fill up within a day"
           description: "Predicted free space: {{ $value | humanize1024 }}B. Free up space or add a node."
 
+      - alert: CallFSHistoryPurgedEarly
+        expr: increase(callfs_history_purged_early_bytes_total{reason!="quota"}[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is purging history early to free {{ $labels.reason }} space"
+          description: "Deleted files and old versions are kept for less time than the policy says. Add space, or lower keep."
+
+      - alert: CallFSHistoryPurgePaused
+        expr: callfs_history_purge_paused > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is low on {{ $labels.reason }} space, and purging history frees none"
+          description: "A backup or a snapshot holds the deleted content. See the history_purge_paused log event."
+
       - alert: CallFSSweepAlarm
         expr: callfs_sweep_alarm > 0
         labels: {severity: critical}

@@ -31,7 +31,7 @@ from callfs.backends.labels import ILabelingBackend, ShardLabel
 from callfs.backends.localfs.backup_hold import hold_for_backup
 from callfs.backends.localfs.cache import MAX_CACHED_BLOB_BYTES, BlobCache
 from callfs.backends.localfs.commits import GroupCommitter
-from callfs.backends.localfs.disk import FreeSpace, translate_read_error
+from callfs.backends.localfs.disk import FreeSpace, ReservationRefused, translate_read_error
 from callfs.backends.localfs.fsync import DirectoryFsync
 from callfs.backends.localfs.labels import write_shard_label
 from callfs.backends.localfs.layout import BlobLayout
@@ -122,13 +122,17 @@ class LocalBackend:
         if not is_blob_id(blob_id) or blob_id in self._staged:
             return fail(ValueError(f"invalid or duplicate ID for a new blob: {blob_id!r}"))
         file = StagedFile(self._disk, blob_id, len(data), ())
-        return self._commits.commit(file, [data]).addErrback(self._translate_store_error, file)
+        return self._commits.commit(file, [data]).addErrback(self._store_failed, file, data)
 
-    def _translate_store_error(self, failure: Failure, file: StagedFile) -> Failure:
-        """Translate a disk error into the failure that the caller sees."""
-        return (
-            Failure(file.translate_error(failure.value, "store")) if isinstance(failure.value, OSError) else failure
-        )
+    @returns_deferred
+    async def _store_failed(self, failure: Failure, file: StagedFile, data: bytes) -> CommittedBlob:
+        """Retry if only space was lacking, and translate a disk error into the one that the caller sees."""
+        try:
+            if not isinstance(failure.value, ReservationRefused):
+                failure.raiseException()
+            return await self.space.retry(failure.value, lambda: self._commits.commit(file, [data]))
+        except OSError as error:
+            raise file.translate_error(error, "store") from error
 
     def open(self, blob_id: str) -> Deferred[IBlobReader]:
         content = self._cache.get(blob_id)

@@ -39,6 +39,11 @@ def hold_for_backup(root: str, path: str) -> bool:
     return True
 
 
+def is_holding(root: str) -> bool:
+    """Return whether a backup is running, so that deleting a blob frees no space."""
+    return _is_locked(f"{root}/{_HOLD_DIRECTORY}")
+
+
 @contextmanager
 def hold_deleted_blobs(root: Path) -> Iterator[Path]:
     """

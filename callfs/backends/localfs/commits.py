@@ -18,6 +18,7 @@ from twisted.internet.interfaces import IReactorFromThreads
 from twisted.python.failure import Failure
 
 from callfs.backends.interfaces import CommittedBlob
+from callfs.backends.localfs.disk import ReservationRefused
 from callfs.backends.localfs.staged_file import StagedFile, reserve_batch
 from callfs.backends.localfs.syncfs import SyncfsFlusher
 from callfs.runtime.batching import Batcher
@@ -41,6 +42,7 @@ def commit(file: StagedFile, chunks: Sequence[bytes]) -> CommittedBlob:
     """
     Write the final chunks of a file and commit it. This call blocks.
 
+    :raises ReservationRefused: the file is unchanged. Repeat the commit, or discard the file.
     :raises Exception: the commit failed, and the file has been removed.
     """
     (outcome,) = _BatchCommit([file], None).run([chunks])
@@ -117,8 +119,9 @@ class _BatchCommit:
 
     def _fail(self, file: StagedFile, error: BaseException) -> None:
         self._errors[file] = error
-        with contextlib.suppress(OSError):
-            file.discard()
+        if not isinstance(error, ReservationRefused):
+            with contextlib.suppress(OSError):
+                file.discard()
 
 
 _PendingCommit = tuple[StagedFile, Sequence[bytes], Deferred[CommittedBlob]]
@@ -142,6 +145,7 @@ class GroupCommitter:
         """
         Write the final chunks of a file and commit it.
 
+        :raises ReservationRefused: the file is unchanged. Repeat the commit, or discard the file.
         :raises Exception: the commit failed, and the file has been removed.
         """
         is_small = not file.is_created and sum(map(len, chunks)) <= _MAX_BATCHED_FILE_BYTES

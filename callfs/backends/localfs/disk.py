@@ -5,23 +5,37 @@ from __future__ import annotations
 import errno
 import os
 import threading
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import suppress
 from pathlib import Path
+from typing import TypeVar
 
 from twisted.logger import Logger
 
 from callfs.backends.interfaces import OutOfResources
 from callfs.backends.localfs.reservations import ReservationTable
 from callfs.errors import CallFSError, InsufficientStorage, InternalError, PayloadTooLarge, PeerUnavailable
-from callfs.runtime.disk_space import describe_free_space, is_disk_full_error
+from callfs.runtime.disk_space import describe_free_space, free_bytes, is_disk_full_error
 
 _AMPLE_MARGIN_BYTES = 256 * 1024 * 1024
 
+_NO_SPACE_MESSAGE = "There is not enough free space to store this content."
+
 _log = Logger()
+T = TypeVar("T")
+
+
+class ReservationRefused(InsufficientStorage):
+    """Space could not be reserved. Nothing was written, so the step can be repeated."""
+
+    def __init__(self, wanted_bytes: int) -> None:
+        super().__init__(_NO_SPACE_MESSAGE)
+        self.wanted_bytes = wanted_bytes
 
 
 def no_space_error() -> InsufficientStorage:
     """Return the error that a client receives when the disk is full."""
-    return InsufficientStorage("There is not enough free space to store this content.")
+    return InsufficientStorage(_NO_SPACE_MESSAGE)
 
 
 class FreeSpace:
@@ -34,12 +48,15 @@ class FreeSpace:
     :param directory: any directory on the file system.
     :param min_free_bytes: the space that is kept free for the operator and the metadata.
     :ivar refused: whether a write failed because the disk was full or read-only, and that may still be the case.
+    :ivar reclaim: frees space for a number of bytes, and yields each time that they should fit. It ends if they
+        cannot fit.
     """
 
     def __init__(self, directory: str, min_free_bytes: int) -> None:
         self.directory = directory
         self.min_free_bytes = min_free_bytes
         self.refused = False
+        self.reclaim: Callable[[int], AsyncIterator[None]] | None = None
         self._lock = threading.Lock()
         self._table = ReservationTable()
         self._last_available_bytes = 0
@@ -61,7 +78,7 @@ class FreeSpace:
         """
         Reserve space until :meth:`release` is called.
 
-        :raises callfs.errors.InsufficientStorage: the reservation would leave less than ``min_free_bytes``.
+        :raises ReservationRefused: the reservation would leave less than ``min_free_bytes``.
         """
         # Space that is released during the measurement may have been written too late to show up in it.
         table = self._table
@@ -70,12 +87,34 @@ class FreeSpace:
         available = self._last_available_bytes = status.f_bavail * status.f_frsize - self.min_free_bytes
         with self._lock:
             if table.held_since(mark) + wanted_bytes > available:
-                raise no_space_error()
+                raise ReservationRefused(wanted_bytes)
             self._table.reserve(wanted_bytes)
         # Another process may have passed the first check at the same time. At least one of the two notices here.
         if table.held_since(mark) > available:
             self.release(wanted_bytes)
-            raise no_space_error()
+            raise ReservationRefused(wanted_bytes)
+
+    async def retry(self, refusal: ReservationRefused, step: Callable[[], Awaitable[T]]) -> T:
+        """
+        Reclaim space and repeat a step whose reservation was refused. Call this on the reactor thread.
+
+        The wait occupies no thread, because the deletions that end it need the same threads.
+
+        :raises callfs.errors.InsufficientStorage: not enough space can be reclaimed.
+        :raises callfs.errors.RetryableError: the space is still being reclaimed.
+        """
+        if self.reclaim is not None:
+            async for _ in self.reclaim(refusal.wanted_bytes):
+                with suppress(ReservationRefused):
+                    return await step()
+        raise no_space_error() from None
+
+    def measure(self) -> tuple[int, int]:
+        """Return the unreserved free bytes, and a running total of all reservations. This call blocks."""
+        mark = self._table.mark()
+        free = free_bytes(Path(self.directory))
+        held = self._table.held_since(mark)
+        return free - held, mark + held
 
     def release(self, reserved_bytes: int) -> None:
         """Release reserved space, because it is now written or allocated, or is no longer needed."""

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import math
 import os
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import NamedTuple
 
 from prometheus_client import Gauge
 from twisted.application.service import Service
+from twisted.internet.defer import succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
@@ -33,6 +34,8 @@ class DiskWatch(Service):
     :param space: the free space accounting for the disk, which records whether a write was rejected.
     :param jobs: runs the blocking checks.
     :ivar usage: the bytes still available to uploads and the bytes in use, or ``None`` before the first check.
+        Reclaimable bytes count as available.
+    :ivar reclaimable_bytes: returns the space that ordinary history occupies, and gives up if a write needs it.
     """
 
     _log = Logger()
@@ -41,6 +44,7 @@ class DiskWatch(Service):
         self._space = space
         self._jobs = jobs
         self.usage: tuple[int, int] | None = None
+        self.reclaimable_bytes: Callable[[], Awaitable[int]] = lambda: succeed(0)
         self._problem = ""
         self._metrics = metrics
         self._job = PeriodicJob(
@@ -76,7 +80,7 @@ class DiskWatch(Service):
         status = await self._jobs.run(self._check)
         self._free.set(status.free_bytes)
         self._writable.set(not status.problem)
-        self._update_usage(status)
+        await self._update_usage(status)
         if status.problem != self._problem:
             self._problem = status.problem
             self._log_change(status)
@@ -89,12 +93,14 @@ class DiskWatch(Service):
 
         :return: whether this process's writes are being rejected for a reason that the disk statistics do not show.
         """
-        self._update_usage(await self._jobs.run(self._check))
+        await self._update_usage(await self._jobs.run(self._check))
         return self._space.refused
 
-    def _update_usage(self, status: _DiskStatus) -> None:
+    async def _update_usage(self, status: _DiskStatus) -> None:
         if status.used_bytes is not None:
-            self.usage = max(0, int(status.free_bytes) - self._space.min_free_bytes), status.used_bytes
+            reclaimable = min(await self.reclaimable_bytes(), status.used_bytes)
+            available = int(status.free_bytes) + reclaimable - self._space.min_free_bytes
+            self.usage = max(0, available), status.used_bytes - reclaimable
 
     def _on_failure(self, error: Exception) -> None:
         self._metrics.error("disk_watch", type(error).__name__)

@@ -49,6 +49,7 @@ class PartialFile:
         self.durable_bytes = 0
         self.changed_at = 0
         self.reserves_in_steps = False
+        self.space = disk.space
         self._disk = disk
         self._length: int | None = 0
         self._written = 0
@@ -259,14 +260,14 @@ class PartialFile:
 
     def translate_error(self, error: OSError, operation: str) -> Exception:
         """Log a disk error, and return the error to raise to the caller."""
-        return self._disk.space.translate_write_error(error, operation, self.path)
+        return self.space.translate_write_error(error, operation, self.path)
 
     def _reserve(self, wanted_bytes: int) -> None:
-        self._disk.space.reserve(wanted_bytes)
+        self.space.reserve(wanted_bytes)
         self._reserved_bytes += wanted_bytes
 
     def _release(self, reserved_bytes: int) -> None:
-        self._disk.space.release(reserved_bytes)
+        self.space.release(reserved_bytes)
         self._reserved_bytes -= reserved_bytes
 
 

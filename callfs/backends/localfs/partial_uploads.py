@@ -13,6 +13,7 @@ from twisted.logger import Logger
 from zope.interface import implementer
 
 from callfs.backends.interfaces import CommittedBlob, Hasher, IPartialUpload, IPartialUploadStore, WriteNext
+from callfs.backends.localfs.disk import ReservationRefused
 from callfs.backends.localfs.labels import current_file
 from callfs.backends.localfs.partial_file import PartialFile
 from callfs.backends.localfs.staged_file import Disk
@@ -178,7 +179,10 @@ class LocalPartialUpload:
     async def _run(self, function: Callable[..., T], *args: object) -> T:
         await self._lock.acquire()
         try:
-            return await self._jobs.run(function, *args)
+            try:
+                return await self._jobs.run(function, *args)
+            except ReservationRefused as refusal:
+                return await self._file.space.retry(refusal, lambda: self._jobs.run(function, *args))
         except OSError as error:
             raise self._file.translate_error(
                 error, _LOGGED_NAMES.get(function.__name__, function.__name__)

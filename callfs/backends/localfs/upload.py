@@ -11,6 +11,7 @@ from zope.interface import implementer
 
 from callfs.backends.interfaces import CommittedBlob, IStagedBlob
 from callfs.backends.localfs.commits import GroupCommitter
+from callfs.backends.localfs.disk import ReservationRefused
 from callfs.backends.localfs.staged_file import StagedFile
 from callfs.runtime.deferreds import Signal, returns_deferred, shielded
 from callfs.runtime.threads import ThreadRunner
@@ -82,7 +83,7 @@ class LocalStagedBlob:
     @returns_deferred
     async def _prepare(self) -> None:
         try:
-            await self._await_job("create", self._jobs.run(self._file.create))
+            await self._run_job("create", self._jobs.run, self._file.create)
         except Exception:
             await self._abort()
             raise
@@ -95,7 +96,7 @@ class LocalStagedBlob:
             await self._idle.wait()
         self._check_usable()
         chunks, self._chunks, self._buffered_bytes = self._chunks, [], 0
-        self._await_job("append", self._jobs.run(self._file.append, chunks)).addErrback(lambda failure: None)
+        self._run_job("append", self._jobs.run, self._file.append, chunks).addErrback(lambda failure: None)
 
     @returns_deferred
     async def _commit(self) -> CommittedBlob:
@@ -106,7 +107,7 @@ class LocalStagedBlob:
                 await self._idle.wait()
             if self._failure is not None:
                 raise self._failure
-            committed = await self._await_job("commit", self._commits.commit(self._file, self._chunks))
+            committed = await self._run_job("commit", self._commits.commit, self._file, self._chunks)
         except Exception:
             await self._abort()
             raise
@@ -149,11 +150,14 @@ class LocalStagedBlob:
             raise ValueError("this blob was committed or aborted")
 
     @returns_deferred
-    async def _await_job(self, operation: str, job: Deferred[T]) -> T:
-        """Wait for a job on the file, and record any failure for the next call."""
+    async def _run_job(self, operation: str, start: Callable[..., Deferred[T]], *args: object) -> T:
+        """Run a job on the file, and record any failure for the next call."""
         self._busy = True
         try:
-            return await job
+            try:
+                return await start(*args)
+            except ReservationRefused as refusal:
+                return await self._file.space.retry(refusal, lambda: start(*args))
         except OSError as error:
             self._failure = self._file.translate_error(error, operation)
             raise self._failure from error

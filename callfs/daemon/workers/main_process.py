@@ -26,7 +26,7 @@ from callfs.metadata.raft.codec import decode_command, encode_error, encode_resu
 from callfs.metadata.sqlite.activity import COUNTER_BYTES, WriterActivity
 from callfs.metadata.sqlite.store import SqliteStore
 from callfs.runtime.deferreds import returns_deferred, with_timeout
-from callfs.runtime.ipc import IpcHandlers
+from callfs.runtime.ipc import IpcHandlers, Procedure
 from callfs.runtime.shared_memory import shared_memory
 from callfs.telemetry.aggregation import AggregatingCollector
 from callfs.telemetry.metrics import Metrics
@@ -64,6 +64,7 @@ class MainProcessModel(ProcessModel):
         self.serving: list[Channel] = []
         self._next_table = iter(range(_RATE_LIMIT_COUNT))
         self._listeners: dict[str, Callable[[], None]] = {}
+        self._procedures: dict[str, Procedure] = {}
         self._resources: dict[str, object] = {}
         self._semaphore: DeferredSemaphore
         self._metrics: AggregatingCollector
@@ -83,6 +84,11 @@ class MainProcessModel(ProcessModel):
         """See :class:`ProcessModel`. Workers can trigger the listener too."""
         self._listeners[event] = listener
         return listener
+
+    def procedure(self, name: str, handler: Procedure) -> Procedure:
+        """See :class:`ProcessModel`. Workers can call the handler too."""
+        self._procedures[name] = handler
+        return handler
 
     def semaphore(self, count: int) -> Semaphore:
         """See :class:`ProcessModel`."""
@@ -143,6 +149,7 @@ class MainProcessModel(ProcessModel):
             **port_connections.handlers,
             "samples": lambda samples: self._metrics.update(channel, samples),
             **{event: partial(_call_listener, listener) for event, listener in self._listeners.items()},
+            **self._procedures,
             **extra_handlers,
         }
         channel = requests.channel = Channel(handlers, ended)

@@ -17,6 +17,7 @@ from callfs.fs.context import Semaphore
 from callfs.locks.interfaces import ILockService
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.sqlite.activity import WriterActivity
+from callfs.runtime.ipc import Procedure
 from callfs.telemetry.metrics import Metrics
 from callfs.web.access.rate_limit import RateLimiter
 from callfs.web.http.site import CallFSSite
@@ -85,6 +86,10 @@ class ProcessModel:
     def notifier(self, _event: str, listener: Callable[[], None]) -> Callable[[], None]:
         """Return a function that reports an event to ``listener`` in the main process."""
         return listener
+
+    def procedure(self, _name: str, handler: Procedure) -> Procedure:
+        """Return a function that calls ``handler`` in the main process and returns its result."""
+        return handler
 
     def metrics_renderer(self, metrics: Metrics) -> Render:
         """Return the function that renders the metrics of the whole node."""

@@ -45,6 +45,7 @@ from callfs.metadata.sqlite.activity import WriterActivity
 from callfs.metadata.sqlite.shared_store import SharedSqliteStore
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.failpoints import no_failpoint
+from callfs.runtime.ipc import Procedure
 from callfs.runtime.threads import ThreadRunner
 from callfs.telemetry.aggregation import encode_samples
 from callfs.telemetry.audit import AuditLog
@@ -174,6 +175,10 @@ class WorkerProcessModel(ProcessModel):
     def notifier(self, event: str, _listener: Callable[[], None]) -> Callable[[], None]:
         """See :class:`ProcessModel`."""
         return lambda: self._channel.notify(event)
+
+    def procedure(self, name: str, _handler: Procedure) -> Procedure:
+        """See :class:`ProcessModel`."""
+        return partial(self._channel.call, name)
 
     def semaphore(self, _count: int) -> Semaphore:
         """See :class:`ProcessModel`."""

@@ -54,7 +54,7 @@ class FeedTrimmer(PeriodicService):
         super().__init__(
             PeriodicJob(
                 "feed_trimming",
-                self._trim,
+                lambda: self.trim(max_entries),
                 interval_seconds=INTERVAL_SECONDS,
                 clock=clock,
                 metrics=metrics,
@@ -62,16 +62,16 @@ class FeedTrimmer(PeriodicService):
             )
         )
         self._metadata = metadata
-        self._max_entries = max_entries
         self._max_bytes = max_bytes
         self._now = now
         self._metrics = metrics
 
-    async def _trim(self) -> None:
+    async def trim(self, max_entries: int) -> None:
+        """Delete the entries beyond ``max_entries``, and beyond the limits on age and size."""
         metadata = self._metadata
         if not metadata.supports(Feature.FORMAT_3) or (newest := await CHANGES.read_last(metadata)) is None:
             return
-        first_position = await self._first_position(int(newest.name))
+        first_position = await self._first_position(int(newest.name), max_entries)
         oldest_at = self._now() - MAX_AGE_SECONDS * 1_000_000
         limit = 2  # enough to find that there is nothing to do
         while not self.job.should_stop():
@@ -88,10 +88,10 @@ class FeedTrimmer(PeriodicService):
                 return
             limit = _BATCH_ENTRIES
 
-    async def _first_position(self, newest: int) -> int:
+    async def _first_position(self, newest: int, max_entries: int) -> int:
         """Return the oldest position within the length and size limits. Evenly spaced samples estimate the size."""
         (oldest,) = await CHANGES.read_page(self._metadata, limit=1)
-        first = max(int(oldest.name), newest - self._max_entries + 1)
+        first = max(int(oldest.name), newest - max_entries + 1)
         stride = max(_SAMPLE_ENTRIES, (newest - first) // _SAMPLES + 1)
         bytes_left = float(self._max_bytes)
         for end in range(newest + 1, first, -stride):

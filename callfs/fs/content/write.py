@@ -38,7 +38,15 @@ from callfs.fs.erasure.content import open_coded
 from callfs.fs.placement.cluster_state import recent_root
 from callfs.fs.placement.copy_blob import NewContent, read_source
 from callfs.fs.placement.discard import discard_all
-from callfs.fs.placement.new_content import BlobPlan, CopiesPlan, ShardsPlan, may_be_inline, may_guess, plan_blob
+from callfs.fs.placement.new_content import (
+    BlobPlan,
+    CopiesPlan,
+    ShardsPlan,
+    fits_inline,
+    may_be_inline,
+    may_guess,
+    plan_blob,
+)
 from callfs.fs.placement.rules import LOCAL_BACKEND, legacy_task
 from callfs.fs.types import ExpectedDigest, Upload
 from callfs.ids import new_blob_id, new_content_id, new_small_blob_id
@@ -189,7 +197,8 @@ async def _write(
     if upload.headers is not None:
         require_for_headers(context.metadata, upload.headers)
     failed: Exception | None = None
-    body, is_inline = upload.body, may_be_inline(context, upload)
+    body = upload.body
+    is_inline = fits_inline(context, upload) and (context.has_inline_space() or await context.free_inline_space())
     # Writes with preconditions are checked first, because they are often rejected and each would waste a blob.
     if isinstance(body, bytes) and (
         is_inline

@@ -80,23 +80,32 @@ class GarbageQueue:
 
         :raises callfs.errors.MetadataUnavailable: the queue cannot be read or written. Completed deletions stand.
         """
-        while not self._stopping():
-            batch = await self._due()
-            # Read the lease after the page. A backup that starts later cannot reference anything on the page.
-            if not batch or await self._backups.is_held(self._now()):
-                return
-            deleted = await run_in_batches(batch, self._delete)
-            if deleted:
-                await self._metadata.apply(DropGarbage(at=self._now(), ids=tuple(row.id for row in deleted)))
-                self._metrics.garbage_deleted(self._name, len(deleted))
+        while not self._stopping() and await self.delete_batch(self._now()):
+            pass
 
-    async def _due(self) -> list[Garbage]:
+    async def delete_batch(self, due_at: int) -> bool:
+        """Delete some of the blobs that are due at ``due_at``, and return whether there were any to try."""
+        batch = await self._due(due_at)
+        # Read the lease after the page. A backup that starts later cannot reference anything on the page.
+        if not batch or await self.is_paused():
+            return False
+        deleted = await run_in_batches(batch, self._delete)
+        if deleted:
+            await self._metadata.apply(DropGarbage(at=self._now(), ids=tuple(row.id for row in deleted)))
+            self._metrics.garbage_deleted(self._name, len(deleted))
+        return True
+
+    async def is_paused(self) -> bool:
+        """Return whether a cluster backup is running."""
+        return await self._backups.is_held(self._now())
+
+    async def _due(self, due_at: int) -> list[Garbage]:
         """Return the oldest due rows, skipping those in backoff so that they do not block the others."""
         seconds = self._clock.seconds()
         if len(self._retries) >= MAX_FAILING and all(r.due_seconds > seconds for r in self._retries.values()):
             return []
         limit = BATCH_SIZE + len(self._retries)
-        page = await self._metadata.garbage(self._now(), self._name, self._instance_id, limit)
+        page = await self._metadata.garbage(due_at, self._name, self._instance_id, limit)
         if len(page) < limit:
             # This page is the whole queue, so drop the retry state of rows that another node has since deleted.
             self._retries = {row.id: self._retries[row.id] for row in page if row.id in self._retries}

@@ -66,11 +66,16 @@ def may_be_inline(context: FileContext, upload: Upload, existing: Inode | None =
 
     :param existing: the file that would be replaced. A blob is never replaced by inline content.
     """
+    return _blob_of(existing) is None and fits_inline(context, upload) and context.has_inline_space()
+
+
+def fits_inline(context: FileContext, upload: Upload) -> bool:
+    """Return whether new content may be stored inline if the metadata store has space for it."""
     limit_bytes = context.settings.inline_max_size
-    if not limit_bytes or upload.backend is not None or upload.requests_coding or _blob_of(existing) is not None:
+    if not limit_bytes or upload.backend is not None or upload.requests_coding:
         return False
     size = _known_size(upload)
-    return (size is None or size <= limit_bytes) and context.has_inline_space()
+    return size is None or size <= limit_bytes
 
 
 def may_guess(context: FileContext, upload: Upload, root: Inode) -> bool:

@@ -220,6 +220,10 @@ class PostgresStore(StoreReads):
         if export.consumer_error is not None:
             raise export.consumer_error
 
+    def vacuum(self) -> Deferred[None]:
+        """Make the space of deleted rows reusable now, instead of waiting for autovacuum."""
+        return self._threaded(_vacuum, limited=False)
+
     def _get_visible(self, path: str, principal: Principal) -> Deferred[Inode | None]:
         return self._threaded(queries.get, path, principal)
 
@@ -240,6 +244,14 @@ class PostgresStore(StoreReads):
             event="commands_not_forgotten",
             reason=error,
         )
+
+
+def _vacuum(connection: Connection) -> None:
+    # Without truncation, which would lock the tables and give their space to other programs.
+    connection.execute(
+        "VACUUM (SKIP_LOCKED, TRUNCATE false, INDEX_CLEANUP true) callfs_inodes, callfs_blobs, callfs_contents, "
+        "callfs_records, callfs_pending_changes, callfs_garbage, callfs_outcomes"
+    )
 
 
 def _not_open() -> Deferred[Any]:

@@ -34,6 +34,7 @@ from callfs.metadata.records import Row
 from callfs.metadata.sql.statements import ANY_CHILD
 from callfs.metadata.sqlite import queries
 from callfs.metadata.sqlite.activation import is_activated
+from callfs.metadata.sqlite.disk import free_page_bytes
 from callfs.metadata.sqlite.readers import Readers
 from callfs.metadata.sqlite.rows import REMOVED
 from callfs.model import Inode, Principal
@@ -198,6 +199,10 @@ class ReplicatedStore(StoreReads):
         if not await self._inline(is_activated):
             await self._propose(Activate(at=0))
         self._is_activated = True
+
+    def free_page_bytes(self) -> Deferred[int]:
+        """Return the reusable space in this node's database."""
+        return self._inline(free_page_bytes)
 
     def replication_backlog(self) -> Deferred[Sequence[ReplicationBacklog]]:
         """Return the replication backlog per node. Unlike in the base class, the read timeout applies."""

@@ -45,6 +45,13 @@ async def check_server(pool: RedisPool, deadline: float) -> None:
     _check_eviction(info.get("maxmemory_policy", "noeviction"), info.get("maxmemory", "0"))
 
 
+async def memory_usage(pool: RedisPool, deadline: float) -> tuple[int, int]:
+    """Return the bytes that count toward ``maxmemory``, and that limit, which is 0 if there is none."""
+    info = await _server_info(pool, deadline)
+    used = int(info.get("used_memory", 0)) - int(info.get("mem_not_counted_for_evict", 0))
+    return used, int(info.get("maxmemory", 0))
+
+
 async def _server_info(pool: RedisPool, deadline: float) -> Mapping[str, str]:
     """
     Return the fields of ``INFO``, which is available even where ``CONFIG`` is not, as on most managed servers.

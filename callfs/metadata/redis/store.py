@@ -26,7 +26,7 @@ from callfs.metadata.reads import StoreReads
 from callfs.metadata.redis.apply import CommandExecutor
 from callfs.metadata.redis.open import open_store
 from callfs.metadata.redis.queries import RedisQueries
-from callfs.metadata.redis.server_settings import LOST_DATA_ADVICE, warn_of_weak_persistence
+from callfs.metadata.redis.server_settings import LOST_DATA_ADVICE, memory_usage, warn_of_weak_persistence
 from callfs.redis.access import RedisAccess, UnusableCAFile
 from callfs.redis.errors import RedisFault, Refused, translate_fault
 from callfs.redis.pool import RedisPool
@@ -171,6 +171,16 @@ class RedisStore(StoreReads):
     def check(self) -> Deferred[None]:
         """Check that the server responds and holds this store."""
         return self._threaded(RedisQueries.check)
+
+    @returns_deferred
+    async def memory_usage(self) -> tuple[int, int]:
+        """Return the bytes that the server uses, and its limit, which is 0 if there is none."""
+        if self._pool is None:
+            raise MetadataUnavailable("the metadata store isn't open")
+        try:
+            return await memory_usage(self._pool, self._pool.deadline())
+        except RedisFault as fault:
+            raise translate_fault(fault) from fault
 
     def export(self, consume: Callable[[Sequence[Record]], None]) -> Deferred[None]:
         """

@@ -10,7 +10,7 @@ from callfs.metadata.sqlite.errors import is_ambiguous, is_full, to_client_error
 from callfs.runtime.disk_space import DiskState, SpaceReserve, describe_free_space, disk_state, free_bytes
 
 READ_ONLY_MESSAGE = "the disk of the metadata store is read-only; nothing was changed"
-_MIN_FREE_BYTES = 1 << 20
+MIN_FREE_BYTES = 1 << 20
 """The free space at which new files are accepted again, even if the reserve is not fully restored."""
 _RESERVE_STEP_BYTES = 64 << 10
 """
@@ -19,14 +19,19 @@ rest of each step, so the steps are small.
 """
 
 
-def has_free_pages(connection: sqlite3.Connection) -> bool:
+def free_page_bytes(connection: sqlite3.Connection) -> int:
     """
-    Return whether the database has reusable space left by deletions.
+    Return the reusable space that deletions have left in the database.
 
     This space does not show up as free on the disk, because the file never shrinks.
     """
     pages = connection.execute("PRAGMA freelist_count").fetchall()[0][0]
-    return bool(pages * connection.execute("PRAGMA page_size").fetchall()[0][0] > _MIN_FREE_BYTES)
+    return int(pages * connection.execute("PRAGMA page_size").fetchall()[0][0])
+
+
+def has_free_pages(connection: sqlite3.Connection) -> bool:
+    """Return whether the database has enough reusable space to accept new files."""
+    return free_page_bytes(connection) > MIN_FREE_BYTES
 
 
 class DatabaseDisk:
@@ -52,9 +57,9 @@ class DatabaseDisk:
 
     def has_free_space(self) -> bool:
         """Refill the reserve, and return whether new files can be accepted again."""
-        if self.reserve.refill(leave_bytes=_MIN_FREE_BYTES):
+        if self.reserve.refill(leave_bytes=MIN_FREE_BYTES):
             return True
-        return disk_state(self.directory) is DiskState.WRITABLE and free_bytes(self.directory) > _MIN_FREE_BYTES
+        return disk_state(self.directory) is DiskState.WRITABLE and free_bytes(self.directory) > MIN_FREE_BYTES
 
     def close(self, connection: sqlite3.Connection) -> None:
         """Close the last connection, and reserve the space freed by its write-ahead log for the next start."""

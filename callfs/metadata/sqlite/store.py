@@ -25,7 +25,7 @@ from callfs.metadata.sqlite import queries
 from callfs.metadata.sqlite.activation import activate, is_activated
 from callfs.metadata.sqlite.activity import WriterActivity
 from callfs.metadata.sqlite.database_file import DatabaseFile
-from callfs.metadata.sqlite.disk import READ_ONLY_MESSAGE, DatabaseDisk, has_free_pages
+from callfs.metadata.sqlite.disk import READ_ONLY_MESSAGE, DatabaseDisk, free_page_bytes, has_free_pages
 from callfs.metadata.sqlite.file_lock import FileLock
 from callfs.metadata.sqlite.readers import Readers
 from callfs.metadata.sqlite.statements import MAX_JOINED_SEGMENTS
@@ -235,6 +235,10 @@ class SqliteStore(StoreReads):
             return self._readers is not None and self._readers.run_sync(has_free_pages)
         except (MetadataUnavailable, sqlite3.Error):
             return False
+
+    def free_page_bytes(self) -> Deferred[int]:
+        """Return the reusable space in the database."""
+        return self._inline(free_page_bytes)
 
     def apply(self, command: Command[R]) -> Deferred[R]:
         """

@@ -1,0 +1,83 @@
+"""Pauses the early purge while it frees no space, so that it does not destroy all history for nothing."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Awaitable, Callable
+
+from twisted.internet.task import deferLater
+from twisted.logger import Logger
+
+from callfs.fs.context import StorageContext
+from callfs.fs.history.candidates import Reason
+
+_SETTLE_SECONDS = 6.0
+"""How long a file system may take to report freed space. ZFS takes up to five seconds."""
+_POLL_SECONDS = 0.05
+_MIN_PAUSE_SECONDS = 60.0
+_MAX_PAUSE_SECONDS = 86_400.0
+
+_log = Logger()
+
+
+class PurgePause:
+    """
+    The pause of the purges for one reason, and its alert.
+
+    After a purge without effect, the pause lasts until the space appears or its time is up. That time doubles with
+    each further such purge.
+    """
+
+    def __init__(self, context: StorageContext, reason: Reason) -> None:
+        self._context = context
+        self._reason = reason
+        self._is_alerting = False
+        self._until_seconds = -math.inf
+        self._pause_seconds = _MIN_PAUSE_SECONDS
+        self._awaited: tuple[Callable[[], Awaitable[int]], int] | None = None
+        context.metrics.history_purge_paused(reason, False)
+
+    async def is_paused(self, is_backup_running: bool = False) -> bool:
+        """Return whether purges must wait."""
+        if self._awaited is not None and await self._awaited[0]() >= self._awaited[1]:
+            self.end()
+        is_paused = is_backup_running or self._context.clock.seconds() < self._until_seconds
+        self._alert(is_paused, "a backup is running")
+        return is_paused
+
+    async def expect(self, measure: Callable[[], Awaitable[int]], level: int) -> bool:
+        """Wait for a purge to raise a measurement to ``level``, and return whether it did. If not, pause."""
+        clock = self._context.clock
+        deadline = clock.seconds() + _SETTLE_SECONDS
+        while await measure() < level:
+            if clock.seconds() >= deadline:
+                self.begin()
+                self._awaited = measure, level
+                return False
+            await deferLater(clock, _POLL_SECONDS)
+        self.end()
+        return True
+
+    def begin(self) -> None:
+        """Pause because a purge has had no effect, unless a pause is already in effect."""
+        seconds = self._context.clock.seconds()
+        if seconds >= self._until_seconds:
+            self._until_seconds = seconds + self._pause_seconds
+            self._pause_seconds = min(2 * self._pause_seconds, _MAX_PAUSE_SECONDS)
+            self._alert(True, "the last purge freed nothing; check for snapshots and hard links")
+
+    def end(self) -> None:
+        """End the pause, because there is space again."""
+        self._until_seconds, self._pause_seconds, self._awaited = -math.inf, _MIN_PAUSE_SECONDS, None
+        self._alert(False)
+
+    def _alert(self, is_paused: bool, cause: str = "") -> None:
+        if is_paused and not self._is_alerting:
+            _log.error(
+                "{reason} space is low, but the early purge of history is paused: {cause}",
+                event="history_purge_paused",
+                reason=self._reason,
+                cause=cause,
+            )
+        self._is_alerting = is_paused
+        self._context.metrics.history_purge_paused(self._reason, is_paused)

@@ -1,0 +1,126 @@
+"""Lets a write in any process of a node wait while the main process frees space for it."""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Any, TypeVar
+
+import msgspec
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import deferLater
+from twisted.python.failure import Failure
+
+from callfs.errors import InsufficientStorage, ServiceUnavailable
+from callfs.metadata.commands import Command
+from callfs.metadata.decisions.tree.write_locks import TOO_MANY_LOCKS
+from callfs.metadata.history.commands import Purge
+from callfs.runtime.deferreds import returns_deferred, shielded, with_timeout
+from callfs.runtime.ipc import Procedure
+
+R = TypeVar("R")
+
+_RETRY_DELAY_SECONDS = 0.02
+_RETRY_AFTER_SECONDS = 5.0
+
+
+class Resource(enum.Enum):
+    """What a write lacks."""
+
+    DISK = "disk"
+    METADATA = "metadata"
+    INLINE = "inline"
+    """Free pages in the database, without which a small file cannot be stored inline on a full disk."""
+
+
+class SpaceRequest(msgspec.Struct, frozen=True, array_like=True):
+    """
+    A request to free space.
+
+    :param is_repeated: whether the write has failed again after an earlier request was granted.
+    """
+
+    resource: Resource
+    size: int = 0
+    is_repeated: bool = False
+
+
+class Verdict(enum.Enum):
+    """The result of a :class:`SpaceRequest`."""
+
+    GRANTED = b"granted"
+    REFUSED = b"refused"
+    """Purging all ordinary history would not free enough."""
+    LATER = b"later"
+    """The space cannot be freed at the moment."""
+
+
+def _still_full() -> ServiceUnavailable:
+    return ServiceUnavailable(
+        "the space for this write has not been freed from the history yet; try again later", _RETRY_AFTER_SECONDS
+    )
+
+
+class SpaceRequests:
+    """
+    The client of :class:`callfs.fs.history.early_purge.EarlyPurge`.
+
+    :param request: sends an encoded :class:`SpaceRequest`, and returns the value of a :class:`Verdict`.
+    :param timeout_seconds: ``server.file_op_timeout``, how long a write may wait.
+    """
+
+    def __init__(self, request: Procedure, clock: IReactorTime, timeout_seconds: float) -> None:
+        self._request = request
+        self._clock = clock
+        self._timeout_seconds = timeout_seconds
+
+    async def attempts(self, resource: Resource, size: int = 0) -> AsyncIterator[None]:
+        """
+        Yield each time that the space is free. Another write can take it first. End if it cannot be freed.
+
+        :raises callfs.errors.ServiceUnavailable: the space was not freed in time.
+        """
+        deadline, is_repeated = self._clock.seconds() + self._timeout_seconds, False
+        while (seconds := deadline - self._clock.seconds()) > 0:
+            pending = shielded(self._request(msgspec.msgpack.encode(SpaceRequest(resource, size, is_repeated))))
+            verdict = Verdict(await with_timeout(pending, seconds, self._clock, _still_full))
+            if verdict is Verdict.REFUSED:
+                return
+            if verdict is Verdict.LATER:
+                break
+            yield
+            is_repeated = True
+            await deferLater(self._clock, _RETRY_DELAY_SECONDS)
+        raise _still_full()
+
+    async def free_inline_space(self) -> bool:
+        """Free space for inline content, and return whether there is some now."""
+        async for _ in self.attempts(Resource.INLINE):
+            return True
+        return False
+
+    def retrying(self, apply: Callable[[Command[R]], Deferred[R]]) -> Callable[[Command[R]], Deferred[R]]:
+        """Return a function that applies commands, and repeats those that a full store has refused."""
+
+        def failed(failure: Failure, command: Command[R]) -> Failure | Deferred[R]:
+            error = failure.value
+            if not isinstance(error, InsufficientStorage) or error.message == TOO_MANY_LOCKS or _is_upkeep(command):
+                return failure
+            return self._retry(error, len(getattr(command, "content", None) or b""), lambda: apply(command))
+
+        return lambda command: apply(command).addErrback(failed, command)
+
+    @returns_deferred
+    async def _retry(self, error: InsufficientStorage, size: int, apply: Callable[[], Awaitable[R]]) -> R:
+        async for _ in self.attempts(Resource.METADATA, size):
+            try:
+                return await apply()
+            except InsufficientStorage as repeated:
+                error = repeated
+        raise error
+
+
+def _is_upkeep(command: Command[Any]) -> bool:
+    """Return whether a command may be part of freeing space, and must therefore not wait for it."""
+    return isinstance(command, Purge) or not (command.needs_space or hasattr(command, "principal"))
