@@ -11,6 +11,7 @@ from twisted.python.threadpool import ThreadPool
 from callfs.cli.options import config_option
 from callfs.cli.output import size_text, table
 from callfs.cli.store_job import CommandFailed, run_with_store
+from callfs.fs.display import display_path
 from callfs.fs.placement.rules import backend_of
 from callfs.ids import is_blob_id
 from callfs.metadata.interfaces import IMetadataStore
@@ -41,7 +42,7 @@ def where(name: str) -> None:
         if inode.blob is None:
             raise CommandFailed(f"{inode.path} is a directory; only files have content")
         urls = {instance.id: instance.api_endpoint for instance in await store.instances()}
-        click.echo(f"{inode.path}: {size_text(inode.blob.size)}, owned by {inode.owner}")
+        click.echo(f"{await display_path(store, inode.path)}: {size_text(inode.blob.size)}, owned by {inode.owner}")
         chain = await store.get_chain(inode.path if inode.path.startswith(ROOT) else ROOT)
         topology, damaged = topology_of(chain[0]), damaged_ids(inode)
         rows = [

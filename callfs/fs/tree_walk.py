@@ -26,12 +26,24 @@ async def descendant_pages(metadata: IMetadataStore, directory: Inode) -> AsyncG
             ]
 
 
-async def with_deep_descendants(metadata: IMetadataStore, page: Sequence[Inode]) -> AsyncGenerator[Inode, None]:
-    """Yield the inodes in a page of a walk, and the descendants of the directories that the walk did not enter."""
+async def with_deep_descendants(
+    metadata: IMetadataStore, page: Sequence[Inode], top: str = ELLIPSIS
+) -> AsyncGenerator[Inode, None]:
+    """
+    Yield the inodes in a page of a walk, and the descendants of the directories that the walk did not enter.
+
+    :param top: for a page of ``walk_below``, the text that replaces the ellipsis in the paths.
+    """
+
+    def placed(inode: Inode) -> Inode:
+        if top == ELLIPSIS:
+            return inode
+        return msgspec.structs.replace(inode, path=top + inode.path.removeprefix(ELLIPSIS))
+
     for inode in page:
-        yield inode
+        yield placed(inode)
     for directory in _not_entered(page):
-        async for below in descendant_pages(metadata, directory):
+        async for below in descendant_pages(metadata, placed(directory)):
             for inode in below:
                 yield inode
 

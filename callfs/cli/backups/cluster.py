@@ -22,7 +22,7 @@ from twisted.python.failure import Failure
 from callfs.backends.interfaces import BlobMissing
 from callfs.cli.backups.blob_tree import by_digest, is_intact
 from callfs.cli.backups.generation import CLUSTER
-from callfs.cli.backups.inventory import Inventory, Total, blobs_needed
+from callfs.cli.backups.inventory import File, Inventory, Total, blobs_needed
 from callfs.cli.backups.unfinished import UnfinishedBackup
 from callfs.cli.store_job import CommandFailed
 from callfs.errors import CallFSError, ContentLost
@@ -130,13 +130,13 @@ class ClusterBackup(UnfinishedBackup):
     async def _write_lease(self, name: str, is_held: bool) -> None:
         await (renew_lease if is_held else release_lease)(self._context.metadata, name, self._context.now())
 
-    async def _add_files(self, files: list[Inode]) -> None:
+    async def _add_files(self, files: list[File]) -> None:
         pending = iter(files)
 
         async def work() -> None:
-            for inode in pending:
-                if not await self._add_file(inode):
-                    self.lost.append(inode.path)
+            for file in pending:
+                if not await self._add_file(file.inode, file.path):
+                    self.lost.append(file.path)
 
         workers: list[Deferred[Any]] = [Deferred.fromCoroutine(work()) for _ in range(_CONCURRENT_FILES)]
         # Wait for all workers before failing, so that none writes after the directory is unlocked.
@@ -144,18 +144,18 @@ class ClusterBackup(UnfinishedBackup):
             if isinstance(outcome, Failure):
                 outcome.raiseException()
 
-    async def _add_file(self, inode: Inode) -> bool:
+    async def _add_file(self, inode: Inode, path: str) -> bool:
         """Add enough blobs to restore a file, and return whether that was possible."""
         assert inode.blob is not None
         missing, marked = blobs_needed(inode.blob), damaged_ids(inode)
         candidates = sorted(inode.blob.stored_blobs(), key=lambda blob: (blob.id in marked, self._cost(blob)))
-        self.damaged += [(inode.path, blob.placement) for blob in candidates if blob.id in marked]
+        self.damaged += [(path, blob.placement) for blob in candidates if blob.id in marked]
         for source in (self._take_prefetched, self._fetch, self._take_earlier):
             for blob in list(candidates):
                 # Files with the same content share a blob, which only one of them may add.
                 async with self._digest_locks[blob.sha256[0]]:
                     is_present = self._blobs.has(blob.sha256.hex(), blob.size)
-                    if not is_present and (is_present := await source(inode.path, blob)):
+                    if not is_present and (is_present := await source(path, blob)):
                         self.saved.add(blob.size)
                 if is_present:
                     candidates.remove(blob)

@@ -9,13 +9,13 @@ from pathlib import Path
 from callfs.backends.localfs.labels import write_label, write_shard_label
 from callfs.cli.backups.blob_tree import BlobTree, by_digest, is_intact
 from callfs.cli.backups.generation import BLOBS, CLUSTER
-from callfs.cli.backups.inventory import Inventory, blobs_needed
+from callfs.cli.backups.inventory import File, Inventory, blobs_needed
 from callfs.fs.erasure.codec import encode
 from callfs.fs.erasure.labels import label_of
 from callfs.fs.erasure.offline import all_chunks
 from callfs.fs.erasure.stripes import Stripes, StripeSplitter
 from callfs.metadata.storage.stored import written_at
-from callfs.model import BlobRef, ErasurePlacement, Inode, LocalPlacement
+from callfs.model import BlobRef, ErasurePlacement, LocalPlacement
 from callfs.runtime.written_file import WrittenFile
 
 _READ_BYTES = 1 << 20
@@ -32,24 +32,24 @@ class ClusterContent:
         self._generation = generation
         self._blobs = BlobTree(generation / BLOBS)
 
-    def files_on(self, instance_id: str) -> Iterator[tuple[Inode, BlobRef]]:
+    def files_on(self, instance_id: str) -> Iterator[tuple[File, BlobRef]]:
         """Yield the blobs that were on a node's disk, each with its file."""
-        for inode in Inventory(self._generation, CLUSTER).on_disks():
-            assert inode.blob is not None
-            for blob in inode.blob.stored_blobs():
+        for file in Inventory(self._generation, CLUSTER).on_disks():
+            assert file.inode.blob is not None
+            for blob in file.inode.blob.stored_blobs():
                 if blob.placement == LocalPlacement(instance_id):
-                    yield inode, blob
+                    yield file, blob
 
     def forms_of(self, digests: Iterable[bytes]) -> dict[bytes, list[BlobRef]]:
         """Return how the backup's files with these digests were stored, whether or not their content is intact."""
         wanted = set(digests)
         forms: dict[bytes, list[BlobRef]] = {}
-        for inode in Inventory(self._generation, CLUSTER).on_disks() if wanted else ():
+        for inode, _ in Inventory(self._generation, CLUSTER).on_disks() if wanted else ():
             if inode.blob is not None and inode.blob.sha256 in wanted:
                 forms.setdefault(inode.blob.sha256, []).append(inode.blob)
         return forms
 
-    def restore(self, inode: Inode, blob: BlobRef, target: BlobTree, forms: Iterable[BlobRef] = ()) -> bool:
+    def restore(self, owner: File, blob: BlobRef, target: BlobTree, forms: Iterable[BlobRef] = ()) -> bool:
         """
         Add a verified and labeled copy or shard to a data directory, and return whether that was possible.
 
@@ -59,6 +59,7 @@ class ClusterContent:
         :param forms: other forms in which the backup may have the content, from :meth:`forms_of`.
         :raises OSError: the blob cannot be written.
         """
+        inode, label_path = owner
         assert inode.blob is not None
         shard = next((each for each in inode.blob.shards if each.id == blob.id), None)
         if (buffers := self._whole(blob)) is None:
@@ -70,11 +71,11 @@ class ClusterContent:
         with target.creating(blob.id) as file:
             file.writelines(buffers)
             if shard is None:
-                origin = WrittenFile(inode.path, inode.owner, written_at(inode))
+                origin = WrittenFile(label_path, inode.owner, written_at(inode))
                 write_label(file.fileno(), origin, blob.sha256)
             else:
                 with suppress(OSError):
-                    write_shard_label(file.fileno(), label_of(inode, shard))
+                    write_shard_label(file.fileno(), label_of(inode, shard, label_path))
             file.close()
             return target.adopt(blob, Path(file.name))
 

@@ -14,7 +14,7 @@ from callfs.cli.backups.cluster_content import ClusterContent
 from callfs.cli.backups.generation import (
     NoBackup,
 )
-from callfs.cli.backups.inventory import Inventory, blobs_needed
+from callfs.cli.backups.inventory import File, Inventory, blobs_needed
 from callfs.cli.backups.stale_wal import move_stale_wal_aside
 from callfs.cli.backups.target import PAGE_SIZE, UNRELATED_METADATA, RestoreTarget
 from callfs.cli.fsck.adoption import has_not_joined
@@ -23,9 +23,10 @@ from callfs.cli.running_daemon import running_pid
 from callfs.cli.store_job import CommandFailed
 from callfs.config.schema import Config
 from callfs.errors import Conflict
+from callfs.fs.display import former_path
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.storage.stored import damaged_ids
-from callfs.model import BlobRef, Inode
+from callfs.model import BlobRef
 
 
 class ClusterRestore:
@@ -66,7 +67,7 @@ class ClusterRestore:
             await self._store.open(importing=True)
             self._is_live = self._store.store_id == store_id
         target = await self._target(store_id)
-        failed: list[tuple[Inode, BlobRef]] = []
+        failed: list[tuple[File, BlobRef]] = []
         forms: dict[bytes, list[BlobRef]] = {}
         try:
             if target is not None:
@@ -76,7 +77,7 @@ class ClusterRestore:
                 async for page in self._needed_blobs():
                     failed += await self._in_thread(target.restore_from_cluster, page, self._content, deep, {})
                 # A file may have been recoded since the backup. Finding its earlier form takes another scan.
-                digests = [inode.blob.sha256 for inode, _ in failed if inode.blob is not None]
+                digests = [inode.blob.sha256 for (inode, _), _ in failed if inode.blob is not None]
                 forms = await self._in_thread(self._content.forms_of, digests)
                 failed = await self._in_thread(target.restore_from_cluster, failed, self._content, deep, forms)
                 await self._in_thread(target.finish)
@@ -122,7 +123,7 @@ class ClusterRestore:
             raise NoBackup(f"node {self._instance_id} had a data directory, but backend.localfs_root_path is empty")
         return RestoreTarget(root, Identity(store_id=store_id, root_id=root_id, version=VERSION))
 
-    async def _needed_blobs(self) -> AsyncIterator[list[tuple[Inode, BlobRef]]]:
+    async def _needed_blobs(self) -> AsyncIterator[list[tuple[File, BlobRef]]]:
         if not self._is_live:
             entries = self._content.files_on(self._instance_id)
             while page := await self._in_thread(list, islice(entries, PAGE_SIZE)):
@@ -131,10 +132,12 @@ class ClusterRestore:
         after = ""
         while listed := await self._store.list_blobs(after, PAGE_SIZE, self._instance_id):
             files = [(await self._store.get_by_blob(blob.id), blob) for blob, path in listed if path]
-            yield [(inode, blob) for inode, blob in files if inode is not None]
+            yield [
+                (File(inode, await former_path(self._store, inode.path)), blob) for inode, blob in files if inode
+            ]
             after = listed[-1][0].id
 
-    def _report_failed(self, failed: list[tuple[Inode, BlobRef]], backed_up: Container[bytes]) -> None:
+    def _report_failed(self, failed: list[tuple[File, BlobRef]], backed_up: Container[bytes]) -> None:
         """
         Report the blobs that were not restored.
 
@@ -143,13 +146,14 @@ class ClusterRestore:
         """
         failed_ids = {blob.id for _, blob in failed}
         problems, left = {}, 0
-        for inode, _ in failed:
+        for file, _ in failed:
+            inode = file.inode
             assert inode.blob is not None
             usable = {each.id for each in inode.blob.stored_blobs()} - failed_ids - damaged_ids(inode)
             if inode.blob.sha256 in backed_up:
-                problems[inode.path] = "missing or damaged in the backup"
+                problems[file.path] = "missing or damaged in the backup"
             elif len(usable) < blobs_needed(inode.blob):
-                problems[inode.path] = "written after the backup, and lost with the disk"
+                problems[file.path] = "written after the backup, and lost with the disk"
             else:
                 left += 1
         if left:

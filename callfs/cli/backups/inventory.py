@@ -12,6 +12,7 @@ import msgspec
 from callfs.cli.backups.generation import CLUSTER, METADATA, NoBackup
 from callfs.cli.metadata.export_file import Batches, open_input
 from callfs.cli.output import count_text, size_text
+from callfs.fs.display import ExportedPaths, displayed
 from callfs.metadata.export.format import InodeRecord, InstanceRecord
 from callfs.metadata.export.reader import ExportReader, ExportUnreadable
 from callfs.metadata.storage.stored import damaged_ids
@@ -23,6 +24,22 @@ class FileBlob(NamedTuple):
 
     path: str
     blob: BlobRef
+
+
+class File(NamedTuple):
+    """
+    A file whose content is backed up or restored.
+
+    :param label_path: its path, or its former path if it is retained.
+    """
+
+    inode: Inode
+    label_path: str
+
+    @property
+    def path(self) -> str:
+        """The path for messages."""
+        return displayed(self.inode.path, self.label_path)
 
 
 @dataclass
@@ -77,18 +94,19 @@ class Inventory:
 
         :raises NoBackup: the export is damaged or unreadable.
         """
-        for inode in self.on_disks():
+        for file in self.on_disks():
+            inode = file.inode
             assert inode.blob is not None
             for each in inode.blob.stored_blobs():
                 if self._placement.instance_id == CLUSTER:
-                    yield FileBlob(inode.path, msgspec.structs.replace(each, id=each.sha256.hex()))
+                    yield FileBlob(file.path, msgspec.structs.replace(each, id=each.sha256.hex()))
                 elif each.placement == self._placement:
                     self.has_blobs = True
                     if each.id in damaged_ids(inode):
-                        self.marked.append(inode.path)
-                    yield FileBlob(inode.path, each)
+                        self.marked.append(file.path)
+                    yield FileBlob(file.path, each)
 
-    def on_disks(self) -> Iterator[Inode]:
+    def on_disks(self) -> Iterator[File]:
         """
         Yield the files that had content on any node's disk, then verify the checksum of the export. This blocks.
 
@@ -97,13 +115,15 @@ class Inventory:
         try:
             with open_input(str(self._export)) as stream:
                 batches = Batches(stream)
-                self.reader = batches.reader
+                self.reader, exported = batches.reader, ExportedPaths()
                 while records := batches.next():
                     for record in records:
                         if isinstance(record, InstanceRecord):
                             self.instances.append(record.instance)
-                        elif isinstance(record, InodeRecord) and self._count(record.inode.blob):
-                            yield record.inode
+                        elif isinstance(record, InodeRecord):
+                            former = exported.former(record.inode)
+                            if self._count(record.inode.blob):
+                                yield File(record.inode, former)
         except ExportUnreadable as error:
             raise NoBackup(f"the metadata in {self._export} is unusable: {error}") from error
         except OSError as error:

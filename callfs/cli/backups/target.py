@@ -15,15 +15,16 @@ from callfs.cli.backups.durability import sync_tree
 from callfs.cli.backups.generation import (
     BLOBS,
 )
-from callfs.cli.backups.inventory import FileBlob, Total
+from callfs.cli.backups.inventory import File, FileBlob, Total
 from callfs.cli.store_job import CommandFailed
-from callfs.model import BlobRef, Inode
+from callfs.model import BlobRef
 from callfs.runtime.durable_files import replace_durably, sync_directory
 
 NOTHING_RESTORED = (
     "nothing was restored: the metadata store already has its metadata, and none of the content that it references "
-    "had to be taken from this backup. To recover deleted or overwritten files, restore the backup on a separate "
-    "node with an empty store, and copy them from there. To replace damaged content, use --deep"
+    "had to be taken from this backup. To recover deleted or overwritten files, first try 'callfs trash ls' and "
+    "'callfs versions'. Otherwise restore the backup on a separate node with an empty store, and copy them from "
+    "there. To replace damaged content, use --deep"
 )
 UNRELATED_METADATA = (
     "the metadata store contains unrelated metadata; configure an empty store for this node. Nothing was changed"
@@ -97,25 +98,25 @@ class RestoreTarget:
 
     def restore_from_cluster(
         self,
-        entries: Iterable[tuple[Inode, BlobRef]],
+        entries: Iterable[tuple[File, BlobRef]],
         source: ClusterContent,
         deep: bool,
         forms: Mapping[bytes, list[BlobRef]],
-    ) -> list[tuple[Inode, BlobRef]]:
+    ) -> list[tuple[File, BlobRef]]:
         """
         Like :meth:`restore_blobs`, but return the blobs that the backup cannot provide.
 
         :param forms: other forms of the content to try, from :meth:`ClusterContent.forms_of`.
         """
         failed = []
-        for inode, blob in entries:
+        for file, blob in entries:
             if self._has(blob, deep):
                 continue
-            assert inode.blob is not None
-            if source.restore(inode, blob, self._blobs, forms.get(inode.blob.sha256, ())):
+            assert file.inode.blob is not None
+            if source.restore(file, blob, self._blobs, forms.get(file.inode.blob.sha256, ())):
                 self.restored.add(blob.size)
             else:
-                failed.append((inode, blob))
+                failed.append((file, blob))
         return failed
 
     def _has(self, blob: BlobRef, deep: bool) -> bool:

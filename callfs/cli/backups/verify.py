@@ -121,7 +121,8 @@ class _Verifier:
                 intact.add(tree.path(digest.id).stat().st_size)
             else:
                 failed.add(digest.id)
-        for inode in inventory.on_disks():
+        for file in inventory.on_disks():
+            inode = file.inode
             assert inode.blob is not None
             names = [each.sha256.hex() for each in inode.blob.stored_blobs()]
             unusable = [name for name in names if name in failed or not tree.path(name).exists()]
@@ -129,7 +130,7 @@ class _Verifier:
                 unusable.sort(key=lambda name: name not in failed)
                 failed.update(unusable[:shortfall] or [inode.blob.id])
                 state = tree.describe_loss((unusable or names)[0])
-                click.echo(f"{tree.directory.parent}: {state}: {inode.path}", err=True)
+                click.echo(f"{tree.directory.parent}: {state}: {file.path}", err=True)
         return failed
 
     def _is_intact(self, tree: BlobTree, blob: BlobRef | Digest) -> bool:

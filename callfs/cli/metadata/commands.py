@@ -19,6 +19,7 @@ from callfs.cli.store_job import (
 )
 from callfs.daemon.process import wall_clock
 from callfs.errors import CallFSError
+from callfs.fs.display import display_path
 from callfs.ids import is_blob_id
 from callfs.metadata.export.copy_store import Import, ImportMismatch, export_metadata
 from callfs.metadata.export.format import Counts
@@ -121,7 +122,7 @@ def find_command(blob_id: str) -> None:
             raise CommandFailed(
                 f"no file references the blob {blob_id}; it was replaced or removed, or was never referenced"
             )
-        click.echo(inode.path)
+        click.echo(await display_path(store, inode.path))
 
     run_with_store("metadata find", job, read_only=True)
 

@@ -11,19 +11,20 @@ from callfs.backends.interfaces import BlobMissing
 from callfs.backends.labels import ILabelingBackend, ShardLabel
 from callfs.errors import CallFSError, PeerUnavailable
 from callfs.fs.context import StorageContext
+from callfs.fs.display import former_path
 from callfs.metadata.features import Feature
 from callfs.metadata.storage.stored import written_at
 from callfs.model import ErasurePlacement, Inode, LocalPlacement, Shard
 from callfs.runtime.deferreds import returns_deferred, with_timeout
 
 
-def label_of(inode: Inode, shard: Shard) -> ShardLabel:
-    """Return the label for a shard of an erasure-coded file."""
+def label_of(inode: Inode, shard: Shard, path: str) -> ShardLabel:
+    """Return the label for a shard of an erasure-coded file that has or, if it is retained, had ``path``."""
     blob = inode.blob
     assert blob is not None
     assert isinstance(blob.placement, ErasurePlacement)
     return ShardLabel(
-        path=inode.path,
+        path=path,
         user=inode.owner,
         coding_id=blob.id,
         layout=blob.placement,
@@ -62,7 +63,8 @@ async def label_shards(context: StorageContext, inode: Inode, only: Container[st
 async def _label(context: StorageContext, inode: Inode, shard: Shard) -> None:
     async def send() -> None:
         if (backend := ILabelingBackend(await context.backend_at(shard.placement), None)) is not None:
-            await backend.label_shard(shard.id, label_of(inode, shard))
+            path = await former_path(context.metadata, inode.path)
+            await backend.label_shard(shard.id, label_of(inode, shard, path))
 
     # The holder's scrubber makes up for a failure.
     with suppress(BlobMissing, CallFSError):

@@ -19,6 +19,7 @@ from callfs.backends.interfaces import BlobMissing, IBlobBackend, IBlobReader
 from callfs.errors import CallFSError
 from callfs.fs.content.inline import open_inline_content
 from callfs.fs.context import microseconds
+from callfs.fs.display import display_path
 from callfs.fs.maintenance.blob_inventory import Inventory
 from callfs.fs.maintenance.orphans import (
     blob_pages,
@@ -64,7 +65,7 @@ class Finding:
     A problem found by the check.
 
     :param detail: a one-sentence description for the operator.
-    :param path: the path of the file that references the blob, or ``None`` if there is none.
+    :param path: the display path of the file that references the blob, or ``None`` if there is none.
     :param blob_id: the blob, or ``None`` for a problem in the store itself.
     :param backend: the name of the backend that has, or should have, the blob.
     :param is_replaceable: whether the file has another copy or enough other shards. Those on other nodes' disks
@@ -191,7 +192,7 @@ class ConsistencyCheck:
             # Report a renamed file under its current path, and do not report a replaced or removed one.
             current = None if found is None else await self._current_reference(blob.id)
             if found is not None and current is not None:
-                findings.append(await self._finding(blob, current[1], *found))
+                findings.append(await self._finding(blob, await display_path(self._metadata, current[1]), *found))
         return findings
 
     async def _finding(self, blob: BlobRef, path: str, kind: FindingKind, detail: str) -> Finding:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import enum
 from collections.abc import Callable, Mapping, Sequence
 
+from msgspec import UNSET
+
 from callfs.backends.interfaces import IBlobBackend
 from callfs.errors import BadRequest
 from callfs.fs.maintenance.fsck import PAGE_SIZE, Finding, FindingKind
@@ -13,10 +15,12 @@ from callfs.fs.placement.rules import without_blob
 from callfs.ids import UploadCount
 from callfs.metadata.commands import Relocate, Remove
 from callfs.metadata.features import Feature
+from callfs.metadata.history.commands import Purge, PurgeReason
+from callfs.metadata.history.policy import rule_of
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.storage.commands import MarkDamaged
-from callfs.model import ROOT_USER, Preconditions, Principal
-from callfs.paths import is_addressable
+from callfs.model import ROOT_USER, Inode, Preconditions, Principal
+from callfs.paths import is_addressable, is_hidden
 from callfs.telemetry.metrics import Metrics
 
 
@@ -98,7 +102,8 @@ class Repair:
         Remove a file whose content is lost, provided that it still references the blob of the finding.
 
         If the file has other copies or enough other shards, only the reference to the lost blob is removed, and the
-        reconciler replaces it. Nothing is removed for a damaged shard.
+        reconciler replaces it. Nothing is removed for a damaged shard. A lost file is never left in the history,
+        even under firm retention.
 
         A corrupt or truncated blob that the others cannot replace is only marked as damaged, because reads may
         still assemble the file from the intact chunks of all of them.
@@ -126,7 +131,7 @@ class Repair:
                 await self._metadata.apply(MarkDamaged(at=at, inode_id=inode.id, damaged=(finding.blob_id,)))
             if not finding.is_replaceable and finding.kind is not FindingKind.MISSING_BLOB:
                 raise BadRequest(
-                    f"{inode.path} has no intact replacement for blob {finding.blob_id}, but may still be "
+                    f"{finding.path} has no intact replacement for blob {finding.blob_id}, but may still be "
                     "readable; download it, restore it from a backup, or delete it"
                 )
             forget = Relocate(
@@ -139,17 +144,27 @@ class Repair:
             )
             await self._metadata.apply(forget)
             return Removed.SHARD if inode.blob.shards else Removed.COPY
-        if not is_addressable(inode.path):
+        item = inode if is_hidden(inode.path) else await self._remove_live(inode, root, at)
+        if item is not None:
+            purge = Purge(at=at, paths=(item.path,), garbage_not_before_at=at, reason=PurgeReason.LOST)
+            if not (await self._metadata.apply(purge)).paths:
+                raise BadRequest(f"{finding.path} was restored or purged in the meantime; run the check again")
+        return Removed.FILE
+
+    async def _remove_live(self, file: Inode, principal: Principal, at: int) -> Inode | None:
+        """Remove a file, and return it in the history if its directory forbids a permanent removal."""
+        assert file.etag is not None
+        if not is_addressable(file.path):
             raise BadRequest(
-                f"{inode.path} is nested too deeply; move one of its parent directories closer to the root and "
-                "retry"
+                f"{file.path} is nested too deeply; move one of its parent directories closer to the root and retry"
             )
+        rule = rule_of(await self._metadata.get_chain(file.path), at)
         remove = Remove(
             at=at,
-            principal=root,
-            path=inode.path,
+            principal=principal,
+            path=file.path,
             garbage_not_before_at=at,
-            preconditions=Preconditions(if_match=(inode.etag,)),
+            preconditions=Preconditions(if_match=(file.etag,)),
+            permanent=True if rule.keep and not rule.is_firm else UNSET,
         )
-        await self._metadata.apply(remove)
-        return Removed.FILE
+        return (await self._metadata.apply(remove)).item

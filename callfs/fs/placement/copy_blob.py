@@ -81,6 +81,7 @@ async def copy_blob(
     marked: Collection[str] = (),
     shard_targets: ShardTargets | None = None,
     written_at: int = 0,
+    label_path: str | None = None,
 ) -> NewContent:
     """
     Copy a blob under a new ID and verify its digest. Each chunk comes from any copy in which it is intact.
@@ -89,6 +90,7 @@ async def copy_blob(
     :param marked: the IDs of the copies that are marked as damaged.
     :param shard_targets: the locations for the shards, if the target is erasure-coded.
     :param written_at: for a relocation, the time at which the content was first written.
+    :param label_path: the path for the label, if it is not ``path``.
     :return: the durable copy, which the caller must publish or discard. Failure or cancellation leaves nothing
         behind.
     :raises callfs.fs.content.read.AllCopiesMissing: every copy is missing or damaged.
@@ -96,7 +98,7 @@ async def copy_blob(
     :raises callfs.errors.PeerUnavailable: the target is unreachable.
     :raises callfs.errors.InsufficientStorage: the target has too little free space.
     """
-    set_written_path(None if isinstance(target, ErasurePlacement) else path, written_at)
+    set_written_path(None if isinstance(target, ErasurePlacement) else label_path or path, written_at)
     blob_id = new_blob_id(context.now(), context.token_bytes)
     with closing(await open_blob(context, path or "a shard", blob, marked, is_whole=True)) as reader:
         staged = await begin_blob(context, blob_id, target, blob.size, (), shard_targets)

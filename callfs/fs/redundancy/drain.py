@@ -17,6 +17,7 @@ from twisted.logger import Logger
 from callfs.errors import BadRequest, CallFSError, Conflict, PeerUnavailable
 from callfs.fs.content.read import Unreadable
 from callfs.fs.context import FileContext, StorageContext, microseconds
+from callfs.fs.display import display_path, displayed
 from callfs.fs.maintenance.heartbeat import ALIVE_SECONDS
 from callfs.fs.placement.cluster import Cluster, slot_of
 from callfs.fs.placement.cluster_state import probe_cluster
@@ -28,6 +29,7 @@ from callfs.metadata.features import Feature
 from callfs.metadata.storage.layout import BUCKET
 from callfs.metadata.storage.stored import COPIES, S3, Goal, stored_of
 from callfs.model import BlobPlacement, BlobRef, Inode, LocalPlacement
+from callfs.paths import ELLIPSIS
 from callfs.runtime.deferreds import MAX_CONCURRENT, gather_all, returns_deferred
 
 _log = Logger()
@@ -169,7 +171,9 @@ class _Drain:
     @returns_deferred
     async def move_piece(self, piece: BlobRef, path: str) -> _Outcome:
         """Relocate all of a file's pieces. Errors are returned in the outcome, and only cancellation is raised."""
+        shown = displayed(path, ELLIPSIS)
         try:
+            shown = await display_path(self._context.metadata, path)
             inode = await self._context.metadata.get_by_blob(piece.id)
             if inode is None or inode.id in self._seen_files:
                 return _Outcome()
@@ -179,12 +183,13 @@ class _Drain:
         except CancelledError:
             raise
         except Unreadable as failure:
-            return _Outcome(failed=(path, failure.reason))
+            reason = failure.reason
         except CallFSError as error:
-            return _Outcome(failed=(path, error.message))
+            reason = error.message
         except Exception as error:
-            _log.failure("{path} could not be relocated", event="drain_failed", path=path)
-            return _Outcome(failed=(path, f"internal error: {type(error).__name__}"))
+            _log.failure("{path} could not be relocated", event="drain_failed", path=shown)
+            reason = f"internal error: {type(error).__name__}"
+        return _Outcome(failed=(shown, reason))
 
     def _count_pieces(self, inode: Inode) -> int:
         layout = layout_of(inode)

@@ -27,6 +27,7 @@ from callfs.errors import (
 from callfs.fs.content.commit import CommandOutcomeUnknown, apply_publishing
 from callfs.fs.content.read import AllCopiesMissing, Unreadable, open_blob, report_unreadable
 from callfs.fs.context import StorageContext
+from callfs.fs.display import display_path, displayed, former_path
 from callfs.fs.erasure.content import rebuild_shards
 from callfs.fs.erasure.labels import label_shards_soon
 from callfs.fs.placement.cluster import Cluster, ShardTargets
@@ -110,7 +111,8 @@ async def change_layout(
                 raise next(iter(failures.values()))
             return None
         try:
-            return await _Execution(context, found, change, failures).run(principal)
+            former = await former_path(context.metadata, found.path)
+            return await _Execution(context, found, former, change, failures).run(principal)
         except (OutcomeUnknown, InternalError):
             raise
         except (Unreadable, CallFSError) as error:
@@ -120,13 +122,14 @@ async def change_layout(
             previous, found = found, await context.metadata.get_by_id(inode.id)
             if found is not None and found.generation == previous.generation:
                 if isinstance(error, Unreadable) and found.blob is not None:
-                    report_unreadable(context, found.path, found.blob, error)
+                    report_unreadable(context, await display_path(context.metadata, found.path), found.blob, error)
                 raise
             if not isinstance(error, Unreadable | Conflict | FileNotFound) and _same_pieces(previous, found):
                 raise
         attempts += 1
         if attempts == MAX_ATTEMPTS:
-            raise Conflict(f"the content of {inode.path} is being replaced faster than it can be copied")
+            path = await display_path(context.metadata, inode.path)
+            raise Conflict(f"the content of {path} is being replaced faster than it can be copied")
     return None
 
 
@@ -135,14 +138,24 @@ def _same_pieces(one: Inode, other: Inode | None) -> bool:
 
 
 class _Execution:
-    """One attempt to carry out a change."""
+    """
+    One attempt to carry out a change.
+
+    :param label_path: the file's path, or its former path if it is retained.
+    """
 
     def __init__(
-        self, context: StorageContext, inode: Inode, change: Change, failures: dict[str, CallFSError]
+        self,
+        context: StorageContext,
+        inode: Inode,
+        label_path: str,
+        change: Change,
+        failures: dict[str, CallFSError],
     ) -> None:
         assert inode.blob is not None
         self._context = context
-        self._inode = inode
+        self._inode = replace(inode, path=displayed(inode.path, label_path))
+        self._label_path = label_path
         self._blob = inode.blob
         self._marked = damaged_ids(inode)
         self._change = change
@@ -181,6 +194,7 @@ class _Execution:
                 marked=self._marked,
                 shard_targets=shard_targets,
                 written_at=written_at(inode),
+                label_path=self._label_path,
             )
         except CorruptSource:
             for piece in self._blob.stored_blobs():

@@ -19,6 +19,7 @@ from twisted.logger import Logger
 from callfs.errors import CallFSError
 from callfs.fs.content.read import Unreadable
 from callfs.fs.context import StorageContext, do_nothing
+from callfs.fs.display import display_path
 from callfs.fs.placement.cluster import Cluster, responsible_node, slot_of
 from callfs.fs.placement.cluster_state import probe_cluster, read_cluster, read_groups
 from callfs.fs.redundancy.backoff import Backoff
@@ -140,7 +141,8 @@ class Reconciler(Service):
             if inode is None or inode.blob is None:
                 self._files.clear(inode_id)
             else:
-                path, by = shortened(inode.path), self._context.settings.instance_id
+                path = shortened(await display_path(self._context.metadata, inode.path))
+                by = self._context.settings.instance_id
                 found.append(
                     FailingRepair(path, inode.blob.id, by, failed.attempts, failed.next_try_at, failed.reason)
                 )
@@ -247,17 +249,18 @@ class Reconciler(Service):
 
     async def _try(self, cluster: Cluster, group: Group, inode_id: str) -> bool:
         """Improve one file, and return whether that succeeded. This never fails."""
-        context, inode = self._context, None
+        context, inode, path = self._context, None, ""
         failures: dict[str, CallFSError] = {}
         try:
             inode = await context.metadata.get_by_id(inode_id) if self.running else None
+            path = await display_path(context.metadata, inode.path) if inode else path
             changed = inode and await change_layout(
                 context, inode, partial(self._change, cluster), failures=failures
             )
         except CancelledError:
             return False
         except Exception as error:
-            self._record_failure(inode_id, inode, group, error)
+            self._record_failure(inode_id, inode, path, group, error)
             return False
         finally:
             for location, failure in failures.items():
@@ -270,7 +273,9 @@ class Reconciler(Service):
         context.metrics.replicated("made")
         return True
 
-    def _record_failure(self, inode_id: str, inode: Inode | None, group: Group, error: Exception) -> None:
+    def _record_failure(
+        self, inode_id: str, inode: Inode | None, path: str, group: Group, error: Exception
+    ) -> None:
         reason = _reason_of(error)
         failed = self._files.record(inode_id, self._context.now(), reason, group.prefix)
         self._context.metrics.replicated("failed")
@@ -279,7 +284,7 @@ class Reconciler(Service):
                 "could not create {what} of {path} (blob {blob_id}): {reason}; it will be retried",
                 event="replica_failed",
                 what="shards" if inode.blob.shards else "the replica",
-                path=inode.path,
+                path=path,
                 blob_id=inode.blob.id,
                 attempts=failed.attempts,
                 reason=reason,

@@ -1,21 +1,23 @@
-"""On-demand scans of all files for missing replicas and shards, which page through the tree."""
+"""On-demand scans of all files for missing replicas and shards, which page through the tree and the history."""
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import AsyncIterator, Collection
 from contextlib import suppress
 from dataclasses import dataclass
 
 from callfs.backends.interfaces import BlobMissing
 from callfs.errors import CallFSError, Conflict
 from callfs.fs.context import StorageContext
+from callfs.fs.display import display_path
 from callfs.fs.placement.rules import lacks_replica
 from callfs.fs.redundancy.marks import mark
 from callfs.fs.redundancy.walker import update_goals
 from callfs.fs.tree_walk import with_deep_descendants
 from callfs.metadata.features import Feature, require
 from callfs.metadata.storage.stored import damaged_ids
-from callfs.model import ErasurePlacement, Inode, Shard
+from callfs.model import ROOT_INODE_ID, ErasurePlacement, Inode, Shard
+from callfs.paths import ELLIPSIS
 from callfs.runtime.deferreds import returns_deferred, run_in_batches
 
 
@@ -40,16 +42,24 @@ async def scan_replicas(context: StorageContext, after: str, limit: int, queue: 
     """See :meth:`callfs.fs.filesystem.Filesystem.scan_replicas`."""
     if queue:
         require(context.metadata, Feature.FORMAT_3, "queueing replicas")
-    page, backend = await context.metadata.walk("/", after, limit=limit), context.settings.replica_backend
+    inodes, end = await _read_page(context, after, limit)
+    backend = context.settings.replica_backend
     files = lacking = queued = 0
-    async for inode in with_deep_descendants(context.metadata, page):
+    async for inode in inodes:
         files += inode.blob is not None
         if inode.blob is None or backend is None or not lacks_replica(inode.blob, backend, damaged_ids(inode)):
             continue
         lacking += 1
         if queue:
             queued += await _add_replica(context, inode, backend)
-    return ReplicaScan(files, lacking, queued, page[-1].path if len(page) == limit else None)
+    return ReplicaScan(files, lacking, queued, end)
+
+
+async def _read_page(context: StorageContext, after: str, limit: int) -> tuple[AsyncIterator[Inode], str | None]:
+    """Return a page of all inodes, including the retained ones, and the cursor for the next page."""
+    page = await context.metadata.walk_below(ROOT_INODE_ID, after and ELLIPSIS + after, limit)
+    end = page[-1].path.removeprefix(ELLIPSIS) if len(page) == limit else None
+    return with_deep_descendants(context.metadata, page, top=""), end
 
 
 async def _add_replica(context: StorageContext, inode: Inode | None, backend: str) -> bool:
@@ -88,10 +98,10 @@ async def scan_shards(context: StorageContext, after: str, limit: int, queue: bo
     """See :meth:`callfs.fs.filesystem.Filesystem.scan_shards`."""
     if queue:
         require(context.metadata, Feature.FORMAT_3, "repairing shards")
-    page = await context.metadata.walk("/", after, limit=limit)
+    inodes, end = await _read_page(context, after, limit)
     files = coded = damaged = unavailable = queued = 0
     lost: list[str] = []
-    async for inode in with_deep_descendants(context.metadata, page):
+    async for inode in inodes:
         files += inode.blob is not None
         if not _is_coded(inode):
             continue
@@ -100,13 +110,12 @@ async def scan_shards(context: StorageContext, after: str, limit: int, queue: bo
         if status.missing:
             damaged += 1
             if status.is_lost:
-                lost.append(inode.path)
+                lost.append(await display_path(context.metadata, inode.path))
             elif queue:
                 await mark(context, status.inode, status.bad_ids)
                 queued += 1
         elif status.has_unreachable:
             unavailable += 1
-    end = page[-1].path if len(page) == limit else None
     return ShardScan(files, coded, damaged, unavailable, tuple(lost), queued, end)
 
 

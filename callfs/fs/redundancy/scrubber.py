@@ -22,6 +22,7 @@ from callfs.backends.interfaces import BlobMissing, BlobStat, OutOfResources
 from callfs.errors import PeerUnavailable
 from callfs.fs.content.verified import verify_blob
 from callfs.fs.context import StorageContext, do_nothing
+from callfs.fs.display import display_path
 from callfs.fs.erasure.labels import label_shards
 from callfs.fs.placement.cluster import responsible_node
 from callfs.fs.placement.cluster_state import read_cluster, read_groups
@@ -197,19 +198,20 @@ class Scrubber(Service):
             await label_shards(context, inode, only=(piece.id,))
         elif piece.id not in damaged_ids(inode):
             await mark(context, inode, [piece.id])
-            self._report(inode, piece, is_missing)
+            await self._report(inode, piece, is_missing)
         return is_intact
 
-    def _report(self, inode: Inode, piece: BlobRef, is_missing: bool) -> None:
+    async def _report(self, inode: Inode, piece: BlobRef, is_missing: bool) -> None:
         assert inode.blob is not None
+        path = await display_path(self._context.metadata, inode.path)
         if not is_missing:
-            log_corrupt(self._context.metrics, inode.path, piece)
+            log_corrupt(self._context.metrics, path, piece)
         if Layout.of(inode.blob, {*damaged_ids(inode), piece.id}).tolerance(str) == UNREADABLE:
             _log.critical(
                 "{path} is damaged and has no intact copy, so it was left unchanged. Restore it from a backup "
                 "with 'callfs restore --deep'",
                 event="blob_damaged",
-                path=inode.path,
+                path=path,
                 blob_id=piece.id,
             )
 

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 
 from callfs.cluster.interfaces import ClusterStatus
 from callfs.fs.context import StorageContext
+from callfs.fs.display import display_path
 from callfs.fs.placement.cluster import Cluster
 from callfs.fs.placement.cluster_state import probe_bucket, probe_cluster, read_groups, read_root
 from callfs.fs.redundancy.assessment import FINDINGS, Condition, Quorum, Verdict, explain, judge
@@ -210,7 +211,8 @@ async def list_files(
         reason = explain(verdict, survey.cluster)
         for key, _ in await context.metadata.records(max(start, after + SEPARATOR), end, remaining):
             if (inode := await context.metadata.get_by_id(key.removeprefix(group.prefix))) is not None:
-                files.append(ListedFile(inode.path, verdict.conditions, verdict.tolerance, verdict.target, reason))
+                path = await display_path(context.metadata, inode.path)
+                files.append(ListedFile(path, verdict.conditions, verdict.tolerance, verdict.target, reason))
             remaining -= 1
             if not remaining:
                 return files, key

@@ -136,7 +136,8 @@ class Walker:
         chain = chains[file.parent_id]
         if chain[-1].id != file.parent_id:
             raise Conflict("a directory was moved during the walk")
-        return with_current_goal(file, policy_of(chain), topology_of(chain[0]), self._context.now()) != file
+        policy = policy_of([*chain, file])  # a retained file has its own
+        return with_current_goal(file, policy, topology_of(chain[0]), self._context.now()) != file
 
     async def _write(self, change: SetRecord) -> bool:
         """Save the progress, unless the walk has been restarted or advanced in the meantime."""

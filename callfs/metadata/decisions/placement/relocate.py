@@ -36,6 +36,7 @@ from callfs.metadata.storage.stored import (
 )
 from callfs.metadata.storage.topology import topology_of
 from callfs.model import INLINE, BlobRef, DamagedShards, Inode, Replication, ReplicationTask
+from callfs.paths import is_hidden
 
 
 def relocate(command: Relocate, facts: Facts) -> Decision:
@@ -48,10 +49,10 @@ def relocate(command: Relocate, facts: Facts) -> Decision:
     if inode is None or inode.blob is None:
         raise FileNotFound("the file to relocate no longer exists")
     if not access.owns(command.principal, inode.owner):
-        raise PermissionDenied(f"{inode.path} belongs to another user")
+        raise PermissionDenied(f"{_name(inode)} belongs to another user")
     old = inode.blob
     if old.ids() != command.expected_blob_ids:
-        raise Conflict(f"{inode.path} was overwritten or relocated concurrently")
+        raise Conflict(f"{_name(inode)} was overwritten or relocated concurrently")
     check_same_content(command.blob, old, command.content)
     if facts.any_condemned(new_blob_ids(command)):
         raise Conflict("the copy stayed unfinished for too long and its data was discarded; copy it again")
@@ -94,7 +95,7 @@ def _with_relocated_goal(command: Relocate, old: Inode, new: Inode, facts: Facts
         # A client chose the form, so the rules of a write apply.
         floor = min(floor, 0 if shard_counts(goal.form) else goal.survive or 0)
     if layout.tolerance(topology.zone_of) < floor:
-        raise Conflict(f"the relocation would leave {old.path} with less redundancy")
+        raise Conflict(f"the relocation would leave {_name(old)} with less redundancy")
     saved_at = before.written_at if command.blob.id == old.blob.id else written_at(old)
     return with_stored(new, Stored(goal, damaged, saved_at))
 
@@ -146,3 +147,7 @@ def _garbage(command: Relocate, old: BlobRef) -> Iterator[Effect]:
     for each in sorted(old.stored_blobs(), key=lambda each: each.id):
         if each.id not in retained:
             yield AddGarbage(each, retention.timestamp_for(each.placement, bool(old.shards)))
+
+
+def _name(file: Inode) -> str:
+    return "a file in the history" if is_hidden(file.path) else file.path

@@ -1,0 +1,47 @@
+"""
+The paths by which logs, reports and labels name files that may be in the history.
+
+The actual path of a retained file contains a control character, and means nothing to users.
+"""
+
+from __future__ import annotations
+
+from callfs import paths
+from callfs.metadata.history.items import HIDDEN_DIRECTORIES, item_path, retained_of
+from callfs.metadata.interfaces import IMetadataStore
+from callfs.model import Inode
+
+
+async def former_path(metadata: IMetadataStore, path: str) -> str:
+    """Return the path that a retained file had before. Any other path is returned unchanged."""
+    return _within(await metadata.get(item_path(path)), path) if paths.is_hidden(path) else path
+
+
+async def display_path(metadata: IMetadataStore, path: str) -> str:
+    """Return a file's path for a message: for a retained file, its former path with a note."""
+    return displayed(path, await former_path(metadata, path))
+
+
+def displayed(path: str, former: str) -> str:
+    """Like :func:`display_path`, if the result of :func:`former_path` is known."""
+    return f"{former} (in the history)" if paths.is_hidden(path) else path
+
+
+class ExportedPaths:
+    """Finds the former paths of the inodes of an export, which must all be passed to :meth:`former` in order."""
+
+    def __init__(self) -> None:
+        self._item: Inode | None = None
+
+    def former(self, inode: Inode) -> str:
+        """Like :func:`former_path`."""
+        if not paths.is_hidden(inode.path) or inode.path in HIDDEN_DIRECTORIES:
+            return inode.path
+        if inode.path == item_path(inode.path):
+            self._item = inode  # all versions have the same length, so an item's entries directly follow it
+        return _within(self._item, inode.path)
+
+
+def _within(item: Inode | None, path: str) -> str:
+    """Return the former path of an item or of an entry in it. It is truncated if the item no longer exists."""
+    return (paths.ELLIPSIS if item is None else retained_of(item).path) + path.removeprefix(item_path(path))
