@@ -17,6 +17,7 @@ from typing import Any
 import click
 from cryptography import x509
 from twisted.internet.defer import succeed
+from twisted.internet.interfaces import IReactorTime
 from twisted.logger import ILogObserver, LogEvent, LogLevel, formatEvent, globalLogPublisher
 from twisted.python.threadpool import ThreadPool
 from zope.interface import implementer
@@ -26,7 +27,7 @@ from callfs.backends.localfs.layout import BlobLayout
 from callfs.backends.localfs.sidecar_files import read_sidecar
 from callfs.cli.connect import TIMEOUT_SECONDS, connect
 from callfs.cli.options import config_option, config_path, load_configuration
-from callfs.cli.output import size_text
+from callfs.cli.output import count_text, size_text
 from callfs.cli.redundancy.report import all_findings, fetch_status, poll
 from callfs.cli.running_daemon import running_pid
 from callfs.cli.store_job import CommandFailed, run_with_store
@@ -36,8 +37,12 @@ from callfs.daemon.process import wall_clock
 from callfs.daemon.storage import build_shared_bucket
 from callfs.errors import CallFSError, StartupError
 from callfs.fs.maintenance.sidecar_census import ReadSidecar, count_without_sidecar
+from callfs.fs.usage.reader import Accuracy, UsageReader
+from callfs.metadata.features import Feature
+from callfs.metadata.history.policy import rule_of
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.model import Instance, LocalPlacement, Placement, S3Placement
+from callfs.model import FIRM_ID, HISTORY_ID, Instance, LocalPlacement, Placement, S3Placement
+from callfs.paths import ROOT
 from callfs.runtime.copy_on_write import has_copy_on_write
 from callfs.runtime.disk_space import DiskState, describe_free_space, disk_state
 from callfs.telemetry.metrics import Metrics
@@ -73,9 +78,9 @@ def doctor() -> None:
     Check the configuration and everything that it refers to, and suggest fixes.
 
     Checks directories, free space and quotas, certificates, the open file limit, the metadata store, S3, the local
-    daemon, the other nodes and their clocks, and the redundancy of all files. The command changes nothing and can
-    run while the daemon is running. Run it as the daemon's user, so that it checks that user's permissions and
-    quotas.
+    daemon, the other nodes and their clocks, and the redundancy of all files. Also shows the size of the history.
+    The command changes nothing and can run while the daemon is running. Run it as the daemon's user, so that it
+    checks that user's permissions and quotas.
 
     Exit status: 0 if all checks pass, 1 if problems were found, 2 on a usage or configuration error.
     """
@@ -103,12 +108,14 @@ def doctor() -> None:
     async def job(store: IMetadataStore, reactor: Any, pool: ThreadPool) -> None:
         nodes: list[Instance] = []
         checksums: list[Finding] = []
+        history: list[Finding] = []
         with _capture_warnings() as warnings:
             try:
                 await store.open()
                 await store.check()
                 nodes += await store.instances()
                 checksums += await check_local_checksums(config, store)
+                history += await describe_history(store, reactor)
             except (CallFSError, StartupError) as error:
                 warnings.append(str(error))
         show(_to_findings(f"metadata store ({config.metadata_store.type})", warnings))
@@ -122,7 +129,7 @@ def doctor() -> None:
                     warnings.append(str(error))
                 await bucket.blobs.close()
                 show(_to_findings("S3", warnings))
-        show(checksums)
+        show(checksums + history)
         node_findings = list(check_nodes(config, nodes))
         show(node_findings)
         show(check_redundancy(config, is_explained=any(each.problem for each in node_findings)))
@@ -226,6 +233,24 @@ async def check_checksums(
     if census.count and config.integrity.strict:
         return [Finding(subject, problem)]
     return [Finding(subject)] if census.count or not census.is_complete else []
+
+
+async def describe_history(store: IMetadataStore, clock: IReactorTime) -> list[Finding]:
+    """Report the size of the history, and whether deleted files are kept. Neither is a problem."""
+    if not store.supports(Feature.FORMAT_3):
+        return []
+    found, now = [], wall_clock()
+    if await store.get_by_id(HISTORY_ID) is not None:
+        reading = await UsageReader(may_write=False).read(store, clock, now, [HISTORY_ID, FIRM_ID])
+        total, firm = reading.totals[HISTORY_ID] + reading.totals[FIRM_ID], reading.totals[FIRM_ID]
+        size = f"{size_text(total.bytes)} in {count_text(total.files, 'file')}, {size_text(firm.bytes)} firm"
+        found.append(Finding(f"history: {size if reading.accuracy is Accuracy.CURRENT else 'being counted'}"))
+    if not rule_of(await store.get_chain(ROOT), now).keep:
+        scope = ", except in directories with their own policy" if found else ""
+        found.append(
+            Finding(f"history: deleted files are not kept{scope}; to keep them, run callfs policy set / --keep 7d")
+        )
+    return found
 
 
 def check_nodes(config: Config, nodes: list[Instance]) -> Iterator[Finding]:

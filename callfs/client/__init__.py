@@ -87,7 +87,7 @@ from callfs.client.grants import Access, Grant, PrivateEntry, SharedDirectory
 from callfs.client.history import HistoryItem, Purged, Restored, Retention, Rollback, RollbackStep
 from callfs.client.policies import Policy, PolicyPreview
 from callfs.client.sign_in import Login
-from callfs.client.usage import Usage, UsageByUser
+from callfs.client.usage import HistoryUsage, Usage, UsageByUser
 from callfs.client.values import Entry, Link, OwnLink, Stored, UnfinishedUpload, User
 from callfs.client.webhooks import Webhook, WebhookTest
 
@@ -116,6 +116,7 @@ __all__ = [
     "Grant",
     "HeadersTooLarge",
     "HistoryItem",
+    "HistoryUsage",
     "InsufficientShards",
     "InsufficientStorage",
     "InternalError",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 from typing import Any
 from urllib.parse import quote
 
@@ -13,14 +13,31 @@ from callfs.client.connections import Request
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class HistoryUsage:
+    """
+    The deleted files and old versions of a path or user.
+
+    :ivar firm_bytes: the part of ``bytes`` that is under firm retention. Likewise ``firm_files``.
+    :ivar complete: false if the server did not add up all items, so that the figures are lower bounds.
+    """
+
+    files: int
+    bytes: int
+    firm_files: int
+    firm_bytes: int
+    complete: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Usage:
     """
     The files at or below a path, or those that are charged to a user.
 
-    :ivar bytes: the sum of the files' sizes.
+    :ivar bytes: the sum of the files' sizes, without the history.
     :ivar quota_bytes: the limit that is set on the directory or user itself, if any. Likewise ``quota_files``.
     :ivar accuracy: ``current``, ``behind`` if recent changes are missing, or ``recounting`` if a part of the tree
         has not been counted yet.
+    :ivar history: the history, or ``None`` if it was not requested or the key may not see it.
     """
 
     files: int
@@ -28,6 +45,7 @@ class Usage:
     quota_bytes: int | None
     quota_files: int | None
     accuracy: str
+    history: HistoryUsage | None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,9 +67,14 @@ class UsageMethods(ABC):
     def _json(self, request: Request) -> Any:
         """Send a request and return the decoded response."""
 
-    def usage(self, path: ServerPath = "/") -> Usage:
-        """Return the usage of a directory or file, in a time that does not depend on the number of files."""
-        return _parse(self._get_usage("/v1/usage" + quote(path_text(path), errors="surrogateescape")))
+    def usage(self, path: ServerPath = "/", *, history: bool = True) -> Usage:
+        """
+        Return the usage of a directory or file.
+
+        :param history: whether to add up its history too. Without it, the time is constant.
+        """
+        target = "/v1/usage" + quote(path_text(path), errors="surrogateescape")
+        return _parse(self._get_usage(target if history else target + "?history=false"))
 
     def user_usage(self, user: str | None = None) -> Usage:
         """Return your own usage and quota. Administrators can specify any user."""
@@ -68,10 +91,12 @@ class UsageMethods(ABC):
 
 
 def _parse(response: Mapping[str, Any]) -> Usage:
+    history = response["history"]
     return Usage(
         files=response["files"],
         bytes=response["bytes"],
         quota_bytes=response["quota"]["bytes"],
         quota_files=response["quota"]["files"],
         accuracy=response["accuracy"],
+        history=history and HistoryUsage(**{field.name: history[field.name] for field in fields(HistoryUsage)}),
     )

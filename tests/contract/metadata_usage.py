@@ -1,22 +1,27 @@
 """Usage totals equal a walk of the tree, whatever happens while they are maintained."""
 
 import random
-from collections import defaultdict
 from contextlib import suppress
 
+from msgspec.structs import replace
 from twisted.internet.defer import DeferredList
 from twisted.internet.task import Clock
 
 from callfs import paths
 from callfs.errors import CallFSError, Conflict
+from callfs.fs.display import ExportedPaths
 from callfs.fs.usage import job, ledger, pages
 from callfs.fs.usage.reader import Accuracy, UsageReader
-from callfs.fs.usage.records import STATE_NAME, STATES, TOTALS
+from callfs.fs.usage.records import DIRECTORIES, NO_FILES, ROOTS, STATE_NAME, STATES, TOTALS
 from callfs.metadata.commands import TakeApart, WriteRecords
 from callfs.metadata.feed import CHANGES
+from callfs.metadata.history.commands import Purge, PurgeReason, Restore
+from callfs.metadata.history.items import item_path
+from callfs.metadata.history.policy import HistoryPolicy
 from callfs.metadata.quotas import NOTHING, Totals, user_account, writer_of
 from callfs.metadata.records import DropRecords, prefix_range
-from callfs.model import Principal
+from callfs.metadata.storage.commands import SetDirectory
+from callfs.model import ROOT_INODE_ID, Principal
 from tests import tiers
 from tests.contract.metadata_base import StoreTests
 
@@ -56,32 +61,72 @@ class UsageContract(StoreTests):
                 return
         raise AssertionError("the job makes no progress")
 
+    async def all_inodes(self):
+        """All inodes but the root, including the hidden ones."""
+        page = await self.store.walk_below(ROOT_INODE_ID, limit=100_000)
+        return [replace(each, path=each.path.removeprefix(paths.ELLIPSIS)) for each in page]
+
     async def walked_totals(self):
-        inodes = {each.id: each for each in await self.everything()}
-        totals = defaultdict(Totals, {each.id: NOTHING for each in inodes.values() if each.is_directory})
+        """The totals of all accounts, and those of the users by area."""
+        inodes = {each.id: each for each in await self.all_inodes()}
+        totals = dict.fromkeys([*ROOTS, *(each.id for each in inodes.values() if each.is_directory)], NOTHING)
+        users = dict.fromkeys(map(user_account, _USERS), NO_FILES)
         for inode in inodes.values():
             if not inode.is_directory:
-                file = Totals(1, inode.size)
-                totals[user_account(writer_of(inode) or inode.owner)] += file
-                while inode.path != paths.ROOT:
-                    inode = inodes[inode.parent_id]
-                    totals[inode.id] += file
-        return dict(totals)
+                file, account = Totals(1, inode.size), user_account(writer_of(inode) or inode.owner)
+                parent_id = inode.parent_id
+                while parent_id not in ROOTS:
+                    totals[parent_id] += file
+                    parent_id = inodes[parent_id].parent_id
+                totals[parent_id] += file
+                users[account] = users[account].plus(ROOTS[parent_id], file)
+        return totals | {account: each.live + each.firm for account, each in users.items()}, users
 
     async def check_read_totals(self, reader):
-        expected = dict.fromkeys(map(user_account, _USERS), NOTHING) | await self.walked_totals()
-        reading = await reader.read(self.store, Clock(), self.make.now, expected)
-        assert reading.accuracy is Accuracy.RECOUNTING or reading.totals == expected
+        totals, users = await self.walked_totals()
+        reading = await reader.read(self.store, Clock(), self.make.now, totals)
+        assert reading.accuracy is Accuracy.RECOUNTING or (reading.totals, reading.users) == (totals, users)
         return reading.accuracy
 
     async def check_stored_totals(self):
-        """The records are exact, and none is left of a removed directory."""
+        """The records are exact, and none is left of a removed directory or of a former area."""
         await self.finish_counting()
-        expected = await self.walked_totals()
-        stored = await STATES.read(self.store, STATE_NAME)
-        assert await ledger.Ledger(self.store, stored.value).totals(expected) == expected
+        totals, users = await self.walked_totals()
+        stored = ledger.Ledger(self.store, (await STATES.read(self.store, STATE_NAME)).value)
+        assert (await stored.totals(totals), await stored.users(users)) == (totals, users)
         for key, _ in await self.store.records(*prefix_range(TOTALS.prefix), 100_000):
-            assert set(key.split("/")[1:]) - {"in"} <= expected.keys(), key
+            names = key.split("/")[1:]
+            if names[0] == "in":
+                assert int(names.pop(2)) == (await stored.records.get(DIRECTORIES, names[1])).area, key
+            assert set(names) - {"in"} <= totals.keys(), key
+
+    def random_history_command(self, chance, retained):
+        """Restore or purge an item or an entry in one. ``retained`` maps their hidden paths to the former ones."""
+        make, path = self.make, chance.choice(sorted(retained))
+        if chance.random() < 0.5:
+            path = item_path(path)
+        if chance.random() < 0.3:
+            return Purge(at=make.tick(), paths=(path,), garbage_not_before_at=make.now, reason=PurgeReason.EARLY)
+        destination = chance.choice([None, None, "/" + "/".join(chance.choices(_NAMES, k=2))])
+        return Restore(
+            at=make.tick(),
+            principal=Principal(chance.choice(_USERS), is_admin=True),
+            item=item_path(path),
+            path=retained[path],
+            destination=destination,
+            overwrite=chance.random() < 0.7,
+            inode_id=make.token_bytes(16).hex(),
+            parent_ids=make.parent_ids(destination or retained[path]),
+        )
+
+    async def keep_history(self):
+        """Retain everything. ``/b`` is protected."""
+        admin = Principal("alice", is_admin=True)
+        with suppress(CallFSError):
+            await self.store.apply(self.make.remove("/b", principal=admin, recursive=True))
+        await self.apply(self.make.make_directory("/b"))
+        for path, policy in [("/", HistoryPolicy(3600, overwrites=True)), ("/b", HistoryPolicy(3600, firm=True))]:
+            await self.apply(SetDirectory(at=self.make.tick(), principal=admin, path=path, history=policy))
 
     def random_command(self, chance, existing):
         def path():
@@ -91,7 +136,7 @@ class UsageContract(StoreTests):
             return paths.join(directory, "/".join(chance.choices(_NAMES, k=chance.randint(1, 2))))
 
         make, principal = self.make, Principal(chance.choice(_USERS), is_admin=True)
-        match chance.choices(("put", "mkdir", "move", "remove", "chown", "purge"), (10, 2, 7, 1.5, 1, 1))[0]:
+        match chance.choices(("put", "mkdir", "move", "remove", "chown", "purge"), (10, 2, 7, 3, 1, 1))[0]:
             case "put":
                 return make.put(path(), principal=principal, blob=make.blob(chance.randrange(1000)))
             case "mkdir":
@@ -100,7 +145,7 @@ class UsageContract(StoreTests):
                 options = {"create_parents": True, "overwrite_tree": chance.random() < 0.3}
                 return make.move(path(), path(), principal=principal, **options)
             case "remove":
-                return make.remove(path(), principal=principal, recursive=True)
+                return make.remove(path(), principal=principal, recursive=True, permanent=chance.random() < 0.2)
             case "chown":
                 return make.change(path(), principal, owner=chance.choice(_USERS))
         return TakeApart(at=make.tick(), garbage_not_before_at=make.now, limit=3)
@@ -110,20 +155,29 @@ class UsageContract(StoreTests):
             (job, "MAX_CHANGES", 14),
             (ledger, "BATCH_ENTRIES", 12),
             (ledger, "_MAX_CARRIES", 4),
-            (ledger, "_MAX_RELEASE_STEPS", 6),
+            (ledger, "_MAX_TRANSFER_STEPS", 6),
             (pages, "PAGE_SIZE", 2),
         ]:
             self.patch(module, name, value)
 
-    async def run_history(self, seed, rounds):
+    async def run_history(self, seed, rounds, keeps_from):
         self.use_small_batches()
-        chance, reader, existing = random.Random(seed), UsageReader(), []
+        chance, reader, existing, retained = random.Random(seed), UsageReader(), [], {}
+
+        def command():
+            if retained and chance.random() < 0.3:
+                return self.random_history_command(chance, retained)
+            return self.random_command(chance, existing)
 
         async def change(count):
-            commands = [self.random_command(chance, existing) for _ in range(count)]
+            commands = [command() for _ in range(count)]
             for succeeded, result in await DeferredList(map(self.store.apply, commands), consumeErrors=True):
                 assert succeeded or result.check(CallFSError), result
-            existing[:] = await self.listed_paths()
+            inodes, exported = await self.all_inodes(), ExportedPaths()
+            existing[:] = [each.path for each in inodes if not paths.is_hidden(each.path)]
+            retained.clear()
+            hidden = [each for each in inodes if paths.is_hidden(each.path) and each.id not in ROOTS]
+            retained.update({each.path: exported.former(each) for each in hidden})
 
         async def disturb():
             roll = chance.random()
@@ -136,6 +190,8 @@ class UsageContract(StoreTests):
 
         disturbed = DisturbedStore(self.store, disturb)
         for number in range(rounds):
+            if number == keeps_from:
+                await self.keep_history()
             await change(8)
             if number % 12 == 11:
                 await self.check_stored_totals()
@@ -153,7 +209,34 @@ class UsageContract(StoreTests):
         await self.check_stored_totals()
 
     async def test_usage_equals_a_walk(self):
-        await self.run_history(seed=4, rounds=tiers.sized(24, 240))
+        await self.run_history(seed=4, rounds=tiers.sized(24, 240), keeps_from=tiers.sized(4, 60))
+
+    async def test_usage_while_a_tree_keeps_changing_its_area(self):
+        """A tree is deleted, restored, partly restored and purged, each time before the transfer has finished."""
+        self.use_small_batches()
+        await self.keep_history()
+        make, admin = self.make, Principal("alice", is_admin=True)
+        for number, path in enumerate(f"/t/{one}/{two}/f" for one in "xyz" for two in "xyz"):
+            await self.apply(make.put(path, principal=Principal(_USERS[number % 2], is_admin=True)))
+        await self.check_stored_totals()
+
+        async def step(command):
+            result = await self.apply(command)
+            assert not await self.count_once()
+            await self.check_read_totals(UsageReader())
+            return result
+
+        def restore(item, path):
+            fields = {"inode_id": make.token_bytes(16).hex(), "parent_ids": make.parent_ids(path)}
+            return Restore(at=make.tick(), principal=admin, item=item.path, path=path, **fields)
+
+        await step(restore((await step(make.remove("/t", principal=admin, recursive=True))).item, "/t"))
+        item = (await step(make.remove("/t", principal=admin, recursive=True))).item
+        for path in ("/t/x/y/f", "/t/z"):
+            await step(restore(item, path))
+        for path in (item.path + "/y/x/f", item.path + "/y", item.path):
+            await step(Purge(at=make.tick(), paths=(path,), garbage_not_before_at=0, reason=PurgeReason.EARLY))
+        await self.check_stored_totals()
 
     async def test_usage_of_a_tree_deeper_than_a_path(self):
         """A recount reaches directories that no request can address."""

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import asdict
+from collections.abc import Callable
+from dataclasses import asdict, replace
 
 import click
 
@@ -11,7 +12,7 @@ from callfs.cli.files.failures import STATUS_HELP, UsageFailure, report_failures
 from callfs.cli.files.remote_paths import Servers, parse
 from callfs.cli.output import count_text, size_text
 from callfs.cli.quotas import quota_text
-from callfs.client import CallFSError, Client, Usage
+from callfs.client import CallFSError, Client, HistoryUsage, Usage
 
 _PROBLEMS = {
     "behind": "the figures lack recent changes because the server is catching up; try again in a moment",
@@ -24,35 +25,48 @@ _PROBLEMS = {
 @click.option("--me", is_flag=True, help="Show your own usage and quota instead.")
 @click.option("--user", "users", multiple=True, metavar="USER", help="Show a user's usage instead. Repeatable.")
 @click.option("--users", "all_users", is_flag=True, help="Show all users who have files (administrators only).")
+@click.option("--no-history", is_flag=True, help="Leave out deleted files and old versions, which is faster.")
 @click.option("-b", "--bytes", "in_bytes", is_flag=True, help="Show sizes in bytes.")
 @implied_option("-s", "--summarize", help="Show one total per path (always on).")
 @implied_option("-h", "--human-readable", help="Show sizes with units (the default).")
 @json_option
 def du(
-    paths: tuple[str, ...], me: bool, users: tuple[str, ...], all_users: bool, in_bytes: bool, as_json: bool
+    paths: tuple[str, ...],
+    me: bool,
+    users: tuple[str, ...],
+    all_users: bool,
+    no_history: bool,
+    in_bytes: bool,
+    as_json: bool,
 ) -> None:
     """
-    Show the total size and number of the files at or below each PATH, and its quota.
+    Show the total size and number of the files at or below each PATH, its quota, and the size of its history.
 
     PATH defaults to the root and can contain the wildcards '*' and '?'. With --me, --user or --users, the only
-    allowed argument is NAME:, which selects the server. The command fails if a figure is incomplete.
+    allowed argument is NAME:, which selects the server. The command fails while the server is still counting.
     """
 
+    size: Callable[[int], str] = str if in_bytes else size_text
+
     def show(kind: str, name: str, usage: Usage) -> None:
+        if no_history:
+            usage = replace(usage, history=None)
         if as_json:
             print_json(**{kind: name}, **asdict(usage))
             return
-        size = str(usage.bytes) if in_bytes else size_text(usage.bytes)
         has_quota = usage.quota_bytes is not None or usage.quota_files is not None
         quota = f"  (quota: {quota_text(usage.quota_bytes, usage.quota_files)})" if has_quota else ""
-        click.echo(f"{size:>10}  {count_text(usage.files, 'file'):>13}  {printable(name)}{quota}")
+        history = _history_text(usage.history, size)
+        click.echo(
+            f"{size(usage.bytes):>10}  {count_text(usage.files, 'file'):>13}  {printable(name)}{quota}{history}"
+        )
 
     with report_failures("du") as failures:
         servers = Servers()
         if not (me or users or all_users):
             for remote in servers.glob_all(paths or ("/",), failures, unique=False):
                 with failures.continuing(remote.path):
-                    usage = servers.client(remote).usage(remote.path)
+                    usage = servers.client(remote).usage(remote.path, history=not no_history)
                     show(
                         "path",
                         f"{remote.server}:{remote.path}" if remote.server and not as_json else remote.path,
@@ -73,6 +87,14 @@ def du(
                 usage = client.user_usage(None if me else user)
                 show("user", user, usage)
                 _check(usage.accuracy)
+
+
+def _history_text(history: HistoryUsage | None, size: Callable[[int], str]) -> str:
+    if history is None or (history.complete and not history.files):
+        return ""
+    bound = "" if history.complete else "at least "
+    firm = f", {size(history.firm_bytes)} firm" if history.firm_files else ""
+    return f"  (history: {bound}{size(history.bytes)} in {count_text(history.files, 'file')}{firm})"
 
 
 def _selected_client(servers: Servers, arguments: tuple[str, ...]) -> Client:

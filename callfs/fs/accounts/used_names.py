@@ -32,4 +32,4 @@ async def was_used(context: FileContext, name: str) -> bool:
     reading = await context.usage.read(metadata, context.clock, context.now(), [account])
     if reading.accuracy is not Accuracy.CURRENT:
         raise ServiceUnavailable("no account can be created while the server counts its files; try again later")
-    return reading.totals[account] != NOTHING
+    return reading.users[account].total != NOTHING

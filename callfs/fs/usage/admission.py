@@ -86,7 +86,7 @@ async def check_size(
     :param reserved: the paths and sizes of files that the user is about to write too. A path can be empty.
     :raises callfs.errors.QuotaExceeded: the file does not fit.
     """
-    if not (demands := write_demands(principal, chain, existing, size)):
+    if not (demands := write_demands(principal, chain, existing, size, context.now())):
         return None
     _remember(context, {each.chain[-1].path: each.account for each in demands if each.chain})
     usage, limits = await _usage(context, [each.account for each in demands]), []

@@ -22,6 +22,7 @@ from callfs.metadata.commands import MAX_RECORD_WRITES, AddRecords, WriteRecords
 from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.records import Stored
+from callfs.model import FIRM_ID, HISTORY_ID
 from callfs.runtime.failure_log import log_failed
 from callfs.runtime.periodic_job import HandledByAnotherNode, PeriodicJob, PeriodicService
 from callfs.telemetry.metrics import Metrics
@@ -55,7 +56,7 @@ async def take_step(
         try:
             await ledger.recount()
             is_current = await ledger.catch_up()
-            is_released = await ledger.release_removed()
+            is_transferred = await ledger.transfer()
             break
         except RecountNeeded as needed:
             ledger, reason = None, str(needed)
@@ -83,7 +84,7 @@ async def take_step(
         )
     if not ledger.is_recounting and (reason or (stored and stored.value.recount_started_at is not None)):
         _log.info("the usage has been recounted", event="usage_recount_finished")
-    return is_current and is_released and not ledger.is_recounting
+    return is_current and is_transferred and not ledger.is_recounting
 
 
 async def start_recount(metadata: IMetadataStore, at: int) -> None:
@@ -122,11 +123,15 @@ class UsageJob(PeriodicService):
         self._metrics = metrics
         self._observed = (b"", 0.0)
         """Another node's state, and when it was first seen with work to do."""
+        self._measured_step = -1
+        """The step whose totals the gauge of the history shows."""
 
     async def _run(self) -> None:
         metadata = self._metadata
         while metadata.supports(Feature.FORMAT_3) and not self.job.should_stop():
             stored = await STATES.read(metadata, STATE_NAME)
+            if stored is not None:
+                await self._measure_history(stored.value)
             if stored is not None and not await self._has_work(stored.value):
                 return
             if stored is not None and self._is_leased_to_another(stored):
@@ -135,6 +140,12 @@ class UsageJob(PeriodicService):
                 if await take_step(metadata, self._now(), stored, self._instance_id):
                     self._metrics.usage_progress(0.0, is_recounting=False)
                     return
+
+    async def _measure_history(self, state: UsageState) -> None:
+        if state.step != self._measured_step and state.recount_started_at is None:
+            totals = await Ledger(self._metadata, state).totals([HISTORY_ID, FIRM_ID])
+            self._metrics.history_size(totals[HISTORY_ID].bytes, totals[FIRM_ID].bytes)
+            self._measured_step = state.step
 
     async def _has_work(self, state: UsageState) -> bool:
         """Return whether a step would change anything, and update the metrics."""
@@ -146,7 +157,7 @@ class UsageJob(PeriodicService):
         is_recounting = state.recount_started_at is not None
         lag = max(0, self._now() - entries[0].value.at) if entries else 0
         self._metrics.usage_progress(lag / 1e6, is_recounting)
-        return bool(entries or is_recounting or state.has_removed or state.carries)
+        return bool(entries or is_recounting or state.has_moved or state.carries)
 
     def _is_leased_to_another(self, stored: Stored[UsageState]) -> bool:
         if stored.value.holder in ("", self._instance_id):

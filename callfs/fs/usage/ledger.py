@@ -2,8 +2,8 @@
 Brings the usage totals up to date in memory. The job stores the result, and readers only look at it.
 
 A feed entry costs constant time: a change adds a *carry* to its directory, and the carries are later merged and
-passed up to the root. Moving a tree carries its totals from one parent to another. A removed tree is then released
-from its users' totals, one directory at a time.
+passed up to the root. Moving a tree carries its totals from one parent to another. A tree that is deleted, restored
+or purged changes its *area*. Its users' totals are then transferred to that area, one directory at a time.
 
 A recount starts without records and counts the tree page by page, while the feed keeps the counted part up to date.
 A tree that moves into the counted part is counted from the start, and one that leaves it is treated as removed.
@@ -23,31 +23,37 @@ from callfs.fs.usage.overlay import Overlay
 from callfs.fs.usage.pages import Page, read_page
 from callfs.fs.usage.records import (
     DIRECTORIES,
-    REMOVED,
+    MOVED,
+    NO_FILES,
+    ROOTS,
     TOTALS,
     UNCOUNTED,
+    USERS,
+    Area,
     DirectoryUsage,
     UsageState,
+    UserTotals,
+    group_of,
     member_name,
 )
 from callfs.metadata.feed import Change, ChangeKind, EntryState
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.quotas import NOTHING, USER_PREFIX, Totals, user_account
-from callfs.model import ROOT_INODE_ID
+from callfs.model import FIRM_ID, ROOT_INODE_ID
 
 # Each call does a bounded amount of work. That also ends it if a concurrent commit has made the records that it has
 # read inconsistent, which the caller detects afterwards.
 BATCH_ENTRIES = 2000
 _MAX_CARRIES = 300
 _MAX_CARRY_STEPS = 5000
-_MAX_RELEASE_STEPS = 500
+_MAX_TRANSFER_STEPS = 500
 _MAX_RECOUNTED_ENTRIES = 5000
 _ENTRIES_PER_PAGE_READ = 20
 """The cost of reading a page, in entries."""
 
 
 ALL_USERS = USER_PREFIX
-"""Stands for the accounts of all users in :meth:`Ledger.totals`."""
+"""Stands for the accounts of all users in :meth:`Ledger.users`."""
 
 
 class RecountNeeded(Exception):
@@ -69,7 +75,7 @@ class Ledger:
         self._max_changes = max_changes
         self._cursor = Cursor.parse(state.cursor)
         self._recount_started_at = state.recount_started_at
-        self._has_removed = state.has_removed
+        self._has_moved = state.has_moved
         self._carries = dict(state.carries)
         self._files: dict[tuple[str, str], list[int]] = {}
         """The changes in the number and size of files that are not in ``records`` yet, by directory and user."""
@@ -80,7 +86,8 @@ class Ledger:
         """Return a ledger in which nothing has been counted."""
         state = UsageState(str(await latest_cursor(metadata)), recount_started_at=at)
         ledger = cls(metadata, state, max_changes, is_cleared=True)
-        ledger._add_directory(ROOT_INODE_ID, None, is_empty=False)
+        for directory_id in ROOTS:
+            await ledger._add_directory(directory_id, None, is_empty=False)
         return ledger
 
     @property
@@ -90,20 +97,44 @@ class Ledger:
 
     def state(self, holder: str) -> UsageState:
         """Return the state to store together with the changes to the records."""
-        return UsageState(str(self._cursor), holder, self._recount_started_at, self._has_removed, self._carries)
+        return UsageState(str(self._cursor), holder, self._recount_started_at, self._has_moved, self._carries)
 
-    async def totals(self, accounts: Iterable[str]) -> dict[str, Totals]:
-        """Return the totals of some accounts; see :mod:`callfs.metadata.quotas`."""
-        found: dict[str, Totals] = {}
+    async def users(self, accounts: Iterable[str]) -> dict[str, UserTotals]:
+        """Return the totals of the users among some accounts; see :mod:`callfs.metadata.quotas`."""
+        found: dict[str, UserTotals] = {}
         for account in accounts:
             if account == ALL_USERS:
                 found |= await self.records.user_totals()
+            elif account.startswith(USER_PREFIX):
+                found[account] = await self.records.get(USERS, account) or NO_FILES
+        return found
+
+    async def totals(self, accounts: Iterable[str]) -> dict[str, Totals]:
+        """
+        Return the totals that count against the quotas of some accounts.
+
+        Deleted files must not cause a refusal. The users of files that have yet to be transferred are unknown, so
+        those files are deducted from every user.
+        """
+        found: dict[str, Totals] = {}
+        pending: Totals | None = None
+        for account in accounts:
             if account.startswith(USER_PREFIX):
-                found[account] = await self.records.get(TOTALS, account) or NOTHING
+                pending = pending or await self._pending_release()
+                found[account] = _at_least_nothing(
+                    (await self.records.get(USERS, account) or NO_FILES).charged + -pending
+                )
             else:
                 directory = await self.records.get(DIRECTORIES, account)
                 found[account] = NOTHING if directory is None else directory.totals
         return found
+
+    async def _pending_release(self) -> Totals:
+        """Return the files that are still charged to users although they are neither live nor firm."""
+        if not self._has_moved:
+            return NOTHING
+        charged = sum((each.charged for each in (await self.records.user_totals()).values()), NOTHING)
+        return _at_least_nothing(charged + -sum((await self.totals([ROOT_INODE_ID, FIRM_ID])).values(), NOTHING))
 
     async def catch_up(self) -> bool:
         """
@@ -114,22 +145,29 @@ class Ledger:
         has_followed = await self._follow(None)
         return await self._pass_carries() and has_followed
 
-    async def release_removed(self) -> bool:
-        """Subtract some removed directories from their users' totals, and return whether none are left."""
+    async def transfer(self) -> bool:
+        """
+        Transfer some users' totals to the areas of their directories, and return whether none are left.
+
+        :raises RecountNeeded: the records are inconsistent.
+        """
         records = self.records
-        for _ in range(_MAX_RELEASE_STEPS):
-            if not self._has_removed or not self._has_room():
+        for _ in range(_MAX_TRANSFER_STEPS):
+            if not self._has_moved or not self._has_room():
                 break
-            if (directory_id := await records.any_member(REMOVED)) is None:
-                self._has_removed = False
-            elif (member := await records.any_member(directory_id)) is None:
-                await self._forget(directory_id)
+            if (directory_id := await records.any_member(MOVED)) is None:
+                self._has_moved = False
+                break
+            directory = await self._directory(directory_id)
+            if not directory.former_areas:
+                raise RecountNeeded(f"the directory {directory_id} has nothing to transfer")
+            if (member := await records.any_member(group_of(directory_id, directory.former_areas[0]))) is None:
+                await self._finish_area(directory_id, replace(directory, former_areas=directory.former_areas[1:]))
             elif member.startswith(USER_PREFIX):
-                await self._charge(member, -(await records.pop_member(directory_id, member) or NOTHING))
+                await self._charge(directory_id, member, NOTHING)
             else:
-                await self._unlink(member)
-                records.put_member(REMOVED, member, NOTHING)
-        return not self._has_removed
+                await self._move(member, None if directory.area is Area.REMOVED else directory_id)
+        return not self._has_moved
 
     async def recount(self) -> None:
         """
@@ -143,7 +181,7 @@ class Ledger:
                 self._recount_started_at = None
                 return
             page = await read_page(self._metadata, directory_id, (await self._directory(directory_id)).mark or "")
-            if not await self._follow(page) or not await self.release_removed():
+            if not await self._follow(page) or not await self.transfer():
                 return
             directory = await self.records.get(DIRECTORIES, directory_id)
             if directory is not None and directory.mark == page.after:
@@ -158,7 +196,7 @@ class Ledger:
                 break
             mark = name
             if child.is_directory:
-                self._add_directory(child.inode_id, page.directory_id, is_empty=False)
+                await self._add_directory(child.inode_id, page.directory_id, is_empty=False)
             else:
                 self._add_file(page.directory_id, child.user, 1, child.size)
         else:
@@ -177,7 +215,7 @@ class Ledger:
         applied, is_recounting = 0, self.is_recounting
         for entry in entries:
             # During a recount, a tree that counts as removed can come back. Its old records must be gone by then.
-            if self._is_full() or (is_recounting and not await self.release_removed()):
+            if self._is_full() or (is_recounting and not await self.transfer()):
                 break
             change = entry.value
             if change.content_id is None:
@@ -204,17 +242,13 @@ class Ledger:
         parent_id = new.parent_id if new is not None and await self._is_counted(new) else None
         if old is None or not await self._is_counted(old):
             if parent_id is not None:
-                self._add_directory(directory_id, parent_id, is_empty=old is None)
+                await self._add_directory(directory_id, parent_id, is_empty=old is None)
             return
-        directory = await self._unlink(directory_id)
-        self._carry(old.parent_id, -directory.totals)
-        if parent_id is None:
-            self.records.put_member(REMOVED, directory_id, NOTHING)
-            self._has_removed = True
-        else:
-            self.records.put(directory_id, replace(directory, parent_id=parent_id))
-            self.records.put_member(parent_id, directory_id, NOTHING)
-            self._carry(parent_id, directory.totals)
+        totals = (await self._directory(directory_id)).totals
+        await self._move(directory_id, parent_id)
+        self._carry(old.parent_id, -totals)
+        if parent_id is not None:
+            self._carry(parent_id, totals)
 
     async def _is_counted(self, state: EntryState) -> bool:
         if not self.is_recounting:
@@ -228,28 +262,39 @@ class Ledger:
             raise RecountNeeded(f"the directory {directory_id} has no totals")
         return directory
 
-    def _add_directory(self, directory_id: str, parent_id: str | None, is_empty: bool) -> None:
-        self.records.put(directory_id, DirectoryUsage(parent_id, NOTHING, None if is_empty else ""))
+    async def _add_directory(self, directory_id: str, parent_id: str | None, is_empty: bool) -> None:
+        area = ROOTS[directory_id] if parent_id is None else (await self._directory(parent_id)).area
+        self.records.put(directory_id, DirectoryUsage(parent_id, NOTHING, None if is_empty else "", area))
         if parent_id is not None:
-            self.records.put_member(parent_id, directory_id, NOTHING)
+            self.records.put_member(group_of(parent_id, area), directory_id, NOTHING)
         if not is_empty:
             self.records.put_member(UNCOUNTED, directory_id, NOTHING)
 
-    async def _unlink(self, directory_id: str) -> DirectoryUsage:
-        """Detach a directory from its parent, without changing any totals, and return its record."""
-        directory = await self._directory(directory_id)
+    async def _move(self, directory_id: str, parent_id: str | None) -> None:
+        """Give a directory a parent and that parent's area, or remove it. No totals change."""
+        records, directory = self.records, await self._directory(directory_id)
+        area = Area.REMOVED if parent_id is None else (await self._directory(parent_id)).area
         if directory.parent_id is not None:
-            await self.records.pop_member(directory.parent_id, directory_id)
-        self.records.put(directory_id, replace(directory, parent_id=None))
-        return directory
+            await records.pop_member(group_of(directory.parent_id, directory.area), directory_id)
+        if parent_id is not None:
+            records.put_member(group_of(parent_id, area), directory_id, NOTHING)
+        former_areas = tuple(sorted({*directory.former_areas, directory.area} - {area}))
+        records.put(directory_id, replace(directory, parent_id=parent_id, area=area, former_areas=former_areas))
+        if former_areas and not directory.former_areas:
+            records.put_member(MOVED, directory_id, NOTHING)
+            self._has_moved = True
 
-    async def _forget(self, directory_id: str) -> None:
-        """Delete the last records of a removed directory."""
-        if (await self._directory(directory_id)).mark is not None:
-            await self.records.pop_member(UNCOUNTED, directory_id)
-        await self.records.pop_member(REMOVED, directory_id)
-        self.records.put(directory_id, None)
-        self._carries.pop(directory_id, None)
+    async def _finish_area(self, directory_id: str, directory: DirectoryUsage) -> None:
+        """Store a directory that has one former area less. After the last one, forget a removed directory."""
+        self.records.put(directory_id, directory)
+        if directory.former_areas:
+            return
+        await self.records.pop_member(MOVED, directory_id)
+        if directory.area is Area.REMOVED:
+            if directory.mark is not None:
+                await self.records.pop_member(UNCOUNTED, directory_id)
+            self.records.put(directory_id, None)
+            self._carries.pop(directory_id, None)
 
     def _add_file(self, directory_id: str, user: str, sign: int, size: int) -> None:
         sums = self._files.setdefault((directory_id, user), [0, 0])
@@ -260,15 +305,22 @@ class Ledger:
         files, self._files = self._files, {}
         for (directory_id, user), sums in files.items():
             if (growth := Totals(*sums)) != NOTHING:
-                account = user_account(user)
-                totals = (await self.records.get(TOTALS, member_name(directory_id, account)) or NOTHING) + growth
-                self.records.put_member(directory_id, account, None if totals == NOTHING else totals)
-                await self._charge(account, growth)
+                await self._charge(directory_id, user_account(user), growth)
                 self._carry(directory_id, growth)
 
-    async def _charge(self, account: str, growth: Totals) -> None:
-        totals = (await self.records.get(TOTALS, account) or NOTHING) + growth
-        self.records.put(account, None if totals == NOTHING else totals)
+    async def _charge(self, directory_id: str, account: str, growth: Totals) -> None:
+        """Change a user's files in a directory, and transfer all of them to the directory's area."""
+        records, directory = self.records, await self._directory(directory_id)
+        user = await records.get(USERS, account) or NO_FILES
+        for area in directory.former_areas:
+            former = await records.pop_member(group_of(directory_id, area), account) or NOTHING
+            user, growth = user.plus(area, -former), growth + former
+        if directory.area is not Area.REMOVED:
+            group = group_of(directory_id, directory.area)
+            totals = (await records.get(TOTALS, member_name(group, account)) or NOTHING) + growth
+            records.put_member(group, account, None if totals == NOTHING else totals)
+            user = user.plus(directory.area, growth)
+        records.put(account, None if user == NO_FILES else user)
 
     def _carry(self, directory_id: str, growth: Totals) -> None:
         # A carry moves to the end of the queue, so that others can catch up and merge with it.
@@ -287,8 +339,12 @@ class Ledger:
         return not self._carries
 
     def _has_room(self) -> bool:
-        return self.records.change_count + 2 * len(self._files) < self._max_changes
+        return self.records.change_count + 3 * len(self._files) < self._max_changes
 
     def _is_full(self) -> bool:
         """Return whether another entry could make the changes or the state too large to store."""
         return len(self._carries) + len(self._files) >= _MAX_CARRIES or not self._has_room()
+
+
+def _at_least_nothing(totals: Totals) -> Totals:
+    return Totals(max(0, totals.files), max(0, totals.bytes))

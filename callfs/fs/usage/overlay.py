@@ -7,7 +7,7 @@ from typing import Any, TypeVar, cast
 
 import msgspec
 
-from callfs.fs.usage.records import TOTALS, member_name
+from callfs.fs.usage.records import TOTALS, USERS, UserTotals, member_name
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.quotas import USER_PREFIX, Totals
 from callfs.metadata.records import DropRecords, RecordKind, SetRecord, prefix_range
@@ -88,10 +88,10 @@ class Overlay:
                     members[record.name.removeprefix(prefix)] = None
         return next(reversed(members), None)
 
-    async def user_totals(self) -> dict[str, Totals]:
+    async def user_totals(self) -> dict[str, UserTotals]:
         """Return the records of all users."""
         self.reads += 1
-        async for record in TOTALS.read_all(self._metadata, USER_PREFIX):
+        async for record in USERS.read_all(self._metadata, USER_PREFIX):
             self._stored.setdefault(record.name, record.data)
             self._values.setdefault(record.name, record.value)
         return {name: value for name, value in self._values.items() if name.startswith(USER_PREFIX) and value}

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from callfs import paths
+from callfs.fs.usage.records import ROOTS
 from callfs.metadata.feed import Change
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.quotas import writer_of
@@ -63,6 +64,7 @@ async def read_page(metadata: IMetadataStore, directory_id: str, after: str) -> 
     children = {
         paths.name(each.path): Child(each.id, each.is_directory, each.size, writer_of(each) or each.owner)
         for each in inodes
+        if each.id not in ROOTS
     }
     return Page(directory_id, after, None if is_last else paths.name(inodes[-1].path), children)
 

@@ -19,7 +19,7 @@ from twisted.internet.interfaces import IReactorTime
 from callfs.errors import Conflict, InsufficientStorage, OutcomeUnknown
 from callfs.fs.usage.job import take_step
 from callfs.fs.usage.ledger import ALL_USERS, Ledger, RecountNeeded
-from callfs.fs.usage.records import STATE_NAME, STATES, UsageState
+from callfs.fs.usage.records import NO_FILES, STATE_NAME, STATES, UsageState, UserTotals
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.quotas import NOTHING, USER_PREFIX, Totals
 from callfs.metadata.records import Stored
@@ -43,9 +43,15 @@ class Accuracy(enum.Enum):
 
 @dataclass(frozen=True)
 class Reading:
-    """The totals of some accounts; see :func:`callfs.metadata.quotas.user_account`."""
+    """
+    The totals of some accounts; see :func:`callfs.metadata.quotas.user_account`.
+
+    :param totals: the files that count against each account's quota.
+    :param users: all files of the users among the accounts.
+    """
 
     totals: dict[str, Totals]
+    users: dict[str, UserTotals]
     accuracy: Accuracy
 
 
@@ -53,11 +59,13 @@ class UsageReader:
     """
     One process's view of the totals. Concurrent reads share their queries.
 
+    :param may_write: whether reads may help with a recount.
     :ivar hints: the accounts of the directories that recently had a quota, by path.
     :ivar hints_expire_seconds: the time at which to forget all of them.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, may_write: bool = True) -> None:
+        self._may_write = may_write
         self.hints: dict[str, str] = {}
         self.hints_expire_seconds = 0.0
         self._lock = DeferredLock()
@@ -65,7 +73,7 @@ class UsageReader:
         """The stored state, and the ledger that continues from it."""
         self._wanted: set[str] = set()
         self._rounds = 0
-        self._latest = (0, Reading({}, Accuracy.BEHIND))
+        self._latest = (0, Reading({}, {}, Accuracy.BEHIND))
         """The last round that has finished, and its result."""
 
     async def read(
@@ -84,12 +92,11 @@ class UsageReader:
                 self._latest = self._rounds, reading
         finally:
             self._lock.release()
-        if ALL_USERS in accounts:
-            accounts = {*accounts, *(each for each in reading.totals if each.startswith(USER_PREFIX))}
-        return Reading({account: reading.totals[account] for account in accounts}, reading.accuracy)
+        users = {name: each for name, each in reading.users.items() if name in accounts or ALL_USERS in accounts}
+        return Reading({account: reading.totals[account] for account in accounts}, users, reading.accuracy)
 
     async def _read(self, metadata: IMetadataStore, clock: IReactorTime, now: int, accounts: set[str]) -> Reading:
-        deadline, may_write = clock.seconds() + MAX_SECONDS, True
+        deadline, may_write = clock.seconds() + MAX_SECONDS, self._may_write
         stored = await STATES.read(metadata, STATE_NAME)
         while True:
             is_late = clock.seconds() >= deadline
@@ -129,21 +136,25 @@ class UsageReader:
         try:
             is_current = await ledger.catch_up()
             if any(account.startswith(USER_PREFIX) for account in accounts):
-                is_current &= await ledger.release_removed()
+                is_current &= await ledger.transfer()
         except RecountNeeded:
             return None, await STATES.read(metadata, STATE_NAME)
-        totals = await ledger.totals(accounts)
+        reading = await _reading(ledger, accounts, Accuracy.CURRENT if is_current else Accuracy.BEHIND)
         latest = stored if ledger.records.reads == reads else await STATES.read(metadata, STATE_NAME)
         if latest == stored:
             self._cached = stored.data, ledger
-        return Reading(totals, Accuracy.CURRENT if is_current else Accuracy.BEHIND), latest
+        return reading, latest
 
 
 async def _stored_totals(
     metadata: IMetadataStore, stored: Stored[UsageState] | None, accounts: set[str], accuracy: Accuracy
 ) -> Reading:
     if stored is None:
-        return Reading(dict.fromkeys(accounts, NOTHING), Accuracy.RECOUNTING)
+        users = {each: NO_FILES for each in accounts if each.startswith(USER_PREFIX) and each != ALL_USERS}
+        return Reading(dict.fromkeys(accounts, NOTHING), users, Accuracy.RECOUNTING)
     ledger = Ledger(metadata, stored.value)
-    totals = await ledger.totals(accounts)
-    return Reading(totals, Accuracy.RECOUNTING if ledger.is_recounting else accuracy)
+    return await _reading(ledger, accounts, Accuracy.RECOUNTING if ledger.is_recounting else accuracy)
+
+
+async def _reading(ledger: Ledger, accounts: set[str], accuracy: Accuracy) -> Reading:
+    return Reading(await ledger.totals(accounts), await ledger.users(accounts), accuracy)

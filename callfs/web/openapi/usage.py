@@ -4,18 +4,31 @@ from __future__ import annotations
 
 from callfs.web.openapi.operations import Operation
 from callfs.web.openapi.policy import QUOTA_LIMITS
-from callfs.web.openapi.schemas import Schema, integer, json_content, object_schema, ref, text
+from callfs.web.openapi.schemas import Schema, boolean, integer, json_content, object_schema, ref, text
 
 _ACCURACY = text(
     "current if the totals include every acknowledged change, behind if recent changes are missing, or recounting "
     "if a part of the tree has not been counted yet.",
     enum=["current", "behind", "recounting"],
 )
+_HISTORY = object_schema(
+    {
+        "files": integer("The number of deleted files and old versions."),
+        "bytes": integer("The sum of their sizes."),
+        "firm_files": integer("The number of those that are under firm retention."),
+        "firm_bytes": integer("The sum of their sizes."),
+        "complete": boolean("false if not all items were added up, so that the figures are lower bounds."),
+    }
+)
 _USAGE: dict[str, Schema] = {
-    "files": integer("The number of files."),
+    "files": integer("The number of files, without the history."),
     "bytes": integer("The sum of their sizes, without replicas or parity."),
     "quota": object_schema(QUOTA_LIMITS, description="Its own quota. null means no limit."),
     "accuracy": _ACCURACY,
+    "history": {
+        "anyOf": [_HISTORY, {"type": "null"}],
+        "description": "null with history=false, and for a path if the key is below write.",
+    },
 }
 
 USAGE_SCHEMAS: dict[str, Schema] = {
@@ -31,7 +44,8 @@ USAGE_OPERATIONS: dict[tuple[str, str], Operation] = {
         id="readUsage",
         tag="directories",
         summary="Read the number and total size of the files at or below a path",
-        description="The time does not depend on the number of files. Private subdirectories are included.",
+        description="Private subdirectories are included. The history of the root is that of the whole store. For "
+        "other paths it comprises the items that you may see, and only their number affects the time.",
         results={"200": ("The totals.", json_content(ref("PathUsage")))},
         errors=("400", "403", "404"),
     ),

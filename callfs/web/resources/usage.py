@@ -10,12 +10,16 @@ from klein import Klein
 
 from callfs.errors import BadRequest, NotADirectory
 from callfs.fs.accounts.records import is_name
-from callfs.fs.usage.reports import Report, UsageReports
+from callfs.fs.usage.reports import HistoryTotals, Report, UsageReports
 from callfs.web.messages import Request, Response
+from callfs.web.openapi.schemas import boolean
+from callfs.web.query import Parameter
+from callfs.web.resources.parameters import parse_boolean
 from callfs.web.resources.responses import json_response
 from callfs.web.routing import route
 
 _NO_STORE = {"Cache-Control": "no-store"}
+_HISTORY = Parameter("history", "false leaves out the history, which is faster.", boolean(), is_reserved=False)
 
 
 class UsageResource:
@@ -26,10 +30,11 @@ class UsageResource:
     def __init__(self, reports: UsageReports) -> None:
         self._reports = reports
 
-    @route(router, "/v1/usage/{path}")
+    @route(router, "/v1/usage/{path}", parameters=(_HISTORY,))
     async def of_path(self, request: Request) -> Response:
         """Return the number and total size of the files at or below a path."""
-        inode, report = await self._reports.of_path(request.principal, request.path)
+        with_history = parse_boolean("history", request.query("history"), default=True)
+        inode, report = await self._reports.of_path(request.principal, request.path, with_history)
         if request.directory_expected and not inode.is_directory:
             raise NotADirectory(f"{inode.path} is a file; request it without the trailing slash")
         body = {"path": inode.path, "type": inode.type.value, **_describe(report)}
@@ -65,4 +70,16 @@ def _describe(report: Report) -> dict[str, Any]:
         "bytes": report.totals.bytes,
         "quota": msgspec.structs.asdict(report.quota),
         "accuracy": report.accuracy.value,
+        "history": None if report.history is None else _describe_history(report.history),
+    }
+
+
+def _describe_history(history: HistoryTotals) -> dict[str, Any]:
+    total = history.ordinary + history.firm
+    return {
+        "files": total.files,
+        "bytes": total.bytes,
+        "firm_files": history.firm.files,
+        "firm_bytes": history.firm.bytes,
+        "complete": history.is_complete,
     }

@@ -14,6 +14,7 @@ from typing import NamedTuple
 from callfs.errors import Conflict, QuotaExceeded
 from callfs.metadata.commands import CreateFile, Move, PutFile
 from callfs.metadata.decisions.facts import Facts
+from callfs.metadata.history.policy import rule_of
 from callfs.metadata.quotas import NOTHING, Totals, Usage, charged_to, quotas_along, user_account, writer_of
 from callfs.model import Inode, Level, Principal, Quota
 from callfs.permissions import Access
@@ -39,7 +40,9 @@ class Demand(NamedTuple):
         return not self.chain or Access.along(principal, self.chain).level_at(self.chain[-1].path) >= Level.READ
 
 
-def write_demands(principal: Principal, chain: Sequence[Inode], old: Inode | None, size: int) -> list[Demand]:
+def write_demands(
+    principal: Principal, chain: Sequence[Inode], old: Inode | None, size: int, at: int
+) -> list[Demand]:
     """Return the demands of writing ``size`` bytes to a file below ``chain``, replacing the content of ``old``."""
     quotas = list(quotas_along(chain))
     if not quotas and principal.quota is None:
@@ -47,8 +50,13 @@ def write_demands(principal: Principal, chain: Sequence[Inode], old: Inode | Non
     growth = Totals(1, size) if old is None else Totals(0, size - old.size)
     demands = [Demand(part[-1].id, quota, growth, part) for part, quota in quotas]
     if principal.quota is not None:
-        is_own = old is not None and (writer_of(old) or old.owner) == principal.user
-        demands.append(Demand(user_account(principal.user), principal.quota, growth if is_own else Totals(1, size)))
+        # Content that enters the firm history stays charged to its writer.
+        frees_old = (
+            old is not None and (writer_of(old) or old.owner) == principal.user and not rule_of(chain, at).is_firm
+        )
+        demands.append(
+            Demand(user_account(principal.user), principal.quota, growth if frees_old else Totals(1, size))
+        )
     return demands
 
 
@@ -58,7 +66,7 @@ def admit_write(
     """Check a write against the quotas, and return the written file, charged to its writer."""
     if facts.rules < 3:
         return inode
-    if demands := write_demands(command.principal, ancestors, old, inode.size):
+    if demands := write_demands(command.principal, ancestors, old, inode.size, command.at):
         check_demands(command.principal, demands, command.usage or {})
     return charged_to(inode, command.principal.user)
 
