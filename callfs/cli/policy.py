@@ -102,9 +102,9 @@ def set_command(
     """
     Set fields of a directory's policy, and show the space that its files will need.
 
-    Subdirectories inherit each field unless they set it. Existing files follow a storage policy in the background. A
-    quota limits the directory and all its subdirectories together. Firm retention cannot be ended early: a reduction
-    takes effect only after the old keep has passed.
+    Subdirectories inherit each field unless they set it. Existing files follow a storage policy in the background.
+    A quota limits the directory and all its subdirectories together. Firm retention cannot be ended early: a
+    reduction takes effect only after the old keep has passed.
     """
     with _directory("set", path, server) as (client, directory):
         values = (survive, min_survive, shards, parse_size(shards_from), _parse_age(s3_after, "never"))
@@ -129,8 +129,8 @@ def unset(path: str, fields: tuple[str, ...], unset_all: bool, dry_run: bool, se
     """
     Unset fields of a directory's policy, so that it inherits them.
 
-    The fields are keep, overwrites, firm, survive, min-survive, shards, shards-from, s3-after, quota, quota-files and
-    others-may-create.
+    The fields are keep, overwrites, firm, survive, min-survive, shards, shards-from, s3-after, quota, quota-files
+    and others-may-create.
     """
     with _directory("unset", path, server) as (client, directory):
         known = (*HISTORY_FIELDS, *FIELDS, *QUOTA_FIELDS, OTHERS_MAY_CREATE)

@@ -29,13 +29,11 @@ from callfs.client.downloads import Download
 from callfs.client.errors import (
     ApiError,
     CallFSError,
-    Conflict,
     ContentDamaged,
     FileNotFound,
     NotAFile,
     NotCallFS,
     NotFound,
-    PermissionDenied,
     PreconditionFailed,
     parse_error_response,
 )
@@ -384,7 +382,7 @@ class Client(AccountMethods, GrantMethods, HistoryMethods, SignInMethods, Policy
             return send(path, {**_MUST_EXIST, **conditions})
         if "If-Match" in conditions:
             raise PreconditionFailed(f"{path} does not exist")
-        if self._sets_initial_attributes:
+        if self._sets_initial_attributes or self._keeps_history(path.rpartition("/")[0]):
             return send(path, {_CREATE_MODE: "0600", "If-None-Match": "*"})
         temporary = f"{path.rpartition('/')[0]}/.{token}{local_files.PARTIAL_SUFFIX}"
         # Never reuse a file that an interrupted attempt left, because another user could have created it instead.
@@ -398,16 +396,18 @@ class Client(AccountMethods, GrantMethods, HistoryMethods, SignInMethods, Policy
             moved = self._json(_json_request("PATCH", _target(temporary), fields, _if_match(stored.etag)))
         except BaseException:
             with suppress(CallFSError):
-                self._discard(temporary)
+                self._send_once(Request(method="DELETE", target=_target(temporary))).read()
             raise
         return Stored(moved["path"], stored.etag, True)
 
-    def _discard(self, path: str) -> None:
-        """Delete a temporary file without retries, and keep it out of the trash if that is permitted."""
+    def _keeps_history(self, directory: str) -> bool:
+        """Return whether a temporary file would enter the history. If so, all nodes can create private files."""
         try:
-            self._send_once(Request(method="DELETE", target=_target(path, {"permanent": "true"}))).read()
-        except (PermissionDenied, Conflict):
-            self._send_once(Request(method="DELETE", target=_target(path))).read()
+            return bool(self.policy(directory).effective_history["keep"])
+        except FileNotFound:
+            return bool(directory) and self._keeps_history(directory.rpartition("/")[0])
+        except ApiError:
+            return False
 
     def upload(
         self,

@@ -97,7 +97,7 @@ class PolicyMethods(ABC):
         history: Mapping[str, int | bool | None] | None = None,
     ) -> Policy:
         """
-        Change the policy of a directory. ``keep`` and ``overwrites`` need ``manage``, and the rest an administrator.
+        Change the policy of a directory. Only administrators can, except for ``keep`` and ``overwrites``.
 
         :param storage: the fields to change, such as ``{"survive": 1, "shards": "4+2"}``. ``None`` unsets a field.
         :param quota: the limits to change, such as ``{"bytes": 2**30, "files": 1000}``. ``None`` removes a limit.

@@ -194,6 +194,7 @@ class NodeService(Service):
         self._node.scrubber.startService()
         self._node.monitor.startService()
         self._node.changes.start()
+        self._node.early_purge.startService()
         if not self._is_stopping:
             await self._node.processes.start_workers(self._node, self._config)
             self._node.site.ready = True

@@ -8,6 +8,7 @@ from callfs.model import Level
 from tests.acceptance.conftest import WORKERS, DaemonShare, shown_on_failure
 from tests.acceptance.test_permission_matrix import (
     ADMINISTER,
+    ALWAYS_SUCCEED,
     CHANGE_ANY,
     CHANGE_FILE,
     CREATE_IN_DIRECTORY,
@@ -181,7 +182,7 @@ def test_nothing_outside_is_reachable(confined, carol, home, shared):
         for name, operation in EVERYTHING.items():
             answer = operation(confined, f"{home}/{hidden}", own)
             control = operation(confined, f"{home}/{hidden.swapcase()}", own)
-            assert not succeeded(answer) or name == "tagged condition", name
+            assert not succeeded(answer) or name in ALWAYS_SUCCEED, name
             assert (answer.status, answer.body.lower()) == (control.status, control.body.lower()), name
     assert carol.directory(f"{home}/SECRET-directory", recursive="true").json() == before
 

@@ -160,16 +160,29 @@ MANAGE_DIRECTORY = {
     "grant": http("PATCH", "/v1/grants{path}", {"grants": {"user:carol": "read"}}),
     "revoke": http("PATCH", "/v1/grants{path}", {"grants": {"user:carol": None}}),
     "others_may_create": http("PATCH", "/v1/policy{path}", {"others_may_create": True}),
+    "set keep": http("PATCH", "/v1/policy{path}", {"history": {"keep": 60, "overwrites": False}}),
     "access of another user": http("GET", "/v1/grants{path}?user=dave"),
 }
 ADMINISTER = {
     "publish": http("PATCH", "/v1/grants{path}", {"grants": {"anyone": "read"}}),
     "set a quota": http("PATCH", "/v1/policy{path}", {"quota": {"files": 5}}),
+    "set firm": http("PATCH", "/v1/policy{path}", {"history": {"keep": 1, "firm": True}}),
     "chown": http("PATCH", FILES, {"owner": "bob"}),
     "set a policy": http("PATCH", "/v1/policy{path}", {"storage": {"survive": 0}}),
     "preview a policy": http("PATCH", "/v1/policy{path}?dry_run=true", {"storage": {"survive": 0}}),
 }
+DESTROY = {"permanent DELETE": http("DELETE", FILES + "?recursive=true&permanent=true")}
+HISTORY = "/v1/history{path}"
+LIST_HISTORY = {
+    "history": http("GET", HISTORY + "?recursive=true"),
+    "history HEAD": http("HEAD", HISTORY),
+    "purge": http("DELETE", HISTORY + "?recursive=true"),
+}
+"""Requests that also succeed for a path without a visible history. See ``test_history_permissions.py``."""
 PROBES = {
+    "version": http("GET", HISTORY + "?version=" + 24 * "0"),
+    "restore": http("POST", HISTORY, b""),
+    "rollback": http("POST", "/v1/rollback{path}?to=2001-01-01", b""),
     "manifest": http("GET", FILES + "?manifest=true"),
     "shard": http("GET", "/v1/shards{path}/0"),
     "shard HEAD": http("HEAD", "/v1/shards{path}/0"),
@@ -185,7 +198,8 @@ PROBES = {
 }
 """Requests that have no general outcome, but must not reveal anything either."""
 EVERYTHING = READ_FILE | READ_DIRECTORY | CREATE_IN_DIRECTORY | CHANGE_FILE | CHANGE_ANY
-EVERYTHING |= MANAGE_DIRECTORY | ADMINISTER | PROBES
+EVERYTHING |= MANAGE_DIRECTORY | ADMINISTER | DESTROY | LIST_HISTORY | PROBES
+ALWAYS_SUCCEED = ("tagged condition", *LIST_HISTORY)
 
 
 def succeeded(answer):
@@ -248,7 +262,7 @@ def assert_reveals_nothing(answer, path, name):
 @pytest.mark.parametrize(
     ("target", "allowed", "denied"),
     [
-        ("public", READ_FILE, CHANGE_FILE | CHANGE_ANY),
+        ("public", READ_FILE, CHANGE_FILE | CHANGE_ANY | DESTROY),
         ("public-directory", READ_DIRECTORY | CREATE_IN_DIRECTORY, CHANGE_ANY | MANAGE_DIRECTORY | ADMINISTER),
         ("private", {}, READ_FILE | CHANGE_FILE | CHANGE_ANY),
         ("vault", {}, READ_DIRECTORY | CREATE_IN_DIRECTORY | CHANGE_ANY),
@@ -278,7 +292,7 @@ def test_hidden_entries_look_like_missing_ones(bob, carol, tree, own, hidden):
     path, missing, before = f"{tree}/vault/{hidden}", f"{tree}/vault/{hidden.swapcase()}", snapshot(carol, tree)
     for name, operation in EVERYTHING.items():
         answer, control = operation(bob, path, own), operation(bob, missing, own)
-        assert not succeeded(answer) or name == "tagged condition", name
+        assert not succeeded(answer) or name in ALWAYS_SUCCEED, name
         assert (answer.status, answer.body.lower()) == (control.status, control.body.lower()), name
         # A connection closes if the refusal comes before the body.
         assert dict(answer.headers).keys() ^ dict(control.headers).keys() <= {"connection"}, name

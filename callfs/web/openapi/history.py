@@ -140,8 +140,8 @@ HISTORY_OPERATIONS: dict[tuple[str, str], Operation] = {
         id="rollback",
         tag="history",
         summary="Restore a directory to a point in time",
-        description="Repeat the request with next_cursor until there is none. If a step has a problem or there is a "
-        "warning, the result may differ from the state at that time.",
+        description="Repeat the request with next_cursor until there is none. If a step has a problem or there is "
+        "a warning, the result may differ from the state at that time.",
         results={"200": ("The steps of this page.", json_content(ref("RollbackPage")))},
         errors=("400", "403", "404", "409", "504", "507"),
     ),

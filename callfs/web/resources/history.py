@@ -1,7 +1,7 @@
 """
 The history of deleted and overwritten entries: ``/v1/history/{path}`` and ``/v1/rollback/{path}``.
 
-The routes are separate from ``/v1/files``, because an older node would ignore a version there and use the live file.
+The routes are separate from ``/v1/files``, because an older node would ignore a version and use the live file.
 """
 
 from __future__ import annotations
