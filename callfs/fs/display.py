@@ -18,13 +18,13 @@ async def former_path(metadata: IMetadataStore, path: str) -> str:
 
 
 async def display_path(metadata: IMetadataStore, path: str) -> str:
-    """Return a file's path for a message: for a retained file, its former path with a note."""
+    """Return a file's path for a message: for a retained file, its former path and its version."""
     return displayed(path, await former_path(metadata, path))
 
 
 def displayed(path: str, former: str) -> str:
     """Like :func:`display_path`, if the result of :func:`former_path` is known."""
-    return f"{former} (in the history)" if paths.is_hidden(path) else path
+    return f"{former} (in the history, version {paths.name(item_path(path))})" if paths.is_hidden(path) else path
 
 
 class ExportedPaths:

@@ -14,6 +14,7 @@ from callfs.fs.types import Upload
 from callfs.fs.usage.reader import Accuracy
 from callfs.metadata.commands import Command, CreateFile, Move, PutFile
 from callfs.metadata.decisions.tree.quotas import NEEDED_ACCOUNTS, check_demands, write_demands
+from callfs.metadata.history.commands import Restore
 from callfs.metadata.quotas import Totals, Usage, user_account
 from callfs.model import Inode, Principal
 
@@ -34,7 +35,9 @@ async def apply_with_usage(
     attempt, accounts = attempt or context.metadata.apply, _expected_accounts(context, command)
     for _ in range(_MAX_ATTEMPTS):
         if accounts:
-            limited = replace(cast(CreateFile | PutFile | Move, command), usage=await _usage(context, accounts))
+            limited = replace(
+                cast(CreateFile | PutFile | Move | Restore, command), usage=await _usage(context, accounts)
+            )
             command = cast(Command[R], limited)
         try:
             return cast(R, await attempt(command))

@@ -1,11 +1,13 @@
 """Retained content is swept, scrubbed, repaired and drained like any other, and is reported by its former path."""
 
+import re
 from functools import partial
 
 from twisted.logger import formatEvent
 
 from callfs.fs.maintenance.fsck import ConsistencyCheck, Finding
 from callfs.fs.maintenance.fsck_repair import Removed, Repair
+from callfs.fs.maintenance.heartbeat import HEARTBEAT_SECONDS
 from callfs.fs.maintenance.orphans import find_orphans
 from callfs.fs.redundancy.assessment import FINDINGS
 from callfs.fs.redundancy.executor import layout_of
@@ -66,8 +68,9 @@ class RetainedCase(ScrubCase):
         assert not [event for event in self.log.events if "\x01" in formatEvent(event)]
 
 
-def shown(*paths):
-    return {f"{path} (in the history)" for path in paths}
+def former(texts):
+    """Return the paths in descriptions of retained files."""
+    return {re.fullmatch(r"(.*) \(in the history, version [0-9a-f]{24}\)", text)[1] for text in texts}
 
 
 class TestRedundancy(RetainedCase):
@@ -80,8 +83,8 @@ class TestRedundancy(RetainedCase):
         for path in FILES:
             await self.damage(self.disks[NODE], self.piece(path).id, b"?" * self.piece(path).size)
         await self.scrub()
-        assert {event["path"] for event in self.log.named("blob_checksum_mismatch")} == shown(*FILES)
-        assert await self.listed() == shown(*FILES)
+        assert former(event["path"] for event in self.log.named("blob_checksum_mismatch")) == FILES.keys()
+        assert former(await self.listed()) == FILES.keys()
         assert await self.reconcile() == len(FILES)
         assert await self.listed() == set()
         self.network.down = {SECOND}
@@ -89,8 +92,11 @@ class TestRedundancy(RetainedCase):
 
     async def test_the_blobs_of_a_lost_node_are_rebuilt(self):
         self.network.down = {NODE}
-        await self.advance(1000)
-        await self.reconcile(repair_delay_seconds=0)
+        for name in (SECOND, THIRD):
+            self.make_reconciler(name, repair_delay_seconds=60).startService()
+        for _ in range(int(300 / HEARTBEAT_SECONDS)):
+            await self.advance(HEARTBEAT_SECONDS)
+            await self.heartbeat(SECOND, THIRD)
         copied = [layout for layout in await self.layouts() if layout.form == COPIES]
         assert [layout.intact.keys() for layout in copied] == [{SECOND, THIRD}] * 3
         await self.restore_and_compare(SECOND)
@@ -122,7 +128,7 @@ class TestRedundancy(RetainedCase):
         for piece in self.blobs["/d/tree/sub/f"].stored_blobs():
             await self.disks[piece.placement.instance_id].delete(piece.id)
         progress = await self.nodes[SECOND].drain_batch(NODE, None, "", 100, force=True)
-        assert {path for path, _ in progress.failed} == shown("/d/tree/sub/f")
+        assert former(path for path, _ in progress.failed) == {"/d/tree/sub/f"}
         assert "\x01" not in progress.failed[0][1]
 
     async def test_the_former_policy_outlasts_a_change_at_the_root(self):
@@ -143,7 +149,7 @@ class TestRedundancy(RetainedCase):
         while pages[-1].after is not None:
             pages.append(await self.filesystem.scan_shards(pages[-1].after, 2))
         assert sum(page.files for page in pages) == len(FILES) + 1
-        assert {path for page in pages for path in page.lost} == shown("/d/coded")
+        assert former(path for page in pages for path in page.lost) == {"/d/coded"}
         self.options = {**self.options, "replica_backend": "s3"}
         scan = await self.make_node(NODE).scan_replicas(queue=True)
         assert (scan.files, scan.queued) == (len(FILES) + 1, len(FILES))
@@ -162,9 +168,9 @@ class TestLostFiles(RetainedCase):
         parts = {"metadata": self.store, "backends": {"localfs": self.disks[NODE]}, "now": self.now}
         check, repair = ConsistencyCheck(instance_id=NODE, **parts), Repair(metrics=self.metrics, **parts)
         findings = [each async for each in check.check_files() if isinstance(each, Finding)]
-        assert {each.path for each in findings} == {"/live", "/firm/live"} | shown(
-            "/deleted", "/tree/lost", "/firm/deleted"
-        )
+        named, live = {each.path for each in findings}, {"/live", "/firm/live"}
+        assert named > live
+        assert former(named - live) == {"/deleted", "/tree/lost", "/firm/deleted"}
         assert {await repair.remove_file(each) for each in findings} == {Removed.FILE}
         assert not [each async for each in check.check_files() if isinstance(each, Finding)]
         assert await self.store.list_children(FIRM_ID) == []
