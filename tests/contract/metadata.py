@@ -21,6 +21,7 @@ from tests.contract.metadata_files import (
     ReplacementContract,
 )
 from tests.contract.metadata_grants import GrantContract
+from tests.contract.metadata_history import HistoryContract
 from tests.contract.metadata_locks import WriteLockContract
 from tests.contract.metadata_machine import MachineContract
 from tests.contract.metadata_modes import ModeContract
@@ -71,5 +72,6 @@ class MetadataContract(
     StorageContract,
     UsageContract,
     GrantContract,
+    HistoryContract,
 ):
     """The whole contract."""

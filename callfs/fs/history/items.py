@@ -23,6 +23,7 @@ from callfs.metadata.history.items import (
     item_path,
     retained_of,
 )
+from callfs.metadata.history.periods import with_inherited_gaps
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.records import truncated
 from callfs.model import ROOT_INODE, Inode, Principal
@@ -171,7 +172,9 @@ class ItemReader:
         access = access_to_item(
             self._principal, former_chain(await self._live(paths.parent(retained.path)), hidden)
         )
-        return None if access is None else (Item(access.inode, hidden_path, retained), access)
+        if access is None:
+            return None
+        return Item(with_inherited_gaps(access.inode, hidden[:-1]), hidden_path, retained), access
 
     async def _live(self, directory: str) -> Sequence[Inode]:
         if self._principal.is_admin:

@@ -2,8 +2,8 @@
 Returns a directory to its state at an earlier time, by restoring what has been deleted or overwritten since.
 
 The first pass visits the history, parents first, and restores each item that was in place at that time. If a
-deleted directory's path has been reused, its entries are restored one by one. The second pass visits the live
-files, and reports those that have changed and have no version from that time.
+deleted directory is newer, or its path has been reused, its entries are considered one by one. The second pass
+visits the live files, and reports those that have changed and have no version from that time.
 
 Each step is one restore, which retains what it replaces. A rollback can therefore be repeated, resumed and undone.
 It neither undoes renames nor deletes newer files.
@@ -23,7 +23,13 @@ from callfs.fs.history.cursors import Position
 from callfs.fs.history.items import Item, ItemReader
 from callfs.fs.listing import list_page
 from callfs.fs.namespace import restore
-from callfs.metadata.history.periods import NEVER, end_of_period, was_changed_since
+from callfs.metadata.history.periods import (
+    NEVER,
+    end_of_period,
+    was_changed_since,
+    was_in_history,
+    with_inherited_gaps,
+)
 from callfs.metadata.history.policy import SECOND, rule_of
 from callfs.model import Inode, Level, Principal
 
@@ -65,6 +71,7 @@ class Rollback:
         self._path = path
         self._to = to
         self._dry_run = dry_run
+        self._last_path = ""
         self.steps: list[Step] = []
         self.newer = 0
 
@@ -84,7 +91,7 @@ class Rollback:
         keep = rule_of(access.chain, now).keep
         if not keep:
             warnings.append(f"{path} keeps no history, so files that were deleted there can't be detected")
-        elif self._to < now - keep * SECOND and self._to >= access.inode.created_at:
+        elif self._to < now - keep * SECOND:
             warnings.append(f"the history of {path} does not reach back that far, so deleted files may be missing")
         return warnings
 
@@ -108,50 +115,85 @@ class Rollback:
         """
         async with aclosing(self._reader.scan(self._path, True, after)) as scan:
             async for position, item in scan:
-                if item is not None and item.retained.at > self._to and await self._consider(item):
+                if item is not None and item.retained.at > self._to:
                     last = entry if item.version == version else ""
-                    if item.retained.is_partial and not last:
-                        self.steps.append(Step(item.path, True, item.version, _PARTIAL))
-                    while page := await self._context.metadata.walk_below(item.inode.id, last, _PAGE_SIZE):
-                        for last in (inode.path for inode in page):
-                            path = item.path + last.removeprefix(paths.ELLIPSIS)
-                            if (inside := await self._reader.inside(item, path)) is not None:
-                                await self._consider(inside, needs_parent=True)
+                    has_entries_left = bool(last) or await self._visit(item)
+                    while has_entries_left:
+                        page = await self._context.metadata.walk_below(item.inode.id, last, _PAGE_SIZE)
+                        for inode in page:
+                            last = inode.path
+                            await self._visit_entry(item, inode)
                             yield (item.version, last, *after)
+                        has_entries_left = len(page) == _PAGE_SIZE
                 after = position
                 yield ("", "", *after)
 
-    async def _consider(self, item: Item, needs_parent: bool = False) -> bool:
+    async def _visit(self, item: Item) -> bool:
         """
-        Restore an item if it was in place, and return whether its entries must be restored individually instead.
+        Return whether an item is a tree whose entries must be visited. If it is its path's newest, settle the path.
 
-        :param needs_parent: whether to skip it if its parent is missing, because the parent's step covers it.
+        A directory is therefore back before the entries of any newer one are restored into it.
         """
-        path, inode = item.path, item.inode
-        if end_of_period(inode, item.retained.at, self._to) is None and not was_changed_since(inode, self._to):
+        if item.path == self._last_path and not item.inode.is_directory:
             return False
+        self._last_path = item.path
+        live, versions = await self._inodes_at(item.path)
+        # The entries of deleted ancestors are visited with their trees, unless those are outside the rollback.
+        own = [each for each in versions if each.path in (self._path, each.retained.path)]
+        is_whole = self._in_place(versions, live) is _find(own, item) and not (live and live.is_directory)
+        if own and own[0].version == item.version:
+            await self._settle(own, live, versions)
+        return item.inode.is_directory and _find(own, item) is not None and not is_whole
+
+    async def _visit_entry(self, tree: Item, inode: Inode) -> None:
+        """Settle the path of an entry of a tree, unless the step for its parent includes it."""
+        path, retained_at = tree.path + inode.path.removeprefix(paths.ELLIPSIS), tree.retained.at
+        if end_of_period(inode, retained_at, self._to) is None and not was_changed_since(inode, self._to):
+            return
+        live_parent = await self._context.metadata.get(paths.parent(path))
+        if live_parent is None or not live_parent.is_directory:
+            parent = await self._reader.inside(tree, paths.parent(path))
+            if parent is not None and end_of_period(parent.inode, retained_at, self._to):
+                return
+        live, versions = await self._inodes_at(path)
+        await self._settle([each for each in versions if each.version == tree.version], live, versions)
+
+    async def _inodes_at(self, path: str) -> tuple[Inode | None, list[Item]]:
+        """Return the live inode at a path, and its versions since the time."""
         chain = await self._context.metadata.get_chain(path)
-        live = chain[-1] if chain[-1].path == path else None
-        if needs_parent and live is None and (chain[-1].path != paths.parent(path) or not chain[-1].is_directory):
-            return False
-        versions = await self._reader.versions_since(path, self._to)
+        live = with_inherited_gaps(chain[-1], chain[:-1]) if chain[-1].path == path else None
+        return live, await self._reader.versions_since(path, self._to)
+
+    async def _settle(self, candidates: Sequence[Item], live: Inode | None, versions: Sequence[Item]) -> None:
+        """Take the step for a path, if it concerns one of the candidates. Each path thus gets only one step."""
         in_place = self._in_place(versions, live)
+        decisive = in_place or self._witness_of_loss(versions, live)
+        item = next((each for each in candidates if each.inode is decisive), None)
+        if item is None:
+            return
+        is_directory = item.inode.is_directory
         if in_place is None:
-            changed = [each.inode for each in versions if was_changed_since(each.inode, self._to)]
-            # Report a path once. The second pass reports a live file.
-            if changed and changed[0].id == inode.id and not (live and was_changed_since(live, self._to)):
-                self.steps.append(Step(path, False, None, _NO_VERSION))
-        elif in_place.id == inode.id and in_place is not live:
-            if live is not None and live.is_directory and inode.is_directory:
-                return True
-            self.steps.append(Step(path, inode.is_directory, item.version, await self._restore(item, live)))
-        return False
+            self.steps.append(Step(item.path, is_directory, None, _NO_VERSION))
+            return
+        is_merged = is_directory and live is not None and live.is_directory
+        problem = None if is_merged else await self._restore(item, live)
+        if is_directory and item.retained.is_partial and item.path in (self._path, item.retained.path):
+            problem = problem or _PARTIAL
+        if problem is not None or not is_merged:
+            self.steps.append(Step(item.path, is_directory, item.version, problem))
 
     def _in_place(self, versions: Sequence[Item], live: Inode | None) -> Inode | None:
         """Return the inode that was at a path at the time."""
         candidates = [(each.inode, each.retained.at) for each in versions] + ([(live, NEVER)] if live else [])
         ends = [(end_of_period(inode, ended_at, self._to), inode) for inode, ended_at in candidates]
         return min(((end, inode) for end, inode in ends if end), key=lambda each: each[0], default=(0, None))[1]
+
+    def _witness_of_loss(self, versions: Sequence[Item], live: Inode | None) -> Inode | None:
+        """Return the newest sign that a path had a file at the time, although no inode was in place."""
+        inodes = ([live] if live else []) + [each.inode for each in versions]
+        if any(was_in_history(inode, self._to) for inode in inodes):
+            return None  # the file had been deleted
+        return next((inode for inode in inodes if was_changed_since(inode, self._to)), None)
 
     async def _restore(self, item: Item, live: Inode | None) -> str | None:
         """Restore an item, and return the problem if there is one."""
@@ -164,7 +206,7 @@ class Rollback:
                 await restore(self._context, self._principal, item, None, overwrite=not item.inode.is_directory)
         except (BadRequest, Conflict, FileNotFound, PermissionDenied, QuotaExceeded, ResourceLocked) as error:
             return error.message
-        return _PARTIAL if item.retained.is_partial and item.inode.is_directory else None
+        return None
 
     async def _check_live_files(self, after: str | None) -> AsyncGenerator[str, None]:
         """Run the second pass."""
@@ -186,9 +228,15 @@ class Rollback:
     async def _check_live_file(self, file: Inode) -> None:
         if end_of_period(file, NEVER, self._to) is not None:
             return
-        if self._in_place(await self._reader.versions_since(file.path, self._to), None) is not None:
+        versions = await self._reader.versions_since(file.path, self._to)
+        if self._in_place(versions, None) is not None:
             return  # the first pass has reported it
-        if was_changed_since(file, self._to):
+        if self._witness_of_loss(versions, file) is file:
             self.steps.append(Step(file.path, False, None, _NO_VERSION))
         else:
             self.newer += 1
+
+
+def _find(versions: Sequence[Item], item: Item) -> Inode | None:
+    """Return an item's inode among the current versions of its path, unless it has been restored."""
+    return next((each.inode for each in versions if each.version == item.version), None)

@@ -239,7 +239,7 @@ class History:
         limit: int,
     ) -> tuple[Sequence[Item], Position | None]:
         """Return a page of items, and its last position unless it is the last page."""
-        clock, items, examined = self._context.clock, [], 0
+        clock, items, examined = self._context.clock, list[Item](), 0
         deadline = clock.seconds() + MAX_SECONDS
         async with aclosing(reader.scan(path, recursive, after)) as scan:
             async for position, item in scan:

@@ -1,8 +1,8 @@
 """
 Retained items: files and whole trees that are ordinary inodes in a hidden directory.
 
-An item's name is its *version*, which starts with the time of retention, so a hidden directory lists the oldest item
-first. Its ``:retained`` attribute describes it. Two indexes are derived from that attribute, and are not exported.
+An item's name is its *version*, which starts with the time of retention, so listings show the oldest item first.
+Its ``:retained`` attribute describes it. Two indexes are derived from that attribute, and are not exported.
 """
 
 from __future__ import annotations

@@ -3,9 +3,12 @@ The periods during which an inode was the content of its path, which tell a roll
 
 Clients can set the mtime, so a period starts when the blob was written. Restoring an inode starts a new period. Its
 ``:restored`` attribute then holds the start and end of the earlier ones, followed by the start of the current one.
+A tree is restored in one step, so its entries inherit the gaps between the periods of their ancestors.
 """
 
 from __future__ import annotations
+
+from collections.abc import Sequence
 
 import msgspec
 
@@ -43,11 +46,30 @@ def end_of_period(inode: Inode, ended_at: int, at: int) -> int | None:
 
 
 def was_changed_since(file: Inode, at: int) -> bool:
-    """Return whether a file existed at a time, with content from before all of its periods."""
+    """Return whether a file had been created by a time, but got this content only later."""
     return file.created_at <= at < _bounds(file, NEVER)[0]
+
+
+def was_in_history(inode: Inode, at: int) -> bool:
+    """Return whether a time lies between the end of a period and a restore."""
+    return any(end <= at < start for end, start in _gaps(inode))
+
+
+def with_inherited_gaps(inode: Inode, ancestors: Sequence[Inode]) -> Inode:
+    """Return an inode with the periods that result from the restores of its ancestors."""
+    gaps = [gap for each in ancestors if each.headers and RESTORED in each.headers for gap in _gaps(each)]
+    for end, start in sorted(gaps):
+        if end >= _bounds(inode, NEVER)[-2]:
+            inode = with_new_period(inode, end, start)
+    return inode
 
 
 def with_new_period(inode: Inode, retained_at: int, at: int) -> Inode:
     """Return a retained inode with the attribute that it has after a restore to its former path."""
     bounds = _bounds(inode, retained_at)[-2 * _MAX_EARLIER_PERIODS :]
     return with_attribute(inode, RESTORED, msgspec.json.encode([*bounds, at]).decode())
+
+
+def _gaps(inode: Inode) -> list[tuple[int, int]]:
+    bounds = _bounds(inode, NEVER)
+    return list(zip(bounds[1::2], bounds[2::2], strict=False))

@@ -1,5 +1,5 @@
 """
-The history policy of a directory. ``keep`` and ``overwrites`` are inherited from the nearest ancestor that sets them.
+The history policy of a directory. ``keep`` and ``overwrites`` come from the nearest ancestor that sets them.
 
 A top-level directory with ``firm`` is *protected*. Its ``keep`` then applies to everything below it, and to
 overwrites. No directory above it can be moved or removed, so the protection cannot be bypassed.

@@ -46,7 +46,7 @@ from callfs.model import (
 )
 from tests.support.commands import Commands
 
-WIRE_FORMAT = "37d9122e8e5c8130c2f55d7b4e3aed32879bef4c8413b45c1973de858be59ee8"
+WIRE_FORMAT = "cc04b8f5be50d60c9e165703162630ee06a4ec14c854b07d1f1a8a552feb357a"
 """
 Of all kinds and their fields. When it changes, commands in the logs of older nodes mean something else, or can't be
 read. A new command declares ``since``. A new field is omitted while it is unused, and is otherwise reported by

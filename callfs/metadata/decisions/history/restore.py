@@ -26,7 +26,7 @@ from callfs.metadata.feed import ChangeKind
 from callfs.metadata.history.access import access_to_item, former_chain
 from callfs.metadata.history.commands import Restore, Restored
 from callfs.metadata.history.items import ITEM_DEPTH, Retained, retained_of, unindex_item
-from callfs.metadata.history.periods import with_new_period
+from callfs.metadata.history.periods import with_inherited_gaps, with_new_period
 from callfs.metadata.history.policy import SECOND, rule_of
 from callfs.metadata.quotas import charged_to, writer_of
 from callfs.metadata.storage.policy import policy_of
@@ -53,7 +53,7 @@ def restore(command: Restore, facts: Facts) -> Decision:
         )
     inode = with_attribute(with_attribute(hidden[-1], RETAINED, None), INHERITED_STORAGE, None)
     if destination == command.path:
-        inode = with_new_period(inode, retained.at, command.at)
+        inode = with_new_period(with_inherited_gaps(inode, hidden[:-1]), retained.at, command.at)
     move = Move(
         at=command.at,
         principal=command.principal,

@@ -14,6 +14,7 @@ from callfs.metadata.decisions.placement.index import reindex
 from callfs.metadata.decisions.tree import changes
 from callfs.metadata.feed import ChangeKind
 from callfs.metadata.history.items import FIRM_PATH, HISTORY_PATH, Kind, Retained, index_item, version_of
+from callfs.metadata.history.periods import with_inherited_gaps
 from callfs.metadata.history.policy import SECOND, Rule, rule_of
 from callfs.metadata.storage.policy import NO_POLICY, policy_of, with_policy
 from callfs.metadata.storage.topology import NO_TOPOLOGY, topology_of
@@ -33,7 +34,7 @@ def retain_entry(
     inode, ancestors, rule = chain[-1], chain[:-1], rule_of(chain, at)
     if min_keep > rule.keep and not rule.is_firm:
         rule = rule._replace(keep=min_keep)
-    # A subdirectory may have a policy of its own. The tree expires immediately, and the expiry job spares that part.
+    # Without a keep, a tree expires immediately. The expiry job spares the subdirectories that have their own.
     if not rule.keep and not (
         inode.is_directory and facts.has_children(inode.id) and has_hidden_directories(facts)
     ):
@@ -92,7 +93,7 @@ def _as_item(
             ]
         ),
     )
-    headers = {**(inode.headers or {}), RETAINED: retained.encode()}
+    headers = {**(with_inherited_gaps(inode, ancestors).headers or {}), RETAINED: retained.encode()}
     headers.pop(LOCKED, None)
     item = replace(
         inode,

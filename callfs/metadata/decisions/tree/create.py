@@ -160,7 +160,7 @@ def _replace_content(command: PutFile, old: Inode, old_blob: BlobRef, lookup: Pa
     inode = with_written_goal(command, inode, old, lookup.ancestors)
     retention = Retention(command.at, command.garbage_not_before_at)
     replication = replication_effects(command.blob.id, inode.id, command.replicate, command.at)
-    heir, retaining = None, []
+    heir, retaining = None, list[Effect]()
     if (rule := rule_of(lookup.ancestors, command.at)).overwrites:
         heir, retaining = retain_content(
             facts, command.at, command.principal.user, lookup.chain, rule, command.inode_id
