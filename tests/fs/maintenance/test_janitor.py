@@ -42,8 +42,8 @@ class JanitorCase(EngineCase):
         return (await self.store.statistics()).garbage
 
     async def at_rest(self) -> None:
-        """Wait until no run is under way: each of the nine jobs has its next run and its time limit before it."""
-        await settled(lambda: len(self.clock.getDelayedCalls()) == 18)
+        """Wait until no run is under way: each of the ten jobs has its next run and its time limit before it."""
+        await settled(lambda: len(self.clock.getDelayedCalls()) == 20)
 
     async def has_blobs(self, count: int) -> None:
         """Wait until so many blobs are there and the queue is no longer than they."""
