@@ -40,7 +40,7 @@ def old_node(start_daemon, request):
         elif kind == "raft":
             raft = {"bootstrap": True, "bind_addr": f"127.0.0.1:{free_port()}", "data_dir": str(folder / "raft")}
             daemon.write_config({"raft": raft | NoServer().settings()["raft"]})
-        daemon.write_config({"metadata_store": store})
+        daemon.write_config({"metadata_store": store | {"initial_keep": "7d"}})
         if origin == "backup":
             unpack(source / "backup.tar.xz", folder / "backups")
             run(daemon, "restore", folder / "backups")
@@ -70,6 +70,8 @@ def check_files(daemon, source):
     listed = client.directory("/", recursive="true", limit=1000).json()["items"]
     files = [entry for entry in listed if entry["type"] == "file"]
     assert {each["path"]: (each["owner"], client.content(each["path"])) for each in files} == FILES[source]
+    # initial_keep applies only to a new store.
+    assert client.request("GET", "/v1/policy/").json()["effective"]["history"]["keep"]["value"] == 0
 
 
 def check_attributes(daemon):

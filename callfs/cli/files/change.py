@@ -136,7 +136,7 @@ def rm(paths: tuple[str, ...], recursive: bool, force: bool, permanent: bool) ->
                                 retained.append((remote, retention))
         finally:
             for text in removal_hints(retained):
-                failures.note(text)
+                click.echo(text, err=True)
 
 
 @click.command(epilog=STATUS_HELP)

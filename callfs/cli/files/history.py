@@ -9,6 +9,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from datetime import datetime
 from pathlib import Path
+from posixpath import normpath
 
 import click
 
@@ -17,7 +18,7 @@ from callfs.cli.files.failures import STATUS_HELP, Failures, UsageFailure, hint,
 from callfs.cli.files.find import parse_time
 from callfs.cli.files.remote_paths import RemotePath, Servers, parse
 from callfs.cli.output import count_text, size_text, table
-from callfs.client import CallFSError, Client, FileAlreadyExists, HistoryItem, PermissionDenied, RollbackStep
+from callfs.client import CallFSError, Client, Entry, FileAlreadyExists, HistoryItem, PermissionDenied, RollbackStep
 
 _TRASH_KINDS = ("deleted", "replaced")
 _COLUMNS = ("VERSION", "KIND", "WHEN", "BY", "EXPIRES", "SIZE", "PATH")
@@ -70,20 +71,36 @@ def list_command(path: str, all_kinds: bool, version: str | None, as_json: bool)
 @json_option
 def restore(path: str, version: str | None, target: str | None, overwrite: bool, as_json: bool) -> None:
     """Restore a deleted file or directory, or an entry inside a deleted directory."""
-    with _connected("trash restore", path) as (client, remote, _):
-        destination = None if target is None else parse(target)
-        if destination is not None and destination.server not in ("", remote.server):
-            raise UsageFailure("--to must be a path on the same server")
-        if destination is not None and destination.path.endswith("/"):
-            destination = RemotePath(destination.server, destination.join(remote.name))
+    with _connected("trash restore", path) as (client, remote, failures):
+        destination = None if target is None else _destination(remote, parse(target))
+        if version is None:
+            version = next((item.version for item in client.history(remote.path, kinds=_TRASH_KINDS)), None)
         advice = "use --to for another path" + ("" if overwrite else ", or --overwrite to replace a file")
         with hint(FileAlreadyExists, advice):
-            _restore(client, remote.path, version, destination and destination.path, overwrite, as_json)
+            entry = _restore(client, remote.path, version, destination, overwrite, as_json)
+        # A client may have emptied the directory before deleting it.
+        if entry.is_directory and _has_trash_below(client, remote.path):
+            failures.note(
+                "entries that were deleted from it separately are still in the trash; list them with 'callfs trash "
+                "ls', or restore them all with 'callfs rollback'"
+            )
+
+
+def _destination(source: RemotePath, target: RemotePath) -> str:
+    if target.server not in ("", source.server):
+        raise UsageFailure("--to must be a path on the same server")
+    return target.join(source.name) if target.path.endswith("/") else target.path
+
+
+def _has_trash_below(client: Client, path: str) -> bool:
+    return any(
+        item.entry.path != normpath(path) for item in client.history(path, recursive=True, kinds=_TRASH_KINDS)
+    )
 
 
 def _restore(
     client: Client, path: str, version: str | None, destination: str | None, overwrite: bool, as_json: bool
-) -> None:
+) -> Entry:
     restored = client.restore(path, version, destination=destination, overwrite=overwrite)
     if as_json:
         print_entry(restored.entry, partial=restored.is_partial)
@@ -94,6 +111,7 @@ def _restore(
             f"{restored.entry.path} may be incomplete, because a part of the deleted directory had been purged; "
             "recover missing entries from a backup"
         )
+    return restored.entry
 
 
 @trash.command(epilog=STATUS_HELP)
@@ -246,10 +264,10 @@ def rollback(path: str, time: str, dry_run: bool, verbose: bool, as_json: bool) 
 
 
 def _summary(counts: Counter[str], newer: int, dry_run: bool) -> str:
-    text = (
-        f"{count_text(counts['file'], 'file')} and {count_text(counts['directory'], 'directory', 'directories')} "
-        f"restored, {count_text(newer, 'newer file')} left in place"
-    )
+    text = count_text(counts["file"], "file")
+    if counts["directory"]:
+        text += f" and {count_text(counts['directory'], 'directory', 'directories')}"
+    text += f" restored, {count_text(newer, 'newer file')} left in place"
     if counts["problem"]:
         text += f", {count_text(counts['problem'], 'problem')}"
     return f"Dry run, nothing was changed. The result would be: {text}." if dry_run else f"{text}."

@@ -102,10 +102,11 @@ class RemoteTree(Tree):
         try:
             # The trailing slash spares a file that has replaced the directory.
             path = self.locate(item.path) + ("/" if item.is_directory else "")
-            if retention := self.client.remove(path, if_match=_etag(item)):
-                self.retained.append(retention)
+            retention = self.client.remove(path, if_match=_etag(item))
         except PreconditionFailed as error:
             raise ChangedSinceListing from error
+        if retention is not None:
+            self.retained.append(retention)
 
 
 def _item(path: str, entry: Entry) -> Item:

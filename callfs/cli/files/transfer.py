@@ -261,7 +261,7 @@ def sync(
         report = (_report_json if as_json else _report) if verbose or dry_run or as_json else None
         servers, remote = Servers(), parse(source if is_remote(source) else target)
         tree = RemoteTree(servers.client(remote), remote.path)
-        with _undo_hint(remote, tree, failures), TransferPool(jobs, failures) as pool:
+        with _undo_hint(remote, tree), TransferPool(jobs, failures) as pool:
             copier: Copier = (
                 Downloader(tree, LocalTree(target))
                 if is_remote(source)
@@ -279,13 +279,13 @@ def sync(
 
 
 @contextmanager
-def _undo_hint(remote: RemotePath, tree: RemoteTree, failures: Failures) -> Iterator[None]:
+def _undo_hint(remote: RemotePath, tree: RemoteTree) -> Iterator[None]:
     """Print how to undo the deletions of the block, even if it is aborted."""
     try:
         yield
     finally:
         if tree.retained:
-            failures.note(rollback_hint(remote, tree.retained))
+            click.echo(rollback_hint(remote, tree.retained), err=True)
 
 
 def _report(action: str, item: Item) -> None:

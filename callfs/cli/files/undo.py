@@ -34,7 +34,7 @@ def removal_hints(deleted: Sequence[tuple[RemotePath, Retention]]) -> list[str]:
     if len(deleted) <= _MAX_SEPARATE_HINTS:
         # A directory must be restored before the entries that were deleted from it earlier.
         return [
-            f"kept until {local_time(retention.expires_at)}; to undo: callfs trash restore {quoted(remote)} "
+            f"Kept until {local_time(retention.expires_at)}. To undo: callfs trash restore {quoted(remote)} "
             f"--version {retention.version}"
             for remote, retention in reversed(deleted)
         ]
@@ -53,6 +53,6 @@ def rollback_hint(directory: RemotePath, retentions: Iterable[Retention]) -> str
     times, expiries = zip(*((each.retained_at, each.expires_at) for each in retentions), strict=True)
     before = utc_time(min(times) - timedelta(microseconds=1))
     return (
-        f"the deleted entries are kept until {local_time(min(expiries))}; to undo the deletions and all later "
-        f"changes: callfs rollback {quoted(directory)} --to {before}"
+        f"The deleted entries are kept until {local_time(min(expiries))}. To restore them, and whatever is deleted "
+        f"or overwritten there later: callfs rollback {quoted(directory)} --to {before}"
     )

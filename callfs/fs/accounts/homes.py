@@ -24,8 +24,9 @@ async def create_home(context: FileContext, name: str) -> tuple[str | None, str 
     try:
         await _prepare_parent(context)
         home = (await _create_closed(context, name, path)).inode
-        if home.owner != name:
-            raise Conflict(f"{path} belongs to {home.owner}")
+        owner = home.owner
+        if owner != name:
+            raise Conflict(f"{path} belongs to {owner}")
         await change_grants(context, _ROOT, path, {USER + name: Level.MANAGE})
         if own_history(home).overwrites is None:
             history = HistoryPolicy(overwrites=True)

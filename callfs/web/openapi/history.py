@@ -51,8 +51,10 @@ HISTORY_SCHEMAS: dict[str, Schema] = {
     ),
     "Restore": object_schema(
         {
-            "version": text("The item to restore. The default is the newest."),
-            "destination": text("The absolute path to restore to. The default is the former path."),
+            "version": text("The item to restore. The default is the newest.", type=["string", "null"]),
+            "destination": text(
+                "The absolute path to restore to. The default is the former path.", type=["string", "null"]
+            ),
             "overwrite": boolean("Replace an existing file, whose content then goes into the history."),
         },
         (),

@@ -80,10 +80,11 @@ class HistoryResource:
     async def read(self, request: Request) -> Response:
         """List the items of a path. With a version, return a file's content or a directory's entries."""
         recursive, kinds = parse_boolean("recursive", request.query("recursive")), request.query("kind")
+        as_attachment = parse_boolean("download", request.query("download"))
         version = _version(request.query("version"))
         if version is None:
             page = await self._history.list(
-                request.principal, request.path, recursive, _kinds(kinds), request.query("cursor"), _limit(request)
+                request.principal, request.path, recursive, _kinds(kinds), _cursor(request), _limit(request)
             )
             items = [self._item(item) for item in page.items]
             return json_response(request, _page(request, items, page.cursor), headers=_NO_STORE)
@@ -92,18 +93,17 @@ class HistoryResource:
         inode = (await self._history.find(request.principal, request.path, version)).inode
         if inode.is_directory:
             return await self._entries(request, inode, version)
-        return await self._content(request, _uncacheable(inode), version)
+        return await self._content(request, _uncacheable(inode), version, as_attachment)
 
     async def _entries(self, request: Request, directory: Inode, version: str) -> Response:
         page = await self._history.children(
-            request.principal, request.path, version, request.query("cursor"), _limit(request)
+            request.principal, request.path, version, _cursor(request), _limit(request)
         )
         entries = [entry(item.inode, self._instance_id) for item in page.items]
         headers = common_headers(directory) | _NO_STORE
         return json_response(request, _page(request, entries, page.cursor), headers=headers)
 
-    async def _content(self, request: Request, file: Inode, version: str) -> Response:
-        as_attachment = parse_boolean("download", request.query("download"))
+    async def _content(self, request: Request, file: Inode, version: str, as_attachment: bool) -> Response:
         if request.method == "HEAD":
             return download.head_response(request, file, self._instance_id, as_attachment=as_attachment)
         if (response := download.not_modified_response(request, file)) is not None:
@@ -135,9 +135,7 @@ class HistoryResource:
             parse_boolean("recursive", request.query("recursive")),
             _version(request.query("version")),
         )
-        page = await self._history.purge(
-            request.principal, request.path, recursive, version, request.query("cursor")
-        )
+        page = await self._history.purge(request.principal, request.path, recursive, version, _cursor(request))
         counts = {"purged": page.purged, "protected": page.protected, "denied": page.denied}
         return json_response(request, counts | _next_cursor(page.cursor))
 
@@ -149,7 +147,7 @@ class HistoryResource:
             parse_time("to", request.query("to") or ""),
             parse_boolean("dry_run", request.query("dry_run")),
         )
-        page = await self._history.rollback(request.principal, request.path, to, dry_run, request.query("cursor"))
+        page = await self._history.rollback(request.principal, request.path, to, dry_run, _cursor(request))
         steps = [
             {
                 "path": step.path,
@@ -218,6 +216,12 @@ def _kinds(value: str | None) -> frozenset[Kind]:
 def _limit(request: Request) -> int:
     limit = request.query("limit")
     return _DEFAULT_LIMIT if limit is None else parse_integer("limit", limit, 1, MAX_LIMIT)
+
+
+def _cursor(request: Request) -> str | None:
+    if request.query("cursor") == "":
+        raise BadRequest("cursor is empty; omit it for the first page")
+    return request.query("cursor")
 
 
 def _next_cursor(cursor: str | None) -> dict[str, Any]:

@@ -96,6 +96,16 @@ def test_trash(run, files, kept):
     assert run("trash", "empty", kept, "--yes").stdout == "Permanently deleted 1 item.\n"
 
 
+def test_restore_selects_what_the_trash_lists(run, files, kept):
+    files.write(f"{kept}/dir/file", b"deleted")
+    run("rm", f"{kept}/dir/file", f"{kept}/dir")
+    assert "still in the trash" in run("trash", "restore", f"{kept}/dir").stderr
+    for content in (b"overwritten", b"current"):
+        files.write(f"{kept}/dir/file", content)
+    assert run("trash", "restore", f"{kept}/dir/file", "--to", f"{kept}/old").stderr == ""
+    assert files.read(f"{kept}/old") == b"deleted"
+
+
 def test_versions(run, files, folder, kept):
     path = f"{kept}/plan"
     run("versions", path, status=3)
@@ -124,7 +134,7 @@ def test_rollback(run, files, kept):
     assert f"restore  {kept}/a\n" in run("rollback", kept, "--to", time, "--dry-run", status=1).stdout
     assert files.read(f"{kept}/a") == b"bad"
     ran = run("rollback", kept, "--to", time, status=1)
-    assert ran.stdout == "1 file and 0 directories restored, 1 newer file left in place, 1 problem.\n"
+    assert ran.stdout == "1 file restored, 1 newer file left in place, 1 problem.\n"
     assert f"{kept}/b" in ran.stderr
     files.remove(f"{kept}/b")
     assert objects(run("rollback", kept, "--to", time, "--json"))[-1]["restored"] == 1
