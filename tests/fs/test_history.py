@@ -229,11 +229,34 @@ class TestVisibility(HistoryCase):
         issued = await links.issue(ADMIN, "/d/e/f", 3600)
         await self.remove("/d")
         await self.refused(LinkNotFound, links.find(issued.token))
-        assert [each async for each in links.usable_links(ADMIN)] == []
+        key = ADMIN.with_key("key", Level.WRITE, "/d")
+        assert [each.path async for each in links.usable_links(key)] == [None]
         assert (await self.filesystem.list_page(CARL, "/", recursive=True)).entries == []
         await self.history.restore(ALICE, "/d")
         assert await read_all(await self.filesystem.redeem_link(issued.token)) == b"content"
         assert await self.content("/d/e/f", CARL) == b"content"
+
+    async def test_a_link_never_serves_an_unrelated_file(self):
+        for text in (b"draft", b"deleted"):
+            await self.put("/f", text)
+        first = await self.filesystem.links.issue(ALICE, "/f", 3600)
+        await self.remove("/f")
+        await self.put("/f", b"unrelated")
+        second = await self.filesystem.links.issue(ALICE, "/f", 3600)
+        deleted, draft = await self.listed()
+        for item in (draft, deleted):
+            await self.history.restore(ALICE, "/f", item.version, overwrite=True)
+            await self.refused(LinkNotFound, self.filesystem.links.find(second.token))
+        assert await read_all(await self.filesystem.redeem_link(first.token)) == b"deleted"
+
+    async def test_a_very_deep_private_directory_protects_its_history(self):
+        deep = "/team" + "/d" * 100
+        await self.put(f"{deep}/f")
+        await self.grant("/team", "user:carl", Level.WRITE)
+        for path in (deep, deep[:-2]):
+            await self.filesystem.set_attributes(ALICE, path, AttributeChanges(mode=0o700))
+        await self.assert_hidden(CARL, await self.remove(f"{deep}/f"))
+        await self.history.restore(ALICE, f"{deep}/f")
 
     async def test_the_feed_shows_only_live_paths(self):
         await self.put("/d/f")

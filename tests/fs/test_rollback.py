@@ -11,7 +11,7 @@ from callfs.metadata.history.commands import Purge, PurgeReason
 from callfs.model import Level
 from callfs.paths import is_within
 from tests.fs.test_history import CARL, DAY, HistoryCase
-from tests.support.engine import ADMIN, ALICE, BOB, SECOND
+from tests.support.engine import ADMIN, ALICE, BOB, SECOND, START_AT
 from tests.tiers import sized
 
 
@@ -117,6 +117,18 @@ class TestRollback(HistoryCase):
         assert "that far" in (await self.roll_back("/d", to))[3][0]
         await self.keep("/d", keep=0)
         assert "no history" in (await self.roll_back("/d", self.now()))[3][0]
+
+    async def test_a_subdirectory_without_history_is_reported(self):
+        await self.put("/d/scratch/f")
+        await self.keep("/d/scratch", keep=0)
+        to = await self.moment()
+        await self.remove("/d/scratch/f")
+        assert list((await self.roll_back("/d", to))[1]) == ["/d/scratch"]
+
+    async def test_a_time_before_any_history(self):
+        await self.put("/d/f")
+        assert await self.roll_back("/d", START_AT - 30 * DAY * SECOND) == ([], {}, 1, [])
+        assert "that far" in (await self.roll_back("/", START_AT - SECOND, ADMIN))[3][0]
 
     async def test_refusals(self):
         await self.put("/d/f")

@@ -117,16 +117,14 @@ class ItemReader:
                 is_below = former != path and paths.is_within(former, path)  # long paths share their prefix
                 yield (_BELOW, last), await self._visible(record.value, former) if is_below else None
 
-    async def versions_since(self, path: str, at: int) -> list[Item]:
-        """Return the versions of a path that were retained after a time, newest first."""
-        found = []
+    async def versions_since(self, path: str, at: int) -> AsyncGenerator[Item, None]:
+        """Yield the versions of a path that were retained after a time, newest first."""
         async with aclosing(self._tops(path, "")) as tops:
             async for top in tops:
                 if retained_of(top).at <= at:
-                    break
+                    return
                 if (item := await self._visible(top, path)) is not None:
-                    found.append(item)
-        return found
+                    yield item
 
     async def _tops(self, path: str, before_version: str) -> AsyncGenerator[Inode, None]:
         """Yield the items at a path and at its ancestors, newest first."""

@@ -11,6 +11,7 @@ It neither undoes renames nor deletes newer files.
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
@@ -23,6 +24,7 @@ from callfs.fs.history.cursors import Position
 from callfs.fs.history.items import Item, ItemReader
 from callfs.fs.listing import list_page
 from callfs.fs.namespace import restore
+from callfs.metadata.history.items import HISTORY_PATH
 from callfs.metadata.history.periods import (
     NEVER,
     end_of_period,
@@ -30,12 +32,13 @@ from callfs.metadata.history.periods import (
     was_in_history,
     with_inherited_gaps,
 )
-from callfs.metadata.history.policy import SECOND, rule_of
+from callfs.metadata.history.policy import SECOND, firm_keep, own_history, rule_of
 from callfs.model import Inode, Level, Principal
 
 _PAGE_SIZE = 500
 _HISTORY, _LIVE = "history", "live"
 _NO_VERSION = "it was changed later, and no version from that time is available under this path"
+_SHORT_KEEP = "its own history does not reach back that far, so deleted files may be missing"
 _PARTIAL = "some of its entries have been purged"
 
 
@@ -71,7 +74,8 @@ class Rollback:
         self._path = path
         self._to = to
         self._dry_run = dry_run
-        self._last_path = ""
+        self._settled = self._whole = ""
+        """A digest of the last path that was settled, and the version that was restored there."""
         self.steps: list[Step] = []
         self.newer = 0
 
@@ -82,27 +86,34 @@ class Rollback:
             raise BadRequest("the time to roll back to is in the future")
         access, warnings = await access_to(self._context.metadata, self._principal, path), []
         if access.inode.path != path:
-            if not await self._reader.versions_since(path, self._to):
+            async with aclosing(self._reader.versions_since(path, self._to)) as versions:
+                is_known = await anext(versions, None) is not None
+            if not is_known:
                 raise FileNotFound(f"{path} does not exist, and the history has nothing for it since that time")
         elif access.level < (Level.APPEND if access.inode.is_directory else Level.WRITE):
             raise access.refusal(Level.WRITE, path, f"{path} belongs to another user")
         elif access.level < Level.WRITE:
             warnings.append(f"you have no write permission for {path}, so only your own entries are rolled back")
-        keep = rule_of(access.chain, now).keep
-        if not keep:
+        rule, began = rule_of(access.chain, now), await self._context.metadata.get(HISTORY_PATH)
+        if began is None or not rule.keep:
             warnings.append(f"{path} keeps no history, so files that were deleted there can't be detected")
-        elif self._to < now - keep * SECOND:
+        # Before any history was kept, only a directory that already existed can have lost files.
+        elif access.inode.created_at <= self._to if self._to < began.created_at else not self._reaches(rule.keep):
             warnings.append(f"the history of {path} does not reach back that far, so deleted files may be missing")
         return warnings
 
+    def _reaches(self, keep: int) -> bool:
+        return self._to > self._context.now() - keep * SECOND
+
     async def run(self, after: Position) -> AsyncGenerator[Position, None]:
         """Take the steps that follow a position, and yield each position that is reached."""
-        part, *rest = after or (_HISTORY, "", "")
+        part, *rest = after or (_HISTORY, "", "", "", "")
         if part == _HISTORY:
-            async with aclosing(self._restore_items(rest[0], rest[1], tuple(rest[2:]))) as positions:
+            self._settled, self._whole, version, entry, *scanned = rest
+            async with aclosing(self._restore_items(version, entry, tuple(scanned))) as positions:
                 async for position in positions:
-                    yield (_HISTORY, *position)
-        async with aclosing(self._check_live_files(rest[0] if part == _LIVE else "")) as checked:
+                    yield (_HISTORY, self._settled, self._whole, *position)
+        async with aclosing(self._check_live_entries(rest[0] if part == _LIVE else "")) as checked:
             async for path in checked:
                 yield _LIVE, path
 
@@ -116,8 +127,9 @@ class Rollback:
         async with aclosing(self._reader.scan(self._path, True, after)) as scan:
             async for position, item in scan:
                 if item is not None and item.retained.at > self._to:
+                    await self._visit_path(item.path)
                     last = entry if item.version == version else ""
-                    has_entries_left = bool(last) or await self._visit(item)
+                    has_entries_left = item.inode.is_directory and item.version != self._whole
                     while has_entries_left:
                         page = await self._context.metadata.walk_below(item.inode.id, last, _PAGE_SIZE)
                         for inode in page:
@@ -128,22 +140,13 @@ class Rollback:
                 after = position
                 yield ("", "", *after)
 
-    async def _visit(self, item: Item) -> bool:
-        """
-        Return whether an item is a tree whose entries must be visited. If it is its path's newest, settle the path.
-
-        A directory is therefore back before the entries of any newer one are restored into it.
-        """
-        if item.path == self._last_path and not item.inode.is_directory:
-            return False
-        self._last_path = item.path
-        live, versions = await self._inodes_at(item.path)
-        # The entries of deleted ancestors are visited with their trees, unless those are outside the rollback.
-        own = [each for each in versions if each.path in (self._path, each.retained.path)]
-        is_whole = self._in_place(versions, live) is _find(own, item) and not (live and live.is_directory)
-        if own and own[0].version == item.version:
-            await self._settle(own, live, versions)
-        return item.inode.is_directory and _find(own, item) is not None and not is_whole
+    async def _visit_path(self, path: str) -> None:
+        """Settle a path at its first item. A directory is then back before any entries are restored into it."""
+        if (digest := hashlib.sha256(path.encode()).hexdigest()) != self._settled:
+            live, versions = await self._inodes_at(path)
+            # The entries of deleted ancestors are visited with their trees, unless those are outside the rollback.
+            own = [each for each in versions if path in (self._path, each.retained.path)]
+            self._settled, self._whole = digest, await self._settle(own, live, versions)
 
     async def _visit_entry(self, tree: Item, inode: Inode) -> None:
         """Settle the path of an entry of a tree, unless the step for its parent includes it."""
@@ -162,25 +165,41 @@ class Rollback:
         """Return the live inode at a path, and its versions since the time."""
         chain = await self._context.metadata.get_chain(path)
         live = with_inherited_gaps(chain[-1], chain[:-1]) if chain[-1].path == path else None
-        return live, await self._reader.versions_since(path, self._to)
+        return live, await self._versions(path)
 
-    async def _settle(self, candidates: Sequence[Item], live: Inode | None, versions: Sequence[Item]) -> None:
-        """Take the step for a path, if it concerns one of the candidates. Each path thus gets only one step."""
+    async def _versions(self, path: str) -> list[Item]:
+        """Return the versions of a path that tell something about the time. There may be very many others."""
+        found, has_changed = [], False
+        async for item in self._reader.versions_since(path, self._to):
+            inode, is_changed = item.inode, was_changed_since(item.inode, self._to)
+            is_relevant = end_of_period(inode, item.retained.at, self._to) or was_in_history(inode, self._to)
+            if is_relevant or (is_changed and not has_changed):
+                found.append(item)
+            has_changed |= is_changed
+        return found
+
+    async def _settle(self, candidates: Sequence[Item], live: Inode | None, versions: Sequence[Item]) -> str:
+        """
+        Take the step for a path, if it concerns one of the candidates. Each path thus gets only one step.
+
+        :return: the version that the step restores as a whole, or an empty string.
+        """
         in_place = self._in_place(versions, live)
         decisive = in_place or self._witness_of_loss(versions, live)
         item = next((each for each in candidates if each.inode is decisive), None)
         if item is None:
-            return
+            return ""
         is_directory = item.inode.is_directory
         if in_place is None:
             self.steps.append(Step(item.path, is_directory, None, _NO_VERSION))
-            return
+            return ""
         is_merged = is_directory and live is not None and live.is_directory
         problem = None if is_merged else await self._restore(item, live)
         if is_directory and item.retained.is_partial and item.path in (self._path, item.retained.path):
             problem = problem or _PARTIAL
         if problem is not None or not is_merged:
             self.steps.append(Step(item.path, is_directory, item.version, problem))
+        return "" if is_merged else item.version
 
     def _in_place(self, versions: Sequence[Item], live: Inode | None) -> Inode | None:
         """Return the inode that was at a path at the time."""
@@ -208,7 +227,7 @@ class Rollback:
             return error.message
         return None
 
-    async def _check_live_files(self, after: str | None) -> AsyncGenerator[str, None]:
+    async def _check_live_entries(self, after: str | None) -> AsyncGenerator[str, None]:
         """Run the second pass."""
         context, principal, path = self._context, self._principal, self._path
         access = await access_to(context.metadata, principal, path)
@@ -222,21 +241,23 @@ class Rollback:
             for inode in page.entries:
                 if not inode.is_directory:
                     await self._check_live_file(inode)
+                elif (keep := own_history(inode).keep) is not None and not self._reaches(keep):
+                    await self._check_short_keep(inode)
                 yield inode.path
             after = page.after
+
+    async def _check_short_keep(self, directory: Inode) -> None:
+        chain = await self._context.metadata.get_chain(directory.path)
+        if directory.created_at <= self._to and not firm_keep(chain, self._context.now()):
+            self.steps.append(Step(directory.path, True, None, _SHORT_KEEP))
 
     async def _check_live_file(self, file: Inode) -> None:
         if end_of_period(file, NEVER, self._to) is not None:
             return
-        versions = await self._reader.versions_since(file.path, self._to)
+        versions = await self._versions(file.path)
         if self._in_place(versions, None) is not None:
             return  # the first pass has reported it
         if self._witness_of_loss(versions, file) is file:
             self.steps.append(Step(file.path, False, None, _NO_VERSION))
         else:
             self.newer += 1
-
-
-def _find(versions: Sequence[Item], item: Item) -> Inode | None:
-    """Return an item's inode among the current versions of its path, unless it has been restored."""
-    return next((each.inode for each in versions if each.version == item.version), None)

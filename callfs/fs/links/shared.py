@@ -21,6 +21,7 @@ from callfs.fs.types import FoundLink, IssuedLink, OpenFile
 from callfs.metadata.commands import RevokeLink
 from callfs.metadata.decisions.link_uses import is_overbooked
 from callfs.metadata.features import Feature, require
+from callfs.metadata.history.items import original_path
 from callfs.metadata.interfaces import ANY_CREATOR
 from callfs.model import (
     DEFAULT_LINK_TERMS,
@@ -220,8 +221,9 @@ class SharedLinks:
         context = self._context
         async for link in self._unexpired(ANY_CREATOR if of_everyone else principal.user, after):
             inode = await context.metadata.get_by_id(link.inode_id)
-            if inode is not None and not paths.is_hidden(inode.path) and _key_covers(principal, link, inode.path):
-                readable = await as_seen_by(context, principal, inode)
+            if inode is not None and _key_covers(principal, link, await self._last_path(inode)):
+                # A link to a retained item is listed without a path, so that it can be revoked before a restore.
+                readable = None if paths.is_hidden(inode.path) else await as_seen_by(context, principal, inode)
                 path = None if readable is None else readable.path
                 yield ListedLink(link, self.lifetime.end_of(link), inode.type, path)
 
@@ -293,7 +295,14 @@ class SharedLinks:
         metadata = self._context.metadata
         link = await metadata.get_link(_token_hash_of(link_id))
         inode = None if link is None else await metadata.get_by_id(link.inode_id)
-        return None if inode is None or paths.is_hidden(inode.path) else inode.path
+        return None if inode is None else await self._last_path(inode)
+
+    async def _last_path(self, inode: Inode) -> str | None:
+        """Return the path of an inode, or its former path if it is in the history."""
+        if not paths.is_hidden(inode.path):
+            return inode.path
+        chain = await self._context.metadata.get_chain(inode.path)
+        return original_path(chain) if chain[-1].id == inode.id else None
 
 
 def _key_covers(principal: Principal, link: Link, path: str | None) -> bool:

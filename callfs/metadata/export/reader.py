@@ -323,7 +323,7 @@ def _history_problem(record: InodeRecord) -> str | None:
         return "a retained item is out of place"
     try:
         if RETAINED in (inode.headers or ()):
-            paths.canonical(retained_of(inode).path)
+            paths.canonical(retained_of(inode).path, MAX_LINE_BYTES)
     except (msgspec.DecodeError, InvalidPath):
         return "invalid retained item"
     return None

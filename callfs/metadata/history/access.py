@@ -35,10 +35,7 @@ def former_chain(live: Sequence[Inode], hidden: Sequence[Inode]) -> list[Inode]:
     if gone := [(depth, owner) for depth, owner in retained.closed if depth >= len(chain)]:
         names = tuple(paths.ancestors(retained.path))
         chain += [
-            replace(
-                ROOT_INODE, id=retained.ancestor_ids[depth - 1], path=names[depth], mode=_CLOSED_MODE, owner=owner
-            )
-            for depth, owner in gone
+            replace(ROOT_INODE, id="", path=names[depth], mode=_CLOSED_MODE, owner=owner) for depth, owner in gone
         ]
     start = len(hidden[0].path)
     return chain + [replace(inode, path=retained.path + inode.path[start:]) for inode in hidden]

@@ -35,8 +35,8 @@ class Restore(Command[Restored], omit_defaults=True, frozen=True, kw_only=True, 
     :param item: the hidden path of the item.
     :param path: the former path of the item or entry.
     :param destination: where to put it, if not at ``path``.
-    :param overwrite: whether to replace an existing file or empty directory, which is then always retained. If
-        possible, a file only gets the old content, and keeps its ID, links and locks.
+    :param overwrite: whether to replace an existing file or empty directory, which is then always retained. A
+        file that gets one of its own versions keeps its ID, links and locks.
     :param inode_id: a new ID for the replaced content.
     :raises callfs.errors.FileNotFound: there is no such entry, it has expired, or the principal may not see it.
     :raises callfs.errors.Conflict: firm content would leave its directory, or a private ancestor is missing and

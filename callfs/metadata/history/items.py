@@ -53,7 +53,7 @@ class Retained(msgspec.Struct, frozen=True, array_like=True):
     :param at: when it was retained.
     :param user: who deleted or overwrote it.
     :param file_id: the ID that it had at ``path``. Overwritten content has a new one.
-    :param ancestor_ids: the IDs of its former ancestors, without the root.
+    :param ancestor_ids: the IDs of its former ancestors, without the root. Very deep ones are omitted.
     :param closed: the depth and owner of each of those ancestors that other users could not read.
     :param is_partial: whether some of the tree's entries have been purged.
     """

@@ -88,7 +88,8 @@ class PostgresFacts:
             self._cache_chain(path, [row for row in rows if row[-1] == number])
 
     def _cache_chain(self, path: str, rows: Sequence[Row]) -> None:
-        self.counts |= {row[0]: row[-2] for row in rows}
+        # The decision may already have used an earlier count of a common ancestor.
+        self.counts = {row[0]: row[-2] for row in rows} | self.counts
         self._chains[path] = lookup.chain_from_rows(rows)
 
     def has_children(self, directory_id: str) -> bool:

@@ -38,7 +38,7 @@ class SetDirectory(Command[Inode], omit_defaults=True, frozen=True, kw_only=True
     since = Feature.FORMAT_3
 
     def locks(self) -> tuple[str, ...]:
-        return (self.path,)
+        return (self.path, "hidden directories") if self.history.keep else (self.path,)
 
 
 class UpdateGoal(Command[Purged], omit_defaults=True, frozen=True, kw_only=True, tag="update_goal"):

@@ -16,16 +16,14 @@ from callfs.metadata.decisions.history.retention import retain_content
 from callfs.metadata.decisions.placement.goals import with_current_goal
 from callfs.metadata.decisions.placement.index import reindex
 from callfs.metadata.decisions.tree import changes
-from callfs.metadata.decisions.tree.foreign_entries import ForeignEntries
 from callfs.metadata.decisions.tree.lookup import PathLookup, check_may_delete, resolve_path
 from callfs.metadata.decisions.tree.quotas import check_move_fits
 from callfs.metadata.decisions.tree.rename import check_destination, check_destination_locks, move_effects
-from callfs.metadata.decisions.tree.succession import moved_links
 from callfs.metadata.decisions.tree.write_locks import check_locks
 from callfs.metadata.feed import ChangeKind
 from callfs.metadata.history.access import access_to_item, former_chain
 from callfs.metadata.history.commands import Restore, Restored
-from callfs.metadata.history.items import ITEM_DEPTH, Retained, retained_of, unindex_item
+from callfs.metadata.history.items import ITEM_DEPTH, Kind, Retained, retained_of, unindex_item
 from callfs.metadata.history.periods import with_inherited_gaps, with_new_period
 from callfs.metadata.history.policy import SECOND, rule_of
 from callfs.metadata.quotas import charged_to, writer_of
@@ -115,7 +113,9 @@ def _file_to_rewrite(access: Access, retained: Retained, lookup: PathLookup) -> 
     file = lookup.inode
     if file is None or file.is_directory or min(access.level, lookup.access.level) < Level.WRITE:
         return None
-    return file if file.id == retained.file_id or file.owner == access.inode.owner else None
+    # The links of an unrelated file must not serve this content. An editor's save passes them to a successor.
+    is_predecessor = retained.kind is Kind.OVERWRITTEN and access.inode.id == retained.file_id
+    return file if file.id == retained.file_id or (is_predecessor and file.owner == access.inode.owner) else None
 
 
 def _with_content(file: Inode, source: Inode, retained: Retained, at: int) -> Inode:
@@ -148,15 +148,11 @@ def _rewrite(
     rule = rule_of(lookup.ancestors, at)
     rule = rule if rule.is_firm else rule._replace(keep=max(rule.keep, min_keep))
     heir, retaining = retain_content(facts, at, user, lookup.chain, rule, command.inode_id)
-    entries = ForeignEntries(facts)
-    entries.change(hidden[:-1], entries.is_foreign(source, hidden[-2]), after=False)
     effects: tuple[Effect, ...] = (
-        *moved_links(facts.links_of(source.id), new),
         RemoveInode(source, None),
         ChangeInode(new),
         ReplaceBlob(new.id, old.blob, source.blob, Retention(at, at), None, heir),
         *reindex(old, new),
-        *entries.effects(),
         *changes.record(facts, ChangeKind.DELETE, at, user, (source, ()), None),
         *changes.record(facts, ChangeKind.WRITE, at, user, (old, lookup.ancestors), (new, lookup.ancestors)),
         *retaining,

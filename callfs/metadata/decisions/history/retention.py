@@ -22,6 +22,9 @@ from callfs.metadata.system_attributes import INHERITED_STORAGE, LOCKED, RETAINE
 from callfs.model import FIRM_ID, HISTORY_ID, Inode
 from callfs.permissions import OTHERS_MAY_READ
 
+_MAX_ANCESTORS = 64
+"""The number of ancestors that an item records. A removal is accepted on a full disk, so it must add little."""
+
 
 def retain_entry(
     facts: Facts, at: int, user: str, chain: Sequence[Inode], kind: Kind, min_keep: int = 0
@@ -77,22 +80,8 @@ def has_hidden_directories(facts: Facts) -> bool:
 def _as_item(
     inode: Inode, inode_id: str, ancestors: Sequence[Inode], rule: Rule, kind: Kind, at: int, user: str
 ) -> tuple[Inode, Sequence[Effect]]:
-    retained = Retained(
-        inode.path,
-        kind,
-        at,
-        user,
-        at + rule.keep * SECOND,
-        inode.id,
-        tuple([each.id for each in ancestors[1:]]),
-        tuple(
-            [
-                (depth, each.owner)
-                for depth, each in enumerate(ancestors)
-                if depth and not each.mode & OTHERS_MAY_READ
-            ]
-        ),
-    )
+    ids = tuple([each.id for each in ancestors[1 : _MAX_ANCESTORS + 1]])
+    retained = Retained(inode.path, kind, at, user, at + rule.keep * SECOND, inode.id, ids, _closed(ancestors))
     headers = {**(with_inherited_gaps(inode, ancestors).headers or {}), RETAINED: retained.encode()}
     headers.pop(LOCKED, None)
     item = replace(
@@ -106,3 +95,14 @@ def _as_item(
     if (storage := policy_of(ancestors[1:])) is not NO_POLICY:
         item = with_policy(item, storage, INHERITED_STORAGE)
     return item, index_item(item, retained)
+
+
+def _closed(ancestors: Sequence[Inode]) -> tuple[tuple[int, str], ...]:
+    """Return the closed ancestors. Of those that are too deep to be recorded, one per owner is enough."""
+    found: list[tuple[int, str]] = []
+    for depth, each in enumerate(ancestors):
+        if each.mode & OTHERS_MAY_READ or not depth:
+            continue
+        if not any(other > _MAX_ANCESTORS and owner == each.owner for other, owner in found):
+            found.append((depth, each.owner))
+    return tuple(found)
