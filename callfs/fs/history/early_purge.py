@@ -7,7 +7,9 @@ which interrupts the job. Both use up garbage and expired items before they touc
 
 from __future__ import annotations
 
+import math
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import NamedTuple, Protocol, TypeVar
@@ -35,7 +37,9 @@ from callfs.runtime.failure_log import log_failed
 from callfs.runtime.periodic_job import PeriodicJob, PeriodicService
 
 INTERVAL_SECONDS = 10.0
-KEPT_FEED_ENTRIES = 10_000
+_KEPT_FEED_ENTRIES = 10_000
+_MIN_FEED_ENTRIES = 1000
+"""The length of the feed if a write still lacks space after all history is gone."""
 
 _MAX_REFUSAL_AGE_SECONDS = 5.0
 """How long a write may be refused on the basis of an earlier scan that took little time."""
@@ -45,8 +49,9 @@ _ROW_BYTES = 2048
 _TREE_BATCH_SIZE = 50
 _CHECKED_BYTES = 2 << 20
 """The amount after which a purge first checks that the disk has gained space. It doubles with each check."""
-_BLIND_BYTES = 1 << 20
-"""The amount that one write may purge from a store whose space cannot be measured."""
+_BLIND_STEPS = (1 << 20, 4 << 20, 16 << 20)
+"""The amounts that successive refusals purge from a store whose space cannot be measured. A pause follows."""
+_BLIND_RESET_SECONDS = 60.0
 _RECOVERY_SECONDS = 2.0
 """How long a store may go on refusing commands after space was freed."""
 
@@ -140,7 +145,8 @@ class EarlyPurge(PeriodicService):
         self._lock = DeferredLock()
         self._is_background = False
         self._has_history = False
-        self._freed_store_seconds = -_RECOVERY_SECONDS
+        self._freed_store_seconds = -math.inf
+        self._blind_steps = iter(_BLIND_STEPS)
         self._here = LocalPlacement(context.settings.instance_id)
         self._local = Candidates(context, "disk", self._disk_weight)
         self._inline = Candidates(context, "metadata", _inline_weight)
@@ -176,21 +182,25 @@ class EarlyPurge(PeriodicService):
     async def handle(self, data: bytes) -> bytes:
         """Handle an encoded :class:`SpaceRequest`, and return the value of a :class:`Verdict`."""
         request, context = msgspec.msgpack.decode(data, type=SpaceRequest), self._context
-        deadline = context.clock.seconds() + context.settings.file_op_timeout_seconds
+        refused_seconds = context.clock.seconds()
         await self._lock.acquire()
         try:
-            if context.clock.seconds() > deadline:
+            if context.clock.seconds() > refused_seconds + context.settings.file_op_timeout_seconds:
                 return Verdict.LATER.value  # the write has given up
-            return (await self._grant(request)).value
-        except (_Interrupted, InsufficientStorage):
+            verdict = await self._grant(request, refused_seconds)
+            if verdict is Verdict.GRANTED:
+                self.job.trigger()  # the margin is used up
+            return verdict.value
+        except InsufficientStorage:
             return Verdict.REFUSED.value
-        except CallFSError as error:
-            self._failed(error)
+        except (_Interrupted, CallFSError) as error:
+            if isinstance(error, CallFSError):
+                self._failed(error)
             return (Verdict.LATER if self._has_history else Verdict.REFUSED).value
         finally:
             self._release()
 
-    async def _grant(self, request: SpaceRequest) -> Verdict:
+    async def _grant(self, request: SpaceRequest, refused_seconds: float) -> Verdict:
         self._check_interrupted()
         has_history = await self._look_for_history()
         if request.resource is Resource.DISK:
@@ -200,7 +210,7 @@ class EarlyPurge(PeriodicService):
             return Verdict.REFUSED
         if (space := await self._tools.measure_store()) is None:
             is_inline = request.resource is Resource.INLINE
-            return Verdict.REFUSED if is_inline else await self._free_blindly(request)
+            return Verdict.REFUSED if is_inline else await self._free_blindly(refused_seconds)
         needed = space.needed + request.size
         if request.resource is Resource.INLINE:
             # Every small write asks while the disk is low, so the usual refusal must be quick.
@@ -216,8 +226,15 @@ class EarlyPurge(PeriodicService):
             verdict = await self._free_disk(self._tools.disk, needed)
             if verdict is Verdict.LATER:
                 return verdict
+        # Even less than the target may be enough for this command.
+        freed_before = self._freed_store_seconds
+        if (
+            await self._free_store(self._any, missing) is Verdict.REFUSED
+            and self._freed_store_seconds == freed_before
+        ):
+            return Verdict.REFUSED
         self._freed_store_seconds = self._context.clock.seconds()
-        return await self._free_store(self._any, missing)
+        return Verdict.GRANTED
 
     # The periodic job
 
@@ -244,7 +261,10 @@ class EarlyPurge(PeriodicService):
 
     async def _keep_margins(self) -> None:
         tools, verdict = self._tools, Verdict.GRANTED
+        await self._store_pause.check()
         if tools.disk is not None:
+            if self._disk_pause.is_alerting:
+                await self._disk_pause.check(await self._is_backup_running(tools.disk))
             verdict = await self._free_disk(tools.disk, tools.purge_below_bytes)
         if (space := await tools.measure_store()) is None:
             return
@@ -252,11 +272,11 @@ class EarlyPurge(PeriodicService):
         if space.is_shared and tools.disk is not None:
             # Blobs may fill the disk up to min_free_bytes, which leaves the store plenty. Purging the files of
             # other nodes would then gain nothing.
-            await self._free_store(self._inline, self._store_lacks(lambda now: space.low - now.free - now.reusable))
+            await self._free_store(self._inline, self._below(space.low, space))
             low = min(low, tools.disk.min_free_bytes // 2)
             if verdict is Verdict.LATER:
                 return
-        await self._free_store(self._any, self._store_lacks(lambda now: low - now.free - now.reusable))
+        await self._free_store(self._any, self._below(low, space))
 
     async def _count(self) -> None:
         self._local.refresh()
@@ -271,21 +291,20 @@ class EarlyPurge(PeriodicService):
         async def missing() -> int:
             return free_bytes - (await disk.measure())[0]
 
-        async def gained() -> int:
-            return sum(await disk.measure())
+        async def gain_since(baseline: int) -> int:
+            # The reservations are added so that concurrent uploads do not hide the gain.
+            return sum(await disk.measure()) - baseline
 
         if (lacking := await self._collect(missing)) <= 0:
-            if self._is_background:
-                self._disk_pause.end()
             return Verdict.GRANTED
         if not self._has_history:
             return Verdict.REFUSED
         self._local.refresh(MAX_AGE_SECONDS if self._is_background else _MAX_REFUSAL_AGE_SECONDS)
         if not await self._local.suffice(1 if self._is_background else lacking):
             return Verdict.REFUSED
-        checked_bytes, purged_bytes, baseline = _CHECKED_BYTES, 0, await gained()
+        checked_bytes, purged_bytes, baseline = _CHECKED_BYTES, 0, await gain_since(0)
         while lacking > 0:
-            if await self._disk_pause.is_paused(await self._is_backup_running(disk)):
+            if await self._disk_pause.check(await self._is_backup_running(disk)):
                 return Verdict.LATER
             wanted = min(lacking, checked_bytes - purged_bytes)
             if (weight := await self._paced(partial(self._local.purge, wanted))) is None:
@@ -293,10 +312,9 @@ class EarlyPurge(PeriodicService):
             purged_bytes += weight
             lacking = await self._collect(missing)
             if purged_bytes >= checked_bytes:
-                # Compression and other programs make the gain smaller than the purged size.
-                if not await self._disk_pause.expect(gained, baseline + purged_bytes // 10):
+                if not await self._disk_pause.expect(partial(gain_since, baseline), purged_bytes):
                     return Verdict.LATER
-                checked_bytes, purged_bytes, baseline = 2 * checked_bytes, 0, await gained()
+                checked_bytes, purged_bytes, baseline = 2 * checked_bytes, 0, await gain_since(0)
                 lacking = await missing()
         return Verdict.GRANTED
 
@@ -307,31 +325,38 @@ class EarlyPurge(PeriodicService):
         if await missing() <= 0:
             return Verdict.GRANTED
         if candidates is self._any:
-            await self._tools.trim_feed(KEPT_FEED_ENTRIES)
+            await self._trim_feed(_KEPT_FEED_ENTRIES)
         candidates.refresh()
         while (lacking := await self._collect(missing)) > 0:
             if await self._paced(partial(candidates.purge, lacking)) is None:
-                return Verdict.REFUSED
+                if candidates is self._any and not self._is_background:
+                    await self._trim_feed(_MIN_FEED_ENTRIES)
+                return Verdict.REFUSED if await missing() > 0 else Verdict.GRANTED
             self._freed_store_seconds = self._context.clock.seconds()
         return Verdict.GRANTED
 
-    async def _free_blindly(self, request: SpaceRequest) -> Verdict:
+    async def _free_blindly(self, refused_seconds: float) -> Verdict:
         """Purge a fixed amount from a store whose space cannot be measured. Only a retry shows the effect."""
-        if self._is_store_recovering():
-            return Verdict.GRANTED
+        if refused_seconds < self._freed_store_seconds:
+            return Verdict.GRANTED  # by the purge for another write
         self._any.refresh()
         if not await self._any.suffice(1):
             return Verdict.REFUSED
-        if request.is_repeated:
-            self._store_pause.begin()
-        if await self._store_pause.is_paused():
+        if await self._store_pause.check():
             return Verdict.LATER
-        await self._tools.trim_feed(KEPT_FEED_ENTRIES)
-        wanted = _BLIND_BYTES + request.size
-        while await self._collect_some():
-            self._check_interrupted()
-        while wanted > 0 and (weight := await self._any.purge(wanted)) is not None:
-            wanted -= weight
+        if refused_seconds > self._freed_store_seconds + _BLIND_RESET_SECONDS:
+            self._blind_steps = iter(_BLIND_STEPS)
+        if (wanted := next(self._blind_steps, 0)) == 0:
+            self._store_pause.begin()
+            return Verdict.LATER
+        await self._tools.vacuum_store()  # the purge itself writes rows
+        await self._trim_feed(_KEPT_FEED_ENTRIES)
+        while await self._paced(self._collect_some):
+            pass
+        purged = await self._paced(partial(self._any.purge, wanted)) or 0
+        with suppress(InsufficientStorage):  # a part may be enough
+            while purged < wanted and (weight := await self._paced(partial(self._any.purge, wanted - purged))):
+                purged += weight
         await self._tools.vacuum_store()
         self._freed_store_seconds = self._context.clock.seconds()
         return Verdict.GRANTED
@@ -342,6 +367,10 @@ class EarlyPurge(PeriodicService):
             return 0 if space is None else lack(space)
 
         return missing
+
+    def _below(self, low: int, before: StoreSpace) -> Missing:
+        # A purge grows the write-ahead log until its next checkpoint, and must not chase that.
+        return self._store_lacks(lambda now: low - max(now.free, before.free) - now.reusable)
 
     def _is_store_recovering(self) -> bool:
         return self._context.clock.seconds() < self._freed_store_seconds + _RECOVERY_SECONDS
@@ -369,16 +398,22 @@ class EarlyPurge(PeriodicService):
     async def _purge_expired(self) -> bool:
         """Purge one batch of expired items, and return whether there was one."""
         context, batches = self._context, list[None]()
-        await Expiry(
+        expiry = Expiry(
             context.metadata,
             context.now,
             context.clock,
             garbage_delay=0,
             on_purged=lambda: batches.append(None),
             stopping=lambda: bool(batches) or self._is_interrupted(),
-        ).run()
+        )
+        with suppress(InsufficientStorage):  # a store with no space for its records may still accept a purge
+            await expiry.run()
         self._check_interrupted()
         return bool(batches)
+
+    async def _trim_feed(self, max_entries: int) -> None:
+        with suppress(InsufficientStorage):
+            await self._tools.trim_feed(max_entries)
 
     async def _paced(self, step: Callable[[], Awaitable[T]]) -> T:
         """Take a step. The periodic job then pauses for as long as the step took, unless a write is waiting."""
@@ -413,5 +448,6 @@ class EarlyPurge(PeriodicService):
 
     def _failed(self, error: Exception) -> None:
         self._context.metrics.error("early_purge", type(error).__name__)
-        if not isinstance(error, MetadataUnavailable | OutcomeUnknown | InsufficientStorage):  # logged by the store
+        # The store and the disk watch log their own faults.
+        if not isinstance(error, MetadataUnavailable | OutcomeUnknown | InsufficientStorage | OSError):
             log_failed(_log, "cannot purge history to free space", error, event="early_purge_failed")

@@ -26,58 +26,63 @@ class PurgePause:
 
     After a purge without effect, the pause lasts until the space appears or its time is up. That time doubles with
     each further such purge.
+
+    :ivar is_alerting: whether the last check found the purge paused.
     """
 
     def __init__(self, context: StorageContext, reason: Reason) -> None:
         self._context = context
         self._reason = reason
-        self._is_alerting = False
+        self.is_alerting = False
         self._until_seconds = -math.inf
         self._pause_seconds = _MIN_PAUSE_SECONDS
-        self._awaited: tuple[Callable[[], Awaitable[int]], int] | None = None
+        self._has_space_appeared: Callable[[], Awaitable[bool]] | None = None
         context.metrics.history_purge_paused(reason, False)
 
-    async def is_paused(self, is_backup_running: bool = False) -> bool:
-        """Return whether purges must wait."""
-        if self._awaited is not None and await self._awaited[0]() >= self._awaited[1]:
-            self.end()
+    async def check(self, is_backup_running: bool = False) -> bool:
+        """Update the alert, and return whether purges must wait."""
+        if self._has_space_appeared is not None and await self._has_space_appeared():
+            self._until_seconds, self._has_space_appeared = self._context.clock.seconds(), None
         is_paused = is_backup_running or self._context.clock.seconds() < self._until_seconds
         self._alert(is_paused, "a backup is running")
         return is_paused
 
-    async def expect(self, measure: Callable[[], Awaitable[int]], level: int) -> bool:
-        """Wait for a purge to raise a measurement to ``level``, and return whether it did. If not, pause."""
+    async def expect(self, gain: Callable[[], Awaitable[int]], purged_bytes: int) -> bool:
+        """Wait for a purge to show a gain in space, and return whether it did. If not, pause."""
+
+        async def has_space_appeared() -> bool:
+            return await gain() >= purged_bytes // 2
+
         clock = self._context.clock
         deadline = clock.seconds() + _SETTLE_SECONDS
-        while await measure() < level:
+        # Compression and other programs make the gain smaller than the purged size.
+        while await gain() < purged_bytes // 10:
             if clock.seconds() >= deadline:
                 self.begin()
-                self._awaited = measure, level
+                self._has_space_appeared = has_space_appeared
                 return False
             await deferLater(clock, _POLL_SECONDS)
-        self.end()
+        self._pause_seconds, self._has_space_appeared = _MIN_PAUSE_SECONDS, None
         return True
 
     def begin(self) -> None:
         """Pause because a purge has had no effect, unless a pause is already in effect."""
         seconds = self._context.clock.seconds()
-        if seconds >= self._until_seconds:
-            self._until_seconds = seconds + self._pause_seconds
-            self._pause_seconds = min(2 * self._pause_seconds, _MAX_PAUSE_SECONDS)
-            self._alert(True, "the last purge freed nothing; check for snapshots and hard links")
-
-    def end(self) -> None:
-        """End the pause, because there is space again."""
-        self._until_seconds, self._pause_seconds, self._awaited = -math.inf, _MIN_PAUSE_SECONDS, None
-        self._alert(False)
+        if seconds < self._until_seconds:
+            return
+        if seconds > self._until_seconds + _MAX_PAUSE_SECONDS:
+            self._pause_seconds = _MIN_PAUSE_SECONDS
+        self._until_seconds = seconds + self._pause_seconds
+        self._pause_seconds = min(2 * self._pause_seconds, _MAX_PAUSE_SECONDS)
+        self._alert(True, "the last purge freed nothing; add space, or delete snapshots")
 
     def _alert(self, is_paused: bool, cause: str = "") -> None:
-        if is_paused and not self._is_alerting:
+        if is_paused and not self.is_alerting:
             _log.error(
                 "{reason} space is low, but the early purge of history is paused: {cause}",
                 event="history_purge_paused",
                 reason=self._reason,
                 cause=cause,
             )
-        self._is_alerting = is_paused
+        self.is_alerting = is_paused
         self._context.metrics.history_purge_paused(self._reason, is_paused)

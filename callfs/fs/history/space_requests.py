@@ -21,7 +21,8 @@ from callfs.runtime.ipc import Procedure
 
 R = TypeVar("R")
 
-_RETRY_DELAY_SECONDS = 0.02
+_MIN_DELAY_SECONDS = 0.01
+_MAX_DELAY_SECONDS = 0.25
 _RETRY_AFTER_SECONDS = 5.0
 
 
@@ -35,15 +36,10 @@ class Resource(enum.Enum):
 
 
 class SpaceRequest(msgspec.Struct, frozen=True, array_like=True):
-    """
-    A request to free space.
-
-    :param is_repeated: whether the write has failed again after an earlier request was granted.
-    """
+    """A request to free space for ``size`` bytes."""
 
     resource: Resource
     size: int = 0
-    is_repeated: bool = False
 
 
 class Verdict(enum.Enum):
@@ -81,17 +77,17 @@ class SpaceRequests:
 
         :raises callfs.errors.ServiceUnavailable: the space was not freed in time.
         """
-        deadline, is_repeated = self._clock.seconds() + self._timeout_seconds, False
+        deadline, delay = self._clock.seconds() + self._timeout_seconds, _MIN_DELAY_SECONDS
         while (seconds := deadline - self._clock.seconds()) > 0:
-            pending = shielded(self._request(msgspec.msgpack.encode(SpaceRequest(resource, size, is_repeated))))
+            pending = shielded(self._request(msgspec.msgpack.encode(SpaceRequest(resource, size))))
             verdict = Verdict(await with_timeout(pending, seconds, self._clock, _still_full))
             if verdict is Verdict.REFUSED:
                 return
             if verdict is Verdict.LATER:
                 break
             yield
-            is_repeated = True
-            await deferLater(self._clock, _RETRY_DELAY_SECONDS)
+            await deferLater(self._clock, delay)
+            delay = min(2 * delay, _MAX_DELAY_SECONDS)
         raise _still_full()
 
     async def free_inline_space(self) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Any, TypeVar
 
 import psycopg
@@ -247,11 +248,10 @@ class PostgresStore(StoreReads):
 
 
 def _vacuum(connection: Connection) -> None:
-    # Without truncation, which would lock the tables and give their space to other programs.
-    connection.execute(
-        "VACUUM (SKIP_LOCKED, TRUNCATE false, INDEX_CLEANUP true) callfs_inodes, callfs_blobs, callfs_contents, "
-        "callfs_records, callfs_pending_changes, callfs_garbage, callfs_outcomes"
-    )
+    for table in ("outcomes", "pending_changes", "records", "garbage", "contents", "blobs", "tree"):
+        # A table's first vacuum needs space for its maps. Truncation would lock the table.
+        with suppress(psycopg.errors.DiskFull):
+            connection.execute(f"VACUUM (SKIP_LOCKED, TRUNCATE false, INDEX_CLEANUP true) callfs_{table}")
 
 
 def _not_open() -> Deferred[Any]:
