@@ -39,6 +39,7 @@ def test_set_up_a_team(new_machine):
     machine.run(block("team", "user remove"))
     assert machine.attempt("as erin ls /shared")
     machine.run("as dave rm /shared/erins")
+    machine.run("as dave trash restore /shared/erins")
     assert machine.read("trio.yaml") == configuration
 
 
