@@ -47,7 +47,7 @@ _BLOCK_BYTES = 4096
 _ROW_BYTES = 2048
 """A generous estimate of an inode's metadata, so that a purge rather takes another step than frees too much."""
 _TREE_BATCH_SIZE = 50
-_CHECKED_BYTES = 2 << 20
+_FIRST_STEP_BYTES = 2 << 20
 """The amount after which a purge first checks that the disk has gained space. It doubles with each check."""
 _BLIND_STEPS = (1 << 20, 4 << 20, 16 << 20)
 """The amounts that successive refusals purge from a store whose space cannot be measured. A pause follows."""
@@ -147,6 +147,8 @@ class EarlyPurge(PeriodicService):
         self._has_history = False
         self._freed_store_seconds = -math.inf
         self._blind_steps = iter(_BLIND_STEPS)
+        self._unchecked_bytes = self._baseline = 0
+        """The amount purged from the disk since the last check of the effect, and the measurement before that."""
         self._here = LocalPlacement(context.settings.instance_id)
         self._local = Candidates(context, "disk", self._disk_weight)
         self._inline = Candidates(context, "metadata", _inline_weight)
@@ -196,7 +198,7 @@ class EarlyPurge(PeriodicService):
         except (_Interrupted, CallFSError) as error:
             if isinstance(error, CallFSError):
                 self._failed(error)
-            return (Verdict.LATER if self._has_history else Verdict.REFUSED).value
+            return Verdict.LATER.value if self._has_history else Verdict.REFUSED.value
         finally:
             self._release()
 
@@ -220,8 +222,9 @@ class EarlyPurge(PeriodicService):
             return await self._free_store(self._inline, self._store_lacks(lambda now: needed - now.reusable))
         missing = self._store_lacks(lambda now: needed - max(now.free, now.reusable))
         if await missing() <= 0:
-            # Unless space was just freed, the store has a problem that a purge cannot solve.
-            return Verdict.GRANTED if self._is_store_recovering() else Verdict.REFUSED
+            # If it keeps refusing although it has space, the store has a problem that a purge cannot solve.
+            is_recovering = self._context.clock.seconds() < self._freed_store_seconds + _RECOVERY_SECONDS
+            return Verdict.GRANTED if is_recovering or not request.is_repeated else Verdict.REFUSED
         if space.is_shared and self._tools.disk is not None:
             verdict = await self._free_disk(self._tools.disk, needed)
             if verdict is Verdict.LATER:
@@ -291,31 +294,43 @@ class EarlyPurge(PeriodicService):
         async def missing() -> int:
             return free_bytes - (await disk.measure())[0]
 
-        async def gain_since(baseline: int) -> int:
-            # The reservations are added so that concurrent uploads do not hide the gain.
-            return sum(await disk.measure()) - baseline
-
         if (lacking := await self._collect(missing)) <= 0:
+            if self._is_background:
+                self._unchecked_bytes = 0
             return Verdict.GRANTED
         if not self._has_history:
             return Verdict.REFUSED
         self._local.refresh(MAX_AGE_SECONDS if self._is_background else _MAX_REFUSAL_AGE_SECONDS)
-        if not await self._local.suffice(1 if self._is_background else lacking):
-            return Verdict.REFUSED
-        checked_bytes, purged_bytes, baseline = _CHECKED_BYTES, 0, await gain_since(0)
-        while lacking > 0:
+        if await self._local.suffice(1 if self._is_background else lacking):
+            verdict = await self._purge_disk(disk, missing)
+            self._unchecked_bytes = 0  # an interrupted run keeps them
+            if verdict is not Verdict.REFUSED:
+                return verdict
+        # Another job or node may have turned the history into garbage meanwhile.
+        return Verdict.REFUSED if await self._collect(missing) > 0 else Verdict.GRANTED
+
+    async def _purge_disk(self, disk: LocalSpace, missing: Missing) -> Verdict:
+        """Purge in growing steps while bytes are missing, and check after each that the disk has gained space."""
+
+        async def gain_since(baseline: int) -> int:
+            # The reservations are added so that concurrent uploads do not hide the gain.
+            return sum(await disk.measure()) - baseline
+
+        step = _FIRST_STEP_BYTES
+        while (lacking := await self._collect(missing)) > 0:
+            if self._unchecked_bytes >= step:
+                if not await self._disk_pause.expect(partial(gain_since, self._baseline), self._unchecked_bytes):
+                    return Verdict.LATER
+                step, self._unchecked_bytes = 2 * step, 0
+                continue
             if await self._disk_pause.check(await self._is_backup_running(disk)):
                 return Verdict.LATER
-            wanted = min(lacking, checked_bytes - purged_bytes)
+            if not self._unchecked_bytes:
+                self._baseline = await gain_since(0)
+            wanted = min(lacking, step - self._unchecked_bytes)
             if (weight := await self._paced(partial(self._local.purge, wanted))) is None:
                 return Verdict.REFUSED
-            purged_bytes += weight
-            lacking = await self._collect(missing)
-            if purged_bytes >= checked_bytes:
-                if not await self._disk_pause.expect(partial(gain_since, baseline), purged_bytes):
-                    return Verdict.LATER
-                checked_bytes, purged_bytes, baseline = 2 * checked_bytes, 0, await gain_since(0)
-                lacking = await missing()
+            self._unchecked_bytes += weight
         return Verdict.GRANTED
 
     async def _is_backup_running(self, disk: LocalSpace) -> bool:
@@ -371,9 +386,6 @@ class EarlyPurge(PeriodicService):
     def _below(self, low: int, before: StoreSpace) -> Missing:
         # A purge grows the write-ahead log until its next checkpoint, and must not chase that.
         return self._store_lacks(lambda now: low - max(now.free, before.free) - now.reusable)
-
-    def _is_store_recovering(self) -> bool:
-        return self._context.clock.seconds() < self._freed_store_seconds + _RECOVERY_SECONDS
 
     async def _collect(self, missing: Missing) -> int:
         """Delete what cannot be restored anyway while bytes are missing, and return how many still are."""

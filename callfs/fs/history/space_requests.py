@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, TypeVar
 
 import msgspec
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, fail
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
@@ -36,10 +36,15 @@ class Resource(enum.Enum):
 
 
 class SpaceRequest(msgspec.Struct, frozen=True, array_like=True):
-    """A request to free space for ``size`` bytes."""
+    """
+    A request to free space for ``size`` bytes.
+
+    :param is_repeated: whether the write has failed again after an earlier request was granted.
+    """
 
     resource: Resource
-    size: int = 0
+    size: int
+    is_repeated: bool
 
 
 class Verdict(enum.Enum):
@@ -79,8 +84,9 @@ class SpaceRequests:
         """
         deadline, delay = self._clock.seconds() + self._timeout_seconds, _MIN_DELAY_SECONDS
         while (seconds := deadline - self._clock.seconds()) > 0:
-            pending = shielded(self._request(msgspec.msgpack.encode(SpaceRequest(resource, size))))
-            verdict = Verdict(await with_timeout(pending, seconds, self._clock, _still_full))
+            request = msgspec.msgpack.encode(SpaceRequest(resource, size, is_repeated=delay > _MIN_DELAY_SECONDS))
+            response = await with_timeout(shielded(self._request(request)), seconds, self._clock, _still_full)
+            verdict = Verdict(response)
             if verdict is Verdict.REFUSED:
                 return
             if verdict is Verdict.LATER:
@@ -99,10 +105,10 @@ class SpaceRequests:
     def retrying(self, apply: Callable[[Command[R]], Deferred[R]]) -> Callable[[Command[R]], Deferred[R]]:
         """Return a function that applies commands, and repeats those that a full store has refused."""
 
-        def failed(failure: Failure, command: Command[R]) -> Failure | Deferred[R]:
+        def failed(failure: Failure, command: Command[R]) -> Deferred[R]:
             error = failure.value
             if not isinstance(error, InsufficientStorage) or error.message == TOO_MANY_LOCKS or _is_upkeep(command):
-                return failure
+                return fail(failure)
             return self._retry(error, len(getattr(command, "content", None) or b""), lambda: apply(command))
 
         return lambda command: apply(command).addErrback(failed, command)
