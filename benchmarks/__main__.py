@@ -14,6 +14,7 @@ from benchmarks import (
     changes,
     cluster,
     erasure,
+    history,
     http3,
     integrity,
     large,
@@ -35,6 +36,7 @@ from benchmarks.servers import require_nginx
 from benchmarks.wrk import require_wrk
 
 _NEEDED_BYTES_PER_LARGE_FILE = 12
+_NEED_WRK = {"workers", "speculation", "feed", "bystanders", "before-raft", "replicas", "keys", "versions", "purge"}
 
 _BENCHMARKS: Mapping[str, Callable[[Path, Scale], Iterator[Figure]]] = {
     "large": large.measure,
@@ -45,6 +47,9 @@ _BENCHMARKS: Mapping[str, Callable[[Path, Scale], Iterator[Figure]]] = {
     "pages": pages.measure,
     "du": usage.measure,
     "keys": accounts.measure,
+    "trash": history.measure_trees,
+    "versions": history.measure_overwrites,
+    "purge": history.measure_purges,
     "memory": memory.measure,
     "s3": s3.measure,
     "cluster": cluster.measure,
@@ -70,7 +75,7 @@ def main(arguments: Sequence[str]) -> int:
         require_nginx()
     if "http3" in options.only:
         http3.require_client()
-    if {"workers", "speculation", "feed", "bystanders", "before-raft", "replicas", "keys"} & set(options.only):
+    if _NEED_WRK & set(options.only):
         require_wrk()
     scale = QUICK if options.quick else FULL
     figures: list[Figure] = []

@@ -39,7 +39,7 @@ def _node(directory: Path, files: int) -> Iterator[Client]:
             for number in range(files // per_directory):
                 client.write(f"/{number // 100}/{number}/0", b"x")
         node.terminate()
-        _clone_files(node.database, per_directory - 1)
+        clone_files(node.database, per_directory - 1)
         node.start()
         recount = [sys.executable, "-m", "callfs", "fsck", "--recount", "-c", str(node.config_path)]
         subprocess.run(recount, check=True, capture_output=True, env=child_environment())
@@ -47,7 +47,7 @@ def _node(directory: Path, files: int) -> Iterator[Client]:
             yield client
 
 
-def _clone_files(database: Path, copies: int) -> None:
+def clone_files(database: Path, copies: int) -> None:
     """Give each file of a stopped node some copies in its directory. The content must be inline."""
     with closing(sqlite3.connect(database)) as connection, connection:
         connection.executescript("PRAGMA cache_size = -1000000; PRAGMA synchronous = OFF")

@@ -47,6 +47,18 @@ function request()
   return string.format(form, number)
 end
 """
+_OVERWRITE = """
+local requests, number = {}, 0
+function init()
+  for each = 1, FILES do
+    requests[each] = wrk.format("PUT", "/v1/files/DIRECTORY/" .. each, nil, string.rep("x", 1024))
+  end
+end
+function request()
+  number = number % #requests + 1
+  return requests[number]
+end
+"""
 _DONE = """
 function done(summary, latency)
   local errors = summary.errors
@@ -97,6 +109,12 @@ class LoadGenerator:
         """Send PUT requests that create new files."""
         self._rounds += 1
         return self._run(_PUT.replace("ROUND", f"{self.node.port}-{self._rounds}"), seconds, connections)
+
+    def overwrite(self, directory: str, seconds: int) -> Run:
+        """Send PUT requests that cycle through 1,000 files in a top-level directory."""
+        return self._run(
+            _OVERWRITE.replace("FILES", str(_FILES)).replace("DIRECTORY", directory), seconds, CONNECTIONS
+        )
 
     def _run(self, script: str, seconds: int, connections: int) -> Run:
         file = self.node.folder / "load.lua"

@@ -1,0 +1,129 @@
+"""Measures what the history costs: deleting and restoring trees, retained overwrites, and large purges."""
+
+from __future__ import annotations
+
+import contextlib
+import sqlite3
+import statistics
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
+
+from benchmarks.changes import STORES, cpu_ratio, start_measured
+from benchmarks.figures import Figure, Scale, compare, interleave_pair
+from benchmarks.servers import USER, daemon
+from benchmarks.usage import clone_files
+from benchmarks.wrk import LoadGenerator
+from callfs.client import Client
+from tests.support.daemon import Daemon
+from tests.support.forking import child_environment
+
+_FEW = 10
+_FILES_PER_DIRECTORY = 1000
+_REPEATS = 50
+_SECONDS = 1
+_KEEP = 7 * 86_400
+
+
+def measure_trees(directory: Path, scale: Scale) -> Iterator[Figure]:
+    """Compare deleting and restoring a large tree with a small one, on one node."""
+    many = scale.directory_entries
+    with _node_with_trees(directory / "node", 1, many) as (_, client):
+        client.set_policy("/0", history={"keep": _KEEP})
+        client.mkdir("/few")
+        client.set_policy("/few", history={"keep": _KEEP})
+        for number in range(_FEW):
+            client.write(f"/few/{number}", b"x")
+
+        def milliseconds(path: str) -> float:
+            began = time.perf_counter()
+            for _ in range(_REPEATS):
+                client.remove(path, recursive=True)
+                client.restore(path)
+            return (time.perf_counter() - began) * 1000 / _REPEATS
+
+        times = interleave_pair(scale.load_rounds, partial(milliseconds, "/0"), partial(milliseconds, "/few"))
+        assert client.usage("/0").files == many
+    yield compare(f"delete and restore {many:,} files, vs. {_FEW}", 1.5, times, "ms", "fewer", at_most=True)
+
+
+def measure_overwrites(directory: Path, scale: Scale, kinds: Sequence[str] = STORES) -> Iterator[Figure]:
+    """Compare the CPU time of overwrites in two directories of one node, of which one retains them."""
+    for kind in kinds:
+        with contextlib.ExitStack() as stack:
+            load = start_measured(kind, directory / kind, {}, stack)
+            _prepare_overwrites(load, "kept")
+            load.overwrite("plain", 3 * _SECONDS)
+            loads = (partial(load.overwrite, name, _SECONDS) for name in ("kept", "plain"))
+            yield cpu_ratio(f"CPU per retained overwrite of 1 KiB, {kind}", *loads, "plain", scale, 1.35)
+
+
+def measure_purges(directory: Path, scale: Scale) -> Iterator[Figure]:
+    """Compare the latency of PUTs during a purge with that before it. A tree expires, and versions are purged."""
+    files = scale.directory_entries
+    with (
+        _node_with_trees(directory / "node", scale.rounds, files) as (node, client),
+        ThreadPoolExecutor(1) as thread,
+    ):
+        load, trees = LoadGenerator(node), iter(range(scale.rounds))
+        _prepare_overwrites(load, "kept")
+
+        def expire_tree() -> Callable[[], bool]:
+            client.remove(f"/{next(trees)}", recursive=True)  # it has no keep, so it expires immediately
+            return partial(_has_removed_tree, node)
+
+        def purge_versions() -> Callable[[], bool]:
+            written = 0.0
+            while written < files:
+                written += load.overwrite("kept", _SECONDS).rate * _SECONDS
+            return thread.submit(client.purge, "/kept", recursive=True).running
+
+        def quiet() -> float:
+            return statistics.median(load.put(_SECONDS).p99_ms for _ in range(5))
+
+        for name, start in (("versions", purge_versions), ("files in a tree", expire_tree)):
+            times = interleave_pair(scale.rounds, partial(_p99_during, load, start), quiet)
+            yield compare(f"PUT p99 while {files:,} {name} are purged", 3, times, "ms", "no purge", at_most=True)
+
+
+def _p99_during(load: LoadGenerator, start: Callable[[], Callable[[], bool]]) -> float:
+    """Start a purge, and return the median of the 99th percentiles of the load runs until it has ended."""
+    is_running = start()
+    percentiles = [load.put(_SECONDS).p99_ms]
+    while is_running():
+        percentiles.append(load.put(_SECONDS).p99_ms)
+    return statistics.median(percentiles)
+
+
+def _has_removed_tree(node: Daemon) -> bool:
+    """Return whether a tree is still in the history or is being taken apart. Both parents' IDs start with ff."""
+    with contextlib.closing(sqlite3.connect(f"file:{node.database}?mode=ro", uri=True)) as connection:
+        query = "SELECT 1 FROM inodes WHERE parent_id >= x'ff' AND name > '' LIMIT 1"
+        return bool(connection.execute(query).fetchall())
+
+
+def _prepare_overwrites(load: LoadGenerator, name: str) -> None:
+    load.overwrite(name, 3 * _SECONDS)
+    with Client(load.node.origin, load.node.keys[USER]) as client:
+        client.set_policy(f"/{name}", history={"keep": _KEEP, "overwrites": True})
+
+
+@contextlib.contextmanager
+def _node_with_trees(directory: Path, trees: int, files: int) -> Iterator[tuple[Daemon, Client]]:
+    """Run a node with the trees ``/0``, ``/1`` and so on. One file per directory is uploaded; SQL adds the rest."""
+    with daemon(directory, {"backend": {"inline_max_size": "4KiB"}}) as (node, _):
+        with Client(node.origin, node.keys[USER]) as client:
+            for tree in range(trees):
+                for number in range(files // _FILES_PER_DIRECTORY):
+                    client.write(f"/{tree}/{number}/0", bytes(1024))
+        node.terminate()
+        clone_files(node.database, _FILES_PER_DIRECTORY - 1)
+        node.start()
+        recount = [sys.executable, "-m", "callfs", "fsck", "--recount", "-c", str(node.config_path)]
+        subprocess.run(recount, check=True, capture_output=True, env=child_environment())
+        with Client(node.origin, node.keys[USER]) as client:
+            yield node, client
