@@ -50,6 +50,7 @@ class TestTakingDown(SynchronousTestCase):
             monitor=SimpleNamespace(stopService=self.step("monitor")),
             scrubber=SimpleNamespace(stopService=self.step("scrubber")),
             reconciler=SimpleNamespace(stopService=self.step("reconciler")),
+            early_purge=SimpleNamespace(stopService=self.step("early purge")),
             janitor=SimpleNamespace(stopService=self.step("janitor")),
             disk=SimpleNamespace(
                 blobs=place("localfs"),
@@ -75,7 +76,7 @@ class TestTakingDown(SynchronousTestCase):
         """Everything ends in the order of who needs whom, nothing is cut, and no timer stays."""
         self.successResultOf(self.begin())
         before = ("processes", "site", "changes", "transfers", "metrics site", "settled", "unfinished uploads")
-        care = ("presence", "monitor", "scrubber", "reconciler", "janitor")
+        care = ("presence", "monitor", "scrubber", "reconciler", "early purge", "janitor")
         assert tuple(self.done) == (*before, *care, "localfs", "s3", "peers", "locks", "store", "unlock", "pools")
         assert self.clock.getDelayedCalls() == []
 
