@@ -1,10 +1,14 @@
 """The size of the history, and its effect on quotas."""
 
-from callfs.errors import QuotaExceeded
+from msgspec.structs import replace
+
+from callfs.errors import QuotaExceeded, ServiceUnavailable
 from callfs.fs.usage import ledger, reader, reports
 from callfs.fs.usage.job import INTERVAL_SECONDS, UsageJob
 from callfs.fs.usage.reader import Accuracy
+from callfs.fs.usage.records import STATE_NAME, STATES, USERS
 from callfs.fs.usage.reports import HistoryTotals
+from callfs.metadata.commands import WriteRecords
 from callfs.metadata.history.policy import HistoryPolicy
 from callfs.metadata.quotas import NOTHING, Totals
 from callfs.metadata.storage.commands import SetDirectory
@@ -95,7 +99,20 @@ class TestReports(HistoryCase):
         assert (await self.usage.of_all_users(ADMIN))[0]["bob"].history == HistoryTotals(Totals(1, 5))
 
     async def test_only_visible_items_are_added_up(self):
-        assert await self.history_of("/d", BOB) == HistoryTotals()
+        assert await self.history_of("/d", BOB) == await self.history_of("/", BOB) == HistoryTotals()
+
+    async def test_totals_in_an_older_format_are_counted_again(self):
+        whole = (await self.usage.of_user(ALICE, "alice")).history
+        await self.usage.start_recount()
+        state, user = await STATES.read(self.store, STATE_NAME), await USERS.read(self.store, "@alice")
+        writes = (state.replace(replace(state.value, version=0)), user.replace(Totals(1, 2)))
+        await self.store.apply(WriteRecords(at=self.now(), lock=STATE_NAME, writes=writes))
+        assert (await self.usage.of_user(ALICE, "alice")).history == whole
+
+    async def test_a_read_does_not_fail_if_a_recount_must_wait_for_space(self):
+        for command in ("AddRecords", "WriteRecords"):
+            self.store.steps.fail(command, ServiceUnavailable("the store is full", 5))
+        assert (await self.usage.of_user(ALICE, "alice")).accuracy is Accuracy.RECOUNTING
 
     async def test_a_key_for_reading_sees_no_history(self):
         for path in ("/", "/d"):
@@ -105,7 +122,7 @@ class TestReports(HistoryCase):
         self.patch(reports, "MAX_HISTORY_ITEMS", 1)
         assert not (await self.history_of("/d")).is_complete
         self.patch(self.filesystem.history, "list", None)
-        assert (await self.history_of("/")).is_complete
+        assert (await self.history_of("/", ADMIN)).is_complete
         assert (await self.usage.of_path(ALICE, "/d", with_history=False))[1].history is None
 
     async def test_the_gauge(self):

@@ -14,10 +14,17 @@ from msgspec.structs import replace
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
-from callfs.errors import Conflict, CursorExpired, InsufficientStorage, MetadataUnavailable, OutcomeUnknown
+from callfs.errors import (
+    Conflict,
+    CursorExpired,
+    InsufficientStorage,
+    MetadataUnavailable,
+    OutcomeUnknown,
+    ServiceUnavailable,
+)
 from callfs.fs.changes.entries import Cursor, read_after
 from callfs.fs.usage.ledger import Ledger, RecountNeeded
-from callfs.fs.usage.records import STATE_NAME, STATES, UsageState
+from callfs.fs.usage.records import STATE_NAME, STATES, VERSION, UsageState
 from callfs.metadata.commands import MAX_RECORD_WRITES, AddRecords, WriteRecords
 from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore
@@ -49,8 +56,8 @@ async def take_step(
     :param recount: a reason to discard the totals and start a recount.
     :raises callfs.errors.Conflict: another process took a step first.
     """
-    reason = recount
-    ledger = None if stored is None or recount else Ledger(metadata, stored.value, MAX_CHANGES)
+    reason = recount or ("its records have changed format" if stored and stored.value.version != VERSION else "")
+    ledger = None if stored is None or reason else Ledger(metadata, stored.value, MAX_CHANGES)
     while True:
         ledger = ledger or await Ledger.for_recount(metadata, at, MAX_CHANGES)
         try:
@@ -62,7 +69,7 @@ async def take_step(
             ledger, reason = None, str(needed)
     writes = ledger.records.writes()
     step = (stored.value.step if stored else 0) + bool(writes)
-    state = replace(ledger.state(holder or (stored.value.holder if stored else "")), step=step)
+    state = replace(ledger.state(holder or (stored.value.holder if stored else "")), step=step, version=VERSION)
     progress = STATES.create(STATE_NAME, state) if stored is None else stored.replace(state)
     if progress.new != progress.old:
         # A recount adds records for every directory, and must not use up the space that is reserved for deleting.
@@ -157,7 +164,7 @@ class UsageJob(PeriodicService):
         is_recounting = state.recount_started_at is not None
         lag = max(0, self._now() - entries[0].value.at) if entries else 0
         self._metrics.usage_progress(lag / 1e6, is_recounting)
-        return bool(entries or is_recounting or state.has_moved or state.carries)
+        return bool(entries or is_recounting or state.has_moved or state.carries or state.version != VERSION)
 
     def _is_leased_to_another(self, stored: Stored[UsageState]) -> bool:
         if stored.value.holder in ("", self._instance_id):
@@ -169,5 +176,5 @@ class UsageJob(PeriodicService):
     def _failed(self, error: Exception) -> None:
         self._metrics.error("usage", type(error).__name__)
         # The store logs its own outages, and a full disk.
-        if not isinstance(error, MetadataUnavailable | OutcomeUnknown | InsufficientStorage):
+        if not isinstance(error, MetadataUnavailable | OutcomeUnknown | InsufficientStorage | ServiceUnavailable):
             log_failed(_log, "cannot update the usage totals", error, event="usage_update_failed")

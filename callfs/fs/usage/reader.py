@@ -16,10 +16,10 @@ from dataclasses import dataclass
 from twisted.internet.defer import DeferredLock
 from twisted.internet.interfaces import IReactorTime
 
-from callfs.errors import Conflict, InsufficientStorage, OutcomeUnknown
+from callfs.errors import Conflict, InsufficientStorage, OutcomeUnknown, ServiceUnavailable
 from callfs.fs.usage.job import take_step
 from callfs.fs.usage.ledger import ALL_USERS, Ledger, RecountNeeded
-from callfs.fs.usage.records import NO_FILES, STATE_NAME, STATES, UsageState, UserTotals
+from callfs.fs.usage.records import NO_FILES, STATE_NAME, STATES, VERSION, UsageState, UserTotals
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.quotas import NOTHING, USER_PREFIX, Totals
 from callfs.metadata.records import Stored
@@ -100,7 +100,9 @@ class UsageReader:
         stored = await STATES.read(metadata, STATE_NAME)
         while True:
             is_late = clock.seconds() >= deadline
-            started_at = now if stored is None else stored.value.recount_started_at
+            started_at = (
+                now if stored is None or stored.value.version != VERSION else stored.value.recount_started_at
+            )
             if stored is not None and started_at is None:
                 reading, latest = await self._follow(metadata, stored, accounts)
                 if latest != stored:
@@ -117,7 +119,7 @@ class UsageReader:
             try:
                 with suppress(Conflict):
                     await take_step(metadata, now, stored)
-            except (InsufficientStorage, OutcomeUnknown):
+            except (InsufficientStorage, OutcomeUnknown, ServiceUnavailable):
                 may_write = False
             stored = await STATES.read(metadata, STATE_NAME)
 
@@ -149,7 +151,7 @@ class UsageReader:
 async def _stored_totals(
     metadata: IMetadataStore, stored: Stored[UsageState] | None, accounts: set[str], accuracy: Accuracy
 ) -> Reading:
-    if stored is None:
+    if stored is None or stored.value.version != VERSION:
         users = {each: NO_FILES for each in accounts if each.startswith(USER_PREFIX) and each != ALL_USERS}
         return Reading(dict.fromkeys(accounts, NOTHING), users, Accuracy.RECOUNTING)
     ledger = Ledger(metadata, stored.value)

@@ -27,6 +27,8 @@ from callfs.model import FIRM_ID, HISTORY_ID, ROOT_INODE_ID
 MOVED = "moved"
 UNCOUNTED = "uncounted"
 STATE_NAME = "usage"
+VERSION = 1
+"""The version of these records. Totals of another version are counted again."""
 
 
 class Area(enum.IntEnum):
@@ -100,6 +102,7 @@ class UsageState(msgspec.Struct, frozen=True, omit_defaults=True):
     :param carries: the amounts that have yet to be added to a directory and its ancestors, by the directory's ID.
         A tree can have more ancestors than one command can write.
     :param step: a count of the commands, so that the state changes whenever any of the records does.
+    :param version: the :data:`VERSION` of the records.
     """
 
     cursor: str
@@ -108,6 +111,7 @@ class UsageState(msgspec.Struct, frozen=True, omit_defaults=True):
     has_moved: bool = False
     carries: dict[str, Totals] = {}
     step: int = 0
+    version: int = 0
 
 
 STATES = RecordKind("job", UsageState)

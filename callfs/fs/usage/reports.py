@@ -70,8 +70,8 @@ class UsageReports:
         """
         Return a file or directory and its usage, which includes the entries that the principal cannot read.
 
-        The history of the root is that of the whole store. For other paths it comprises the items that the
-        principal may see, and the time depends on their number. A key below ``write`` sees none.
+        The history comprises the items that the principal may see, and the time depends on their number. A key
+        below ``write`` sees none. For an administrator, the history of the root is that of the whole store.
 
         Raises the errors of :func:`callfs.fs.access.require_level`.
         """
@@ -84,7 +84,8 @@ class UsageReports:
         history = None
         if with_history:
             history = HistoryTotals(reading.totals[HISTORY_ID], reading.totals[FIRM_ID])
-            if path != paths.ROOT and (history != HistoryTotals() or reading.accuracy is not Accuracy.CURRENT):
+            is_whole_store = path == paths.ROOT and principal.is_admin
+            if not is_whole_store and (history != HistoryTotals() or reading.accuracy is not Accuracy.CURRENT):
                 history = await self._history_at(principal, path)
         if not inode.is_directory:
             return inode, Report(Totals(1, inode.size), NO_QUOTA, Accuracy.CURRENT, history)

@@ -44,8 +44,8 @@ USAGE_OPERATIONS: dict[tuple[str, str], Operation] = {
         id="readUsage",
         tag="directories",
         summary="Read the number and total size of the files at or below a path",
-        description="Private subdirectories are included. The history of the root is that of the whole store. For "
-        "other paths it comprises the items that you may see, and only their number affects the time.",
+        description="Private subdirectories are included. The history comprises the items that you may see, and "
+        "only their number affects the time. For an administrator, that of the root is that of the whole store.",
         results={"200": ("The totals.", json_content(ref("PathUsage")))},
         errors=("400", "403", "404"),
     ),
