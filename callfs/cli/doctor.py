@@ -300,7 +300,9 @@ def check_redundancy(config: Config, is_explained: bool) -> list[Finding]:
     found += [
         Finding(f"disk of {node['instance_id']}", "it is full and takes no new copies; free up space or add a node")
         for node in status["nodes"]
-        if node["state"] != "down" and node["free_bytes"] is not None and node["free_bytes"] < _FULL_BYTES
+        if node["state"] != "down"
+        and node["free_bytes"] is not None
+        and node["free_bytes"] + node.get("reclaimable_bytes", 0) < _FULL_BYTES
     ]
     if zones := status["raft"] and status["raft"]["critical_zones"]:
         problem = (

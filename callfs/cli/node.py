@@ -90,10 +90,7 @@ def list_command(url: str | None, usage: bool, as_json: bool) -> None:
         ]
         right = (3, 4, 6) if usage else (4,)
         headers += ("ZONE", "FREE")
-        rows = [
-            (*row, each.get("zone") or "-", optional_size(each.get("free_bytes")))
-            for row, each in zip(rows, nodes, strict=True)
-        ]
+        rows = [(*row, each.get("zone") or "-", _free_space(each)) for row, each in zip(rows, nodes, strict=True)]
         if any(each.get("draining") for each in nodes):
             headers += ("STATE",)
             rows = [(*row, "draining" if each["draining"] else "") for row, each in zip(rows, nodes, strict=True)]
@@ -262,3 +259,8 @@ def _forget(client: DaemonClient, instance: str, force: bool = False) -> None:
     click.echo(
         f"Forgot node {instance}. Blobs that were still queued for deletion on its disk: {response['garbage']}."
     )
+
+
+def _free_space(node: Any) -> str:
+    free, history = optional_size(node.get("free_bytes")), node.get("reclaimable_bytes")
+    return f"{free} (+{optional_size(history)} of history)" if history else free

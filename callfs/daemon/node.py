@@ -22,7 +22,7 @@ from callfs.daemon.outages import needs_account
 from callfs.daemon.process import random_source, wall_clock
 from callfs.daemon.settings import configured_users, encode_secrets, engine_settings, load_keys, scrub_settings
 from callfs.daemon.sign_in import SignIn
-from callfs.daemon.space import connect_writes, purge_tools
+from callfs.daemon.space import build_early_purge, connect_writes
 from callfs.daemon.storage import (
     LocalDisk,
     PeerClients,
@@ -36,7 +36,7 @@ from callfs.daemon.tls.server_tls import ServerTLS
 from callfs.daemon.uploads import upload_resources
 from callfs.daemon.workers.processes import ProcessModel
 from callfs.fs.accounts.lookups import KeyLookups
-from callfs.fs.context import MAX_S3_CODED_UPLOADS, StorageContext, disk_is_present, nothing_to_free
+from callfs.fs.context import MAX_S3_CODED_UPLOADS, StorageContext, disk_is_present
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.history.early_purge import EarlyPurge
 from callfs.fs.maintenance.janitor import Janitor
@@ -292,7 +292,7 @@ def build(
         on_replication_queued=processes.notifier("replication", reconciler.kick),
         has_disk=storage.has_disk,
         has_inline_space=inline_space_check(config, raw_store, reactor.seconds),
-        free_inline_space=nothing_to_free if config.raft_metadata else space_requests.free_inline_space,
+        free_inline_space=None if config.raft_metadata else space_requests.free_inline_space,
         failpoint=failpoint,
         jobs=ThreadRunner(reactor, pools.disk),
         s3_upload_slots=processes.semaphore(MAX_S3_CODED_UPLOADS),
@@ -330,8 +330,15 @@ def build(
         metrics=metrics,
     )
     changes = build_change_services(config, reactor, store, metrics)
-    tools = purge_tools(config, raw_store, disk, ThreadRunner(reactor, pools.queries), changes.trimmer.trim)
-    early_purge: EarlyPurge = EarlyPurge(storage, filesystem.users, tools)
+    early_purge: EarlyPurge = build_early_purge(
+        config,
+        storage,
+        filesystem.users,
+        raw_store,
+        disk,
+        ThreadRunner(reactor, pools.queries),
+        changes.trimmer.trim,
+    )
     render = processes.metrics_renderer(metrics)
     sign_in = SignIn(config, reactor, filesystem, storage)
     policies = Policies(storage, int(config.limits.max_retention))
@@ -464,7 +471,11 @@ def _resources(
     web_ui = WebUIResource(link_files() | (page_files() if config.server.page else {}))
     webdav = (
         WebdavResource(
-            filesystem, files, wall_clock, lambda: None if disk is None else disk.watch.usage, config.external_url
+            filesystem,
+            files,
+            wall_clock,
+            lambda: None if disk is None else disk.watch.usage_without_history(),
+            config.external_url,
         ),
         LockResource(filesystem, wall_clock, config.external_url),
     )

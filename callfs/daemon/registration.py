@@ -40,8 +40,8 @@ async def register(
 
     def report() -> NodeReport:
         usage = None if node.disk is None else node.disk.watch.usage
-        free_bytes, used_bytes = (None, 0) if usage is None else usage
-        return NodeReport(free_bytes, used_bytes, node.scrubber.is_checked, node.reconciler.failing_count)
+        free, used, reclaimable = (None, 0, 0) if usage is None else usage
+        return NodeReport(free, used, node.scrubber.is_checked, node.reconciler.failing_count, reclaimable)
 
     if node.disk is not None:
         node.disk.presence.expected = identity

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
@@ -13,22 +14,38 @@ from twisted.internet.defer import Deferred, succeed
 
 from callfs.backends.localfs.backup_hold import is_holding
 from callfs.backends.localfs.disk import FreeSpace
-from callfs.config.schema import Config
+from callfs.config.schema import Config, ServerConfig
 from callfs.daemon.storage import LocalDisk
 from callfs.daemon.workers.processes import ProcessModel
-from callfs.fs.history.early_purge import EarlyPurge, PurgeTools, StoreSpace
+from callfs.fs.context import StorageContext
+from callfs.fs.history.early_purge import EarlyPurge
 from callfs.fs.history.space_requests import Resource, SpaceRequests
+from callfs.fs.history.store_purge import StoreSpace, StoreTools
+from callfs.fs.users import Users
 from callfs.metadata.sqlite.disk import MIN_FREE_BYTES
-from callfs.runtime.disk_space import free_bytes
 from callfs.runtime.threads import ThreadRunner
 
-_REDIS_MARGIN = 10
-"""Redis is short of space if less than this part of ``maxmemory`` is free."""
+_MARGIN_DIVISOR = 10
+"""By default, no margin exceeds a tenth of its volume, or of Redis's ``maxmemory``."""
+
+
+def disk_low_bytes(server: ServerConfig, volume_bytes: int) -> int:
+    """Return the free space below which history is purged from the disk of the blobs."""
+    if server.purge_below_bytes is not None:
+        return server.purge_below_bytes
+    return server.min_free_bytes + min(server.min_free_bytes, volume_bytes // _MARGIN_DIVISOR)
+
+
+def store_low_bytes(server: ServerConfig, volume_bytes: int) -> int:
+    """Return the free space below which history is purged from an SQLite or Raft database."""
+    if server.purge_below_bytes is not None:
+        return server.purge_below_bytes
+    return min(2 * server.min_free_bytes, volume_bytes // _MARGIN_DIVISOR)
 
 
 @dataclass(frozen=True)
 class _BlobDisk:
-    """See :class:`callfs.fs.history.early_purge.LocalSpace`."""
+    """See :class:`callfs.fs.history.disk_purge.LocalSpace`."""
 
     space: FreeSpace
     jobs: ThreadRunner
@@ -37,6 +54,10 @@ class _BlobDisk:
     def min_free_bytes(self) -> int:
         """The space that writes must leave free."""
         return self.space.min_free_bytes
+
+    def low_bytes(self) -> Deferred[int]:
+        """Return the space that the background purge keeps free."""
+        return self.jobs.run(lambda: self.space.low_bytes(shutil.disk_usage(self.space.directory).total))
 
     def measure(self) -> Deferred[tuple[int, int]]:
         """See :meth:`FreeSpace.measure`."""
@@ -47,41 +68,39 @@ class _BlobDisk:
         return self.jobs.run(is_holding, self.space.directory)
 
 
-def purge_tools(
+def build_early_purge(
     config: Config,
+    context: StorageContext,
+    users: Users,
     store: Any,
     disk: LocalDisk | None,
     jobs: ThreadRunner,
-    trim_feed: Callable[[int], Awaitable[None]],
-) -> PurgeTools:
+    trim_feed: Callable[[int, int | None], Awaitable[None]],
+) -> EarlyPurge:
     """
-    Return the dependencies of the early purge.
+    Build the early purge.
 
     :param store: the metadata store, without instrumentation.
     """
-    server, path = config.server, config.metadata_path
-    low = 2 * server.min_free_bytes if server.purge_below_bytes is None else server.purge_below_bytes
 
     async def measure_store() -> StoreSpace | None:
-        if path is not None:
-            free, is_shared = await jobs.run(_measure_disk, path, config.backend.localfs_root_path)
-            return StoreSpace(free, await store.free_page_bytes(), low, MIN_FREE_BYTES + 1, is_shared)
+        if (path := config.metadata_path) is not None:
+            free, total, is_shared = await jobs.run(_measure_disk, path, config.backend.localfs_root_path)
+            low, reusable = store_low_bytes(config.server, total), await store.free_page_bytes()
+            return StoreSpace(free, reusable, low, MIN_FREE_BYTES + 1, is_shared, has_log=config.raft_metadata)
         used, limit = await store.memory_usage() if config.metadata_store.type == "redis" else (0, 0)
-        margin = limit // _REDIS_MARGIN
+        margin = limit // _MARGIN_DIVISOR
         return StoreSpace(limit - used, 0, margin, min(margin, MIN_FREE_BYTES)) if limit else None
 
-    return PurgeTools(
-        disk=None if disk is None else _BlobDisk(disk.raw_backend.space, jobs),
-        purge_below_bytes=low,
-        measure_store=measure_store,
-        vacuum_store=getattr(store, "vacuum", lambda: succeed(None)),
-        trim_feed=trim_feed,
-    )
+    vacuum = getattr(store, "vacuum", lambda: succeed(None))
+    tools = StoreTools(measure=measure_store, vacuum=vacuum, trim_feed=trim_feed)
+    return EarlyPurge(context, users, None if disk is None else _BlobDisk(disk.raw_backend.space, jobs), tools)
 
 
-def _measure_disk(path: Path, data_directory: Path | None) -> tuple[int, bool]:
-    """Return the free space at ``path``, and whether the data directory shares it."""
-    return free_bytes(path), data_directory is not None and os.stat(path).st_dev == os.stat(data_directory).st_dev
+def _measure_disk(path: Path, data_directory: Path | None) -> tuple[int, int, bool]:
+    """Return the free and total space at ``path``, and whether the data directory shares it."""
+    total, _, free = shutil.disk_usage(path)
+    return free, total, data_directory is not None and os.stat(path).st_dev == os.stat(data_directory).st_dev
 
 
 def connect_writes(
@@ -105,6 +124,9 @@ def connect_writes(
     store.apply = requests.retrying(store.apply)
     if disk is not None:
         reclaimable = processes.procedure("reclaimable", lambda _: succeed(b"%d" % purge().reclaimable_bytes))
-        disk.raw_backend.space.reclaim = partial(requests.attempts, Resource.DISK)
+        space = disk.raw_backend.space
+        space.reclaim = partial(requests.attempts, Resource.DISK)
+        space.should_reserve_in_steps = requests.should_reserve_in_steps
+        space.low_bytes = partial(disk_low_bytes, config.server)
         disk.watch.reclaimable_bytes = lambda: reclaimable(b"").addCallback(int)
     return requests

@@ -55,11 +55,6 @@ def always_true() -> bool:
     return True
 
 
-def nothing_to_free() -> Deferred[bool]:
-    """Return ``False``. This is the default for attempts to free space."""
-    return succeed(False)
-
-
 class Semaphore(Protocol):
     """A limit on concurrent operations. Operations over the limit wait."""
 
@@ -180,7 +175,7 @@ class FileContext(StorageContext):
     link_lifetime: LinkLifetime = field(default_factory=LinkLifetime)
     on_garbage_queued: Callable[[], None]
     has_inline_space: Callable[[], bool] = always_true
-    free_inline_space: Callable[[], Awaitable[bool]] = nothing_to_free
+    free_inline_space: Callable[[], Awaitable[bool]] | None = None
 
     def parent_ids(self, path: str) -> tuple[str, ...]:
         """Return enough new inode IDs for all ancestors of ``path``."""

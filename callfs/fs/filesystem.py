@@ -21,7 +21,6 @@ from callfs.fs.context import (
     always_true,
     disk_is_present,
     do_nothing,
-    nothing_to_free,
 )
 from callfs.fs.copies import copy_file
 from callfs.fs.copies.copy_tree import Copy
@@ -161,7 +160,7 @@ class Filesystem:
         on_replication_queued: Callable[[], None] = do_nothing,
         has_disk: Callable[[], Deferred[bool]] = disk_is_present,
         has_inline_space: Callable[[], bool] = always_true,
-        free_inline_space: Callable[[], Awaitable[bool]] = nothing_to_free,
+        free_inline_space: Callable[[], Awaitable[bool]] | None = None,
         failpoint: Failpoint = no_failpoint,
         jobs: JobRunner | None = None,
         s3_upload_slots: Semaphore | None = None,

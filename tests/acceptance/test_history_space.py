@@ -8,6 +8,7 @@ import shutil
 import tempfile
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from http.client import HTTPConnection
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -169,6 +170,31 @@ def test_a_write_that_cannot_fit_purges_nothing(start, disk):
     assert trash(alice) == ["/firm/f"]
 
 
+@pytest.mark.parametrize("free_bytes", [MIB, 8 * MIB], ids=["full", "margin"])
+def test_a_declared_size_purges_nothing(start, disk, free_bytes):
+    node = start(blobs_on(disk), {"server": {"workers": 2}})
+    paths = [discard(node.client(), f"/{number}") for number in range(8)]
+    if free_bytes > MIB:
+        node.write_config({"server": {"purge_below_bytes": "4MiB"}})
+        node.restart()
+        eventually(lambda: metric(node, "callfs_job_last_finished_timestamp_seconds", name="early_purge"))
+    disk.fill(leave_bytes=free_bytes + 64 * 1024)
+    alice, content = node.client(), os.urandom(6 * MIB)
+
+    assert tus.create(alice, len(content), path="/unsent").status == 201
+    address = urlsplit(node.origin)
+    with closing(HTTPConnection(address.hostname, address.port)) as connection:
+        connection.request(
+            "PUT", "/v1/files/new", content[:1], alice.authorization() | {"Content-Length": len(content)}
+        )
+        eventually(lambda: any((disk.inside / "root/staging").iterdir()), what="the staged file")
+        assert trash(alice) == paths
+        assert shutil.disk_usage(disk.inside).free >= free_bytes
+        connection.send(content[1:])
+        assert connection.getresponse().status == 201
+    assert alice.content("/new") == content
+
+
 def test_refused_writes_do_not_repeat_the_scan(start, disk):
     node = start(blobs_on(disk))
     alice = node.client()
@@ -249,9 +275,9 @@ def test_a_purge_without_effect_stops(start, disk):
     paths = [discard(alice, f"/{number}") for number in range(10)]
     shutil.copytree(disk.inside / "root/blobs", disk.inside / "snapshot", copy_function=os.link)
     disk.fill(leave_bytes=MIB)
-    assert tus.create(alice, 8 * MIB, path="/new").refused(503, "SERVICE_UNAVAILABLE")
+    assert alice.put("/new", bytes(8 * MIB)).refused(503, "SERVICE_UNAVAILABLE")
     eventually(lambda: metric(node, "callfs_history_purge_paused"), what="the alert")
-    assert tus.create(alice, 8 * MIB, path="/new").refused(503, "SERVICE_UNAVAILABLE")
+    assert alice.put("/new", bytes(8 * MIB)).refused(503, "SERVICE_UNAVAILABLE")
     assert trash(alice) == paths[2:]
     shutil.rmtree(disk.inside / "snapshot")
     alice.stored("/new", bytes(8 * MIB))
@@ -400,6 +426,20 @@ def test_a_peer_frees_space_for_a_replica(cluster):
     first.client().stored("/new", bytes(3 * MIB))
     assert metric(small, PURGED, reason="disk") >= 4 * MIB
     assert "/0" not in trash(first.client())
+
+
+def test_a_peer_frees_space_for_shards(cluster):
+    first, _, small = cluster.nodes
+    first.write_config({"erasure": {"enabled": True}})
+    first.restart()
+    content, query = (
+        os.urandom(4 * MIB),
+        "erasure=true&data_shards=2&parity_shards=1&instances=node-1,node-2,node-3",
+    )
+    assert (response := first.client().put("/coded", content, query)).status == 201, response.body
+    assert metric(small, PURGED, reason="disk") == 4 * MIB
+    assert trash(first.client()) == ["/1", "/2", "/3", "/elsewhere"]
+    assert small.client().content("/coded") == content
 
 
 @pytest.mark.timeout(180)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import enum
 import errno
 import os
 import threading
@@ -10,6 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TypeVar
 
+from twisted.internet.defer import succeed
 from twisted.logger import Logger
 
 from callfs.backends.interfaces import OutOfResources
@@ -18,6 +20,8 @@ from callfs.errors import CallFSError, InsufficientStorage, InternalError, Paylo
 from callfs.runtime.disk_space import describe_free_space, free_bytes, is_disk_full_error
 
 _AMPLE_MARGIN_BYTES = 256 * 1024 * 1024
+_SMALL_DECLARATION_BYTES = 1024 * 1024
+"""Declared sizes up to this are reserved even below ``low_bytes``, so that small uploads need no request."""
 
 _NO_SPACE_MESSAGE = "There is not enough free space to store this content."
 
@@ -31,6 +35,20 @@ class ReservationRefused(InsufficientStorage):
     def __init__(self, wanted_bytes: int) -> None:
         super().__init__(_NO_SPACE_MESSAGE)
         self.wanted_bytes = wanted_bytes
+
+
+class _DeclarationRefused(InsufficientStorage):
+    """A declared size could not be reserved. No space is reclaimed for it."""
+
+
+class Reservation(enum.Enum):
+    """How to reserve the declared size of an upload."""
+
+    IF_HARMLESS = enum.auto()
+    """In full, unless that would start a purge of the history."""
+    IN_FULL = enum.auto()
+    IN_STEPS = enum.auto()
+    """Only as the data arrives."""
 
 
 def no_space_error() -> InsufficientStorage:
@@ -50,6 +68,8 @@ class FreeSpace:
     :ivar refused: whether a write failed because the disk was full or read-only, and that may still be the case.
     :ivar reclaim: frees space for a number of bytes, and yields each time that they should fit. It ends if they
         cannot fit.
+    :ivar should_reserve_in_steps: returns whether a declared size can fit, but only by displacing history.
+    :ivar low_bytes: returns the free space below which history is purged, given the size of the file system.
     """
 
     def __init__(self, directory: str, min_free_bytes: int) -> None:
@@ -57,6 +77,8 @@ class FreeSpace:
         self.min_free_bytes = min_free_bytes
         self.refused = False
         self.reclaim: Callable[[int], AsyncIterator[None]] | None = None
+        self.should_reserve_in_steps: Callable[[int], Awaitable[bool]] = lambda _: succeed(False)
+        self.low_bytes: Callable[[int], int] = lambda _: 0
         self._lock = threading.Lock()
         self._table = ReservationTable()
         self._last_available_bytes = 0
@@ -74,10 +96,11 @@ class FreeSpace:
         reserved = self._table.held_since(self._table.mark())
         return self._last_available_bytes - reserved - wanted_bytes > _AMPLE_MARGIN_BYTES
 
-    def reserve(self, wanted_bytes: int) -> None:
+    def reserve(self, wanted_bytes: int, keep_margin: bool = False) -> None:
         """
         Reserve space until :meth:`release` is called.
 
+        :param keep_margin: whether to leave :attr:`low_bytes` free too.
         :raises ReservationRefused: the reservation would leave less than ``min_free_bytes``.
         """
         # Space that is released during the measurement may have been written too late to show up in it.
@@ -85,6 +108,8 @@ class FreeSpace:
         mark = table.mark()
         status = os.statvfs(self.directory)
         available = self._last_available_bytes = status.f_bavail * status.f_frsize - self.min_free_bytes
+        if keep_margin:
+            available -= max(0, self.low_bytes(status.f_blocks * status.f_frsize) - self.min_free_bytes)
         with self._lock:
             if table.held_since(mark) + wanted_bytes > available:
                 raise ReservationRefused(wanted_bytes)
@@ -93,6 +118,30 @@ class FreeSpace:
         if table.held_since(mark) > available:
             self.release(wanted_bytes)
             raise ReservationRefused(wanted_bytes)
+
+    def reserve_declared(self, declared_bytes: int, reservation: Reservation) -> int:
+        """Reserve space for content that has not arrived, and return the amount. Call this within :meth:`admit`."""
+        if reservation is Reservation.IN_STEPS:
+            return 0
+        keep_margin = reservation is Reservation.IF_HARMLESS and declared_bytes > _SMALL_DECLARATION_BYTES
+        try:
+            self.reserve(declared_bytes, keep_margin)
+        except ReservationRefused:
+            raise _DeclarationRefused(_NO_SPACE_MESSAGE) from None
+        return declared_bytes
+
+    async def admit(self, declared_bytes: int, create: Callable[[Reservation], Awaitable[None]]) -> None:
+        """
+        Create the file of an upload. A declared size costs a client nothing, so it must not displace history.
+
+        :raises callfs.errors.InsufficientStorage: the content cannot fit.
+        """
+        with suppress(_DeclarationRefused):
+            return await create(Reservation.IF_HARMLESS)
+        in_steps = await self.should_reserve_in_steps(declared_bytes)
+        with suppress(_DeclarationRefused):
+            return await create(Reservation.IN_STEPS if in_steps else Reservation.IN_FULL)
+        raise no_space_error()
 
     async def retry(self, refusal: ReservationRefused, step: Callable[[], Awaitable[T]]) -> T:
         """

@@ -25,6 +25,19 @@ INTERVAL_SECONDS = 10.0
 _OVERDUE_SECONDS = 60.0
 
 
+class DiskUsage(NamedTuple):
+    """
+    The space of a disk, in bytes.
+
+    :param free: the space that uploads may still use.
+    :param reclaimable: the part of ``used`` that uploads could use after a purge of the ordinary history.
+    """
+
+    free: int
+    used: int
+    reclaimable: int
+
+
 class DiskWatch(Service):
     """
     A service that checks the disk every ten seconds and on demand.
@@ -33,8 +46,7 @@ class DiskWatch(Service):
 
     :param space: the free space accounting for the disk, which records whether a write was rejected.
     :param jobs: runs the blocking checks.
-    :ivar usage: the bytes still available to uploads and the bytes in use, or ``None`` before the first check.
-        Reclaimable bytes count as available.
+    :ivar usage: the last measurement, or ``None`` before the first check.
     :ivar reclaimable_bytes: returns the space that ordinary history occupies, and gives up if a write needs it.
     """
 
@@ -43,7 +55,7 @@ class DiskWatch(Service):
     def __init__(self, space: FreeSpace, *, jobs: ThreadRunner, clock: IReactorTime, metrics: Metrics) -> None:
         self._space = space
         self._jobs = jobs
-        self.usage: tuple[int, int] | None = None
+        self.usage: DiskUsage | None = None
         self.reclaimable_bytes: Callable[[], Awaitable[int]] = lambda: succeed(0)
         self._problem = ""
         self._metrics = metrics
@@ -99,8 +111,13 @@ class DiskWatch(Service):
     async def _update_usage(self, status: _DiskStatus) -> None:
         if status.used_bytes is not None:
             reclaimable = min(await self.reclaimable_bytes(), status.used_bytes)
-            available = int(status.free_bytes) + reclaimable - self._space.min_free_bytes
-            self.usage = max(0, available), status.used_bytes - reclaimable
+            free = int(status.free_bytes) - self._space.min_free_bytes
+            self.usage = DiskUsage(max(0, free), status.used_bytes, max(0, reclaimable + min(0, free)))
+
+    def usage_without_history(self) -> tuple[int, int] | None:
+        """Return the available and the used bytes as a client sees them, for which ordinary history is free."""
+        usage = self.usage
+        return None if usage is None else (usage.free + usage.reclaimable, usage.used - usage.reclaimable)
 
     def _on_failure(self, error: Exception) -> None:
         self._metrics.error("disk_watch", type(error).__name__)

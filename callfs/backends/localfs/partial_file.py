@@ -15,6 +15,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from callfs.backends.interfaces import CommittedBlob, Hasher
+from callfs.backends.localfs.disk import Reservation, ReservationRefused
 from callfs.backends.localfs.labels import write_label
 from callfs.backends.localfs.sidecar_files import write_sidecar
 from callfs.backends.localfs.staged_file import Disk
@@ -59,20 +60,21 @@ class PartialFile:
         self._hashed = 0
         self._durable_hasher = self._hasher.copy()
 
-    def create(self, note: bytes, length: int | None) -> None:
+    def create(self, note: bytes, length: int | None, reservation: Reservation) -> None:
         """
-        Create the data file and the log, and reserve space for the data.
+        Create the data file and the log, and reserve space for the data. See :meth:`FreeSpace.admit`.
 
         :param length: the declared length, or ``None`` if it is not known yet.
         :raises callfs.errors.InsufficientStorage: there is not enough free space.
         :raises OSError: the disk failed. No files are left behind.
         """
-        self.note, self._length, self.reserves_in_steps = note, length, length is None
-        self._reserve(length or 0)
+        self.note, self._length = note, length
+        self.reserves_in_steps = length is None or reservation is Reservation.IN_STEPS
+        self._reserved_bytes = reserved = self.space.reserve_declared(length or 0, reservation)
         try:
             with _opened(self.path, _CREATE_FLAGS) as fd:
-                if length and self._disk.allocator.reserve(fd, length):
-                    self._release(length)
+                if reserved and self._disk.allocator.reserve(fd, reserved):
+                    self._release(reserved)
             with _opened(self.log_path, _CREATE_FLAGS) as fd:
                 self.changed_at = _write_line(fd, self._first_line())
             self._disk.directory_sync.sync(self._directory)
@@ -121,18 +123,18 @@ class PartialFile:
             with contextlib.suppress(FileNotFoundError), _opened(self.path, _OPEN_FLAGS) as fd:
                 os.ftruncate(fd, os.fstat(fd).st_size)  # frees the blocks beyond the end
 
-    def reserve_ahead(self, wanted_bytes: int = _RESERVE_STEP_BYTES // 2) -> None:
-        """
-        Reserve space for the next writes, unless the full length is reserved.
-
-        :raises callfs.errors.InsufficientStorage: there is not enough free space.
-        """
+    def reserve_ahead(self, wanted_bytes: int = _RESERVE_STEP_BYTES // 2) -> bool:
+        """Reserve a step for the next writes, unless the full length is reserved. Return whether they fit."""
         if self.reserves_in_steps and self._reserved_bytes < wanted_bytes:
             step = max(wanted_bytes, _RESERVE_STEP_BYTES)
             if self._length is not None:
                 step = min(step, self._length - self._written - self._reserved_bytes)
-            if step > 0:
-                self._reserve(step)
+            try:
+                if step > 0:
+                    self._reserve(step)
+            except ReservationRefused:
+                return False
+        return True
 
     def _release_unused(self) -> None:
         """Release the rest of the current step, because more data may not arrive for a long time."""
@@ -143,7 +145,8 @@ class PartialFile:
         """Append ``data`` to the data written so far."""
         if self._length is not None and self._written + len(data) > self._length:
             raise InternalError("the data exceeds the declared length of the upload")
-        self.reserve_ahead(len(data))
+        if not self.reserve_ahead(len(data)):
+            self._reserve(len(data) - self._reserved_bytes)  # space is reclaimed only for data that has arrived
         with _opened(self.path, _OPEN_FLAGS) as fd:
             rest, offset = memoryview(data), self._written
             while rest:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
@@ -13,7 +14,7 @@ from twisted.logger import Logger
 from zope.interface import implementer
 
 from callfs.backends.interfaces import CommittedBlob, Hasher, IPartialUpload, IPartialUploadStore, WriteNext
-from callfs.backends.localfs.disk import ReservationRefused
+from callfs.backends.localfs.disk import Reservation, ReservationRefused
 from callfs.backends.localfs.labels import current_file
 from callfs.backends.localfs.partial_file import PartialFile
 from callfs.backends.localfs.staged_file import Disk
@@ -57,15 +58,15 @@ class LocalPartialUploadStore:
         """See :meth:`IPartialUploadStore.create`."""
         file = PartialFile(self._disk, self._directory, content_id)
         content = LocalPartialUpload(content_id, file, self._jobs, self._results)
-        await content.run(self._create, file, note, size)
+        await file.space.admit(size or 0, partial(content.run, self._create, file, note, size))
         return content
 
-    def _create(self, file: PartialFile, note: bytes, size: int | None) -> None:
+    def _create(self, file: PartialFile, note: bytes, size: int | None, reservation: Reservation) -> None:
         self._disk.layout.create()
         for directory in (self._directory, self._results):
             if make_directory(directory):
                 self._disk.directory_sync.sync(os.path.dirname(directory))
-        file.create(note, size)
+        file.create(note, size, reservation)
 
     @returns_deferred
     async def load_unfinished(self) -> list[IPartialUpload]:
@@ -204,9 +205,9 @@ class LocalPartialUpload:
             self._appending.release()
 
     async def _append_from(self, write_next: WriteNext, max_bytes: int) -> int:
-        if self._file.reserves_in_steps:
-            await self.run(self._file.reserve_ahead)
-        written = await write_next(self._file.path, self._file.written_bytes, max_bytes)
+        has_space = not self._file.reserves_in_steps or await self.run(self._file.reserve_ahead)
+        # With a limit of 0 the chunk is returned, so that space can be reserved for its exact size.
+        written = await write_next(self._file.path, self._file.written_bytes, max_bytes if has_space else 0)
         if isinstance(written, int):
             await self.run(self._file.record_append, written)
             self.start_hashing()

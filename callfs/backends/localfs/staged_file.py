@@ -7,7 +7,7 @@ import os
 from collections.abc import Mapping, Sequence
 
 from callfs.backends.interfaces import CommittedBlob, Hasher
-from callfs.backends.localfs.disk import FreeSpace
+from callfs.backends.localfs.disk import FreeSpace, Reservation
 from callfs.backends.localfs.fsync import DirectoryFsync
 from callfs.backends.localfs.labels import current_file, write_label
 from callfs.backends.localfs.layout import BlobLayout
@@ -91,6 +91,19 @@ class StagedFile:
     def directory(self) -> str:
         """The directory that will contain the committed blob."""
         return self._disk.layout.shard_path(self._blob_id)
+
+    @property
+    def declared_size(self) -> int:
+        """The size to reserve in advance."""
+        return self._declared_size
+
+    def prepare(self, reservation: Reservation) -> None:
+        """Create the file before its content arrives. See :meth:`FreeSpace.admit`."""
+        if self._declared_size:
+            self._disk.layout.create()
+            self._declared_size = self.space.reserve_declared(self._declared_size, reservation)
+            self.add_reservation(self._declared_size)
+        self.create()
 
     def create(self) -> None:
         """

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
 from twisted.internet.defer import Deferred, succeed
@@ -11,7 +11,7 @@ from zope.interface import implementer
 
 from callfs.backends.interfaces import CommittedBlob, IStagedBlob
 from callfs.backends.localfs.commits import GroupCommitter
-from callfs.backends.localfs.disk import ReservationRefused
+from callfs.backends.localfs.disk import Reservation, ReservationRefused
 from callfs.backends.localfs.staged_file import StagedFile
 from callfs.runtime.deferreds import Signal, returns_deferred, shielded
 from callfs.runtime.threads import ThreadRunner
@@ -82,8 +82,11 @@ class LocalStagedBlob:
 
     @returns_deferred
     async def _prepare(self) -> None:
+        def create(reservation: Reservation) -> Deferred[None]:
+            return self._jobs.run(self._file.prepare, reservation)
+
         try:
-            await self._run_job("create", self._jobs.run, self._file.create)
+            await self._run_job("create", self._file.space.admit, self._file.declared_size, create)
         except Exception:
             await self._abort()
             raise
@@ -150,7 +153,7 @@ class LocalStagedBlob:
             raise ValueError("this blob was committed or aborted")
 
     @returns_deferred
-    async def _run_job(self, operation: str, start: Callable[..., Deferred[T]], *args: object) -> T:
+    async def _run_job(self, operation: str, start: Callable[..., Awaitable[T]], *args: object) -> T:
         """Run a job on the file, and record any failure for the next call."""
         self._busy = True
         try:

@@ -66,12 +66,18 @@ class FeedTrimmer(PeriodicService):
         self._now = now
         self._metrics = metrics
 
-    async def trim(self, max_entries: int) -> None:
-        """Delete the entries beyond ``max_entries``, and beyond the limits on age and size."""
+    async def trim(self, max_entries: int, needed_position: int | None = None) -> None:
+        """
+        Delete the entries beyond ``max_entries``, and beyond the limits on age and size.
+
+        :param needed_position: the position of an entry to keep, with all later ones, unless it is too old.
+        """
         metadata = self._metadata
         if not metadata.supports(Feature.FORMAT_3) or (newest := await CHANGES.read_last(metadata)) is None:
             return
         first_position = await self._first_position(int(newest.name), max_entries)
+        if needed_position is not None:
+            first_position = min(first_position, needed_position)
         oldest_at = self._now() - MAX_AGE_SECONDS * 1_000_000
         limit = 2  # enough to find that there is nothing to do
         while not self.job.should_stop():

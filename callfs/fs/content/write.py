@@ -22,10 +22,12 @@ from callfs.errors import (
     ChecksumMismatch,
     Conflict,
     ContentMoved,
+    InsufficientStorage,
     InternalError,
     MetadataUnavailable,
     OutcomeUnknown,
     PeerUnavailable,
+    ServiceUnavailable,
 )
 from callfs.fs.content import checksums
 from callfs.fs.content.commit import PublishCommand, publish_content, publish_unlocked
@@ -198,7 +200,7 @@ async def _write(
         require_for_headers(context.metadata, upload.headers)
     failed: Exception | None = None
     body = upload.body
-    is_inline = fits_inline(context, upload) and (context.has_inline_space() or await context.free_inline_space())
+    is_inline = fits_inline(context, upload) and context.has_inline_space()
     # Writes with preconditions are checked first, because they are often rejected and each would waste a blob.
     if isinstance(body, bytes) and (
         is_inline
@@ -233,8 +235,12 @@ async def _write(
             raise failed
         return await write.buffer_and_store(chain)
     plan = await plan_blob(context, path, chain, upload)
-    if failed is not None and is_final and not is_inline and _is_only_here(context, plan):
-        raise failed
+    if not is_inline and _is_only_here(context, plan):
+        lacks_space = isinstance(failed, InsufficientStorage | ServiceUnavailable)
+        if context.free_inline_space and fits_inline(context, upload, existing) and (failed is None or lacks_space):
+            return await write.buffer_and_store(chain, context.free_inline_space)
+        if failed is not None and is_final:
+            raise failed
     return await write.store(plan)
 
 
@@ -286,12 +292,18 @@ class _Write(msgspec.Struct, frozen=True):
             return context.background.run(self._put_small(writer, plan.goal, body))
         return self._stream(writer, plan.goal)
 
-    async def buffer_and_store(self, chain: Sequence[Inode]) -> Written:
-        """Buffer a body and store it inline, or as a blob if it turns out to be too large."""
+    async def buffer_and_store(
+        self, chain: Sequence[Inode], free_space: Callable[[], Awaitable[bool]] | None = None
+    ) -> Written:
+        """
+        Buffer a body and store it inline, or as a blob if it turns out to be too large.
+
+        :param free_space: if the store lacks space, a function that frees some and returns whether it has.
+        """
         context, upload = self.context, self.upload
         chunks = upload.chunks()
         prefix = await self._read_prefix(chunks, context.settings.inline_max_size)
-        if len(prefix) <= context.settings.inline_max_size:
+        if len(prefix) <= context.settings.inline_max_size and (free_space is None or await free_space()):
             return await context.background.run(self._put_inline_or_blob(prefix))
         plan = await plan_blob(context, self.path, chain, upload)
         return await self._with_body(_prepend(prefix, chunks)).store(plan)

@@ -6,9 +6,11 @@ The history of deleted and overwritten content; see :mod:`callfs.metadata.histor
 - ``cursors``: encrypts positions in the history
 - ``rollback``: returns a directory to an earlier time
 - ``expiry``: the job that purges expired items
-- ``early_purge``: purges history before it expires if a disk or the metadata store is short of space
-- ``quota_purge``: does the same for users who exceed their quota
-- ``candidates``: finds the files for both
+- ``early_purge``: the service that purges history before it expires if space is short
+- ``disk_purge``, ``store_purge``, ``quota_purge``: its rules for a disk, the metadata store and quotas
+- ``candidates``: finds the files for them
+- ``collector``: first deletes what cannot be restored anyway
+- ``pacing``: makes background purges give way to writes
 - ``purge_pause``: pauses the early purge while it frees no space
 - ``space_requests``: lets a write wait for the early purge
 """

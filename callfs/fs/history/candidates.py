@@ -23,7 +23,7 @@ from callfs.paths import ELLIPSIS, is_too_long, name
 
 Reason = Literal["disk", "metadata", "quota"]
 
-MAX_AGE_SECONDS = 300.0
+_MAX_AGE_SECONDS = 300.0
 """How long background work trusts a scan that took little time."""
 _AGE_PER_BUSY_SECOND = 50
 _AGE_LIMIT_SECONDS = 6 * 3600.0
@@ -94,7 +94,7 @@ class Candidates:
         self._started_seconds = self._context.clock.seconds()
         self._busy_seconds = 0.0
 
-    def refresh(self, max_age_seconds: float = MAX_AGE_SECONDS) -> None:
+    def refresh(self, max_age_seconds: float = _MAX_AGE_SECONDS) -> None:
         """Start the scans over if they are older than this, unless that would keep the store busy."""
         allowed = max(max_age_seconds, min(_AGE_PER_BUSY_SECOND * self._busy_seconds, _AGE_LIMIT_SECONDS))
         if self._context.clock.seconds() - self._started_seconds > allowed:
@@ -183,7 +183,9 @@ class Candidates:
 
     async def _apply(self, paths: Sequence[str]) -> Destroyed:
         at = self._context.now()
-        command = Purge(at=at, paths=tuple(paths), garbage_not_before_at=at, reason=PurgeReason.EARLY)
+        # Running downloads need the delay. Only a disk gains from skipping it.
+        not_before_at = at if self._reason == "disk" else self._context.garbage_not_before(at)
+        command = Purge(at=at, paths=tuple(paths), garbage_not_before_at=not_before_at, reason=PurgeReason.EARLY)
         return await self._context.metadata.apply(command)
 
     async def _has_file(self, tree: Inode, after: str) -> bool:

@@ -11,7 +11,7 @@ from twisted.logger import Logger
 from callfs.fs.context import StorageContext
 from callfs.fs.history.candidates import Reason
 
-_SETTLE_SECONDS = 6.0
+SETTLE_SECONDS = 6.0
 """How long a file system may take to report freed space. ZFS takes up to five seconds."""
 _POLL_SECONDS = 0.05
 _MIN_PAUSE_SECONDS = 60.0
@@ -54,7 +54,7 @@ class PurgePause:
             return await gain() >= purged_bytes // 2
 
         clock = self._context.clock
-        deadline = clock.seconds() + _SETTLE_SECONDS
+        deadline = clock.seconds() + SETTLE_SECONDS
         # Compression and other programs make the gain smaller than the purged size.
         while await gain() < purged_bytes // 10:
             if clock.seconds() >= deadline:

@@ -9,9 +9,10 @@ from twisted.internet.task import deferLater
 
 from callfs.fs.context import StorageContext
 from callfs.fs.history.candidates import Candidates
+from callfs.fs.history.collector import purge_expired
 from callfs.fs.usage.ledger import ALL_USERS
 from callfs.fs.usage.reader import Accuracy
-from callfs.fs.usage.records import STATE_NAME, STATES
+from callfs.fs.usage.records import STATE_NAME, STATES, UserTotals
 from callfs.fs.users import Users
 from callfs.metadata.quotas import USER_PREFIX, user_account, writer_of
 from callfs.model import Inode
@@ -40,43 +41,50 @@ class QuotaPurge:
         """Bring every user's total within their quota, as far as purging ordinary history can."""
         context = self._context
         began_seconds = context.clock.seconds()
-        if began_seconds < self._not_before_seconds:
-            return
-        state = await STATES.read(context.metadata, STATE_NAME)
-        if state is None or state.value.holder not in ("", context.settings.instance_id):
+        if began_seconds < self._not_before_seconds or not await self._has_lease():
             return
         reading = await context.usage.read(context.metadata, context.clock, context.now(), [ALL_USERS])
         limited = []
         for account, totals in reading.users.items():
             user = account.removeprefix(USER_PREFIX)
-            record = await self._users.record(user) if totals.ordinary.files else None
-            if record is not None and record.quota is not None:
+            if totals.ordinary.files:
                 limited += [
-                    (user, limit, maximum)
-                    for limit in ("bytes", "files")
-                    if (maximum := getattr(record.quota, limit)) is not None
-                    and getattr(totals.total, limit) > maximum
+                    (user, limit) for limit, excess in (await self._excess(user, totals)).items() if excess > 0
                 ]
         self._not_before_seconds = began_seconds + _IDLE_PER_BUSY_SECOND * (context.clock.seconds() - began_seconds)
-        for user, limit, maximum in limited:
-            await self._purge(user, limit, maximum)
+        for user, limit in limited:
+            await self._purge(user, limit)
 
-    async def _purge(self, user: str, limit: str, maximum: int) -> None:
+    async def _has_lease(self) -> bool:
+        state = await STATES.read(self._context.metadata, STATE_NAME)
+        return state is not None and state.value.holder in ("", self._context.settings.instance_id)
+
+    async def _excess(self, user: str, totals: UserTotals) -> dict[str, int]:
+        """Return how much ordinary history is beyond each limit of the user's current quota."""
+        record = await self._users.record(user)
+        return {
+            limit: min(getattr(totals.total, limit) - maximum, getattr(totals.ordinary, limit))
+            for limit in ("bytes", "files")
+            if record is not None
+            and record.quota is not None
+            and (maximum := getattr(record.quota, limit)) is not None
+        }
+
+    async def _purge(self, user: str, limit: str) -> None:
         context, account = self._context, user_account(user)
         if (user, limit) not in self._candidates:
             self._candidates[user, limit] = Candidates(context, "quota", partial(_weight, user, limit))
         candidates = self._candidates[user, limit]
         candidates.refresh()
         try:
-            while not self._should_stop():
+            while not self._should_stop() and await self._has_lease():
                 began_seconds = context.clock.seconds()
                 reading = await context.usage.read(context.metadata, context.clock, context.now(), [account])
-                totals = reading.users[account]
-                excess = min(getattr(totals.total, limit) - maximum, getattr(totals.ordinary, limit))
-                if (
-                    reading.accuracy is not Accuracy.CURRENT
-                    or excess <= 0
-                    or await candidates.purge(excess) is None
+                excess = (await self._excess(user, reading.users[account])).get(limit, 0)
+                if reading.accuracy is not Accuracy.CURRENT or excess <= 0:
+                    return
+                if not await purge_expired(context, self._should_stop) and (
+                    self._should_stop() or await candidates.purge(excess) is None
                 ):
                     return
                 await deferLater(context.clock, context.clock.seconds() - began_seconds)

@@ -13,7 +13,7 @@ from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from callfs.errors import InsufficientStorage, ServiceUnavailable
-from callfs.metadata.commands import Command
+from callfs.metadata.commands import ClaimLink, Command, ConsumeLink, RevokeLink, SettleClaim
 from callfs.metadata.decisions.tree.write_locks import TOO_MANY_LOCKS
 from callfs.metadata.history.commands import Purge
 from callfs.runtime.deferreds import returns_deferred, shielded, with_timeout
@@ -21,6 +21,11 @@ from callfs.runtime.ipc import Procedure
 
 R = TypeVar("R")
 
+MAX_WAIT_FRACTION = 0.5
+"""
+The part of ``server.file_op_timeout`` for which a write waits. The write may come from another node, which would
+take a longer silence for an outage.
+"""
 _MIN_DELAY_SECONDS = 0.01
 _MAX_DELAY_SECONDS = 0.25
 _RETRY_AFTER_SECONDS = 5.0
@@ -30,6 +35,8 @@ class Resource(enum.Enum):
     """What a write lacks."""
 
     DISK = "disk"
+    DECLARED = "declared"
+    """Disk space for content that has not arrived. Nothing is purged; a grant means to reserve it in steps."""
     METADATA = "metadata"
     INLINE = "inline"
     """Free pages in the database, without which a small file cannot be stored inline on a full disk."""
@@ -68,13 +75,13 @@ class SpaceRequests:
     The client of :class:`callfs.fs.history.early_purge.EarlyPurge`.
 
     :param request: sends an encoded :class:`SpaceRequest`, and returns the value of a :class:`Verdict`.
-    :param timeout_seconds: ``server.file_op_timeout``, how long a write may wait.
+    :param timeout_seconds: ``server.file_op_timeout``.
     """
 
     def __init__(self, request: Procedure, clock: IReactorTime, timeout_seconds: float) -> None:
         self._request = request
         self._clock = clock
-        self._timeout_seconds = timeout_seconds
+        self._timeout_seconds = MAX_WAIT_FRACTION * timeout_seconds
 
     async def attempts(self, resource: Resource, size: int = 0) -> AsyncIterator[None]:
         """
@@ -98,8 +105,18 @@ class SpaceRequests:
 
     async def free_inline_space(self) -> bool:
         """Free space for inline content, and return whether there is some now."""
-        async for _ in self.attempts(Resource.INLINE):
-            return True
+        return await self._ask(Resource.INLINE, 0, if_late=False)
+
+    async def should_reserve_in_steps(self, declared_bytes: int) -> bool:
+        """Return whether an upload can fit, but reserving its whole size now would displace history."""
+        return await self._ask(Resource.DECLARED, declared_bytes, if_late=True)
+
+    async def _ask(self, resource: Resource, size: int, if_late: bool) -> bool:
+        try:
+            async for _ in self.attempts(resource, size):
+                return True
+        except ServiceUnavailable:
+            return if_late
         return False
 
     def retrying(self, apply: Callable[[Command[R]], Deferred[R]]) -> Callable[[Command[R]], Deferred[R]]:
@@ -125,4 +142,6 @@ class SpaceRequests:
 
 def _is_upkeep(command: Command[Any]) -> bool:
     """Return whether a command may be part of freeing space, and must therefore not wait for it."""
+    if isinstance(command, ConsumeLink | ClaimLink | SettleClaim | RevokeLink):
+        return False
     return isinstance(command, Purge) or not (command.needs_space or hasattr(command, "principal"))

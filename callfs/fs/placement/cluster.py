@@ -62,8 +62,12 @@ class NodeState:
         return None if self.report.free_bytes is None else self.report.free_bytes + self.report.used_bytes
 
     def has_space(self, size: int) -> bool:
-        """Return whether the disk had room for ``size`` more bytes at the last heartbeat."""
-        return self.report.free_bytes is None or self.report.free_bytes > size
+        """Return whether the disk had room for ``size`` more bytes at the last heartbeat, or could make it."""
+        return self.report.available_bytes is None or self.report.available_bytes > size
+
+    def needs_purge(self, size: int) -> bool:
+        """Return whether ``size`` more bytes fit only at the expense of the history."""
+        return self.report.free_bytes is not None and self.report.free_bytes <= size and self.has_space(size)
 
     def accepts_background(self, size: int = 0) -> bool:
         """Return whether the reconciler may store ``size`` bytes here."""

@@ -66,13 +66,13 @@ def may_be_inline(context: FileContext, upload: Upload, existing: Inode | None =
 
     :param existing: the file that would be replaced. A blob is never replaced by inline content.
     """
-    return _blob_of(existing) is None and fits_inline(context, upload) and context.has_inline_space()
+    return fits_inline(context, upload, existing) and context.has_inline_space()
 
 
-def fits_inline(context: FileContext, upload: Upload) -> bool:
+def fits_inline(context: FileContext, upload: Upload, existing: Inode | None = None) -> bool:
     """Return whether new content may be stored inline if the metadata store has space for it."""
     limit_bytes = context.settings.inline_max_size
-    if not limit_bytes or upload.backend is not None or upload.requests_coding:
+    if not limit_bytes or upload.backend is not None or upload.requests_coding or _blob_of(existing) is not None:
         return False
     size = _known_size(upload)
     return size is None or size <= limit_bytes
@@ -132,7 +132,7 @@ async def plan_blob(
     first = (*goal.nodes, *([] if old is None else map(location_of, old.copies())), context.settings.instance_id)
     is_small = isinstance(upload.body, bytes) and len(upload.body) <= MAX_BATCHED_BYTES
     key = str(context.now() // _SMALL_WRITE_PERIOD) if is_small else path
-    nodes, healthy = _ordered_nodes(cluster, key, first, (size or 0) // (counts or (1,))[0])
+    nodes, healthy = _ordered_nodes(cluster, key, first, (size or 0) // (counts or (1,))[0], goal.nodes)
     if counts is not None:
         placement = _shard_layout(context, counts, old, size)
         targets = _shard_targets(cluster, goal, upload, nodes[:healthy] or nodes)
@@ -220,14 +220,19 @@ def _shard_layout(
     )
 
 
-def _ordered_nodes(cluster: Cluster, key: str, first: Sequence[str], size: int) -> tuple[list[str], int]:
+def _ordered_nodes(
+    cluster: Cluster, key: str, first: Sequence[str], size: int, pinned: Sequence[str]
+) -> tuple[list[str], int]:
     """Return all nodes with a disk, and the number of leading ones that are up, have space and are not draining."""
     ranked = cluster.ranked(cluster.topology.zones, slot_of(key))
     nodes = [cluster.nodes[node] for node in dict.fromkeys((*first, *ranked)) if node in cluster.nodes]
     flaws = {
         node.id: (not node.is_up, not node.has_space(size), node.is_draining) for node in nodes if node.has_disk
     }
-    return sorted(flaws, key=flaws.__getitem__), sum(not any(each) for each in flaws.values())
+    purging = {node.id for node in nodes if node.needs_purge(size) and node.id not in pinned}
+    return sorted(flaws, key=lambda node: (flaws[node], node in purging)), sum(
+        not any(each) for each in flaws.values()
+    )
 
 
 def _shard_targets(cluster: Cluster, goal: Goal, upload: Upload, nodes: list[str]) -> ShardTargets:

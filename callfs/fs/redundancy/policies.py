@@ -192,7 +192,7 @@ class Policies:
     async def _estimate(self, directory: Inode, cluster: Cluster, after: str) -> Estimate:
         metadata, now = self._context.metadata, self._context.now()
         page = await metadata.walk(directory.path, after, limit=ESTIMATE_PAGE_SIZE)
-        free = [node.report.free_bytes for node in _disks(cluster)]
+        free = [node.report.available_bytes for node in _disks(cluster)]
         estimate = Estimate(
             free_bytes=None if None in free or not free else sum(filter(None, free)),
             after=page[-1].path if len(page) == ESTIMATE_PAGE_SIZE else None,

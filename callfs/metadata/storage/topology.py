@@ -74,12 +74,19 @@ class NodeReport(msgspec.Struct, frozen=True):
     :param is_checked: whether the disk has been compared with the metadata since the node started. Until then it
         may be a replaced or restored disk that lacks some of its blobs.
     :param failing_repairs: the number of files whose last repair by this node failed.
+    :param reclaimable_bytes: the part of the used space that a purge of the ordinary history would free.
     """
 
     free_bytes: int | None = None
     used_bytes: int = 0
     is_checked: bool = True
     failing_repairs: int = 0
+    reclaimable_bytes: int = 0
+
+    @property
+    def available_bytes(self) -> int | None:
+        """The space that uploads can get, at the expense of the history if necessary."""
+        return None if self.free_bytes is None else self.free_bytes + self.reclaimable_bytes
 
 
 NODE_REPORTS = RecordKind("node", NodeReport)

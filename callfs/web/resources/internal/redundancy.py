@@ -212,4 +212,4 @@ def describe_disk(cluster: Cluster, node: str) -> dict[str, Any]:
         "zone": cluster.topology.zones.get(node),
         "free_bytes": report and report.free_bytes,
         "used_bytes": report.used_bytes if report and is_measured else None,
-    }
+    } | ({"reclaimable_bytes": report.reclaimable_bytes} if report and report.reclaimable_bytes else {})

@@ -1,0 +1,61 @@
+"""Runs one early purge at a time, and makes background work give way to the writes that wait for space."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
+
+from twisted.internet.defer import DeferredLock
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import deferLater
+
+T = TypeVar("T")
+
+_MAX_PAUSE_SECONDS = 0.1
+
+
+class Interrupted(Exception):
+    """The node is stopping, or a write is waiting for the background work."""
+
+
+class Pacer:
+    """
+    The lock of the early purge, and the pace of its holder.
+
+    :ivar is_background: whether the holder is background work, for which no write waits.
+    """
+
+    def __init__(self, clock: IReactorTime, should_stop: Callable[[], bool]) -> None:
+        self.should_stop = should_stop
+        self.is_background = False
+        self._clock = clock
+        self._lock = DeferredLock()
+
+    async def run(self, work: Callable[[], Awaitable[T]], is_background: bool = False) -> T:
+        """Run work with the lock held."""
+        await self._lock.acquire()
+        self.is_background = is_background
+        try:
+            return await work()
+        finally:
+            self.is_background = False
+            # Not directly, because a long queue of requests that never wait would overflow the stack.
+            self._clock.callLater(0, self._lock.release)
+
+    async def step(self, step: Callable[[], Awaitable[T]]) -> T:
+        """Take a step. Background work then pauses for as long as the step took, unless a write is waiting."""
+        self.check()
+        began_seconds = self._clock.seconds()
+        result = await step()
+        is_idle = self.is_background and not self._lock.waiting
+        await deferLater(self._clock, min(self._clock.seconds() - began_seconds, _MAX_PAUSE_SECONDS) * is_idle)
+        return result
+
+    def is_interrupted(self) -> bool:
+        """Return whether the holder must stop."""
+        return self.should_stop() or (self.is_background and bool(self._lock.waiting))
+
+    def check(self) -> None:
+        """Raise :class:`Interrupted` if the holder must stop."""
+        if self.is_interrupted():
+            raise Interrupted
