@@ -216,7 +216,8 @@ class TestInTheBackground:
         assert clients[2].delete(f"{home}/large").status == 204
         swept(clients[:1], lambda: not tier.has(second) and not tier.has(large), "the end of the copies")
         soon(lambda: metric(clients[0], 'callfs_replications_total{status="made"}') >= made + 2, "the count")
-        assert metric(clients[0], "callfs_replication_backlog") == 0
+        # The gauge is sampled periodically, and the last sample may be from before the deletions.
+        soon(lambda: metric(clients[0], "callfs_replication_backlog") == 0, "an empty backlog")
 
     def test_outage_and_restart(self, cluster: Cluster, clients: list[Client], tier: Tier, home: str) -> None:
         """

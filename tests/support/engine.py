@@ -327,6 +327,12 @@ class SteppedStore:
         self.walked += len(page)
         return page
 
+    @returns_deferred
+    async def walk_below(self, directory_id: str, after_path: str = "", limit: int = 1000) -> Sequence[Inode]:
+        """See :meth:`IMetadataStore.walk_below`."""
+        await self.steps.pass_by("walk_below")
+        return await self.inner.walk_below(directory_id, after_path, limit)
+
     def __getattr__(self, name: str) -> Any:
         return getattr(self.inner, name)
 

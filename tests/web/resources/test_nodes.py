@@ -185,7 +185,7 @@ class TestReplication(NodeSiteCase):
 
     async def test_a_silent_store(self) -> None:
         """503 when it doesn't answer, as everywhere."""
-        self.store.steps.fail("walk", MetadataUnavailable("no answer"))
+        self.store.steps.fail("walk_below", MetadataUnavailable("no answer"))
         (await self.ask("POST", SCAN, {})).refused(503, "METADATA_UNAVAILABLE")
 
 
