@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 from benchmarks.clients import send_request
 from benchmarks.datasets import store_factory
@@ -67,14 +68,14 @@ def measure_feed(directory: Path, scale: Scale, kinds: Sequence[str] = STORES) -
 
 
 def start_measured(
-    kind: str, directory: Path, environment: dict[str, str], stack: contextlib.ExitStack
+    kind: str, directory: Path, environment: dict[str, str], stack: contextlib.ExitStack, **settings: Any
 ) -> LoadGenerator:
     """Start a node with a new store, or a Raft cluster, of which the leader is measured."""
     if kind == "raft":
-        cluster, loads = stack.enter_context(raft_cluster(directory, {}, environment))
+        cluster, loads = stack.enter_context(raft_cluster(directory, settings, environment))
         return loads[cluster.leader().host]
     directory.mkdir()
-    settings = {"metadata_store": stack.enter_context(store_factory(kind, directory)).new()}
+    settings["metadata_store"] = stack.enter_context(store_factory(kind, directory)).new()
     return LoadGenerator(stack.enter_context(daemon(directory / "node", settings, environment))[0])
 
 

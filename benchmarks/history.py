@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from itertools import product
 from pathlib import Path
 
 from benchmarks.changes import STORES, cpu_ratio, start_measured
@@ -27,6 +28,7 @@ _FILES_PER_DIRECTORY = 1000
 _REPEATS = 50
 _SECONDS = 1
 _KEEP = 7 * 86_400
+_INLINE = {"inline_max_size": "4KiB"}
 
 
 def measure_trees(directory: Path, scale: Scale) -> Iterator[Figure]:
@@ -53,13 +55,13 @@ def measure_trees(directory: Path, scale: Scale) -> Iterator[Figure]:
 
 def measure_overwrites(directory: Path, scale: Scale, kinds: Sequence[str] = STORES) -> Iterator[Figure]:
     """Compare the CPU time of overwrites in two directories of one node, of which one retains them."""
-    for kind in kinds:
+    for kind, (form, backend) in product(kinds, {"blob": {}, "inline": _INLINE}.items()):
         with contextlib.ExitStack() as stack:
-            load = start_measured(kind, directory / kind, {}, stack)
+            load = start_measured(kind, directory / f"{kind}-{form}", {}, stack, backend=backend)
             _prepare_overwrites(load, "kept")
             load.overwrite("plain", 3 * _SECONDS)
             loads = (partial(load.overwrite, name, _SECONDS) for name in ("kept", "plain"))
-            yield cpu_ratio(f"CPU per retained overwrite of 1 KiB, {kind}", *loads, "plain", scale, 1.35)
+            yield cpu_ratio(f"CPU per retained overwrite, 1 KiB {form}, {kind}", *loads, "plain", scale, 1.35)
 
 
 def measure_purges(directory: Path, scale: Scale) -> Iterator[Figure]:
@@ -115,7 +117,7 @@ def _prepare_overwrites(load: LoadGenerator, name: str) -> None:
 @contextlib.contextmanager
 def _node_with_trees(directory: Path, trees: int, files: int) -> Iterator[tuple[Daemon, Client]]:
     """Run a node with the trees ``/0``, ``/1`` and so on. One file per directory is uploaded; SQL adds the rest."""
-    with daemon(directory, {"backend": {"inline_max_size": "4KiB"}}) as (node, _):
+    with daemon(directory, {"backend": _INLINE}) as (node, _):
         with Client(node.origin, node.keys[USER]) as client:
             for tree in range(trees):
                 for number in range(files // _FILES_PER_DIRECTORY):

@@ -26,7 +26,7 @@ PAUSE = 86_400 * SECOND
 """How long expiry pauses after a larger jump, so that an operator can correct the clock."""
 
 _RECORD_INTERVAL = 3600 * SECOND
-_BATCH_SIZE = 20
+BATCH_SIZE = 20
 _WALK_PAGE_SIZE = 100
 """These sizes keep each step as short as a few writes."""
 
@@ -75,7 +75,7 @@ class Expiry:
         after = None
         while self._metadata.supports(Feature.FORMAT_3) and not self._stopping():
             self._step_began_seconds = self._clock.seconds()
-            page, now = await BY_EXPIRY.read_page(self._metadata, "", after, _BATCH_SIZE), self._now()
+            page, now = await BY_EXPIRY.read_page(self._metadata, "", after, BATCH_SIZE), self._now()
             if after is None and await self._is_paused(now, has_history=bool(page)):
                 return
             due = [record.value for record in page if int(record.name[:16], 16) <= now]
@@ -86,7 +86,7 @@ class Expiry:
                 if not await self._spare_longer_keeps(path):
                     expired.append(path)
             await self._purge(expired)
-            if len(due) < _BATCH_SIZE:
+            if len(due) < BATCH_SIZE:
                 return
             after = page[-1].name
             await self._pause()
@@ -130,7 +130,7 @@ class Expiry:
         }
         for each in sorted(leading):
             directory, after = await self._metadata.get(each), ""
-            while directory and (page := await self._metadata.list_children(directory.id, after, _BATCH_SIZE)):
+            while directory and (page := await self._metadata.list_children(directory.id, after, BATCH_SIZE)):
                 await self._purge(
                     [child.path for child in page if child.path not in leading and child.path not in spared]
                 )

@@ -7,12 +7,14 @@ from contextlib import aclosing
 from dataclasses import dataclass
 
 from msgspec.structs import replace
+from twisted.internet.task import deferLater
 
 from callfs import paths
 from callfs.errors import BadRequest, FileNotFound, NotADirectory, PermissionDenied
 from callfs.fs.content.read import open_with_retry
 from callfs.fs.context import FileContext
 from callfs.fs.history.cursors import Cursors, Position
+from callfs.fs.history.expiry import BATCH_SIZE
 from callfs.fs.history.items import Item, ItemReader
 from callfs.fs.history.rollback import Rollback, Step
 from callfs.fs.namespace import restore
@@ -20,7 +22,7 @@ from callfs.fs.placement.rules import backend_type
 from callfs.fs.types import OpenFile
 from callfs.metadata.features import Feature, require
 from callfs.metadata.history.access import access_to_item
-from callfs.metadata.history.commands import MAX_PURGE_PATHS, Purge, PurgeReason, Restored
+from callfs.metadata.history.commands import Purge, PurgeReason, Restored
 from callfs.metadata.history.items import Kind
 from callfs.metadata.interfaces import StoredFile
 from callfs.model import Level, Principal
@@ -31,8 +33,7 @@ MAX_EXAMINED = 10_000
 MAX_SECONDS = 5.0
 """The time after which a page ends."""
 
-_MAX_CHANGES = 1000
-"""The number of items that one request purges or rolls back."""
+_MAX_STEPS = 1000
 
 
 @dataclass(frozen=True)
@@ -51,6 +52,9 @@ class PurgePage:
     protected: int
     denied: int
     cursor: str | None
+
+
+_NOTHING_PURGED = PurgePage(0, 0, 0, None)
 
 
 @dataclass(frozen=True)
@@ -167,28 +171,43 @@ class History:
         cursor: str | None = None,
     ) -> PurgePage:
         """Destroy one version of a path, or a page of the items that :meth:`list` returns. Firm items stay."""
-        context = self._context
         if principal.level < Level.MANAGE:
             raise PermissionDenied(f"this key allows only {principal.level.label}, and purging needs manage")
-        if version is None:
-            page = await self.list(principal, path, recursive, None, cursor, _MAX_CHANGES)
-        elif recursive or cursor:
-            raise BadRequest("a version can't be combined with recursive or a cursor")
-        else:
-            page = ItemPage([(await self._reader(principal, path).find(path, version))[0]], None)
-        ordinary, purged = [item.hidden_path for item in page.items if not item.is_firm], 0
-        for start in range(0, len(ordinary), MAX_PURGE_PATHS):
-            at, batch = context.now(), tuple(ordinary[start : start + MAX_PURGE_PATHS])
+        if version is not None:
+            if recursive or cursor:
+                raise BadRequest("a version can't be combined with recursive or a cursor")
+            item, _ = await self._reader(principal, path).find(path, version)
+            return await self._destroy(principal, ItemPage([item], None), _NOTHING_PURGED)
+        clock, result = self._context.clock, _NOTHING_PURGED
+        deadline = clock.seconds() + MAX_SECONDS
+        while True:
+            began_seconds = clock.seconds()
+            page = await self.list(principal, path, recursive, None, cursor, BATCH_SIZE)
+            result = await self._destroy(principal, page, result)
+            if (cursor := page.cursor) is None or clock.seconds() >= deadline:
+                return result
+            if busy_seconds := clock.seconds() - began_seconds:
+                await deferLater(clock, busy_seconds)  # leave the store to other requests for as long
+
+    async def _destroy(self, principal: Principal, page: ItemPage, earlier: PurgePage) -> PurgePage:
+        """Purge a page of items, and add the result to that of the earlier pages."""
+        context, at, purged = self._context, self._context.now(), 0
+        if ordinary := tuple(item.hidden_path for item in page.items if not item.is_firm):
             command = Purge(
                 at=at,
-                paths=batch,
+                paths=ordinary,
                 garbage_not_before_at=context.garbage_not_before(at),
                 reason=PurgeReason.REQUESTED,
                 principal=principal,
             )
-            purged += len((await context.metadata.apply(command)).paths)
+            purged = len((await context.metadata.apply(command)).paths)
             context.on_garbage_queued()
-        return PurgePage(purged, len(page.items) - len(ordinary), len(ordinary) - purged, page.cursor)
+        return PurgePage(
+            earlier.purged + purged,
+            earlier.protected + len(page.items) - len(ordinary),
+            earlier.denied + len(ordinary) - purged,
+            page.cursor,
+        )
 
     async def rollback(
         self, principal: Principal, path: str, to: int, dry_run: bool = False, cursor: str | None = None
@@ -209,7 +228,7 @@ class History:
                 examined += 1
                 if (
                     examined == MAX_EXAMINED
-                    or len(rollback.steps) >= _MAX_CHANGES
+                    or len(rollback.steps) >= _MAX_STEPS
                     or context.clock.seconds() >= deadline
                 ):
                     position = reached
