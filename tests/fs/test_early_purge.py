@@ -104,6 +104,18 @@ class PurgeCase(HistoryCase):
         return commands
 
 
+class TestCount(PurgeCase):
+    async def test_only_the_newest_items_are_read_again(self):
+        self.patch(candidates, "_PAGE_SIZE", 1)
+        found, passed = candidates.Candidates(self.context, "disk", lambda inode: 1), self.store.steps.passed
+        await self.advance(5)
+        await self.discard("/new")
+        await found.count()
+        before = passed["list_children"]
+        await found.count()
+        assert (found.weight, passed["list_children"] - before) == (11, 2)
+
+
 class TestStore(PurgeCase):
     async def test_the_margin_is_pursued_only_if_it_can_be_reached(self):
         self.space = StoreSpace(10 * MIB, 0, 20 * MIB, MIB)

@@ -27,8 +27,11 @@ _MAX_AGE_SECONDS = 300.0
 """How long background work trusts a scan that took little time."""
 _AGE_PER_BUSY_SECOND = 50
 _AGE_LIMIT_SECONDS = 6 * 3600.0
-_SETTLED = microseconds(60)
-"""Commands can commit out of order, so a new item may appear before another that is younger than this."""
+_SETTLED = microseconds(2)
+"""
+Commands can commit out of order, so every call reads the items younger than this again. A longer time would make a
+busy node read each item many times. An item that commits later still is found when the scans start over.
+"""
 _PAGE_SIZE = 200
 _ENTRIES_PER_CALL = 1000
 _FINISHED = "\U0010ffff"
