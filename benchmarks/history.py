@@ -27,6 +27,8 @@ _FEW = 10
 _FILES_PER_DIRECTORY = 1000
 _REPEATS = 50
 _SECONDS = 1
+_PURGE_ROUNDS = 3
+"""A purge under load takes minutes."""
 _KEEP = 7 * 86_400
 _INLINE = {"inline_max_size": "4KiB"}
 
@@ -66,12 +68,12 @@ def measure_overwrites(directory: Path, scale: Scale, kinds: Sequence[str] = STO
 
 def measure_purges(directory: Path, scale: Scale) -> Iterator[Figure]:
     """Compare the latency of PUTs during a purge with that before it. A tree expires, and versions are purged."""
-    files = scale.directory_entries
+    files, versions = scale.directory_entries, scale.directory_entries // 5
     with (
-        _node_with_trees(directory / "node", scale.rounds, files) as (node, client),
+        _node_with_trees(directory / "node", _PURGE_ROUNDS, files) as (node, client),
         ThreadPoolExecutor(1) as thread,
     ):
-        load, trees = LoadGenerator(node), iter(range(scale.rounds))
+        load, trees = LoadGenerator(node), iter(range(_PURGE_ROUNDS))
         _prepare_overwrites(load, "kept")
 
         def expire_tree() -> Callable[[], bool]:
@@ -80,16 +82,19 @@ def measure_purges(directory: Path, scale: Scale) -> Iterator[Figure]:
 
         def purge_versions() -> Callable[[], bool]:
             written = 0.0
-            while written < files:
+            while written < versions:
                 written += load.overwrite("kept", _SECONDS).rate * _SECONDS
             return thread.submit(client.purge, "/kept", recursive=True).running
 
         def quiet() -> float:
             return statistics.median(load.put(_SECONDS).p99_ms for _ in range(5))
 
-        for name, start in (("versions", purge_versions), ("files in a tree", expire_tree)):
-            times = interleave_pair(scale.rounds, partial(_p99_during, load, start), quiet)
-            yield compare(f"PUT p99 while {files:,} {name} are purged", 3, times, "ms", "no purge", at_most=True)
+        for name, start in (
+            (f"{versions:,} versions", purge_versions),
+            (f"a tree of {files:,} files", expire_tree),
+        ):
+            times = interleave_pair(_PURGE_ROUNDS, partial(_p99_during, load, start), quiet)
+            yield compare(f"PUT p99 during a purge of {name}", 3, times, "ms", "no purge", at_most=True)
 
 
 def _p99_during(load: LoadGenerator, start: Callable[[], Callable[[], bool]]) -> float:
