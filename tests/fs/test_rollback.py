@@ -95,6 +95,14 @@ class TestRollback(HistoryCase):
         restored, problems, *_ = await self.roll_back("/d", to)
         assert (restored, sorted(problems)) == ([], ["/d/changed", "/d/changed-and-deleted"])
 
+    async def test_a_write_in_the_same_millisecond_is_later(self):
+        await self.keep("/", overwrites=False)
+        await self.put("/d/changed")
+        await self.advance(0.0005)
+        await self.put("/d/changed", b"encrypted")
+        to = self.now() - 1
+        assert list((await self.roll_back("/d", to))[1]) == ["/d/changed"]
+
     async def test_a_partial_tree_and_a_changed_type_are_reported(self):
         for path in ("/d/tree/f", "/d/tree/g", "/d/name"):
             await self.put(path)

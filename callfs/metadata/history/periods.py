@@ -28,8 +28,8 @@ def _bounds(inode: Inode, ended_at: int) -> list[int]:
         return [*_decode(inode.headers[RESTORED]), ended_at]
     if inode.is_directory:
         return [inode.created_at, ended_at]
-    # Before format 3, a relocation did not preserve the time of the write.
-    return [max(inode.created_at, min(written_at(inode), inode.ctime)), ended_at]
+    # The time of the write is truncated to milliseconds, and before format 3, a relocation did not preserve it.
+    return [max(inode.created_at, min(written_at(inode) + 999, inode.ctime)), ended_at]
 
 
 def end_of_period(inode: Inode, ended_at: int, at: int) -> int | None:
