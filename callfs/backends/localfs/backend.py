@@ -50,7 +50,7 @@ from callfs.runtime.threads import ThreadRunner
 
 _REMOVE_BATCH_SIZE = 1000
 
-_TOTAL_BUFFER_BYTES = 16 * 1024 * 1024
+_TOTAL_BUFFER_BYTES = 8 * 1024 * 1024
 """Approximate limit on buffered data across all staged blobs. The threads can hold the same amount again."""
 _MIN_FLUSH_BYTES = 128 * 1024
 
