@@ -34,7 +34,7 @@ _log = Logger()
 T = TypeVar("T")
 
 _LINK_PURGE_BATCH_SIZE = 1000
-_TREE_PURGE_BATCH_SIZE = 50
+_TREE_PURGE_BATCH_SIZE = 25
 """Number of inodes purged per command. This keeps the store's writer busy for less than 10 ms."""
 
 
