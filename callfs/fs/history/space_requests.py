@@ -32,7 +32,7 @@ _RETRY_AFTER_SECONDS = 5.0
 
 
 class Resource(enum.Enum):
-    """What a write lacks."""
+    """The kind of space that a write requests."""
 
     DISK = "disk"
     DECLARED = "declared"

@@ -75,7 +75,7 @@ class HistoryPolicy(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Rule(NamedTuple):
-    """What is retained in a directory. See :class:`HistoryPolicy`."""
+    """The effective retention settings of a directory. See :class:`HistoryPolicy`."""
 
     keep: int
     overwrites: bool
