@@ -7,9 +7,11 @@ The actual path of a retained file contains a control character, and means nothi
 from __future__ import annotations
 
 from callfs import paths
-from callfs.metadata.history.items import HIDDEN_DIRECTORIES, item_path, retained_of
+from callfs.metadata.history.items import HIDDEN_DIRECTORIES, Kind, item_path, retained_of
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import Inode
+
+_LABELS = {Kind.VERSION: "a noncurrent S3 version", Kind.UPLOAD: "in an unfinished S3 upload"}
 
 
 async def former_path(metadata: IMetadataStore, path: str) -> str:
@@ -19,7 +21,10 @@ async def former_path(metadata: IMetadataStore, path: str) -> str:
 
 async def display_path(metadata: IMetadataStore, path: str) -> str:
     """Return a file's path for a message: for a retained file, its former path and its version."""
-    return displayed(path, await former_path(metadata, path))
+    item = await metadata.get(item_path(path)) if paths.is_hidden(path) else None
+    if item is not None and (label := _LABELS.get(retained_of(item).kind)):
+        return f"{_within(item, path)} ({label})"
+    return displayed(path, _within(item, path)) if paths.is_hidden(path) else path
 
 
 def displayed(path: str, former: str) -> str:

@@ -89,10 +89,10 @@ def key_problem(key: str) -> str | None:
     return f"a record's key is longer than {MAX_KEY_BYTES} bytes" if len(key.encode()) > MAX_KEY_BYTES else None
 
 
-_NOT_EXPORTED = ("change/", "expiry/", "history/", "job/", "layout/", "node/", "session/", "shared/", "usage/")
+_NOT_EXPORTED = ("change", "expiry", "history", "job", "layout", "node", "session", "shared", "upload", "usage")
 """The kinds that an export omits, in key order: the store's own progress, derived data, and sessions."""
 
-_BOUNDS = ("a", *(bound for prefix in _NOT_EXPORTED for bound in prefix_range(prefix)), "{")
+_BOUNDS = ("a", *(bound for kind in _NOT_EXPORTED for bound in prefix_range(kind + "/")), "{")
 EXPORTED_RANGES = tuple(zip(_BOUNDS[::2], _BOUNDS[1::2], strict=True))
 """The key ranges that an export contains, in order."""
 

@@ -16,6 +16,7 @@ from callfs.metadata.history.items import (
     BY_PATH,
     FIRM_PATH,
     HIDDEN_DIRECTORIES,
+    HISTORY_KINDS,
     ITEM_DEPTH,
     Retained,
     index_name,
@@ -159,7 +160,8 @@ class ItemReader:
     async def _judge(self, top: Inode, path: str) -> tuple[Item, Access] | None:
         """Return the item itself, or its entry that had a path, if the principal may see it."""
         retained = retained_of(top)
-        if retained.expires_at <= self._now or not paths.is_within(path, retained.path):
+        is_available = retained.kind in HISTORY_KINDS and retained.expires_at > self._now
+        if not is_available or not paths.is_within(path, retained.path):
             return None
         hidden: Sequence[Inode] = (top,)
         hidden_path = top.path + path.removeprefix(retained.path)

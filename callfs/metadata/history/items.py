@@ -2,7 +2,10 @@
 Retained items: files and whole trees that are ordinary inodes in a hidden directory.
 
 An item's name is its *version*, which starts with the time of retention, so listings show the oldest item first.
-Its ``:retained`` attribute describes it. Two indexes are derived from that attribute, and are not exported.
+Its ``:retained`` attribute describes it. The indexes are derived from that attribute, and are not exported.
+
+The firm directory also holds the noncurrent versions and the multipart uploads of buckets, so that the jobs that
+maintain content cover them. They are not part of the history that users list, restore and purge.
 """
 
 from __future__ import annotations
@@ -21,7 +24,7 @@ from callfs.model import FIRM_ID, HISTORY_ID, Inode
 HISTORY_PATH = paths.HIDDEN_PREFIX + "history"
 FIRM_PATH = paths.HIDDEN_PREFIX + "firm"
 HIDDEN_DIRECTORIES = {FIRM_PATH: FIRM_ID, HISTORY_PATH: HISTORY_ID}
-"""The IDs of the hidden directories. Both are created when a store first gets a ``keep``, and are never removed."""
+"""The IDs of the hidden directories. Both are created when a store first needs one, and are never removed."""
 
 ITEM_DEPTH = 2
 """The depth of an item's hidden path, which is also its position in a chain of inodes."""
@@ -30,19 +33,29 @@ BY_PATH = RecordKind("history", Inode)
 """The items as they were when retained, named by :func:`index_name`. Their blobs may have been relocated since."""
 BY_EXPIRY = RecordKind("expiry", tuple[str, bool])
 """Each item's hidden path and whether it is a directory, named by its expiry in 16 hex digits and its version."""
+UPLOADS = RecordKind("upload", Inode)
+"""The directories of multipart uploads, named by :func:`upload_name`. A key's oldest upload sorts first."""
 
 _VERSION = re.compile(r"[0-9a-f]{24}")
 _INVERTED = str.maketrans("0123456789abcdef", "fedcba9876543210")
 
 
 class Kind(enum.Enum):
-    """Why an item left its path. The values are stored and published."""
+    """Why an item is not at its path. The values are stored, and those of :data:`HISTORY_KINDS` are published."""
 
     DELETED = "deleted"
     REPLACED = "replaced"
     """Another entry was moved to its path."""
     OVERWRITTEN = "overwritten"
     """It is the earlier content of a file that was written or saved."""
+    VERSION = "version"
+    """It is a noncurrent version in a versioned bucket, and never expires."""
+    UPLOAD = "upload"
+    """It is the directory that holds the parts of an unfinished multipart upload."""
+
+
+HISTORY_KINDS = (Kind.DELETED, Kind.REPLACED, Kind.OVERWRITTEN)
+"""The kinds of the items that users can list, restore and purge."""
 
 
 class Retained(msgspec.Struct, frozen=True, array_like=True):
@@ -56,6 +69,7 @@ class Retained(msgspec.Struct, frozen=True, array_like=True):
     :param ancestor_ids: the IDs of its former ancestors, without the root. Very deep ones are omitted.
     :param closed: the depth and owner of each of those ancestors that other users could not read.
     :param is_partial: whether some of the tree's entries have been purged.
+    :param position: the place of a noncurrent version among the versions of its path.
     """
 
     path: str
@@ -67,6 +81,7 @@ class Retained(msgspec.Struct, frozen=True, array_like=True):
     ancestor_ids: tuple[str, ...]
     closed: tuple[tuple[int, str], ...]
     is_partial: bool = False
+    position: str = ""
 
     def encode(self) -> str:
         """Return the text of the attribute."""
@@ -109,13 +124,21 @@ def index_name(path: str, version: str = "") -> str:
     return key_part(path) + SEPARATOR + version.translate(_INVERTED)
 
 
-def index_item(item: Inode, retained: Retained) -> tuple[SetRecord, SetRecord]:
-    """Return the effects that add an item to the indexes."""
+def upload_name(bucket_id: str, key: str, version: str = "") -> str:
+    """Return an upload's name in :data:`UPLOADS`, or the prefix of a key's uploads."""
+    return f"{bucket_id}/{key_part(key)}{SEPARATOR}{version}"
+
+
+def index_item(item: Inode, retained: Retained) -> tuple[SetRecord, ...]:
+    """Return the effects that add an item to the indexes. The record of a noncurrent version is not derived."""
+    if retained.kind is Kind.VERSION:
+        return ()
     version = version_of(item.id, retained.at)
-    return (
-        BY_PATH.create(index_name(retained.path, version), item),
-        BY_EXPIRY.create(f"{retained.expires_at:016x}{version}", (item.path, item.is_directory)),
-    )
+    expiry = BY_EXPIRY.create(f"{retained.expires_at:016x}{version}", (item.path, item.is_directory))
+    if retained.kind is Kind.UPLOAD:
+        key = retained.path.split("/", 2)[2]
+        return UPLOADS.create(upload_name(retained.ancestor_ids[0], key, version), item), expiry
+    return BY_PATH.create(index_name(retained.path, version), item), expiry
 
 
 def unindex_item(item: Inode) -> list[DropRecords]:

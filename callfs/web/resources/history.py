@@ -18,7 +18,7 @@ from callfs.errors import BadRequest
 from callfs.fs.filesystem import OpenFile
 from callfs.fs.history.items import Item
 from callfs.fs.history.service import History
-from callfs.metadata.history.items import Kind, is_version
+from callfs.metadata.history.items import HISTORY_KINDS, Kind, is_version
 from callfs.model import Inode
 from callfs.web.messages import Request, Response
 from callfs.web.openapi.schemas import boolean, text
@@ -36,7 +36,7 @@ _PATTERN = "/v1/history/{path}"
 _DEFAULT_LIMIT = 1000
 _MAX_BODY_BYTES = 32 * 1024
 _NO_STORE = {"Cache-Control": "no-store"}
-_KINDS = {kind.value: kind for kind in Kind}
+_KINDS = {kind.value: kind for kind in HISTORY_KINDS}
 
 _LIMIT, _CURSOR = PAGE_PARAMETERS
 _RECURSIVE = Parameter("recursive", "Include the items that were below the path.", boolean())

@@ -47,7 +47,7 @@ def purge(command: Purge, facts: Facts) -> Decision:
         elif inode.is_directory:
             effects += unindex_item(inode)
     for item in partial.values():
-        effects += _update(item, replace(retained_of(item), is_partial=True))
+        effects += update_item(item, replace(retained_of(item), is_partial=True))
     result = Destroyed(tuple(chain[-1].path for chain in chains), sum(chain[-1].size for chain in chains))
     return Decision(result, (*removals, *effects, *entries.effects()))
 
@@ -90,10 +90,13 @@ def postpone_expiry(command: PostponeExpiry, facts: Facts) -> Decision:
     if item.path != command.item:
         return Decision(None)
     retained = retained_of(item)
-    return Decision(None, _update(item, replace(retained, expires_at=max(retained.expires_at, command.expires_at))))
+    return Decision(
+        None, update_item(item, replace(retained, expires_at=max(retained.expires_at, command.expires_at)))
+    )
 
 
-def _update(item: Inode, retained: Retained) -> tuple[Effect, ...]:
+def update_item(item: Inode, retained: Retained) -> tuple[Effect, ...]:
+    """Return the effects that change the attribute of an item."""
     if retained == retained_of(item):
         return ()
     changed = replace(with_attribute(item, RETAINED, retained.encode()), generation=item.generation + 1)

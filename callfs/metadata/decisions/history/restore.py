@@ -23,7 +23,7 @@ from callfs.metadata.decisions.tree.write_locks import check_locks
 from callfs.metadata.feed import ChangeKind
 from callfs.metadata.history.access import access_to_item, former_chain
 from callfs.metadata.history.commands import Restore, Restored
-from callfs.metadata.history.items import ITEM_DEPTH, Kind, Retained, retained_of, unindex_item
+from callfs.metadata.history.items import HISTORY_KINDS, ITEM_DEPTH, Kind, Retained, retained_of, unindex_item
 from callfs.metadata.history.periods import with_inherited_gaps, with_new_period
 from callfs.metadata.history.policy import SECOND, rule_of
 from callfs.metadata.quotas import charged_to, writer_of
@@ -84,7 +84,8 @@ def _find(command: Restore, facts: Facts) -> tuple[Sequence[Inode], Retained, Ac
     if not paths.is_hidden(command.item) or len(hidden) != ITEM_DEPTH + 1 or hidden[-1].path != command.item:
         raise missing
     retained = retained_of(hidden[-1])
-    if not paths.is_within(command.path, retained.path) or retained.expires_at <= command.at:
+    is_available = retained.kind in HISTORY_KINDS and retained.expires_at > command.at
+    if not is_available or not paths.is_within(command.path, retained.path):
         raise missing
     hidden = facts.chain(source := command.item + command.path.removeprefix(retained.path))
     access = access_to_item(command.principal, former_chain(facts.chain(command.path), hidden[ITEM_DEPTH:]))
