@@ -26,6 +26,10 @@ class CallFSError(Exception):
         self.details = details
 
 
+S3_CODE = "s3_code"
+"""The detail that names an error's code in the S3 API, if its class does not determine it. REST omits it."""
+
+
 class InternalError(CallFSError):
     """An internal failure of the daemon. The cause is logged under the request ID."""
 

@@ -320,6 +320,10 @@ class Preconditions(msgspec.Struct, omit_defaults=True, frozen=True):
     :param lock_tokens: the lock tokens that the client submitted (RFC 4918, section 6).
     :param inside: the ID of a directory that must still be an ancestor of a written file. Without this condition, a
         write would recreate a moved private directory with the default mode. The store must support format 3.
+    :param in_bucket: whether the top-level directory must exist, and a missing file fails ``if_match`` as not
+        found, as in S3. The store must support format 3.
+    :param if_size: the size that the file must have. It requires ``in_bucket``.
+    :param if_modified_at: the second in which the file must have been last modified. It requires ``in_bucket``.
     """
 
     if_match: tuple[str, ...] | None = None
@@ -327,9 +331,13 @@ class Preconditions(msgspec.Struct, omit_defaults=True, frozen=True):
     if_unmodified_since: int | None = None
     lock_tokens: tuple[str, ...] = ()
     inside: str | None = None
+    in_bucket: bool = False
+    if_size: int | None = None
+    if_modified_at: int | None = None
 
 
 NO_PRECONDITIONS = Preconditions()
+IN_BUCKET = Preconditions(in_bucket=True)
 
 
 MAX_LINK_SECONDS = 365 * 86_400

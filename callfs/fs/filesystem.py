@@ -12,6 +12,7 @@ from callfs.backends.interfaces import IBlobBackend, IBlobReader, IPartialUpload
 from callfs.errors import PeerUnavailable
 from callfs.fs import access, namespace, write_locks
 from callfs.fs.accounts.registry import Accounts
+from callfs.fs.buckets.service import Buckets
 from callfs.fs.content import read, write
 from callfs.fs.content.shard import open_shard
 from callfs.fs.context import (
@@ -135,6 +136,7 @@ class Filesystem:
     :ivar accounts: the management of users, groups and keys.
     :ivar uploads: the resumable uploads.
     :ivar links: the service that issues, finds, lists and revokes links.
+    :ivar buckets: the operations of the S3 API.
     :ivar grants: the access settings of directories.
     :ivar history: the deleted and overwritten content that is retained.
     :ivar replacements: the writes and moves that keep the identity of the file that they replace.
@@ -193,6 +195,7 @@ class Filesystem:
         self.links = SharedLinks(self._context, tokens)
         self.replacements = Replacements(self._context)
         self.grants = Grants(self._context)
+        self.buckets = Buckets(self._context)
         self.history = History(self._context, lambda: tokens.derived_key(b"history cursors"))
         self.usage = UsageReports(self._context, self.history)
         self.accounts = Accounts(self._context, self.links.revoke_of, self.uploads.remove_expired_soon)

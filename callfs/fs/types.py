@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import dataclass
 
 import msgspec
@@ -56,6 +56,7 @@ class Upload(msgspec.Struct, frozen=True, kw_only=True):
     :param succeeds: the ID of a file whose links pass to the written file. They stay during a rolling upgrade.
     :param coding: the erasure coding options for a new file, or ``None`` to follow the configuration.
     :param stores_checksums: whether to compute and store the checksums of :mod:`callfs.fs.content.checksums`.
+    :param final_headers: a function that returns further headers to store, once the body has been read.
     """
 
     body: bytes | AsyncIterator[bytes]
@@ -71,6 +72,7 @@ class Upload(msgspec.Struct, frozen=True, kw_only=True):
     mtime: int | None = None
     succeeds: str | None = None
     stores_checksums: bool = False
+    final_headers: Callable[[], dict[str, str]] | None = None
 
     @property
     def requests_coding(self) -> bool:

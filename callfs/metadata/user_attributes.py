@@ -22,6 +22,8 @@ MAX_METADATA_KEYS = 32
 MAX_METADATA_BYTES = 2048
 
 _TAG, _METADATA = ":tag:", ":meta:"
+ALL_TAGS, ALL_METADATA = _TAG, _METADATA
+"""In a change to stored headers, these names remove all earlier tags and all earlier metadata."""
 _METADATA_KEY = re.compile(r"[a-z0-9_.-]+")
 
 Changes = Mapping[str, str | None]
@@ -70,6 +72,19 @@ def to_headers(tags: Changes, metadata: Changes) -> dict[str, str]:
         raise BadRequest(f"a file can have at most {MAX_TAGS} tags and {MAX_METADATA_KEYS} metadata keys")
     check_limits({name: value for name, value in headers.items() if value})
     return headers
+
+
+def with_changes(headers: Mapping[str, str] | None, changes: Mapping[str, str]) -> dict[str, str] | None:
+    """
+    Return stored headers with changes applied. An empty value removes a header.
+
+    :raises BadRequest: a limit is exceeded.
+    """
+    cleared = tuple(prefix for prefix in (ALL_TAGS, ALL_METADATA) if prefix in changes)
+    kept = {name: value for name, value in (headers or {}).items() if not name.startswith(cleared)}
+    changed = {name: value for name, value in (kept | dict(changes)).items() if value}
+    check_limits(changed)
+    return changed or None
 
 
 def check_limits(headers: Mapping[str, str]) -> None:

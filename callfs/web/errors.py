@@ -9,6 +9,7 @@ from types import MappingProxyType
 import msgspec
 
 from callfs.errors import (
+    S3_CODE,
     AuthenticationFailed,
     CallFSError,
     InternalError,
@@ -87,6 +88,7 @@ def error_response(error: CallFSError) -> Response:
     if isinstance(error, RetryableError):
         headers["Retry-After"] = str(max(1, math.ceil(error.retry_after_seconds)))
     body = {"code": error.code, "message": error.message, **error.details}
+    body.pop(S3_CODE, None)
     return Response(status=status, headers=headers, body=msgspec.json.encode(body))
 
 

@@ -56,6 +56,7 @@ from callfs.metadata.commands import CreateFile, PutFile, Written
 from callfs.metadata.features import Feature, require_for_headers
 from callfs.metadata.storage.stored import Goal
 from callfs.model import (
+    IN_BUCKET,
     INLINE,
     NO_PRECONDITIONS,
     BlobRef,
@@ -64,6 +65,8 @@ from callfs.model import (
     Principal,
 )
 from callfs.runtime.written_file import set_written_path
+
+_UNCONDITIONAL = (NO_PRECONDITIONS, IN_BUCKET)
 
 
 def create_file(
@@ -74,7 +77,7 @@ def create_file(
 
     :param content_id: the entity tag, or ``None`` to generate one for new content.
     """
-    writing = _write(context, principal, path, upload, check_create, create_command_factory, content_id)
+    writing = write_content(context, principal, path, upload, check_create, create_command_factory, content_id)
     return writing if upload.mtime is None else with_mtime(context, principal, upload, writing)
 
 
@@ -140,7 +143,7 @@ def put_file(
 
     :param content_id: as for :func:`create_file`.
     """
-    writing = _write(context, principal, path, upload, check_put, put_command_factory, content_id)
+    writing = write_content(context, principal, path, upload, check_put, put_command_factory, content_id)
     return writing if upload.mtime is None else with_mtime(context, principal, upload, writing)
 
 
@@ -177,7 +180,7 @@ def put_command_factory(
     return command
 
 
-async def _write(
+async def write_content(
     context: FileContext,
     principal: Principal,
     path: str,
@@ -204,7 +207,7 @@ async def _write(
     # Writes with preconditions are checked first, because they are often rejected and each would waste a blob.
     if isinstance(body, bytes) and (
         is_inline
-        or (upload.preconditions == NO_PRECONDITIONS and may_guess(context, upload, await recent_root(context)))
+        or (upload.preconditions in _UNCONDITIONAL and may_guess(context, upload, await recent_root(context)))
     ):
         command, command_built = factory(context, principal, path, upload, content_id), False
 
@@ -429,9 +432,13 @@ class _Write(msgspec.Struct, frozen=True):
 
     def _command(self, hashers: Mapping[str, Hasher]) -> Callable[[BlobRef], PublishCommand]:
         """Return the command factory for a body that has been hashed."""
-        if not (self.upload.stores_checksums and self.context.metadata.supports(Feature.HEADERS)):
+        upload = self.upload
+        if upload.final_headers is not None:
+            headers = (upload.headers or {}) | upload.final_headers()
+        elif upload.stores_checksums and self.context.metadata.supports(Feature.HEADERS):
+            headers = (upload.headers or {}) | checksums.as_header(hashers)
+        else:
             return self.command
-        headers = (self.upload.headers or {}) | checksums.as_header(hashers)
         return lambda blob: replace(self.command(blob), headers=headers)
 
     async def _verify_or_discard(self, blob: BlobRef, size: int, hashers: Mapping[str, Hasher]) -> None:

@@ -54,23 +54,27 @@ class Element:
 class _LimitChecker:
     """A check of the limits on the document as written. Expat expands namespaces before a handler could object."""
 
-    def __init__(self) -> None:
+    def __init__(self, max_elements: int) -> None:
+        self._max_elements = max_elements
+        # A longer document has the usual namespace on each of its elements.
+        self._max_namespace_bytes = MAX_NAMESPACE_BYTES * max(1, max_elements // (4 * MAX_ELEMENTS))
         self._depth = self._elements = self._attributes = self._prefixed = self._longest_namespace = 0
 
     def start(self, _name: str, attributes: dict[str, str]) -> None:
         self._depth += 1
         self._elements += 1
         self._attributes += len(attributes)
-        if self._elements > MAX_ELEMENTS or self._attributes > MAX_ATTRIBUTES or self._depth > MAX_DEPTH:
+        if self._elements > self._max_elements or self._attributes > MAX_ATTRIBUTES or self._depth > MAX_DEPTH:
             raise BadRequest(
-                f"the XML has more than {MAX_ELEMENTS} elements, {MAX_ATTRIBUTES} attributes or {MAX_DEPTH} levels"
+                f"the XML has more than {self._max_elements} elements, "
+                f"{MAX_ATTRIBUTES} attributes or {MAX_DEPTH} levels"
             )
         for key, value in attributes.items():
             if key.partition(":")[0] == "xmlns":
                 self._longest_namespace = max(self._longest_namespace, len(quoteattr(value).encode()))
             elif ":" in key:
                 self._prefixed += 1
-        if self._longest_namespace * (self._elements + self._prefixed) > MAX_NAMESPACE_BYTES:
+        if self._longest_namespace * (self._elements + self._prefixed) > self._max_namespace_bytes:
             raise BadRequest("the XML has too many names for the length of its namespaces; send fewer properties")
 
     def end(self, _name: str) -> None:
@@ -103,13 +107,13 @@ class _TreeBuilder:
         self._open[-1].content.append(text)
 
 
-def parse(data: bytes) -> Element:
+def parse(data: bytes, max_elements: int = MAX_ELEMENTS) -> Element:
     """
     Parse an XML document.
 
     :raises BadRequest: the document is not well-formed, has a document type declaration, or exceeds a limit.
     """
-    checker, builder = _LimitChecker(), _TreeBuilder()
+    checker, builder = _LimitChecker(max_elements), _TreeBuilder()
     try:
         converted = to_utf8(data)
         # Editors don't update the declaration when they save a file in another encoding.

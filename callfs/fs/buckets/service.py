@@ -1,0 +1,221 @@
+"""Buckets, their settings, directory markers, and deletes that prune directories."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Coroutine
+from contextlib import suppress
+from typing import Any, TypeVar
+
+from twisted.internet.defer import Deferred
+
+from callfs import paths
+from callfs.errors import (
+    CallFSError,
+    Conflict,
+    DirectoryNotEmpty,
+    FileAlreadyExists,
+    FileNotFound,
+    NotADirectory,
+    PermissionDenied,
+)
+from callfs.fs import namespace
+from callfs.fs.access import access_to, is_waypoint, waypoints
+from callfs.fs.buckets.keys import KeyListings
+from callfs.fs.buckets.multipart import MultipartUploads
+from callfs.fs.buckets.versions import Versions
+from callfs.fs.context import FileContext
+from callfs.fs.listing import open_listing
+from callfs.grants import ANYONE, settings_of
+from callfs.metadata.buckets.directories import (
+    CreateBucket,
+    DropDirectoryMarker,
+    PruneDirectory,
+    PutDirectoryMarker,
+)
+from callfs.metadata.buckets.objects import bucket_of
+from callfs.metadata.buckets.settings import BUCKET_SETTINGS, SetBucketSetting, record_name, setting_names
+from callfs.metadata.decisions.buckets.directories import is_prunable
+from callfs.metadata.features import Feature, require
+from callfs.model import NO_PRECONDITIONS, Inode, Level, Preconditions, Principal
+from callfs.permissions import Access, check_scope, may_read_entry
+
+T = TypeVar("T")
+
+
+class Buckets:
+    """
+    The top-level directories as S3 buckets. As in Amazon S3, anyone can learn whether a bucket exists.
+
+    :ivar keys: the listings.
+    :ivar multipart: the multipart uploads.
+    :ivar versions: the versions and their locks.
+    """
+
+    def __init__(self, context: FileContext) -> None:
+        self._context = context
+        self.keys = KeyListings(context)
+        self.multipart = MultipartUploads(context)
+        self.versions = Versions(context)
+
+    def check_available(self) -> None:
+        """Raise :class:`callfs.errors.ServiceUnavailable` during a rolling upgrade."""
+        require(self._context.metadata, Feature.FORMAT_3, "the S3 API")
+
+    def in_background(self, work: Coroutine[Deferred[Any], Any, T]) -> Deferred[T]:
+        """Start work that continues if its caller is canceled, and that a shutdown waits for."""
+        return self._context.background.run(work)
+
+    async def find(self, principal: Principal, path: str, level: Level = Level.NONE) -> Inode:
+        """
+        Return a bucket on which the principal has a level.
+
+        :raises callfs.errors.FileNotFound: the bucket does not exist.
+        :raises callfs.errors.PermissionDenied: the principal's level is lower.
+        """
+        access = await self._access(principal, path)
+        if access.level_at(path) < level:
+            raise _denied(access, level, path)
+        return access.whole_chain[1]
+
+    async def find_usable(self, principal: Principal, path: str) -> Inode:
+        """Like :meth:`find`, for a principal who can read the bucket or a directory in it."""
+        access = await self._access(principal, path)
+        if not access.level_at(path) and not await is_waypoint(self._context.metadata, principal, path):
+            raise _denied(access, Level.READ, path)
+        return access.whole_chain[1]
+
+    async def check_missing(self, principal: Principal, path: str, level: Level) -> None:
+        """
+        Check that a principal may learn that a key is missing. Raises the errors of :meth:`find`.
+
+        :param level: ``READ`` for a read, or ``WRITE`` for a change.
+        """
+        check_scope(principal, path)
+        access = await self._access(principal, path)
+        has_level = max(access.by_ownership, access.by_grants) >= level and principal.level >= level
+        if not (has_level or (access.inode.is_directory and access.may_change_new(path))):
+            raise _denied(access, level, path)
+
+    async def _access(self, principal: Principal, path: str) -> Access:
+        access = await access_to(self._context.metadata, principal, path)
+        bucket_of(access.whole_chain, path)
+        return access
+
+    async def is_public(self, path: str) -> bool:
+        """Return whether an ``anyone`` grant covers the files of the deepest existing directory above a path."""
+        access = await self._access(Principal("", is_restricted=True), paths.parent(path))
+        return access.chain == access.whole_chain and access.level >= Level.READ
+
+    async def usable(self, principal: Principal, after: str) -> AsyncIterator[Inode]:
+        """Yield the buckets for which :meth:`find_usable` succeeds, in order and starting after a name."""
+        shared = None
+        listing = await open_listing(self._context, principal, paths.ROOT, False, after=after)
+        async for page in listing.pages():
+            for inode in page.entries:
+                if inode.is_directory and not may_read_entry(principal, inode) and shared is None:
+                    shared = await waypoints(self._context.metadata, principal, paths.ROOT)
+                if inode.is_directory and (may_read_entry(principal, inode) or inode.path in (shared or ())):
+                    yield inode
+
+    async def create(self, principal: Principal, path: str) -> bool:
+        """Create a bucket, and return whether it is new. Raises the error of :meth:`has_share_in`."""
+        context = self._context
+        command = CreateBucket(at=context.now(), principal=principal, path=path, inode_id=context.new_inode_id())
+        try:
+            await context.metadata.apply(command)
+        except FileAlreadyExists:
+            if await self.has_share_in(principal, path):
+                return False
+            raise Conflict(f"{path} is being created and deleted concurrently; retry") from None
+        return True
+
+    async def has_share_in(self, principal: Principal, path: str) -> bool:
+        """
+        Return whether a bucket exists, and belongs to the principal or is shared with them.
+
+        :raises callfs.errors.FileAlreadyExists: the name is taken by anything else.
+        """
+        metadata = self._context.metadata
+        access = await access_to(metadata, principal, path)
+        bucket = access.whole_chain[-1]
+        if bucket.path != path:
+            return False
+        if bucket.is_directory:
+            if access.level_at(path):
+                is_public = ANYONE in settings_of(bucket).grants
+                if bucket.owner == principal.user or access.by_grants > (Level.READ if is_public else Level.NONE):
+                    return True
+            elif await is_waypoint(metadata, principal, path):
+                return True
+        raise FileAlreadyExists(f"the name {paths.name(path)} is taken", s3_code="BucketAlreadyExists")
+
+    async def delete(self, principal: Principal, path: str) -> None:
+        """Remove an empty bucket. Raises the errors of :class:`callfs.metadata.commands.Remove`."""
+        bucket = await self.find(principal, path, Level.MANAGE)
+        await namespace.remove(self._context, principal, path, False, True, NO_PRECONDITIONS)
+        await self.multipart.abort_all(bucket.id)
+
+    async def setting(self, bucket: Inode, name: str) -> bytes | None:
+        """Return a setting of a bucket, or ``None`` if it is not set. No permissions are checked."""
+        if name not in setting_names(bucket):
+            return None
+        stored = await BUCKET_SETTINGS.read(self._context.metadata, record_name(name, bucket.id))
+        return None if stored is None else stored.value
+
+    async def set_setting(self, principal: Principal, path: str, name: str, value: bytes | None) -> None:
+        """Apply :class:`callfs.metadata.buckets.settings.SetBucketSetting`."""
+        command = SetBucketSetting(at=self._context.now(), principal=principal, path=path, name=name, value=value)
+        await self._context.background.shield(self._context.metadata.apply(command))
+
+    async def put_marker(
+        self, principal: Principal, path: str, headers: dict[str, str], preconditions: Preconditions
+    ) -> Inode:
+        """Apply :class:`callfs.metadata.buckets.directories.PutDirectoryMarker`."""
+        context, ids = self._context, self._context.new_ids(path)
+        command = PutDirectoryMarker(
+            at=context.now(),
+            principal=principal,
+            path=path,
+            inode_id=ids[0],
+            parent_ids=ids[1:],
+            preconditions=preconditions,
+            headers=headers,
+        )
+        return (await context.background.shield(context.metadata.apply(command))).inode
+
+    async def delete_marker(self, principal: Principal, path: str, preconditions: Preconditions) -> None:
+        """
+        Remove a directory if it is empty, and otherwise make it implicit. Call :meth:`prune` afterwards.
+
+        :raises callfs.errors.FileNotFound: there is no such directory.
+        """
+        context = self._context
+        try:
+            with suppress(DirectoryNotEmpty):
+                await namespace.remove(context, principal, path, False, True, preconditions, is_scratch=True)
+                return
+            await context.metadata.apply(
+                DropDirectoryMarker(at=context.now(), principal=principal, path=path, preconditions=preconditions)
+            )
+        except NotADirectory:
+            raise FileNotFound(f"{path} is not a directory") from None
+
+    async def prune(self, principal: Principal, path: str) -> None:
+        """
+        Remove the empty implicit directories at and above the path of a deleted key.
+
+        This follows the delete's own command, so the last of several concurrent deletes sees the empty directory.
+        """
+        context = self._context
+        for directory in reversed(await context.metadata.get_chain(path)):
+            if not is_prunable(directory) or await context.metadata.list_children(directory.id, limit=1):
+                return
+            command = PruneDirectory(at=context.now(), principal=principal, path=directory.path)
+            if not await context.metadata.apply(command):
+                return
+
+
+def _denied(access: Access, level: Level, path: str) -> CallFSError:
+    if not access.principal.user:
+        return PermissionDenied("this request needs a signature")
+    return access.refusal(level, path, f"{access.principal.user} is not allowed to {level.label} {path}")

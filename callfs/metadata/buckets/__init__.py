@@ -1,0 +1,7 @@
+"""
+The metadata of the S3 API, in which a bucket is a top-level directory.
+
+- ``objects``: the S3 view of inodes
+- ``directories``: the commands that create buckets and directory markers, and prune implicit directories
+- ``settings``: the records that hold a bucket's CORS rules, lifecycle rules and tags
+"""

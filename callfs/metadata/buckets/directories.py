@@ -1,0 +1,74 @@
+"""The commands that create buckets, and that add and remove the directories within them."""
+
+from __future__ import annotations
+
+from callfs.metadata.commands import Command, CreateDirectory
+from callfs.metadata.features import Feature
+from callfs.model import Inode, Preconditions, Principal
+
+
+class CreateBucket(Command[Inode], frozen=True, kw_only=True, tag="create_bucket"):
+    """
+    Create a closed top-level directory with a ``manage`` grant for the principal.
+
+    :raises callfs.errors.FileAlreadyExists: the path exists.
+    :raises callfs.errors.BadRequest: the principal has too many grants.
+    """
+
+    principal: Principal
+    path: str
+    inode_id: str
+
+    since = Feature.FORMAT_3
+    needs_space = True
+
+    def locks(self) -> tuple[str, ...]:
+        return (self.path, f"grants of user:{self.principal.user}")
+
+
+class PutDirectoryMarker(CreateDirectory, frozen=True, kw_only=True, tag="put_directory_marker"):
+    """
+    Create a directory or make it explicit, and replace its stored headers, tags and user metadata.
+
+    The preconditions treat an implicit directory as missing.
+    """
+
+    headers: dict[str, str]
+
+    def required_feature(self) -> Feature:
+        return Feature.FORMAT_3
+
+
+class DropDirectoryMarker(Command[None], frozen=True, kw_only=True, tag="drop_directory_marker"):
+    """
+    Make a directory implicit, and remove its stored headers, tags and user metadata.
+
+    :raises callfs.errors.FileNotFound: the path does not exist.
+    :raises callfs.errors.NotADirectory: the path is a file.
+    """
+
+    principal: Principal
+    path: str
+    preconditions: Preconditions
+
+    since = Feature.FORMAT_3
+
+    def locks(self) -> tuple[str, ...]:
+        return (self.path,)
+
+
+class PruneDirectory(Command[bool], frozen=True, kw_only=True, tag="prune_directory"):
+    """
+    Remove an empty implicit directory within a bucket, without retaining it, and return whether it was removed.
+
+    A directory stays if it is closed, if it has any other attribute or a link, or if the principal may not write to
+    it.
+    """
+
+    principal: Principal
+    path: str
+
+    since = Feature.FORMAT_3
+
+    def locks(self) -> tuple[str, ...]:
+        return (self.path,)

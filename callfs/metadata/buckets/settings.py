@@ -1,0 +1,46 @@
+"""
+The settings of a bucket that only some requests need: CORS rules, lifecycle rules and tags.
+
+Each is a record, so that it is not read with every path. The bucket's ``:settings`` attribute lists their names.
+"""
+
+from __future__ import annotations
+
+from callfs.metadata.commands import Command
+from callfs.metadata.features import Feature
+from callfs.metadata.records import RecordKind
+from callfs.metadata.system_attributes import SETTINGS
+from callfs.model import Inode, Principal
+
+BUCKET_SETTINGS = RecordKind("bucket", bytes)
+"""The encoded settings, named by :func:`record_name`."""
+
+
+def record_name(name: str, bucket_id: str) -> str:
+    """Return the name of a setting's record."""
+    return f"{name}/{bucket_id}"
+
+
+def setting_names(bucket: Inode) -> list[str]:
+    """Return the names of the settings that a bucket has."""
+    return bucket.headers.get(SETTINGS, "").split() if bucket.headers else []
+
+
+class SetBucketSetting(Command[None], frozen=True, kw_only=True, tag="set_bucket_setting"):
+    """
+    Replace a setting of a bucket, or delete it if ``value`` is ``None``.
+
+    :raises callfs.errors.FileNotFound: the bucket does not exist.
+    :raises callfs.errors.PermissionDenied: the principal does not manage the bucket.
+    :raises callfs.errors.BadRequest: the value is too large.
+    """
+
+    principal: Principal
+    path: str
+    name: str
+    value: bytes | None
+
+    since = Feature.FORMAT_3
+
+    def locks(self) -> tuple[str, ...]:
+        return (self.path,)

@@ -1,0 +1,150 @@
+"""The decisions that create buckets, and that add and remove the directories within them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from msgspec.structs import replace
+
+from callfs import paths
+from callfs.errors import BadRequest
+from callfs.grants import ACCESS_ATTRIBUTE, MAX_GRANTS_PER_SUBJECT, USER, DirectoryAccess, encode_settings
+from callfs.metadata.buckets.directories import (
+    CreateBucket,
+    DropDirectoryMarker,
+    PruneDirectory,
+    PutDirectoryMarker,
+)
+from callfs.metadata.buckets.objects import is_implicit
+from callfs.metadata.commands import CreateDirectory, Written
+from callfs.metadata.decisions.effects import (
+    AddInode,
+    ChangeInode,
+    Decision,
+    RemoveInode,
+    Retention,
+    TouchDirectory,
+)
+from callfs.metadata.decisions.facts import Facts
+from callfs.metadata.decisions.tree import changes
+from callfs.metadata.decisions.tree.create import create_directory
+from callfs.metadata.decisions.tree.foreign_entries import ForeignEntries
+from callfs.metadata.decisions.tree.grants import index, is_at_limit
+from callfs.metadata.decisions.tree.lookup import (
+    already_exists_error,
+    check_may_create,
+    check_may_write,
+    existing_entry,
+    resolve_path,
+)
+from callfs.metadata.decisions.tree.preconditions import check_inside, check_preconditions
+from callfs.metadata.decisions.tree.properties import with_new_headers
+from callfs.metadata.decisions.tree.write_locks import check_locks
+from callfs.metadata.feed import ChangeKind
+from callfs.metadata.system_attributes import IMPLICIT, with_attribute
+from callfs.model import NO_PRECONDITIONS, Inode, Level
+from callfs.permissions import OTHERS_MAY_READ, Access
+
+_CLOSED_MODE = 0o700
+
+
+def create_bucket(command: CreateBucket, facts: Facts) -> Decision:
+    """Decide :class:`CreateBucket`."""
+    principal, subject = command.principal, USER + command.principal.user
+    if (existing := resolve_path(facts, command.path, principal).inode) is not None:
+        raise already_exists_error(existing)
+    creation = CreateDirectory(
+        at=command.at,
+        principal=principal,
+        path=command.path,
+        inode_id=command.inode_id,
+        parent_ids=(),
+        mode=_CLOSED_MODE,
+    )
+    grants = encode_settings(DirectoryAccess({subject: Level.MANAGE})) or ""
+    decision = _with_headers(create_directory(creation, facts), {ACCESS_ATTRIBUTE: grants})
+    if not principal.is_admin and is_at_limit(subject, facts):
+        message = f"{principal.user} already has grants on {MAX_GRANTS_PER_SUBJECT} directories"
+        raise BadRequest(message, s3_code="TooManyBuckets")
+    return Decision(decision.result.inode, (*decision.effects, index(decision.result.inode, subject)))
+
+
+def _with_headers(creation: Decision, headers: Mapping[str, str]) -> Decision:
+    """Return the decision that creates a directory, changed so that the directory has stored headers."""
+    inode = replace(creation.result.inode, headers=dict(headers) or None)
+    plain = AddInode(creation.result.inode)
+    effects = tuple(AddInode(inode) if effect == plain else effect for effect in creation.effects)
+    return Decision(Written(inode, created=True), effects)
+
+
+def put_directory_marker(command: PutDirectoryMarker, facts: Facts) -> Decision:
+    """Decide :class:`PutDirectoryMarker`."""
+    lookup = resolve_path(facts, command.path, command.principal)
+    check_inside(lookup.chain, command.path, command.preconditions)
+    if (old := lookup.inode) is None or not old.is_directory:
+        return _with_headers(create_directory(command, facts), command.headers)
+    new = with_attribute(replace(old, headers=with_new_headers(old, command.headers)), IMPLICIT, None)
+    # Clients write the markers of all parents before each upload, which must work for anyone who may upload.
+    if new == with_attribute(old, IMPLICIT, None):
+        check_may_create(lookup.access, paths.join(command.path, "*"))
+    else:
+        check_may_write(lookup.access)
+    check_preconditions(None if is_implicit(old) else old, command.preconditions)
+    changed = _change(command, lookup.access, new, facts)
+    return Decision(Written(changed.result, created=False), changed.effects)
+
+
+def drop_directory_marker(command: DropDirectoryMarker, facts: Facts) -> Decision:
+    """Decide :class:`DropDirectoryMarker`."""
+    access = existing_entry(facts, command.path, command.principal, directory_expected=True)
+    check_may_write(access)
+    old = access.inode
+    if not is_implicit(old):
+        check_preconditions(old, command.preconditions)
+    new = with_attribute(replace(old, headers=with_new_headers(old, None)), IMPLICIT, "1")
+    return Decision(None, _change(command, access, new, facts).effects)
+
+
+def _change(
+    command: PutDirectoryMarker | DropDirectoryMarker, access: Access, new: Inode, facts: Facts
+) -> Decision:
+    at, principal, old, ancestors = command.at, command.principal, access.inode, access.chain[:-1]
+    if new == old:
+        return Decision(old)
+    check_locks(facts, access.chain, command.path, at, principal, NO_PRECONDITIONS)
+    new = replace(new, ctime=at, generation=old.generation + 1)
+    appends = changes.record(facts, ChangeKind.ATTRIBUTES, at, principal.user, (old, ancestors), (new, ancestors))
+    return Decision(new, (ChangeInode(new), *appends))
+
+
+def is_prunable(directory: Inode) -> bool:
+    """Return whether a directory is implicit and has nothing of its own that pruning would lose."""
+    is_plain = directory.headers is not None and directory.headers.keys() == {IMPLICIT}
+    return is_plain and bool(directory.mode & OTHERS_MAY_READ) and paths.depth(directory.path) > 1
+
+
+def prune_directory(command: PruneDirectory, facts: Facts) -> Decision:
+    """Decide :class:`PruneDirectory`."""
+    access = Access.along(command.principal, facts.chain(command.path))
+    *ancestors, directory = access.chain
+    if directory.path != command.path or not is_prunable(directory) or not access.may_delete():
+        return Decision(False)
+    if facts.has_children(directory.id) or facts.links_of(directory.id):
+        return Decision(False)
+    entries = ForeignEntries(facts)
+    entries.change(ancestors, entries.is_foreign(directory, ancestors[-1]), after=False)
+    effects = (
+        RemoveInode(directory, Retention(command.at, command.at)),
+        *changes.record(facts, ChangeKind.DELETE, command.at, command.principal.user, (directory, ancestors), None),
+        TouchDirectory(ancestors[-1].id, command.at),
+        *entries.effects(),
+    )
+    return Decision(True, effects)
+
+
+DECISIONS = {
+    CreateBucket: create_bucket,
+    PutDirectoryMarker: put_directory_marker,
+    DropDirectoryMarker: drop_directory_marker,
+    PruneDirectory: prune_directory,
+}

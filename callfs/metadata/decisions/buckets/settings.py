@@ -1,0 +1,42 @@
+"""The decision for ``SetBucketSetting``."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from callfs.errors import BadRequest
+from callfs.metadata.buckets.objects import bucket_of
+from callfs.metadata.buckets.settings import BUCKET_SETTINGS, SetBucketSetting, record_name, setting_names
+from callfs.metadata.decisions.effects import ChangeInode, Decision, Effect
+from callfs.metadata.decisions.facts import Facts
+from callfs.metadata.decisions.tree.lookup import check_may_manage, existing_entry
+from callfs.metadata.records import MAX_VALUE_BYTES, DropRecords, key_range
+from callfs.metadata.system_attributes import SETTINGS, with_attribute
+from callfs.model import Inode
+
+MAX_SETTING_BYTES = MAX_VALUE_BYTES - 16
+
+
+def set_bucket_setting(command: SetBucketSetting, facts: Facts) -> Decision:
+    """Decide :class:`SetBucketSetting`."""
+    bucket = bucket_of(facts.chain(command.path), command.path)
+    check_may_manage(existing_entry(facts, command.path, command.principal), facts, "settings")
+    names, name = set(setting_names(bucket)) - {command.name}, record_name(command.name, bucket.id)
+    effects: list[Effect] = [DropRecords(*key_range(BUCKET_SETTINGS.prefix + name))]
+    if command.value is not None:
+        if len(command.value) > MAX_SETTING_BYTES:
+            raise BadRequest(f"the {command.name} configuration needs more than {MAX_SETTING_BYTES} bytes")
+        old = BUCKET_SETTINGS.get(facts, name)
+        effects = [BUCKET_SETTINGS.create(name, command.value) if old is None else old.replace(command.value)]
+        names.add(command.name)
+    changed = with_attribute(bucket, SETTINGS, " ".join(sorted(names)) or None)
+    return Decision(None, (ChangeInode(replace(changed, generation=bucket.generation + 1)), *effects))
+
+
+def drop_settings(bucket: Inode) -> list[Effect]:
+    """Return the effects that delete the settings of a directory that is being removed."""
+    keys = [BUCKET_SETTINGS.prefix + record_name(name, bucket.id) for name in setting_names(bucket)]
+    return [DropRecords(*key_range(key)) for key in keys]
+
+
+DECISIONS = {SetBucketSetting: set_bucket_setting}

@@ -1,0 +1,174 @@
+"""The headers that describe an object: parsing them from a write, and formatting them for a read."""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Mapping
+from typing import NamedTuple
+from urllib.parse import parse_qsl
+
+from msgspec.structs import replace
+
+from callfs.errors import BadRequest
+from callfs.metadata import user_attributes
+from callfs.metadata.buckets.objects import etag_of
+from callfs.model import DEFAULT_CONTENT_TYPE, IN_BUCKET, Inode, Preconditions
+from callfs.web.s3 import acl, object_lock
+from callfs.web.s3.errors import S3Error, invalid_argument, not_implemented
+from callfs.web.s3.request import S3Request
+from callfs.web.semantics import conditional, representation
+from callfs.web.semantics.dates import http_date, whole_seconds
+
+STORED_HEADERS = (*representation.STORED_HEADERS, "Expires")
+DIRECTORY_TYPE = "application/x-directory"
+_STORED_NAMES = {name.lower(): name for name in STORED_HEADERS}
+_READ_CONDITIONS = ("if-match", "if-none-match", "if-modified-since", "if-unmodified-since")
+_METADATA_PREFIX = "x-amz-meta-"
+_ENCRYPTION = ("", "-aws-kms-key-id", "-bucket-key-enabled", "-context")
+_CUSTOMER_KEY = ("-customer-algorithm", "-customer-key", "-customer-key-md5")
+_UNSUPPORTED = frozenset(
+    {
+        *(f"x-amz-server-side-encryption{suffix}" for suffix in (*_ENCRYPTION, *_CUSTOMER_KEY)),
+        *(f"x-amz-copy-source-server-side-encryption{suffix}" for suffix in _CUSTOMER_KEY),
+        *("x-amz-mfa", "x-amz-rename-source", "x-amz-website-redirect-location", "x-amz-write-offset-bytes"),
+    }
+)
+
+
+class ObjectAttributes(NamedTuple):
+    """The content type and the stored headers of a new object."""
+
+    content_type: str | None
+    headers: dict[str, str]
+
+
+def check_supported(headers: Mapping[str, str]) -> None:
+    """Refuse the headers of features that CallFS lacks, whatever the operation."""
+    if not _UNSUPPORTED.isdisjoint(headers):
+        raise not_implemented(f"the header {min(_UNSUPPORTED.intersection(headers))}")
+
+
+async def attributes_from(request: S3Request, path: str, headers: Mapping[str, str]) -> ObjectAttributes:
+    """Return the attributes for the object at ``path``, from request headers or the fields of a form."""
+    stored, metadata, content_type = {}, {}, None
+    for name, value in headers.items():
+        if name.startswith(_METADATA_PREFIX):
+            metadata[name[len(_METADATA_PREFIX) :]] = _as_ascii(value)
+        elif name in _STORED_NAMES:
+            stored[name] = _storable(name, _without_aws_chunked(value) if name == "content-encoding" else value)
+        elif name == "content-type" and (content_type := representation.storable_content_type(value)) is None:
+            stored[name] = _storable(name, value)  # Amazon accepts any text, but other front ends cannot serve it
+        elif name == "x-amz-storage-class" and value != "STANDARD":
+            raise S3Error("InvalidStorageClass", "the only storage class is STANDARD")
+        elif name == "x-amz-acl" or name.startswith("x-amz-grant-"):
+            await acl.check_requested(request, path, headers)
+        elif name == "x-amz-tagging":
+            stored |= tag_headers(_parse_tags(value))
+    if metadata:
+        stored |= _metadata_headers(metadata)
+    stored |= object_lock.lock_attributes(request, headers)
+    return ObjectAttributes(content_type, {name: value for name, value in stored.items() if value})
+
+
+def _storable(name: str, value: str) -> str:
+    try:
+        return representation.storable_header(name, value)
+    except BadRequest as error:
+        raise S3Error("InvalidArgument", error.message) from None
+
+
+def _without_aws_chunked(value: str) -> str:
+    if "aws-chunked" not in value.lower():
+        return value
+    return ",".join(coding for coding in value.split(",") if coding.strip().lower() != "aws-chunked")
+
+
+def _as_ascii(value: str) -> str:
+    """Return a metadata value in the form in which Amazon returns it: other text is encoded as in RFC 2047."""
+    if value.isascii() and value.isprintable():
+        return value
+    data = value.encode("latin-1")
+    try:
+        data.decode()
+    except UnicodeDecodeError:
+        data = value.encode()
+    return f"=?UTF-8?B?{base64.b64encode(data).decode()}?="
+
+
+def _metadata_headers(metadata: Mapping[str, str]) -> dict[str, str]:
+    size = sum(map(len, (*metadata, *metadata.values())))
+    is_too_large = len(metadata) > user_attributes.MAX_METADATA_KEYS or size > user_attributes.MAX_METADATA_BYTES
+    try:
+        return user_attributes.to_headers({}, metadata)
+    except BadRequest as error:
+        raise S3Error("MetadataTooLarge" if is_too_large else "InvalidArgument", error.message) from None
+
+
+def _parse_tags(text: str) -> list[tuple[str, str]]:
+    try:
+        return parse_qsl(text.encode("latin-1").decode(), keep_blank_values=True, errors="strict")
+    except ValueError:
+        raise invalid_argument("x-amz-tagging", text, "must be URL query parameters in UTF-8") from None
+
+
+def tag_headers(tags: list[tuple[str, str]]) -> dict[str, str]:
+    """Validate the tags of an object, and return them as stored headers."""
+    if len(dict(tags)) < len(tags):
+        raise S3Error("InvalidTag", "a tag key is given twice")
+    try:
+        return user_attributes.to_headers(dict(tags), {})
+    except BadRequest as error:
+        raise S3Error("InvalidTag", error.message) from None
+
+
+def last_modified(inode: Inode) -> int:
+    """Return an object's modification time. Listings and headers must agree, so it has whole seconds."""
+    return whole_seconds(representation.modified_at(inode))
+
+
+def object_headers(inode: Inode) -> dict[str, str]:
+    """Return the response headers that describe an object, apart from its version and its checksum."""
+    stored = inode.headers or {}
+    content_type = inode.content_type
+    if content_type in (None, DEFAULT_CONTENT_TYPE):
+        content_type = stored.get("content-type", DIRECTORY_TYPE if inode.is_directory else DEFAULT_CONTENT_TYPE)
+    headers = {
+        "Content-Type": content_type,
+        "ETag": etag_of(inode),
+        "Last-Modified": http_date(last_modified(inode)),
+        "Accept-Ranges": "bytes",
+    }
+    headers |= {_STORED_NAMES[name]: value for name, value in stored.items() if name in _STORED_NAMES}
+    headers |= {_METADATA_PREFIX + key: value for key, value in user_attributes.metadata_in(stored).items()}
+    if tags := user_attributes.tags_in(stored):
+        headers["x-amz-tagging-count"] = str(len(tags))
+    return headers
+
+
+def entity_tags(text: str) -> tuple[str, ...]:
+    """Parse a list of entity tags, which S3 clients may send without quotes."""
+    return conditional.entity_tags(text) or tuple(f'"{tag.strip().strip(chr(34))}"' for tag in text.split(","))
+
+
+def is_not_modified(headers: Mapping[str, str], inode: Inode, prefix: str = "") -> bool:
+    """
+    Evaluate the conditions of a read as REST does, but with the S3 entity tag.
+
+    :param prefix: what precedes the names of the headers.
+    :raises callfs.errors.PreconditionFailed: ``If-Match`` or ``If-Unmodified-Since`` is not met.
+    """
+    given = {name: headers[prefix + name] for name in _READ_CONDITIONS if prefix + name in headers}
+    given |= {name: ", ".join(entity_tags(value)) for name, value in given.items() if name.endswith("match")}
+    is_ambiguous = conditional.identifying_date(inode) is None
+    outcome = conditional.evaluate_read(given, etag_of(inode), last_modified(inode), inode.ctime, is_ambiguous)
+    return outcome is conditional.ReadOutcome.NOT_MODIFIED
+
+
+def write_conditions(headers: Mapping[str, str]) -> Preconditions:
+    """Return the preconditions of a write."""
+    conditions = IN_BUCKET
+    if "if-match" in headers:
+        conditions = replace(conditions, if_match=entity_tags(headers["if-match"]))
+    if "if-none-match" in headers:
+        conditions = replace(conditions, if_none_match=entity_tags(headers["if-none-match"]))
+    return conditions

@@ -1,0 +1,191 @@
+"""Receiving the body of a request, and verifying every digest that the client declared for it."""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import AsyncIterator, Mapping
+from typing import Any
+
+from twisted.internet.defer import Deferred
+
+from callfs.fs.erasure.interfaces import JobRunner
+from callfs.fs.types import ExpectedDigest, Upload
+from callfs.metadata.system_attributes import CHECKSUM, ETAG
+from callfs.model import IN_BUCKET, Preconditions
+from callfs.web.s3 import checksums, xml
+from callfs.web.s3.checksums import FULL_OBJECT, HASHERS, Checksum
+from callfs.web.s3.errors import S3Error
+from callfs.web.s3.request import Payload, S3Request
+
+MAX_PUT_BYTES = 5 * 1024**3
+SMALL_BYTES = 64 * 1024
+"""Bodies up to this size are collected and hashed on the reactor, and then take the fast path for small files."""
+
+
+class Digests:
+    """
+    The MD5 and the checksum of content, computed as it passes.
+
+    :param algorithm: the algorithm of the checksum, if one is wanted.
+    """
+
+    def __init__(self, algorithm: str | None = None) -> None:
+        self._algorithm = algorithm
+        self._md5 = HASHERS["MD5"]()
+        self._hasher = None if algorithm is None else HASHERS[algorithm]()
+
+    def update(self, data: bytes) -> None:
+        """Add data."""
+        self._md5.update(data)
+        if self._hasher is not None:
+            self._hasher.update(data)
+
+    async def hashed(self, chunks: AsyncIterator[bytes] | Payload, jobs: JobRunner) -> AsyncIterator[bytes]:
+        """Yield the chunks. Each is hashed in a thread while the consumer stores it. Then call :meth:`verify`."""
+        hashing: Deferred[Any] | None = None
+        async for chunk in chunks:
+            if hashing is not None:
+                await hashing
+            hashing = jobs.run(self.update, chunk)
+            yield chunk
+        if hashing is not None:
+            await hashing
+        self.verify()
+
+    def verify(self) -> None:
+        """Check the complete content against what was declared for it."""
+
+    @property
+    def md5(self) -> bytes:
+        """The MD5 of the content."""
+        return self._md5.digest()
+
+    @property
+    def checksum(self) -> Checksum | None:
+        """The checksum of the content, if one is wanted."""
+        if self._algorithm is None or self._hasher is None:
+            return None
+        return Checksum(self._algorithm, FULL_OBJECT, base64.b64encode(self._hasher.digest()).decode())
+
+    def attributes(self) -> dict[str, str]:
+        """Return the attributes that store the digests."""
+        checksum = self.checksum
+        return {ETAG: self.md5.hex()} if checksum is None else {ETAG: self.md5.hex(), CHECKSUM: checksum.encode()}
+
+
+class DeclaredDigests(Digests):
+    """
+    The digests of a request body, which must match its ``Content-MD5`` and its checksum header or trailer.
+
+    :param algorithm: the algorithm to compute if the request declares none.
+    :param has_checksum: false if the checksum headers describe something other than the body.
+    :ivar declared: the algorithm of the request's own checksum.
+    """
+
+    def __init__(
+        self, headers: Mapping[str, str], payload: Payload, algorithm: str | None = None, has_checksum: bool = True
+    ) -> None:
+        self.declared = checksums.declared_algorithm(headers) if has_checksum else None
+        super().__init__(self.declared or algorithm)
+        self._payload = payload
+        self._declared_md5 = self._declared_value = None
+        if "content-md5" in headers:
+            self._declared_md5 = checksums.decode_value("MD5", headers["content-md5"])
+            if self._declared_md5 is None:
+                raise S3Error("InvalidDigest", "Content-MD5 must be the Base64 encoding of 16 bytes")
+        if self.declared is not None and checksums.header_name(self.declared) in headers:
+            self._declared_value = _checksum_in(headers, self.declared)
+
+    def verify(self) -> None:
+        """See :class:`Digests`."""
+        if self._declared_md5 not in (None, self.md5):
+            raise S3Error("BadDigest", "the body does not match Content-MD5")
+        if self.declared is not None and self._hasher is not None:
+            expected = self._declared_value or _checksum_in(self._payload.trailers, self.declared)
+            if expected != self._hasher.digest():
+                raise S3Error("BadDigest", f"the body does not match its {self.declared} checksum")
+
+
+def _checksum_in(headers: Mapping[str, str], algorithm: str) -> bytes:
+    name = checksums.header_name(algorithm)
+    value = checksums.decode_value(algorithm, headers.get(name, ""))
+    if value is None:
+        raise S3Error("InvalidRequest", f"the value of {name} is missing or is not a valid checksum in Base64")
+    return value
+
+
+async def _collect(payload: Payload, max_bytes: int) -> bytes:
+    data = payload.read_if_buffered(max_bytes)
+    if data is not None:
+        return data
+    collected = bytearray()
+    if (payload.declared_length or 0) <= max_bytes:
+        async for chunk in payload:
+            collected += chunk
+            if len(collected) > max_bytes:
+                break
+        else:
+            return bytes(collected)
+    raise S3Error("MaxMessageLengthExceeded", f"the body is longer than {max_bytes} bytes")
+
+
+async def read_body(request: S3Request, max_bytes: int, has_checksum: bool = True) -> bytes:
+    """Read and verify a small body. See :class:`DeclaredDigests` for ``has_checksum``."""
+    payload = request.payload
+    digests = DeclaredDigests(request.headers, payload, has_checksum=has_checksum)
+    data = await _collect(payload, max_bytes)
+    if payload.has_sender_changed:
+        raise S3Error(
+            "OperationAborted", "your permissions changed while the request was being sent; send it again"
+        )
+    sha256 = HASHERS["SHA256"]()
+    sha256.update(data)
+    if payload.sha256 not in (None, sha256.digest()):
+        raise S3Error("XAmzContentSHA256Mismatch", "the body does not match x-amz-content-sha256")
+    digests.update(data)
+    digests.verify()
+    return data
+
+
+async def read_xml(
+    request: S3Request,
+    root_name: str,
+    *,
+    max_bytes: int = SMALL_BYTES,
+    max_elements: int = 1000,
+    has_checksum: bool = True,
+) -> xml.Node:
+    """Read, verify and parse an XML body."""
+    return xml.parse(await read_body(request, max_bytes, has_checksum), root_name, max_elements)
+
+
+async def receive(
+    request: S3Request,
+    digests: DeclaredDigests,
+    content_type: str | None = None,
+    headers: dict[str, str] | None = None,
+    preconditions: Preconditions = IN_BUCKET,
+) -> Upload:
+    """Return the body as an upload that is published only if all digests match, and that stores them."""
+    payload, services = request.payload, request.services
+    size = payload.declared_length
+    if size == 0 and "content-length" not in request.headers and "transfer-encoding" not in request.headers:
+        raise S3Error("MissingContentLength", "the request needs a Content-Length")
+    body: bytes | AsyncIterator[bytes]
+    if size is not None and size <= SMALL_BYTES:
+        body = await _collect(payload, size)
+        digests.update(body)
+        digests.verify()
+    else:
+        body = digests.hashed(payload, services.jobs)
+    return Upload(
+        body=body,
+        max_size=min(services.settings.max_upload_bytes, MAX_PUT_BYTES),
+        declared_size=size,
+        content_type=content_type,
+        headers=headers,
+        # Every backend computes the SHA-256 anyway.
+        digests=() if payload.sha256 is None else (ExpectedDigest("sha256", payload.sha256),),
+        preconditions=preconditions,
+        final_headers=digests.attributes,
+    )

@@ -1,0 +1,167 @@
+"""CopyObject, and the copy source that it shares with UploadPartCopy."""
+
+from __future__ import annotations
+
+from contextlib import aclosing, closing
+
+from msgspec.structs import replace
+
+from callfs.backends.interfaces import prepare_read
+from callfs.errors import ChecksumMismatch, PeerUnavailable, PreconditionFailed
+from callfs.fs.placement.copy_blob import iter_chunks
+from callfs.fs.types import ExpectedDigest, OpenFile, Upload
+from callfs.metadata import user_attributes
+from callfs.metadata.buckets.objects import etag_of
+from callfs.metadata.commands import AttributeChanges
+from callfs.metadata.decisions.tree.preconditions import check_preconditions
+from callfs.metadata.system_attributes import RETENTION
+from callfs.model import DEFAULT_CONTENT_TYPE, IN_BUCKET, Inode
+from callfs.web.messages import Response
+from callfs.web.s3 import acl, attributes, checksums, keys, versioning
+from callfs.web.s3.attributes import ObjectAttributes
+from callfs.web.s3.content import Digests
+from callfs.web.s3.errors import S3Error, invalid_argument
+from callfs.web.s3.keep_alive import respond_when_done
+from callfs.web.s3.lookup import ObjectName, open_object
+from callfs.web.s3.objects import put_directory
+from callfs.web.s3.operations import OBJECT, Operations
+from callfs.web.s3.request import S3Request
+from callfs.web.s3.xml import element, timestamp, xml_response
+
+OPERATIONS = Operations()
+
+_SOURCE = "x-amz-copy-source"
+_HEADER_NAMES = ("content-type", *(name.lower() for name in attributes.STORED_HEADERS))
+
+
+async def open_source(request: S3Request) -> tuple[ObjectName, OpenFile]:
+    """Open the source of a copy, and check its conditions. The caller must close the reader."""
+    text = request.headers[_SOURCE]
+    location, _, query = text.partition("?")
+    bucket, _, key = keys.decode(location).removeprefix("/").partition("/")
+    if not bucket or not key or (query and not query.startswith("versionId=")):
+        raise invalid_argument(_SOURCE, text, "must be BUCKET/KEY, percent-encoded, with an optional ?versionId=ID")
+    name = ObjectName(bucket, key, keys.decode(query.partition("=")[2]) if query else None)
+    request.audit.source = f"/{bucket}/{key}"
+    if (owner := request.headers.get("x-amz-source-expected-bucket-owner")) is not None:
+        await acl.check_owner(request, bucket, owner)
+    try:
+        opened = await open_object(request, name)
+    except S3Error as error:
+        if error.s3_code == "MethodNotAllowed":
+            raise S3Error("InvalidRequest", "the source of a copy cannot be a delete marker") from None
+        raise S3Error(error.s3_code, error.message, None, error.status, **error.fields) from None
+    try:
+        if attributes.is_not_modified(request.headers, opened.inode, _SOURCE + "-"):
+            raise PreconditionFailed("the source has not changed")
+    except PreconditionFailed:
+        opened.reader.close()
+        raise
+    return name, opened
+
+
+def source_headers(name: ObjectName, inode: Inode) -> dict[str, str]:
+    """Return the response header that names the version that was copied."""
+    version_id = name.version_id or versioning.version_headers(inode).get("x-amz-version-id")
+    return {} if version_id is None else {"x-amz-copy-source-version-id": version_id}
+
+
+@OPERATIONS.add("CopyObject", "PUT", OBJECT, is_copy=True)
+async def copy_object(request: S3Request) -> Response:
+    """Copy an object. As in Amazon S3, the copy has the permissions of its destination, and a new entity tag."""
+    if _SOURCE + "-range" in request.headers:
+        raise S3Error("InvalidRequest", "only UploadPartCopy can copy a range")
+    return await respond_when_done(request, _copy(request, keys.path_for_writing(request.bucket, request.key)))
+
+
+async def _copy(request: S3Request, path: str) -> Response:
+    given = await attributes.attributes_from(request, path, request.headers)
+    requested = request.headers.get("x-amz-checksum-algorithm")
+    algorithm = None if requested is None else checksums.parse_algorithm(requested)
+    name, opened = await open_source(request)
+    with closing(opened.reader):
+        source = opened.inode
+        new = _attributes_of_copy(request, source, given)
+        is_in_place = name == ObjectName(request.bucket, request.key) and algorithm is None
+        if is_in_place and not _replaces(request, "metadata") and "x-amz-storage-class" not in request.headers:
+            raise S3Error("InvalidRequest", "copying an object to itself needs x-amz-metadata-directive: REPLACE")
+        if request.key.endswith("/"):
+            if source.size:
+                raise S3Error("InvalidRequest", "a key that ends with '/' is a directory, and cannot have content")
+            inode = await put_directory(request, path, new)
+        elif is_in_place and RETENTION not in new.headers and not await _is_versioned(request):
+            inode = await _replace_attributes(request, source, new)
+        else:
+            inode = await _copy_content(request, path, opened, new, algorithm)
+    checksum = checksums.checksum_of(inode)
+    return xml_response(
+        "CopyObjectResult",
+        element("LastModified", timestamp(attributes.last_modified(inode))),
+        element("ETag", etag_of(inode)),
+        checksum and checksum.elements(),
+        headers=source_headers(name, source) | versioning.version_headers(inode),
+    )
+
+
+async def _is_versioned(request: S3Request) -> bool:
+    return versioning.is_versioned(await request.fs.buckets.find(request.principal, request.bucket_path))
+
+
+def _replaces(request: S3Request, subject: str) -> bool:
+    name = f"x-amz-{subject}-directive"
+    directive = request.headers.get(name, "COPY")
+    if directive not in ("COPY", "REPLACE"):
+        raise invalid_argument(name, directive, "must be COPY or REPLACE")
+    return directive == "REPLACE"
+
+
+def _attributes_of_copy(request: S3Request, source: Inode, given: ObjectAttributes) -> ObjectAttributes:
+    """Take the metadata and the tags from the source or from the request. A lock is never copied."""
+    own = ObjectAttributes(source.content_type, source.headers or {})
+    content_type, of_metadata = given if _replaces(request, "metadata") else own
+    of_tags = (given if _replaces(request, "tagging") else own).headers
+    headers = {name: value for name, value in of_metadata.items() if name in _HEADER_NAMES}
+    headers |= user_attributes.to_headers(
+        user_attributes.tags_in(of_tags), user_attributes.metadata_in(of_metadata)
+    )
+    if RETENTION in given.headers:
+        headers[RETENTION] = given.headers[RETENTION]
+    return ObjectAttributes(content_type, headers)
+
+
+async def _replace_attributes(request: S3Request, inode: Inode, new: ObjectAttributes) -> Inode:
+    check_preconditions(inode, attributes.write_conditions(request.headers))
+    cleared = dict.fromkeys((*_HEADER_NAMES, user_attributes.ALL_TAGS, user_attributes.ALL_METADATA), "")
+    changes = AttributeChanges(
+        mtime=request.services.now(),
+        content_type=new.content_type or DEFAULT_CONTENT_TYPE,
+        headers=cleared | new.headers,
+    )
+    unchanged = replace(IN_BUCKET, if_match=(inode.etag or "",))
+    try:
+        return await request.fs.set_attributes(request.principal, inode.path, changes, unchanged)
+    except PreconditionFailed:
+        raise S3Error("ConditionalRequestConflict", "the object was replaced during the copy; retry") from None
+
+
+async def _copy_content(
+    request: S3Request, path: str, opened: OpenFile, new: ObjectAttributes, algorithm: str | None
+) -> Inode:
+    source, checksum = opened.inode, checksums.checksum_of(opened.inode)
+    digests = Digests(algorithm or (None if checksum is None else checksum.algorithm))
+    await prepare_read(opened.reader, 0, source.size)
+    async with aclosing(iter_chunks(opened.reader)) as chunks:
+        upload = Upload(
+            body=digests.hashed(chunks, request.services.jobs),
+            max_size=source.size,
+            declared_size=source.size,
+            content_type=new.content_type,
+            headers=new.headers,
+            digests=() if source.blob is None else (ExpectedDigest("sha256", source.blob.sha256),),
+            preconditions=attributes.write_conditions(request.headers),
+            final_headers=digests.attributes,
+        )
+        try:
+            return (await request.fs.put_file(request.principal, path, upload)).inode
+        except ChecksumMismatch:
+            raise PeerUnavailable("the content of the source is corrupt") from None

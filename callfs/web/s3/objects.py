@@ -1,0 +1,192 @@
+"""PutObject, GetObject, HeadObject and GetObjectAttributes."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import ExitStack
+
+from callfs.backends.interfaces import ContentReader
+from callfs.errors import RangeNotSatisfiable
+from callfs.metadata.buckets.objects import etag_of
+from callfs.metadata.buckets.parts import part_sizes
+from callfs.metadata.system_attributes import RETENTION
+from callfs.model import ByteRange, Inode
+from callfs.web.messages import BlobBody, Policy, Response
+from callfs.web.s3 import attributes, content, keys, versioning
+from callfs.web.s3.checksums import checksum_of
+from callfs.web.s3.errors import S3Error, invalid_argument
+from callfs.web.s3.lookup import find_object, open_object
+from callfs.web.s3.operations import OBJECT, Operations
+from callfs.web.s3.request import S3Request
+from callfs.web.s3.xml import Xml, element, xml_response
+from callfs.web.semantics import conditional, ranges
+from callfs.web.semantics.dates import http_date
+
+OPERATIONS = Operations()
+
+_OVERRIDES = {f"response-{name.lower()}": name for name in ("Content-Type", *attributes.STORED_HEADERS)}
+_READ_PARAMETERS = ("versionId", "partNumber", *_OVERRIDES)
+_NOT_MODIFIED_HEADERS = ("ETag", "Last-Modified", "Cache-Control", "Expires", "x-amz-version-id")
+_ATTRIBUTES = ("ETag", "Checksum", "ObjectParts", "StorageClass", "ObjectSize")
+_MAX_PARTS_PER_PAGE = 1000
+
+
+@OPERATIONS.add("PutObject", "PUT", OBJECT)
+async def put_object(request: S3Request) -> Response:
+    """Store an object, or create a directory if the key ends with a slash."""
+    path = keys.path_for_writing(request.bucket, request.key)
+    content_type, headers = await attributes.attributes_from(request, path, request.headers)
+    conditions = attributes.write_conditions(request.headers)
+    digests = content.DeclaredDigests(request.headers, request.payload)
+    upload = await content.receive(request, digests, content_type, headers, conditions)
+    if request.key.endswith("/"):
+        async for _ in upload.chunks():
+            raise S3Error("InvalidRequest", "a key that ends with '/' is a directory, and cannot have content")
+        inode = await put_directory(request, path, attributes.ObjectAttributes(content_type, headers))
+    else:
+        inode = (await request.fs.put_file(request.principal, path, upload)).inode
+    checksum = digests.checksum
+    described = {"ETag": etag_of(inode), **versioning.version_headers(inode)}
+    return Response(headers=described if checksum is None else described | checksum.headers())
+
+
+async def put_directory(request: S3Request, path: str, given: attributes.ObjectAttributes) -> Inode:
+    """Create the directory that stands for a key with a trailing slash."""
+    if RETENTION in given.headers:
+        raise S3Error("InvalidRequest", "a key that ends with '/' is a directory, and cannot be locked")
+    is_default = given.content_type in (None, attributes.DIRECTORY_TYPE)
+    headers = given.headers if is_default else given.headers | {"content-type": given.content_type or ""}
+    conditions = attributes.write_conditions(request.headers)
+    return await request.fs.buckets.put_marker(request.principal, path, headers, conditions)
+
+
+@OPERATIONS.add("GetObject", "GET", OBJECT, parameters=_READ_PARAMETERS, anonymous=True)
+async def get_object(request: S3Request) -> Response:
+    """Send an object, a range or a part."""
+    opened = await open_object(request)
+    reader = opened.reader
+    with ExitStack() as cleanup:
+        cleanup.callback(reader.close)
+        status, headers, part = _describe(request, opened.inode)
+        if not part.length or isinstance(reader, ContentReader):
+            data = reader.content[part.start : part.end] if isinstance(reader, ContentReader) else b""
+            return Response(status=status, headers=headers, body=data, policy=Policy.STORED)
+        cleanup.pop_all()
+    return Response(status=status, headers=headers, body=BlobBody(reader, (part,)), policy=Policy.STORED)
+
+
+@OPERATIONS.add("HeadObject", "HEAD", OBJECT, parameters=_READ_PARAMETERS, anonymous=True)
+async def head_object(request: S3Request) -> Response:
+    """Send the headers that GetObject would."""
+    status, headers, part = _describe(request, await find_object(request))
+    length = None if status == 304 else part.length
+    return Response(status=status, headers=headers, content_length=length, policy=Policy.STORED)
+
+
+def _describe(request: S3Request, inode: Inode) -> tuple[int, dict[str, str], ByteRange]:
+    """Return the status and the headers of a read, and the bytes to send."""
+    headers = attributes.object_headers(inode) | versioning.version_headers(inode)
+    if request.query:
+        headers |= _overrides(request)
+    if conditional.is_conditional(request.headers) and attributes.is_not_modified(request.headers, inode):
+        return 304, {name: headers[name] for name in _NOT_MODIFIED_HEADERS if name in headers}, ByteRange(0, 0)
+    part, size = None, inode.size
+    if "partNumber" in request.query:
+        part = _numbered_part(request, inode, headers)
+    elif "range" in request.headers:
+        part = _requested_range(request.headers, inode)
+    if request.headers.get("x-amz-checksum-mode", "").upper() == "ENABLED":
+        # Clients compare the checksum with the bytes that they receive.
+        checksum = checksum_of(inode) if part is None or part.length == size else None
+        headers |= {} if checksum is None else checksum.headers()
+    if part is None or not part.length:
+        return 200, headers, part or ByteRange(0, size)
+    return 206, headers | {"Content-Range": ranges.content_range(part, size)}, part
+
+
+def _overrides(request: S3Request) -> dict[str, str]:
+    found = {}
+    for parameter in _OVERRIDES.keys() & request.query.keys():
+        value = request.query[parameter]
+        if request.is_anonymous:
+            raise S3Error("InvalidRequest", f"{parameter} needs a signature")
+        if not value.isprintable():
+            raise invalid_argument(parameter, value, "must not contain control characters")
+        found[_OVERRIDES[parameter]] = value.encode().decode("latin-1")
+    return found
+
+
+def _numbered_part(request: S3Request, inode: Inode, headers: dict[str, str]) -> ByteRange:
+    number, sizes = request.number("partNumber", 1, 1, 10_000), part_sizes(inode)
+    if "range" in request.headers:
+        raise S3Error("InvalidRequest", "a request cannot have both Range and partNumber")
+    if sizes is not None:
+        headers["x-amz-mp-parts-count"] = str(len(sizes))
+    sizes = sizes or [inode.size]
+    if number > len(sizes):
+        message = f"the object has only {len(sizes)} parts"
+        raise S3Error("InvalidPartNumber", message, PartNumberRequested=number, ActualPartCount=len(sizes))
+    start = sum(sizes[: number - 1])
+    return ByteRange(start, start + sizes[number - 1])
+
+
+def _requested_range(headers: Mapping[str, str], inode: Inode) -> ByteRange | None:
+    """Return the range to send. As in Amazon S3, a malformed header or several ranges yield the whole object."""
+    header, size = headers["range"], inode.size
+    if "," in header or not conditional.range_applies(headers, etag_of(inode), conditional.identifying_date(inode)):
+        return None
+    try:
+        # Unlike REST, S3 refuses a range with a start in an empty object.
+        parts = ranges.select(header, size or 1)
+        if size or parts is None or "=-" in header:
+            return parts[0] if parts and size else None
+    except RangeNotSatisfiable:
+        pass
+    raise S3Error(
+        "InvalidRange",
+        f"the range is outside the object, which has {size} bytes",
+        {"Content-Range": f"bytes */{size}"},
+        RangeRequested=header[:256],
+        ActualObjectSize=size,
+    )
+
+
+@OPERATIONS.add("GetObjectAttributes", "GET", OBJECT, "attributes", parameters=["versionId"])
+async def get_object_attributes(request: S3Request) -> Response:
+    """Report the attributes that the request names."""
+    text = request.headers.get("x-amz-object-attributes", "")
+    wanted = {name.strip() for name in text.split(",")}
+    if not wanted.issubset(_ATTRIBUTES):
+        raise invalid_argument("x-amz-object-attributes", text, f"must list some of {', '.join(_ATTRIBUTES)}")
+    inode = await find_object(request)
+    checksum = checksum_of(inode)
+    values = {
+        "ETag": etag_of(inode).strip('"'),
+        "Checksum": checksum and checksum._replace(value=checksum.value.partition("-")[0]).elements(),
+        "ObjectParts": _parts(request, inode),
+        "StorageClass": "STANDARD",
+        "ObjectSize": str(inode.size),
+    }
+    return xml_response(
+        "GetObjectAttributesResponse",
+        *(element(name, values[name]) for name in _ATTRIBUTES if name in wanted),
+        headers={"Last-Modified": http_date(attributes.last_modified(inode)), **versioning.version_headers(inode)},
+    )
+
+
+def _parts(request: S3Request, inode: Inode) -> Xml | None:
+    sizes = part_sizes(inode)
+    if sizes is None:
+        return None
+    marker = request.number("x-amz-part-number-marker", 0)
+    limit = min(request.number("x-amz-max-parts", _MAX_PARTS_PER_PAGE), _MAX_PARTS_PER_PAGE)
+    page = list(enumerate(sizes[marker : marker + limit], marker + 1))
+    fields = {
+        "PartsCount": len(sizes),
+        "PartNumberMarker": marker,
+        "NextPartNumberMarker": marker + len(page),
+        "MaxParts": limit,
+        "IsTruncated": marker + limit < len(sizes),
+    }
+    parts = [element("Part", element("PartNumber", number), element("Size", size)) for number, size in page]
+    return Xml("".join([*(element(name, value) for name, value in fields.items()), *parts]))
