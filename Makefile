@@ -19,7 +19,7 @@ unexport PYTHONDONTWRITEBYTECODE
 help: ## list the targets
 	@grep -E '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1\t/' | expand -t 18
 
-run: $(VENV)/.run-installed ## install CallFS, start a development node and print a curl command
+run: $(VENV)/.run-installed ## install CallFS, start a development node and print how to connect
 	@test -e $(DEV)/config.yaml || $(BIN)/callfs config init --directory $(DEV) >/dev/null
 	@exec $(BIN)/callfs serve $(DEV)
 
@@ -86,6 +86,7 @@ servers:
 	@command -v npm >/dev/null || etc/dev/apt-install npm
 	@command -v rsync >/dev/null && command -v sqlite3 >/dev/null || etc/dev/apt-install rsync sqlite3
 	@for each in litmus rclone cadaver; do command -v $$each; done >/dev/null || etc/dev/apt-install litmus rclone cadaver
+	@for each in restic s3cmd; do command -v $$each >/dev/null || etc/dev/apt-install $$each; done
 	@export PATH="$$PATH:/usr/sbin"; command -v mkfs.exfat >/dev/null && command -v mount.exfat-fuse >/dev/null || etc/dev/apt-install exfatprogs exfat-fuse
 	@PATH="$$PATH:/sbin" ldconfig -p | grep -q libisal.so.2 || etc/dev/apt-install libisal2
 	@command -v systemd-analyze >/dev/null || etc/dev/apt-install systemd

@@ -17,10 +17,11 @@ import click
 from callfs.cli.config import initial_configuration, new_key, write_new
 from callfs.cli.options import USAGE_STATUS, config_path, load_configuration
 from callfs.cli.server import run_server
-from callfs.config.addresses import parse_host_port
+from callfs.config.addresses import addresses_conflict, default_base_url, parse_host_port
 from callfs.config.schema import Config
 
 _STARTUP_TIMEOUT_SECONDS = 30
+_S3_ADDRESS = "127.0.0.1:9000"
 
 
 @click.command()
@@ -32,7 +33,8 @@ def serve(folder: Path, listen: str | None) -> None:
 
     DIR must be new, empty, or created by an earlier `callfs serve` or `callfs config init`. CallFS stores files in
     its own layout and does not serve existing ones; upload them with `callfs put`. Once the node is ready, a
-    working curl command is printed.
+    working curl command and the settings for S3 clients are printed. Unless s3.listen_addr is set, the S3 API
+    listens on 127.0.0.1:9000.
 
     Exit status: the same as for callfs server.
     """
@@ -54,7 +56,8 @@ def serve(folder: Path, listen: str | None) -> None:
     except OSError as error:
         click.echo(f"callfs serve: {error.filename or path}: {error.strerror}", err=True)
         sys.exit(1)
-    config: Config = load_configuration(path, warn=False).config
+    loaded = load_configuration(path, warn=False)
+    config: Config = loaded.config
     if _is_in_use(config.server.listen_addr):
         click.echo(
             f"callfs serve: {config.server.listen_addr} is already in use; stop the other process or choose "
@@ -71,8 +74,24 @@ def serve(folder: Path, listen: str | None) -> None:
             err=True,
         )
         os.environ["CALLFS_METRICS__LISTEN_ADDR"] = ""
-    announcer = threading.Thread(target=_announce, args=(config,), daemon=True)
+    s3_address = _choose_s3_address(config, "s3.listen_addr" in loaded.sources)
+    os.environ["CALLFS_S3__LISTEN_ADDR"] = s3_address
+    announcer = threading.Thread(target=_announce, args=(config, s3_address), daemon=True)
     sys.exit(run_server(path, on_start=announcer.start))
+
+
+def _choose_s3_address(config: Config, is_configured: bool) -> str:
+    """Return the address of the S3 API, or an empty string if it is disabled or the address is in use."""
+    address = (config.s3.listen_addr or "") if is_configured else _S3_ADDRESS
+    others = (config.server.listen_addr, config.metrics.listen_addr or "")
+    if address and (_is_in_use(address) or any(addresses_conflict(address, other) for other in others)):
+        click.echo(
+            f"{address} is already in use; starting without the S3 API. To enable it, set s3.listen_addr to "
+            "another address.",
+            err=True,
+        )
+        return ""
+    return address
 
 
 def _check_empty(folder: Path) -> None:
@@ -106,9 +125,10 @@ def _is_in_use(address: str) -> bool:
     return False
 
 
-def _announce(config: Config) -> None:
+def _announce(config: Config, s3_address: str) -> None:
     """Print the example command once it succeeds. Another daemon at this address would reject the key."""
-    key = next(iter(config.auth.keys_by_user().values()))[0].reveal()
+    user, keys = next(iter(config.auth.keys_by_user().items()))
+    key = keys[0].reveal()
     url = f"{config.external_url}/v1/directories/"
     request = urllib.request.Request(url, headers={"Authorization": f"Bearer {key}"})  # noqa: S310 - our own address
     # Ignore proxies configured in the environment. They would see the key and cannot reach a local address.
@@ -122,6 +142,19 @@ def _announce(config: Config) -> None:
                 )
                 if config.server.page:
                     click.echo(f"Web UI: {config.external_url}/ (sign in with the key {key})\n", err=True)
+                if s3_address:
+                    click.echo(_s3_settings(config, s3_address, user, key), err=True)
                 return
         except OSError:
             time.sleep(0.1)
+
+
+def _s3_settings(config: Config, address: str, user: str, key: str) -> str:
+    """Return the shell commands that configure the AWS CLI and the AWS SDKs for this node."""
+    endpoint = shlex.quote(default_base_url(address, "https" if config.tls else "http"))
+    return (
+        "S3 API:\n\n"
+        f"    export AWS_ENDPOINT_URL={endpoint} AWS_DEFAULT_REGION={config.s3.region}\n"
+        f"    export AWS_ACCESS_KEY_ID={user} AWS_SECRET_ACCESS_KEY={shlex.quote(key)}\n"
+        f"    aws --endpoint-url {endpoint} s3 mb s3://my-bucket\n"
+    )

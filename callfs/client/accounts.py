@@ -75,11 +75,13 @@ class NewUser:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Key:
     """
-    A stored API key.
+    A stored API key or S3 key.
 
     :ivar level: ``read``, ``append``, ``write`` or ``manage``.
     :ivar path: the path to which the key is limited.
-    :ivar key: the key itself. It is known only for a key that was just created or rotated.
+    :ivar key: the key itself, or the secret access key of an S3 key. It is known only for a key that was just
+        created or rotated.
+    :ivar access_key_id: the access key ID of an S3 key, or ``None`` for an API key.
     """
 
     id: str
@@ -90,6 +92,7 @@ class Key:
     created_at: datetime
     expires_at: datetime | None
     key: str | None = field(default=None, repr=False)
+    access_key_id: str | None = None
 
 
 class AccountMethods(ABC):
@@ -188,6 +191,7 @@ class AccountMethods(ABC):
         expiry_seconds: int | None = None,
         label: str = "",
         user: str | None = None,
+        s3: bool = False,
     ) -> Key:
         """
         Create an API key. Managing keys requires a key with the level ``manage`` and no path.
@@ -196,8 +200,9 @@ class AccountMethods(ABC):
         :param path: the path to which the key is limited.
         :param expiry_seconds: the key's lifetime, or ``None`` if it does not expire.
         :param user: the key's user, if an administrator creates it for someone else.
+        :param s3: whether to create an access key ID and secret for the S3 API instead. They work only there.
         """
-        limits = {"level": level, "path": path_text(path), "expiry_seconds": expiry_seconds}
+        limits = {"level": level, "path": path_text(path), "expiry_seconds": expiry_seconds, "s3": s3 or None}
         return _parse(Key, self._json(_send("POST", "/v1/keys", False, label=label, user=user, **limits)))
 
     def keys(self, user: str | None = None) -> Sequence[Key]:

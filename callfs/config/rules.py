@@ -5,6 +5,8 @@ from __future__ import annotations
 import hmac
 import re
 from collections.abc import Callable, Iterator, Mapping
+from itertools import combinations
+from operator import attrgetter
 
 from callfs.config.addresses import addresses_conflict, is_secure_url
 from callfs.config.schema import AUTO, Config
@@ -12,7 +14,7 @@ from callfs.config.secret import Secret
 from callfs.config.sources import Problem
 from callfs.model import INTERNAL_USER, MAX_INLINE_BYTES, MAX_LINK_SECONDS, MAX_SHARDS, ROOT_USER
 
-_LISTEN_KEYS = ("server.listen_addr", "metrics.listen_addr")
+_LISTEN_KEYS = ("server.listen_addr", "metrics.listen_addr", "s3.listen_addr")
 MIN_SECRET_LENGTH = 16
 EXAMPLE_API_KEYS = frozenset(("default-api-key",))
 EXAMPLE_INTERNAL_SECRETS = frozenset(("change-me-internal-secret",))
@@ -47,6 +49,7 @@ _USED_WHEN: Mapping[str, tuple[str, Callable[[Config], bool]]] = {
     "ha.replica_backend": ("ha.replication_enabled is true", lambda config: config.ha.replication_enabled),
     "integrity.strict": ("integrity.verify_reads is true", lambda config: config.integrity.verify_reads),
     "erasure.min_file_size": ("erasure.automatic is true", lambda config: config.erasure.automatic),
+    "s3.": ("s3.listen_addr is set", lambda config: config.s3.listen_addr is not None),
     "erasure.": ("erasure.enabled is true", lambda config: config.erasure.enabled),
 }
 """The condition under which each key or key prefix has an effect. The first match applies."""
@@ -228,12 +231,11 @@ def _raft_certificates(config: Config) -> Iterator[Problem]:
 
 
 def _listen_addresses(config: Config) -> Iterator[Problem]:
-    """Check that the metrics listener does not conflict with the server's."""
-    metrics = config.metrics.listen_addr
-    if metrics and addresses_conflict(config.server.listen_addr, metrics):
-        yield Problem(
-            "metrics.listen_addr", "conflicts with server.listen_addr: choose another port, or leave it empty"
-        )
+    """Check that no two listeners conflict."""
+    addresses = [(key, address) for key in _LISTEN_KEYS if (address := attrgetter(key)(config))]
+    for (first_key, first), (key, address) in combinations(addresses, 2):
+        if addresses_conflict(first, address):
+            yield Problem(key, f"conflicts with {first_key}: choose another port, or leave it empty")
 
 
 def _backends(config: Config) -> Iterator[Problem]:

@@ -54,6 +54,8 @@ TRANSPORT_SECURITY = Matching(
 
 ORIGIN = Matching(r"\*|https?://[a-z0-9.\-\[\]:]+", "an origin like https://app.example.org, in lower case, or *")
 
+DOMAIN = Matching(r"[a-z0-9-]+(\.[a-z0-9-]+)*", "a domain like s3.example.org, in lower case and without a port")
+
 Flag = Annotated[bool, Boolean()]
 Seconds = Annotated[float, Duration()]
 Retention = Annotated[float, Duration(allow_zero=True, max_days=36600)]
@@ -295,6 +297,18 @@ class WebhooksConfig:
 
 
 @dataclass(frozen=True, kw_only=True)
+class S3Config:
+    """The ``s3`` section: the S3 API. Without a listen address, it is not served."""
+
+    listen_addr: Annotated[str | None, Optional(ListenAddress())] = None
+    domains: Annotated[tuple[str, ...], ListOf(DOMAIN)] = ()
+    region: Annotated[str, Matching(r"[A-Za-z0-9_-]{1,64}", "a name like us-east-1")] = "us-east-1"
+    signature_v2: Flag = True
+    managers_may_lock: Flag = False
+    lifecycle_day: Seconds = 86400.0
+
+
+@dataclass(frozen=True, kw_only=True)
 class Config:
     """The complete configuration, with one attribute per section."""
 
@@ -312,6 +326,7 @@ class Config:
     integrity: IntegrityConfig = field(default_factory=IntegrityConfig)
     limits: LimitsConfig = field(default_factory=LimitsConfig)
     webhooks: WebhooksConfig = field(default_factory=WebhooksConfig)
+    s3: S3Config = field(default_factory=S3Config)
 
     @property
     def tls(self) -> bool:

@@ -101,6 +101,7 @@ from callfs.web.websocket.transfers import WebSocketTransfers
 
 if TYPE_CHECKING:
     from callfs.daemon.cluster import Membership
+    from callfs.daemon.s3_api import S3Api
 
 # More threads could fsync more small files concurrently, but they would contend for the GIL.
 _DISK_THREADS = 8
@@ -157,6 +158,7 @@ class Node:
     :param internal_secrets: the secrets that cluster members authenticate with. A reload updates the list in place.
     :param processes: the process model, which coordinates with the node's other processes.
     :param raw_store: ``store`` without metrics instrumentation.
+    :param s3_api: ``None`` unless ``s3.listen_addr`` is set.
     """
 
     instance_id: str
@@ -186,6 +188,7 @@ class Node:
     transfers: WebSocketTransfers
     site: CallFSSite
     metrics_site: CallFSSite
+    s3_api: S3Api | None
 
 
 def build(
@@ -388,6 +391,11 @@ def build(
         PasswordFrontEnd(config.server.basic_over_http),
     ]
     api = site(resources, front_ends, certificates.server)
+    s3_api = None
+    if config.s3.listen_addr:
+        from callfs.daemon.s3_api import S3Api
+
+        s3_api = S3Api(config, reactor, filesystem, storage.jobs, authenticator, api, certificates.server)
     return Node(
         instance_id=instance_id,
         metrics=metrics,
@@ -416,6 +424,7 @@ def build(
         transfers=transfers,
         site=api,
         metrics_site=site([PublicMetricsResource(render)], []),
+        s3_api=s3_api,
     )
 
 
@@ -452,7 +461,7 @@ def _resources(
         SessionResource(keys.sessions, wall_clock, base_path),
         UserResource(filesystem.users, filesystem.accounts, lambda user: keys.counts[user]),
         GroupResource(filesystem.accounts.groups),
-        KeyResource(filesystem.accounts.keys),
+        KeyResource(filesystem.accounts.keys, keys.signing),
         ChangeResource(changes.feed, lambda authorization: authenticator.authenticate(authorization, Access.USER)),
         *sign_in.resources,
         WebhookResource(changes.webhooks),

@@ -16,6 +16,8 @@ def apply_config(node: Node, config: Config) -> None:
     node.filesystem.replace_link_secrets(encode_secrets(config.auth.single_use_link_secret))
     node.changes.reload(config)
     node.sign_in.reload(config)
+    if node.s3_api is not None:
+        node.s3_api.reload(config)
     node.certificates.reload(config)
     limits = config.limits
     node.filesystem.links.lifetime.max_seconds = int(limits.max_link_expiry)

@@ -13,6 +13,7 @@ from twisted.application.service import Service
 from twisted.internet.defer import CancelledError, Deferred, gatherResults, maybeDeferred
 from twisted.internet.error import CannotListenError
 from twisted.internet.interfaces import IListeningPort
+from twisted.internet.protocol import Factory
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
@@ -55,7 +56,6 @@ from callfs.runtime.failpoints import Failpoint, no_failpoint
 from callfs.runtime.file_owner import foreign_owner_warning
 from callfs.telemetry.audit import AuditLog
 from callfs.telemetry.log import LogObserver
-from callfs.web.http.site import CallFSSite
 
 END_OF_TIME = 1 << 62
 """A timestamp that is later than any real one."""
@@ -174,6 +174,8 @@ class NodeService(Service):
         self._node.metrics_site.ready = True
         await self._listen(self._node.site, config.server.listen_addr, "server.listen_addr")
         self._http_3_port = serve_http_3(config, self._reactor, self._node)
+        if self._node.s3_api is not None and config.s3.listen_addr:
+            await self._listen(self._node.s3_api.listener, config.s3.listen_addr, "s3.listen_addr")
         if config.metrics.listen_addr:
             await self._listen(self._node.metrics_site, config.metrics.listen_addr, "metrics.listen_addr")
         expected_id = await self._identity_checks.expected_store_id()
@@ -223,7 +225,7 @@ class NodeService(Service):
     def _report_status(self, text: str) -> None:
         self._supervisor.status(self.observer.redacted(text))
 
-    async def _listen(self, site: CallFSSite, address: str, key: str) -> None:
+    async def _listen(self, site: Factory, address: str, key: str) -> None:
         self._ports.append(await listen(self._reactor, site, address, key))
         self._log.info("listening on {address}", event="listening", address=address, setting=key)
 

@@ -69,6 +69,10 @@ def load_keys(keys: ApiKeys, config: Config) -> None:
         [secret.reveal() for secret in auth.internal_proxy_secret],
         encode_secrets(auth.single_use_link_secret),
     )
+    keys.signing.replace(
+        {user: [key.reveal() for key in user_keys] for user, user_keys in auth.keys_by_user().items()},
+        encode_secrets(auth.key_secret),
+    )
 
 
 def encode_secrets(secrets_: tuple[Secret, ...]) -> list[bytes]:

@@ -68,7 +68,8 @@ auth:
   #   single_use_link_secret: {file: /etc/callfs/secrets/links}
   #internal_proxy_secret: null
   #single_use_link_secret: null
-  # The secret from which webhook secrets are derived; a list during rotation. Defaults to single_use_link_secret.
+  # The secret from which S3 secret keys and webhook secrets are derived; a list during rotation. Without it, S3 keys
+  # cannot be created and webhooks use single_use_link_secret.
   #key_secret: null
   # Whether 'callfs user add' stores new users in the metadata, for all nodes, instead of in this file
   #stored_users: false
@@ -229,7 +230,7 @@ limits:
   #download_burst: 5
   # The longest lifetime of a share link. Lowering it also shortens existing links.
   #max_link_expiry: 365d
-  # The longest time that a policy may keep deleted entries
+  # The longest time that a policy may keep deleted entries, or that S3 object lock may retain a version
   #max_retention: 3653d
   # Failed authentication attempts per minute before requests get 429
   #auth_failures: 10
@@ -239,3 +240,17 @@ limits:
 webhooks:
   # Private, loopback and link-local addresses or networks that webhooks may be sent to
   #allowed_networks: []
+
+s3:
+  # Address of the S3 API, such as 127.0.0.1:9000; empty to disable. It uses the server's certificate.
+  #listen_addr: null
+  # Domains for virtual-hosted requests, as in BUCKET.s3.example.org. Path-style requests always work.
+  #domains: []
+  # The region that buckets report. Signatures may name any region.
+  #region: us-east-1
+  # Accept Signature Version 2, which boto3 uses for presigned URLs by default
+  #signature_v2: true
+  # Let users who manage a bucket enable object lock, not only administrators
+  #managers_may_lock: false
+  # The length of a day in lifecycle rules. Shorten it only for testing.
+  #lifecycle_day: 24h

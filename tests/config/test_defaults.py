@@ -35,6 +35,8 @@ limits: {link_generate_rate: 100, link_generate_burst: 20, download_rate: 10, do
 auth: {oidc: {issuer: null, client_id: null, client_secret: null, name: single sign-on, scopes: [profile, email],
   create_users: false, name_claim: preferred_username, groups_claim: groups}}
 webhooks: {allowed_networks: []}
+s3: {listen_addr: null, domains: [], region: us-east-1, signature_v2: true, managers_may_lock: false,
+  lifecycle_day: 24h}
 """
 
 

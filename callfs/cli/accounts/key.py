@@ -1,4 +1,4 @@
-"""``callfs key``: creates, lists and revokes stored API keys."""
+"""``callfs key``: creates, lists and revokes stored API keys and S3 keys."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from callfs.cli.files.failures import STATUS_HELP
 from callfs.cli.options import config_option
 from callfs.cli.output import table
 from callfs.client import Key
+from callfs.fs.accounts.s3_keys import stored_key_id
 
 _ADVICE = "log in with another key"
 _UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 604_800, "y": 365 * 86_400}
@@ -73,21 +74,22 @@ def _print(found: Key) -> None:
     help="The key's lifetime, such as 12h or 30d.",
 )
 @click.option("--label", metavar="TEXT", default="", help="A note on what the key is for.")
+@click.option("--s3", is_flag=True, help="Create an access key ID and secret for the S3 API instead.")
 @_user_option
 @server_options
 @json_option
 def create(
-    path: str, level: str, seconds: int | None, label: str, user: str | None, server: str, as_json: bool
+    path: str, level: str, seconds: int | None, label: str, s3: bool, user: str | None, server: str, as_json: bool
 ) -> None:
     """Create an API key and print it. It is shown only once, and never allows more than its user may do."""
     with connected("key create", server, _ADVICE) as client:
-        new = client.create_key(level=level, path=path, expiry_seconds=seconds, label=label, user=user)
+        new = client.create_key(level=level, path=path, expiry_seconds=seconds, label=label, user=user, s3=s3)
         if as_json:
             _print(new)
             return
         note = f"Created key {new.id} for {new.user}: {new.level} on {new.path}, expires {_expiry(new)}."
         click.echo(printable(note), err=True)
-        click.echo(new.key)
+        click.echo(f"AWS_ACCESS_KEY_ID={new.access_key_id}\nAWS_SECRET_ACCESS_KEY={new.key}" if s3 else new.key)
 
 
 @key.command("list", epilog=STATUS_HELP)
@@ -102,7 +104,7 @@ def list_command(user: str | None, server: str, as_json: bool) -> None:
             for each in keys:
                 _print(each)
             return
-        rows = [(each.id, each.level, each.path, _expiry(each), each.label) for each in keys]
+        rows = [(each.access_key_id or each.id, each.level, each.path, _expiry(each), each.label) for each in keys]
         click.echo("\n".join(table(("ID", "LEVEL", "PATH", "EXPIRES", "LABEL"), rows)))
 
 
@@ -110,7 +112,7 @@ def list_command(user: str | None, server: str, as_json: bool) -> None:
 @click.argument("key_id", metavar="ID")
 @server_options
 def revoke(key_id: str, server: str) -> None:
-    """Revoke the key with this ID on all nodes. Administrators can revoke any user's key."""
+    """Revoke the key with this ID or access key ID on all nodes. Administrators can revoke any user's key."""
     with connected("key revoke", server, _ADVICE) as client:
         # Accept the key itself too, without sending its secret in a URL.
-        client.revoke_key(key_id.removeprefix("cfs_").partition("_")[0])
+        client.revoke_key(stored_key_id(key_id) or key_id.removeprefix("cfs_").partition("_")[0])

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import stat
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 
 from cryptography import x509
@@ -17,6 +18,7 @@ from zope.interface import implementer
 
 from callfs.config.encodings import UnknownEncoding, to_utf8
 from callfs.errors import StartupError
+from callfs.web.http.tls_negotiator import HTTP_1
 
 _CIPHERS = AcceptableCiphers.fromOpenSSLCipherString("ECDHE+AESGCM:ECDHE+CHACHA20")
 """Only ciphers with forward secrecy and authenticated encryption, as HTTP/2 requires (RFC 9113, section 9.2.2)."""
@@ -41,13 +43,15 @@ class Credentials:
                 f"({cert_file}); the server's own certificate must come first in that file"
             )
         self.expires_at = min(each.not_valid_after_utc for each in chain).timestamp()
-        self.options = CertificateOptions(
+        with_protocols = partial(
+            CertificateOptions,
             privateKey=crypto.PKey.from_cryptography_key(key),  # type: ignore[arg-type]
             certificate=crypto.X509.from_cryptography(certificate),
             extraCertChain=[crypto.X509.from_cryptography(each) for each in chain[1:]],
             acceptableCiphers=_CIPHERS,
-            acceptableProtocols=list(protocols),
         )
+        self.options = with_protocols(acceptableProtocols=list(protocols))
+        self.http_1_options = with_protocols(acceptableProtocols=[HTTP_1])
         try:
             self.options.getContext().check_privatekey()
         except SSL.Error as error:
@@ -141,3 +145,15 @@ class ServerTLS:
     def serverConnectionForTLS(self, _protocol: object) -> SSL.Connection:
         """Create the TLS state for a connection."""
         return SSL.Connection(self._credentials.options.getContext(), None)
+
+
+@implementer(IOpenSSLServerConnectionCreator)
+class HTTP1TLS:
+    """The current certificate of a :class:`ServerTLS`, for a port that does not offer HTTP/2."""
+
+    def __init__(self, server: ServerTLS) -> None:
+        self._server = server
+
+    def serverConnectionForTLS(self, _protocol: object) -> SSL.Connection:
+        """Create the TLS state for a connection."""
+        return SSL.Connection(self._server.credentials.http_1_options.getContext(), None)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+import struct
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -13,7 +14,8 @@ from zope.interface import implementer
 
 from callfs.web.http.site import CallFSSite
 
-_NUMBER_BYTES = 8
+_MESSAGE = struct.Struct("=QB")
+"""The numbers of a connection and of the listener that accepted it."""
 _MAX_ACCEPT_BATCH = 32
 """Maximum number of new connections that a worker accepts before it returns to its existing ones."""
 
@@ -31,15 +33,16 @@ class HandoffSocket:
         self._main_end.setblocking(False)
         self.worker_end.setblocking(False)
 
-    def send(self, connection: socket.socket, number: int) -> bool:
+    def send(self, connection: socket.socket, number: int, listener: int) -> bool:
         """
         Send a connection to the worker.
 
         :param number: identifies the connection in both processes.
+        :param listener: the number of the site's listener that accepted the connection.
         :return: false if the worker's queue is full.
         """
         try:
-            socket.send_fds(self._main_end, [number.to_bytes(_NUMBER_BYTES)], [connection.fileno()])
+            socket.send_fds(self._main_end, [_MESSAGE.pack(number, listener)], [connection.fileno()])
         except OSError:
             return False
         return True
@@ -51,11 +54,11 @@ class HandoffSocket:
         with self._main_end, self.worker_end:
             while True:
                 try:
-                    data, descriptors, _, _ = socket.recv_fds(self.worker_end, _NUMBER_BYTES, 1)
+                    data, descriptors, _, _ = socket.recv_fds(self.worker_end, _MESSAGE.size, 1)
                 except BlockingIOError:
                     return
                 for descriptor in descriptors:
-                    yield int.from_bytes(data), socket.socket(fileno=descriptor)
+                    yield _MESSAGE.unpack(data)[0], socket.socket(fileno=descriptor)
 
 
 def release(transport: Any) -> None:
@@ -71,6 +74,7 @@ class HandoffConnection(Protocol):
     The site's placeholder for a connection that another process serves.
 
     :param hand_over: passes the transport to the other process, and returns false if that is not possible.
+    :param listener: the number of the site's listener that accepted the connection.
     :param serve_here: creates the protocol that serves the connection in this process instead. Its argument is the
         callback for the end of the connection.
     :param ended: called when the connection ends.
@@ -81,9 +85,11 @@ class HandoffConnection(Protocol):
     def __init__(
         self,
         hand_over: Callable[[HandoffConnection, Any], bool],
+        listener: int,
         serve_here: Callable[[Callable[[Any], object]], Any],
         ended: Callable[[Any], object],
     ) -> None:
+        self.listener = listener
         self._hand_over = hand_over
         self._serve_here = serve_here
         self._ended = ended
@@ -154,13 +160,14 @@ class ConnectionReceiver(Factory):
         """Receive a batch of pending connections."""
         for _ in range(_MAX_ACCEPT_BATCH):
             try:
-                data, descriptors, _, _ = socket.recv_fds(self._source, _NUMBER_BYTES, 1)
+                data, descriptors, _, _ = socket.recv_fds(self._source, _MESSAGE.size, 1)
             except BlockingIOError:
                 return
             if not data:
                 self._reactor.removeReader(self)
                 return
-            self._adopt(int.from_bytes(data), descriptors)
+            number, self._current_listener = _MESSAGE.unpack(data)
+            self._adopt(number, descriptors)
 
     def _adopt(self, number: int, descriptors: list[int]) -> None:
         # The descriptor is missing if this process has reached its limit on open files.
@@ -177,7 +184,7 @@ class ConnectionReceiver(Factory):
 
     def buildProtocol(self, addr: Any) -> Any:
         """Build the site's protocol for the connection that is being adopted."""
-        protocol = self._site.buildProtocol(addr)
+        protocol = self._site.buildProtocol(addr, self._current_listener)
         if protocol is None:
             self._ended(self._current_number)
         else:

@@ -33,7 +33,7 @@ class WorkerConnections:
 
     def add(self, connection: HandoffConnection, handle: socket.socket, number: int) -> bool:
         """Send a connection to the worker. Return false if its queue is full."""
-        if not self._handoff.send(handle, number):
+        if not self._handoff.send(handle, number, connection.listener):
             return False
         self._open[number] = connection
         return True

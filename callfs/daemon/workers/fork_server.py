@@ -174,6 +174,7 @@ def extra_modules(config: Config) -> Sequence[str]:
         *([f"callfs.metadata.{store}.store"] if store in ("postgres", "redis") else []),
         *(["callfs.backends.s3.backend"] if config.backend.s3_bucket_name is not None else []),
         *(["callfs.web.http3.endpoint"] if config.server.enable_quic else []),
+        *(["callfs.daemon.s3_api"] if config.s3.listen_addr else []),
     ]
 
 

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from callfs.errors import AuthenticationFailed, Conflict, NotFound, PermissionDenied
 from callfs.fs.accounts.records import KEY_ID_PATTERN, KEYS, MAX_KEYS, SESSIONS, Key, User, digest_of, is_session
+from callfs.fs.accounts.s3_keys import derive_secret
 from callfs.fs.accounts.writer import Account, Change, Write, commit, drop, read_account, require_support
 from callfs.fs.context import MICROSECONDS, FileContext
 from callfs.metadata.records import DropRecords, Stored
@@ -26,7 +27,7 @@ class NewKey:
     """
     A key or session that was just created.
 
-    :param token: the key itself, which is not stored.
+    :param token: the key itself, or the secret of an S3 key. It is not stored.
     """
 
     id: str
@@ -67,18 +68,28 @@ class Keys:
         self._context = context
 
     async def create(
-        self, name: str, level: Level = Level.WRITE, path: str = "/", seconds: int | None = None, label: str = ""
+        self,
+        name: str,
+        level: Level = Level.WRITE,
+        path: str = "/",
+        seconds: int | None = None,
+        label: str = "",
+        s3_master: bytes | None = None,
     ) -> NewKey:
         """
         Create a key.
 
         :param seconds: the key's lifetime, or ``None`` if it does not expire.
+        :param s3_master: for an S3 key, the entry of ``auth.key_secret`` from which its secret is derived.
         :raises Conflict: the user has too many keys.
         """
 
         async def plan() -> Change[NewKey]:
             account = await read_account(self._context, name)
             new = new_key(self._context, name, account.user)
+            if s3_master is not None:
+                secret = derive_secret(s3_master, new.id)
+                new = NewKey(new.id, replace(new.key, digests=(digest_of(secret),), is_s3=True), secret)
             expires_at = None if seconds is None else new.key.created_at + seconds * MICROSECONDS
             key = replace(new.key, level=level, path=path, expires_at=expires_at, label=label)
             user = replace(account.user, keys=(*await self._with_room(account), new.id))

@@ -90,6 +90,8 @@ class Key(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     :param digests: the SHA-256 of the key, followed by that of the key before the last rotation.
     :param session_epoch: for a session, the :attr:`User.session_epoch` in which it is valid.
     :param is_first: whether this is the key that adding the user created, or that a rotation put in its place.
+    :param is_s3: whether the key signs S3 requests instead of being a bearer token. ``digests`` then holds the
+        SHA-256 of its secret; see :mod:`callfs.fs.accounts.s3_keys`.
     """
 
     user: str
@@ -102,6 +104,7 @@ class Key(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     label: str = ""
     session_epoch: int | None = None
     is_first: bool = False
+    is_s3: bool = False
 
     def is_expired(self, now: int) -> bool:
         """Return whether the key has expired."""

@@ -22,10 +22,12 @@ from typing import Protocol
 from callfs.errors import AuthenticationFailed, RateLimited
 from callfs.fs.accounts.lookups import KeyLookups
 from callfs.fs.accounts.records import digest_of, key_id_of
+from callfs.fs.accounts.s3_keys import stored_key_id
 from callfs.fs.users import Users
 from callfs.model import INTERNAL_USER, ROOT_USER, Principal
 from callfs.web.access.browser_session import BrowserSessions, cookie_name, may_read_by_cookie, stored_key_cookie
 from callfs.web.access.rate_limit import RateLimiter, client_key
+from callfs.web.access.signing_secrets import SigningSecrets
 from callfs.web.http.request_head import RequestHead
 from callfs.web.routing import Access
 
@@ -51,6 +53,7 @@ class ApiKeys:
     :param internal_secrets: the secrets that peers send. Each authenticates as the user ``internal-proxy``.
     :ivar counts: the number of keys of each user.
     :ivar sessions: the browser sessions derived from these keys.
+    :ivar signing: the secrets for S3 signatures.
     """
 
     def __init__(
@@ -63,6 +66,7 @@ class ApiKeys:
     ) -> None:
         self._keyed_hasher = hashlib.blake2b(key=pepper, digest_size=32)
         self.sessions = BrowserSessions()
+        self.signing = SigningSecrets()
         self.replace(users, legacy, admins, internal_secrets)
 
     def replace(
@@ -175,7 +179,7 @@ class Authenticator:
             return await self.authenticate(authorization, access, client_address, head)
         except AuthenticationFailed:
             if authorization is not None and has_key(authorization):
-                self._count_failure(client_address, access)
+                self.count_failure(client_address, access)
             raise
 
     async def verify_key(self, user: str, key: str, client_address: str) -> Principal | None:
@@ -189,10 +193,35 @@ class Authenticator:
         if principal is not None and user in ("", principal.user):
             return principal if principal.key_id else await self._with_account(principal)
         if key:
-            self._count_failure(client_address, Access.USER)
+            self.count_failure(client_address)
         return None
 
-    def _count_failure(self, client_address: str, access: Access) -> None:
+    async def find_signer(self, access_key: str, client_address: str) -> tuple[Principal, Sequence[str]] | None:
+        """
+        Return the principal of an S3 access key ID and the secrets that it may sign with, or ``None``.
+
+        The caller verifies the signature, and reports a failure to :meth:`count_failure`.
+        """
+        signing = self._keys.signing
+        if secrets := signing.of_user(access_key):
+            principal = self._users.cached_principal(access_key) or await self._users.resolve(access_key)
+            return None if principal is None else (principal, secrets)
+        key_id = stored_key_id(access_key)
+        if key_id is None:
+            return None
+        credential = self._users.cached_credential(key_id) or await self._lookups.find(
+            key_id, client_key(client_address)
+        )
+        if credential is None or not (secrets := signing.of_key(key_id, credential.key)):
+            return None
+        return credential.principal, secrets
+
+    def count_failure(self, client_address: str, access: Access = Access.USER) -> None:
+        """
+        Count a request with invalid credentials.
+
+        :raises RateLimited: see :meth:`authenticate_request`.
+        """
         if self._metrics is not None:
             self._metrics.auth_failure()
         # Peers are never rate-limited: they must always learn that the internal secrets differ.
@@ -268,7 +297,7 @@ class Authenticator:
         )
         if credential is not None and self._keys.sessions.is_signed(cookie, credential.key.digests):
             return credential.principal
-        self._count_failure(client_address, Access.USER)
+        self.count_failure(client_address)
         return None
 
 

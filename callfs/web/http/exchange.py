@@ -192,8 +192,7 @@ class Exchange:
     def request(self, principal: Principal, target: Target) -> Request:
         """See :class:`callfs.web.http.front_end.Incoming`."""
         head = self.head
-        self._trace(principal)
-        self.audit.key_id = principal.key_id
+        self.attribute_to(principal)
         return Request(
             method=head.method,
             path=target.path,
@@ -210,8 +209,9 @@ class Exchange:
             audit=self.audit,
         )
 
-    def _trace(self, principal: Principal) -> None:
+    def attribute_to(self, principal: Principal) -> None:
         """Attribute this request's work to its user or, for a peer request, to the originating user."""
+        self.user, self.audit.key_id = principal.user, principal.key_id
         if principal.user == INTERNAL_USER:
             self._origin = tracing.from_headers(self.head.headers)
         own = tracing.Origin(self.request_id, principal.user, tracing.parse_trace(self.head.headers))

@@ -75,6 +75,7 @@ class Incoming(Protocol):
     :ivar user: the user in the access log, which the front end sets after authentication.
     """
 
+    request_id: str
     head: RequestHead
     client_address: str
     secure: bool
@@ -95,6 +96,9 @@ class Incoming(Protocol):
 
     def begin_long_poll(self) -> None:
         """Declare that the response may wait for an event; see :class:`callfs.web.routing.RouteEntry`."""
+
+    def attribute_to(self, principal: Principal) -> None:
+        """Attribute the request and all further work to a principal, in the logs and in requests to peers."""
 
     def request(self, principal: Principal, target: Target) -> Request:
         """Return the request for a route, and attribute all further work to the principal."""

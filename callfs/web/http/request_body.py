@@ -168,11 +168,15 @@ class BodyStream:
                 self.discard()
         self._has_waited = False
 
-    async def _wait(self) -> None:
-        self._has_waited = True
+    def request(self) -> None:
+        """Respond to ``Expect: 100-continue``, once. Waiting for the body does this automatically."""
         if not self._requested:
             self._requested = True
             self._source.body_requested()
+
+    async def _wait(self) -> None:
+        self._has_waited = True
+        self.request()
         waiter: Deferred[None] = Deferred()
         self._waiter = waiter
         self._source.set_waiting_for_body(True)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -37,17 +38,39 @@ _MAX_CLIENT_SHARE = 0.9
 
 _log = Logger()
 
-Handoff = Callable[[Callable[[Callable[[Any], object]], Any], Callable[[Any], object]], Any]
+Handoff = Callable[[int, Callable[[Callable[[Any], object]], Any], Callable[[Any], object]], Any]
 """
 A factory for the local proxy of a connection that another process serves.
 
-It takes two arguments: a function that builds a protocol to serve the connection locally (given a close callback),
-and the callback to call when the connection closes.
+It takes three arguments: the number of the listener that accepted the connection, a function that builds a protocol
+to serve the connection locally (given a close callback), and the callback to call when the connection closes.
 """
 
 
 def _ignore_close(_connection: object) -> None:
     """Do nothing. The :class:`TLSNegotiator` reports when its connection closes."""
+
+
+@dataclass(frozen=True)
+class _Listener:
+    """The front ends and the TLS layer of one port."""
+
+    context: Context
+    tls: TLSLayer | None
+
+
+class _ListenerFactory(Factory):
+    """The factory for an additional port of a site."""
+
+    noisy = False
+
+    def __init__(self, site: CallFSSite, listener: int) -> None:
+        self._site = site
+        self._listener = listener
+
+    def buildProtocol(self, addr: IAddress | None) -> IProtocol | None:  # type: ignore[override]
+        """See :meth:`CallFSSite.buildProtocol`."""
+        return self._site.buildProtocol(addr, self._listener)
 
 
 class CallFSSite(Factory):
@@ -98,7 +121,7 @@ class CallFSSite(Factory):
             token_bytes=token_bytes,
             log=log or Logger(namespace="callfs.access"),
         )
-        self._tls = None if tls is None else TLSLayer(tls, reactor)
+        self._listeners = [_Listener(self._context, None if tls is None else TLSLayer(tls, reactor))]
         self._open: dict[SiteConnection, str] = {}
         self._by_client: Counter[str] = Counter()
         self._refused: set[SiteConnection] = set()
@@ -106,6 +129,18 @@ class CallFSSite(Factory):
         self._deadline: IDelayedCall | None = None
         self.handoff: Handoff | None = None
         self.connection_ended: Callable[[Any], object] = _ignore_close
+
+    def add_listener(self, front_end: FrontEnd, tls: IOpenSSLServerConnectionCreator | None) -> Factory:
+        """
+        Return the factory for another port, on which ``front_end`` receives all requests.
+
+        The port shares the site's limits, readiness and shutdown. All processes of a node must add the same
+        listeners in the same order.
+        """
+        context = replace(self._context, front_ends=FrontEnds((), front_end))
+        self._listeners.append(_Listener(context, None if tls is None else TLSLayer(tls, context.clock)))
+        self.settings = self._context.settings
+        return _ListenerFactory(self, len(self._listeners) - 1)
 
     @property
     def settings(self) -> SiteSettings:
@@ -115,6 +150,9 @@ class CallFSSite(Factory):
     @settings.setter
     def settings(self, settings: SiteSettings) -> None:
         self._context.settings = settings
+        for listener in self._listeners[1:]:
+            # HTTP/3 serves only the main listener's front ends.
+            listener.context.settings = replace(settings, alternative_service="")
 
     @property
     def ready(self) -> bool:
@@ -123,19 +161,20 @@ class CallFSSite(Factory):
 
     @ready.setter
     def ready(self, ready: bool) -> None:
-        self._context.ready = ready
+        for listener in self._listeners:
+            listener.context.ready = ready
         if ready:
             self._context.starting.fire()
 
-    def buildProtocol(self, addr: IAddress | None) -> IProtocol | None:  # type: ignore[override]
-        """Build the protocol that serves or refuses a new connection."""
+    def buildProtocol(self, addr: IAddress | None, listener: int = 0) -> IProtocol | None:  # type: ignore[override]
+        """Build the protocol that serves or refuses a new connection to a listener. The main one has number 0."""
         client = client_key(getattr(addr, "host", ""))
         refuse = self._context.closing or self._is_full(client)
         if refuse:
             self._context.metrics.connection_refused()
             if len(self._refused) >= MAX_REFUSED:
                 return None
-        connection = self._build_connection(refuse)
+        connection = self._build_connection(listener, refuse)
         connection.factory = self
         if refuse:
             self._refused.add(connection)
@@ -186,41 +225,11 @@ class CallFSSite(Factory):
             return False
         return bool(client) and not settings.trusted_proxies.is_trusted(client)
 
-    def _build_connection(self, refuse: bool) -> Any:
+    def _build_connection(self, listener: int, refuse: bool) -> Any:
+        build_local = partial(_build_local_connection, self._listeners[listener], refuse)
         if refuse or self.handoff is None:
-            return self._build_local_connection(refuse, self._connection_ended)
-        return self.handoff(partial(self._build_local_connection, False), self._connection_ended)
-
-    def _build_local_connection(self, refuse: bool, on_closed: Callable[[Any], object]) -> Any:
-        if self._tls is None:
-            return self._build_http1_protocol(refuse, on_closed)
-        return TLSNegotiator(
-            self._tls,
-            self._context.clock,
-            build_protocol=lambda protocol: self._build_negotiated_protocol(refuse, protocol),
-            build_plaintext_rejection=self._reject_plain_http,
-            on_closed=on_closed,
-        )
-
-    def _build_http1_protocol(
-        self, refuse: bool, on_closed: Callable[[Any], object], secure: bool = False
-    ) -> ApplicationProtocol:
-        if refuse:
-            return RefusedConnection(self._context, on_closed, too_many_connections(), secure=secure)
-        return Channel(self._context, on_closed, secure=secure)
-
-    def _build_negotiated_protocol(self, refuse: bool, protocol: bytes | None) -> ApplicationProtocol:
-        if protocol == HTTP_2:
-            return HTTP2Connection(self._context, too_many_connections if refuse else None)
-        return self._build_http1_protocol(refuse, _ignore_close, secure=True)
-
-    def _reject_plain_http(self, client_address: str) -> ApplicationProtocol:
-        _log.warn(
-            "{client_address} sent plain HTTP to an HTTPS port",
-            event="wrong_scheme",
-            client_address=client_address,
-        )
-        return RefusedConnection(self._context, _ignore_close, wrong_scheme())
+            return build_local(self._connection_ended)
+        return self.handoff(listener, build_local, self._connection_ended)
 
     def _connection_ended(self, connection: SiteConnection) -> None:
         self._refused.discard(connection)
@@ -242,7 +251,8 @@ class CallFSSite(Factory):
 
         :return: a Deferred that fires when no connections remain.
         """
-        self._context.closing = True
+        for listener in self._listeners:
+            listener.context.closing = True
         self._context.starting.fire()
         for connection in tuple(self._open):
             connection.close_gracefully()
@@ -264,3 +274,37 @@ class CallFSSite(Factory):
             self._deadline = None
         if stopped is not None:
             stopped.callback(None)
+
+
+def _build_local_connection(listener: _Listener, refuse: bool, on_closed: Callable[[Any], object]) -> Any:
+    context = listener.context
+    if listener.tls is None:
+        return _build_http1_protocol(context, refuse, on_closed)
+    return TLSNegotiator(
+        listener.tls,
+        context.clock,
+        build_protocol=partial(_build_negotiated_protocol, context, refuse),
+        build_plaintext_rejection=partial(_reject_plain_http, context),
+        on_closed=on_closed,
+    )
+
+
+def _build_http1_protocol(
+    context: Context, refuse: bool, on_closed: Callable[[Any], object], secure: bool = False
+) -> ApplicationProtocol:
+    if refuse:
+        return RefusedConnection(context, on_closed, too_many_connections(), secure=secure)
+    return Channel(context, on_closed, secure=secure)
+
+
+def _build_negotiated_protocol(context: Context, refuse: bool, protocol: bytes | None) -> ApplicationProtocol:
+    if protocol == HTTP_2:
+        return HTTP2Connection(context, too_many_connections if refuse else None)
+    return _build_http1_protocol(context, refuse, _ignore_close, secure=True)
+
+
+def _reject_plain_http(context: Context, client_address: str) -> ApplicationProtocol:
+    _log.warn(
+        "{client_address} sent plain HTTP to an HTTPS port", event="wrong_scheme", client_address=client_address
+    )
+    return RefusedConnection(context, _ignore_close, wrong_scheme())

@@ -39,8 +39,9 @@ _KEY: dict[str, Schema] = {
     "label": text(),
     "created_at": text(format="date-time"),
     "expires_at": _OPTIONAL_TEXT | {"format": "date-time"},
+    "access_key_id": _OPTIONAL_TEXT | {"description": "The access key ID of an S3 key, or null for an API key."},
 }
-_SECRET = {"key": text("The API key. It is shown only once.")}
+_SECRET = {"key": text("The API key, or the secret access key of an S3 key. It is shown only once.")}
 
 ACCOUNT_SCHEMAS: dict[str, Schema] = {
     "Me": object_schema(
@@ -81,6 +82,7 @@ ACCOUNT_SCHEMAS: dict[str, Schema] = {
             "expiry_seconds": {"type": ["integer", "null"], "minimum": 1, "maximum": MAX_KEY_SECONDS},
             "label": text(maxLength=MAX_LABEL_LENGTH),
             "user": _OPTIONAL_TEXT | {"description": "The key's user, for administrators. Defaults to the caller."},
+            "s3": boolean("Whether to create a key for the S3 API instead. The node needs auth.key_secret."),
         },
         (),
         additionalProperties=False,

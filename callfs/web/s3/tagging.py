@@ -27,7 +27,8 @@ _SETTING = "tagging"
 _MAX_BODY_BYTES = 256 * 1024
 
 
-def _parse(tag_set: Node) -> list[tuple[str, str]]:
+def parse_tags(tag_set: Node) -> list[tuple[str, str]]:
+    """Return the keys and values in a ``TagSet``."""
     tags = [tag.only("Key", "Value") for tag in tag_set.only("Tag").nodes]
     return [(tag.required("Key").value, tag.required("Value").value) for tag in tags]
 
@@ -51,7 +52,7 @@ async def get_object_tagging(request: S3Request) -> Response:
 @OPERATIONS.add("PutObjectTagging", "PUT", OBJECT, "tagging", parameters=["versionId"])
 async def put_object_tagging(request: S3Request) -> Response:
     """Replace the tags of an object."""
-    return Response(headers=await _replace_tags(request, tag_headers(_parse(await _read_tag_set(request)))))
+    return Response(headers=await _replace_tags(request, tag_headers(parse_tags(await _read_tag_set(request)))))
 
 
 @OPERATIONS.add("DeleteObjectTagging", "DELETE", OBJECT, "tagging", parameters=["versionId"])
@@ -101,7 +102,7 @@ async def delete_bucket_tagging(request: S3Request) -> Response:
 
 def bucket_tags(tag_set: Node) -> dict[str, str]:
     """Validate the tags of a bucket."""
-    tags = _parse(tag_set)
+    tags = parse_tags(tag_set)
     if len(tags) > MAX_BUCKET_TAGS or len(dict(tags)) < len(tags):
         raise S3Error("InvalidTag", f"a bucket can have up to {MAX_BUCKET_TAGS} tags, with different keys")
     longest = user_attributes.MAX_TAG_KEY_CHARACTERS, user_attributes.MAX_TAG_VALUE_CHARACTERS

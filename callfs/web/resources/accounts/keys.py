@@ -5,12 +5,14 @@ from __future__ import annotations
 import msgspec
 from klein import Klein
 
-from callfs.errors import BadRequest, PermissionDenied
+from callfs.errors import BadRequest, Conflict, PermissionDenied
 from callfs.fs.accounts.keys import MAX_KEY_SECONDS, MAX_LABEL_LENGTH, Keys, NewKey
 from callfs.fs.accounts.records import Key
+from callfs.fs.accounts.s3_keys import access_key_id
 from callfs.grants import parse_level
 from callfs.model import INTERNAL_USER
 from callfs.paths import ROOT, canonical
+from callfs.web.access.signing_secrets import SigningSecrets
 from callfs.web.messages import Request, Response
 from callfs.web.openapi.schemas import text
 from callfs.web.query import Parameter
@@ -29,6 +31,7 @@ class _NewKey(msgspec.Struct, frozen=True):
     expiry_seconds: int | None = None
     label: str = ""
     user: str | None = None
+    s3: bool = False
 
 
 class KeyResource:
@@ -36,8 +39,9 @@ class KeyResource:
 
     router = Klein()
 
-    def __init__(self, keys: Keys) -> None:
+    def __init__(self, keys: Keys, signing: SigningSecrets) -> None:
         self._keys = keys
+        self._signing = signing
 
     @route(router, "/v1/keys", methods=("POST",))
     async def create(self, request: Request) -> Response:
@@ -50,9 +54,18 @@ class KeyResource:
             raise BadRequest(f"a label can have at most {MAX_LABEL_LENGTH} characters, and no NUL")
         level, path = parse_level(body.level), canonical(body.path)
         await self._keys.check_lifetime(request.principal, body.expiry_seconds)
-        new = await self._keys.create(_owner(request, body.user), level, path, body.expiry_seconds, body.label)
+        owner, master = _owner(request, body.user), self._s3_master() if body.s3 else None
+        new = await self._keys.create(owner, level, path, body.expiry_seconds, body.label, master)
         audited(request, "key", new.id)
         return json_response(request, describe_new_key(new), 201, UNCACHED)
+
+    def _s3_master(self) -> bytes:
+        if not self._signing.masters:
+            raise Conflict(
+                "S3 keys need auth.key_secret: set it to the same random secret of at least 16 characters on all "
+                "nodes, and reload them"
+            )
+        return self._signing.masters[0]
 
     @route(router, "/v1/keys", methods=("GET",), parameters=(_USER,))
     async def list(self, request: Request) -> Response:
@@ -102,4 +115,5 @@ def _describe(key_id: str, key: Key) -> dict[str, object]:
         "label": key.label,
         "created_at": rfc3339(key.created_at),
         "expires_at": None if key.expires_at is None else rfc3339(key.expires_at),
+        "access_key_id": access_key_id(key_id) if key.is_s3 else None,
     }

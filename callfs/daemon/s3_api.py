@@ -1,0 +1,59 @@
+"""Construction of the S3 API and its listener."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from twisted.internet.protocol import Factory
+
+from callfs.config.schema import Config
+from callfs.daemon.process import wall_clock
+from callfs.daemon.tls.server_tls import HTTP1TLS, ServerTLS
+from callfs.fs.erasure.interfaces import JobRunner
+from callfs.fs.filesystem import Filesystem
+from callfs.web.access.auth import Authenticator
+from callfs.web.http.site import CallFSSite
+from callfs.web.s3.auth.authenticator import S3Authenticator
+from callfs.web.s3.front_end import S3FrontEnd
+from callfs.web.s3.request import S3Services, S3Settings
+
+
+class S3Api:
+    """
+    The S3 API of one process. Workers serve all of its operations.
+
+    :ivar listener: the factory for the port at ``s3.listen_addr``.
+    """
+
+    def __init__(
+        self,
+        config: Config,
+        reactor: Any,
+        filesystem: Filesystem,
+        jobs: JobRunner,
+        authenticator: Authenticator,
+        site: CallFSSite,
+        tls: ServerTLS | None,
+    ) -> None:
+        self._services = S3Services(
+            filesystem=filesystem, settings=_settings(config), now=wall_clock, clock=reactor, jobs=jobs
+        )
+        front_end = S3FrontEnd(self._services, S3Authenticator(self._services, authenticator))
+        self.listener: Factory = site.add_listener(front_end, None if tls is None else HTTP1TLS(tls))
+
+    def reload(self, config: Config) -> None:
+        """Apply the limits of a reloaded configuration."""
+        self._services.settings = _settings(config)
+
+
+def _settings(config: Config) -> S3Settings:
+    return S3Settings(
+        region=config.s3.region,
+        domains=config.s3.domains,
+        signature_v2=config.s3.signature_v2,
+        managers_may_lock=config.s3.managers_may_lock,
+        max_retention_seconds=config.limits.max_retention,
+        lifecycle_day_seconds=config.s3.lifecycle_day,
+        max_upload_bytes=config.server.max_upload_bytes,
+        upload_expiry_seconds=config.server.upload_expiry,
+    )

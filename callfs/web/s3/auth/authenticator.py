@@ -1,0 +1,158 @@
+"""Verification of the signature of an S3 request or POST form."""
+
+from __future__ import annotations
+
+import hmac
+from collections.abc import Mapping
+from functools import partial
+
+from callfs.model import Principal
+from callfs.web.access.auth import ANONYMOUS, Authenticator
+from callfs.web.http.front_end import Incoming
+from callfs.web.http.request_head import RequestHead
+from callfs.web.messages import Sender
+from callfs.web.query import query_parameters
+from callfs.web.s3.auth import signature_v2, signature_v4
+from callfs.web.s3.auth.claims import Claim, move_to_headers
+from callfs.web.s3.auth.payloads import payload_of
+from callfs.web.s3.errors import S3Error
+from callfs.web.s3.keys import Address
+from callfs.web.s3.request import Caller, S3Services
+
+_SESSION_TOKEN = "x-amz-security-token"  # noqa: S105 - the name of a header
+_EMPTY_CRC32 = "AAAAAA=="
+
+
+class S3Authenticator:
+    """
+    The verifier of signatures. A failure counts towards the same limit as an invalid API key.
+
+    :param authenticator: finds the secrets of an access key ID.
+    """
+
+    def __init__(self, services: S3Services, authenticator: Authenticator) -> None:
+        self._services = services
+        self._authenticator = authenticator
+
+    async def __call__(self, incoming: Incoming, address: Address) -> Caller:
+        """Return the sender of a request, which is anonymous if there is no signature."""
+        head = incoming.head
+        query = query_parameters(head.query) if head.query else {}
+        claim, headers = self._parse(head, address, query)
+        _check_no_session(headers)
+        if claim is None:
+            payload = payload_of(incoming.body, headers, None, "")
+            return Caller(ANONYMOUS, payload, headers, query, partial(self._authenticate_form, incoming))
+        principal, secret = await self._verify(incoming, claim)
+        return Caller(principal, payload_of(incoming.body, headers, claim, secret), headers, query)
+
+    def _parse(
+        self, head: RequestHead, address: Address, query: dict[str, str]
+    ) -> tuple[Claim | None, Mapping[str, str]]:
+        """Return a request's signature and its effective headers, and remove both from the query."""
+        authorization, now = head.headers.get("authorization"), self._services.now()
+        claim, headers = None, head.headers
+        if query:
+            is_v4_url = not query.keys().isdisjoint(signature_v4.URL_PARAMETERS[:3])
+            is_v2_url = not query.keys().isdisjoint(signature_v2.URL_PARAMETERS[:2])
+            if is_v4_url + is_v2_url + bool(authorization) > 1:
+                raise _two_mechanisms()
+            if is_v2_url:
+                self._check_v2_enabled()
+                return signature_v2.url_claim(head, address, query, now)
+            if is_v4_url:
+                claim = signature_v4.url_claim(head, query, now)
+                # The JavaScript SDK presigns the checksum of an empty body if it does not know the body.
+                if query.get("x-amz-checksum-crc32") == _EMPTY_CRC32 and query.pop(
+                    "x-amz-sdk-checksum-algorithm", ""
+                ):
+                    del query["x-amz-checksum-crc32"]
+            headers = move_to_headers(headers, query)
+        if not authorization:
+            return claim, headers
+        scheme, _, credentials = authorization.partition(" ")
+        if scheme == signature_v4.ALGORITHM:
+            return signature_v4.header_claim(head, authorization, now), headers
+        if scheme == signature_v2.SCHEME:
+            self._check_v2_enabled()
+            return signature_v2.header_claim(head, address, headers, query, credentials, now), headers
+        if scheme.startswith("AWS4-"):
+            raise _unsupported_mechanism()
+        raise S3Error("InvalidArgument", f"Unsupported Authorization Type; sign with {signature_v4.ALGORITHM}")
+
+    async def _authenticate_form(self, incoming: Incoming, fields: Mapping[str, str]) -> Principal:
+        is_v4 = not fields.keys().isdisjoint(signature_v4.FORM_FIELDS)
+        is_v2 = not fields.keys().isdisjoint(signature_v2.FORM_FIELDS)
+        if is_v4 and is_v2:
+            raise _two_mechanisms()
+        if not (is_v4 or is_v2):
+            raise S3Error("AccessDenied", "the form needs a policy and a signature")
+        if is_v2:
+            self._check_v2_enabled()
+        _check_no_session(fields)
+        for name in ("policy", *(signature_v4.FORM_FIELDS if is_v4 else signature_v2.FORM_FIELDS)):
+            if not fields.get(name):
+                raise S3Error(
+                    "InvalidArgument", f"the form needs the field {name} before the file", ArgumentName=name
+                )
+        claim = signature_v4.form_claim(fields) if is_v4 else signature_v2.form_claim(fields)
+        principal, _ = await self._verify(incoming, claim)
+        incoming.attribute_to(principal)
+        return principal
+
+    async def _verify(self, incoming: Incoming, claim: Claim) -> tuple[Principal, str]:
+        """Return the signer and the secret that they used."""
+        signer = await self._authenticator.find_signer(claim.access_key, incoming.client_address)
+        if signer is None:
+            self._authenticator.count_failure(incoming.client_address)
+            raise _unknown_key()
+        principal, secrets = signer
+        signature = claim.signature.encode()
+        for secret in secrets:
+            for text in claim.texts:
+                if hmac.compare_digest(claim.sign(secret, text).encode(), signature):
+                    if not incoming.body.complete:
+                        again = partial(self._verify_again, claim.access_key, secret, incoming.client_address)
+                        incoming.body.sender = Sender(principal, again)
+                    return principal, secret
+        self._authenticator.count_failure(incoming.client_address)
+        # Unlike Amazon's, this error omits the canonical request, which could reveal a cookie to a web page.
+        raise S3Error(
+            "SignatureDoesNotMatch",
+            "the signature does not match; check the secret key and the signing method",
+            StringToSign=claim.texts[0].decode(errors="replace"),
+        )
+
+    async def _verify_again(self, access_key: str, secret: str, client_address: str) -> Principal:
+        """Return the signer at the end of a body. The signature's time no longer matters."""
+        signer = await self._authenticator.find_signer(access_key, client_address)
+        if signer is None or secret not in signer[1]:
+            raise _unknown_key()
+        return signer[0]
+
+    def _check_v2_enabled(self) -> None:
+        if not self._services.settings.signature_v2:
+            raise _unsupported_mechanism()
+
+
+def _check_no_session(fields: Mapping[str, str]) -> None:
+    if fields.get(_SESSION_TOKEN):
+        raise S3Error("InvalidToken", "CallFS issues no session tokens; unset AWS_SESSION_TOKEN")
+
+
+def _unknown_key() -> S3Error:
+    return S3Error(
+        "InvalidAccessKeyId",
+        "the access key ID is unknown, expired or revoked; use one from 'callfs key create --s3', or the name of a "
+        "user in the configuration",
+    )
+
+
+def _two_mechanisms() -> S3Error:
+    return S3Error("InvalidArgument", "Only one auth mechanism allowed; the request has two kinds of signatures")
+
+
+def _unsupported_mechanism() -> S3Error:
+    # Some clients match this message and then switch to Version 4.
+    message = "The authorization mechanism you have provided is not supported. Please use AWS4-HMAC-SHA256."
+    return S3Error("InvalidRequest", message)

@@ -1,0 +1,120 @@
+"""The front end of the S3 listener: authentication, dispatch and error responses."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+
+from msgspec.structs import replace
+
+from callfs.errors import CallFSError, PermissionDenied
+from callfs.web.access.cors import Vocabulary
+from callfs.web.http.front_end import FrontEnd, Incoming
+from callfs.web.http.request_head import RequestHead
+from callfs.web.messages import Response
+from callfs.web.query import MUTATING_METHODS
+from callfs.web.resources.public import VISITOR
+from callfs.web.s3 import (
+    acl,
+    buckets,
+    copies,
+    cors,
+    deletes,
+    keys,
+    lifecycle,
+    listing,
+    multipart,
+    object_lock,
+    objects,
+    post_form,
+    tagging,
+    versioning,
+)
+from callfs.web.s3.attributes import check_supported
+from callfs.web.s3.errors import to_s3_error
+from callfs.web.s3.operations import BUCKET, OBJECT, SERVICE, Operations
+from callfs.web.s3.request import Caller, S3Request, S3Services
+from callfs.web.s3.xml import error_response
+
+Authenticate = Callable[[Incoming, keys.Address], Awaitable[Caller]]
+
+_MODULES = (acl, buckets, copies, cors, deletes, lifecycle, listing, multipart, object_lock, objects, post_form)
+OPERATIONS = Operations(module.OPERATIONS for module in (*_MODULES, tagging, versioning))
+
+
+class S3FrontEnd(FrontEnd):
+    """
+    The S3 API. It has a listener of its own, because bucket names would collide with the other routes.
+
+    :param authenticate: verifies a request's signature.
+    """
+
+    vocabulary = Vocabulary(methods=("GET", "HEAD", "PUT", "POST", "DELETE", "OPTIONS"))
+
+    def __init__(self, services: S3Services, authenticate: Authenticate) -> None:
+        self._services = services
+        self._authenticate = authenticate
+
+    def claims(self, head: RequestHead) -> bool:
+        """Claim every request."""
+        return True
+
+    async def respond(self, incoming: Incoming) -> Response:
+        """See :class:`FrontEnd`."""
+        services, head = self._services, incoming.head
+        if head.body_length == 0 and "expect" in head.headers:
+            incoming.body.request()  # without 100 Continue, older botocore misreads the connection's next response
+        store = services.filesystem.buckets
+        store.check_available()
+        address = keys.address_of(head.host, head.path, services.settings.domains)
+        cross_origin: Mapping[str, str] = {}
+        if head.method == "OPTIONS":
+            incoming.route = "s3:Preflight"
+            response = await cors.preflight(store, address.bucket, head.headers)
+        else:
+            if "origin" in head.headers:
+                cross_origin = await cors.response_headers(store, address.bucket, head.method, head.headers)
+            try:
+                response = await self._dispatch(incoming, address)
+            except CallFSError as error:
+                refusal = to_s3_error(error)
+                refusal.headers = {**refusal.headers, **cross_origin}
+                raise refusal from None
+        headers = {**response.headers, **cross_origin, "x-amz-request-id": incoming.request_id}
+        return replace(response, headers=headers)
+
+    async def _dispatch(self, incoming: Incoming, address: keys.Address) -> Response:
+        services, head = self._services, incoming.head
+        principal, payload, headers, query, authenticate_form = await self._authenticate(incoming, address)
+        incoming.attribute_to(principal)
+        target = OBJECT if address.key else BUCKET if address.bucket else SERVICE
+        is_copy = head.method == "PUT" and "x-amz-copy-source" in headers
+        operation = OPERATIONS.select(head.method, target, query, is_copy)
+        incoming.route = f"s3:{operation.name}"
+        if head.method in MUTATING_METHODS and address.bucket:
+            incoming.audit.path = f"/{address.bucket}/{address.key}".removesuffix("/")
+        if not (principal.user or operation.anonymous):
+            raise PermissionDenied("this request needs a signature")
+        request = S3Request(
+            services=services,
+            principal=principal if principal.user else VISITOR,
+            method=head.method,
+            bucket=address.bucket,
+            key=address.key,
+            headers=headers,
+            query=query,
+            payload=payload,
+            request_id=incoming.request_id,
+            audit=incoming.audit,
+            host=head.host,
+            secure=incoming.client_uses_tls(),
+            is_virtual_host=address.is_virtual_host,
+            authenticate_form=authenticate_form,
+        )
+        check_supported(headers)
+        if "x-amz-expected-bucket-owner" in headers and address.bucket:
+            await acl.check_owner(request, address.bucket, headers["x-amz-expected-bucket-owner"])
+        return await operation.handle(request)
+
+    def error_response(self, error: CallFSError, head: RequestHead, request_id: str) -> Response:
+        """See :class:`FrontEnd`."""
+        return error_response(to_s3_error(error), request_id)
