@@ -22,10 +22,12 @@ from tests.contract.metadata_files import (
 )
 from tests.contract.metadata_grants import GrantContract
 from tests.contract.metadata_history import HistoryContract
+from tests.contract.metadata_keys import KeyListingContract
 from tests.contract.metadata_locks import WriteLockContract
 from tests.contract.metadata_machine import MachineContract
 from tests.contract.metadata_modes import ModeContract
 from tests.contract.metadata_moving import MovingContract
+from tests.contract.metadata_multipart import MultipartContract
 from tests.contract.metadata_nodes import NodesOfCopiesContract
 from tests.contract.metadata_queues import GarbageContract, InstanceContract, LinkContract, SweepContract
 from tests.contract.metadata_races import RaceContract
@@ -73,5 +75,7 @@ class MetadataContract(
     UsageContract,
     GrantContract,
     HistoryContract,
+    KeyListingContract,
+    MultipartContract,
 ):
     """The whole contract."""

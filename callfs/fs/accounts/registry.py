@@ -24,6 +24,7 @@ from callfs.fs.accounts.writer import (
     read_account,
     require_support,
 )
+from callfs.fs.buckets.multipart import MultipartUploads
 from callfs.fs.context import FileContext
 from callfs.metadata.decisions.tree import lock_records
 from callfs.metadata.features import Feature
@@ -172,6 +173,7 @@ class Accounts:
         if self._context.users.configured(name) is None:
             await self._revoke_links(name)
             await self._release_locks(name)
+            await MultipartUploads(self._context).abort_all(user=name)
         await self._delete(name, lambda user: user.id == user_id)
         self._on_removed()
 
@@ -200,6 +202,7 @@ class Accounts:
                 if stored is None or stored.value.configured_on is not None:
                     await self._delete(name, lambda user: user.configured_on is not None)
                     await self._release_locks(name)
+                    await MultipartUploads(context).abort_all(user=name)
         except CallFSError as error:
             _log.warn(
                 "the stored keys of users who were removed from the configuration could not be deleted: {reason}. "

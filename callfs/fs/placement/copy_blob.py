@@ -24,22 +24,24 @@ from callfs.fs.erasure.interfaces import CodedBlob
 from callfs.fs.placement.cluster import ShardTargets
 from callfs.fs.placement.discard import abandon, discard_all
 from callfs.ids import new_blob_id
-from callfs.model import BlobRef, ErasurePlacement, LocalPlacement, Placement
+from callfs.model import BlobRef, ByteRange, ErasurePlacement, LocalPlacement, Placement
 from callfs.runtime.deferreds import release_if_cancelled, returns_deferred, with_timeout
 from callfs.runtime.written_file import set_written_path
 
 CHUNK_BYTES = 1 << 20
 
 
-async def iter_chunks(source: IBlobReader | IPartialUpload) -> AsyncGenerator[bytes, None]:
+async def iter_chunks(
+    source: IBlobReader | IPartialUpload, span: ByteRange | None = None
+) -> AsyncGenerator[bytes, None]:
     """
-    Yield the entire content of ``source`` in chunks.
+    Yield a range of ``source`` in chunks, by default its entire content.
 
     :raises callfs.errors.PeerUnavailable: the content is shorter than its size.
     """
-    offset = 0
-    while offset < source.size:
-        chunk = await source.read(offset, CHUNK_BYTES)
+    offset, end = (0, source.size) if span is None else (span.start, span.end)
+    while offset < end:
+        chunk = await source.read(offset, min(CHUNK_BYTES, end - offset))
         if not chunk:
             raise PeerUnavailable("the content ended unexpectedly")
         offset += len(chunk)

@@ -1,0 +1,327 @@
+"""
+The operations on multipart uploads; see :mod:`callfs.metadata.buckets.multipart`.
+
+Any node accepts any part. Completing an upload streams the parts through the ordinary write path, so the object is
+ordinary content that follows its directory's storage policy.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import AsyncGenerator, Callable, Sequence
+from contextlib import aclosing, closing, suppress
+from dataclasses import dataclass
+
+from msgspec.structs import asdict, replace
+
+from callfs import paths
+from callfs.backends.interfaces import prepare_read
+from callfs.errors import BadRequest, ContentLost, NotFound, PeerUnavailable
+from callfs.fs.access import access_to
+from callfs.fs.buckets.keys import check_listable
+from callfs.fs.buckets.pages import KeyPage, KeyRange, read_page, storable_start
+from callfs.fs.content.read import AllCopiesMissing, Unreadable, open_with_retry, require_blob
+from callfs.fs.content.write import put_command_factory, write_content
+from callfs.fs.content.write_checks import CheckedWrite, check_put, check_upload
+from callfs.fs.context import FileContext, microseconds
+from callfs.fs.placement.copy_blob import read_source
+from callfs.fs.types import Upload
+from callfs.fs.usage.admission import check_size
+from callfs.metadata.buckets.multipart import (
+    MAX_PARTS,
+    AbortUpload,
+    BeginUpload,
+    CompleteUpload,
+    PutPart,
+    UploadState,
+    check_may_continue,
+    check_may_inspect,
+    find_upload,
+    key_of,
+    may_inspect,
+    part_name,
+    part_number,
+    state_of,
+    upload_path,
+)
+from callfs.metadata.decisions.buckets.multipart import check_total
+from callfs.metadata.history.items import ITEM_DEPTH, UPLOADS, retained_of, upload_name
+from callfs.metadata.interfaces import StoredFile
+from callfs.metadata.records import SEPARATOR, prefix_range, truncated
+from callfs.model import BlobRef, Inode, Preconditions, Principal
+from callfs.permissions import Access, check_scope
+
+_PAGE_SIZE = 1000
+_UPLOADS_PER_READ = 100
+
+
+@dataclass(frozen=True)
+class MultipartUpload:
+    """
+    An unfinished upload, as it was when it was looked up.
+
+    :param path: the path of its object.
+    :param item: the directory of its parts.
+    """
+
+    path: str
+    item: Inode
+
+    @property
+    def id(self) -> str:
+        """The upload ID."""
+        return paths.name(self.item.path)
+
+    @property
+    def state(self) -> UploadState:
+        """The options and progress."""
+        return state_of(self.item)
+
+
+class MultipartUploads:
+    """
+    The multipart uploads of all buckets.
+
+    Methods that take an upload raise :class:`callfs.errors.NotFound` if it does not exist or belongs to another
+    object. An ``expiry_seconds`` is the time after which the upload is aborted unless another part arrives.
+    """
+
+    def __init__(self, context: FileContext) -> None:
+        self._context = context
+
+    async def begin(
+        self, principal: Principal, path: str, state: UploadState, expiry_seconds: float
+    ) -> MultipartUpload:
+        """Create an upload. See :class:`BeginUpload`."""
+        context, at = self._context, self._context.now()
+        command = BeginUpload(
+            at=at,
+            principal=principal,
+            path=path,
+            inode_id=context.new_inode_id(),
+            state=state,
+            expires_at=at + microseconds(expiry_seconds),
+        )
+        return MultipartUpload(path, await context.metadata.apply(command))
+
+    async def resume(self, principal: Principal, path: str, upload_id: str) -> MultipartUpload:
+        """Return an upload that the principal may add parts to and complete."""
+        access, item = await self._find(principal, path, upload_id)
+        check_may_continue(access, item, path)
+        return MultipartUpload(path, item)
+
+    async def inspect(self, principal: Principal, path: str, upload_id: str) -> MultipartUpload:
+        """Return an upload whose parts the principal may list."""
+        access, item = await self._find(principal, path, upload_id)
+        check_may_inspect(access, item, path)
+        return MultipartUpload(path, item)
+
+    async def _find(self, principal: Principal, path: str, upload_id: str) -> tuple[Access, Inode]:
+        check_scope(principal, path)
+        metadata = self._context.metadata
+        access = await access_to(metadata, principal, path)
+        hidden = await metadata.get_chain(upload_path(upload_id))
+        return access, find_upload(hidden, upload_id, access.whole_chain, path)
+
+    async def parts(self, upload: MultipartUpload, after: int = 0, limit: int = MAX_PARTS) -> list[Inode]:
+        """Return the parts whose numbers are greater than ``after``, in order."""
+        found: list[Inode] = []
+        while (count := min(_PAGE_SIZE, limit - len(found))) > 0:
+            name = part_name(part_number(found[-1]) if found else min(after, MAX_PARTS))
+            found += (page := await self._context.metadata.list_children(upload.item.id, name, count))
+            if len(page) < count:
+                break
+        return found
+
+    async def put_part(
+        self,
+        principal: Principal,
+        upload: MultipartUpload,
+        number: int,
+        content: Upload,
+        max_total: int,
+        expiry_seconds: float,
+    ) -> Inode:
+        """Add or replace a part. See :class:`PutPart`."""
+
+        async def check(context: FileContext, principal: Principal, path: str, content: Upload) -> CheckedWrite:
+            check_upload(context, content)
+            hidden = await context.metadata.get_chain(path)
+            chain = await context.metadata.get_chain(upload.path)
+            item = find_upload(hidden, upload.id, chain, upload.path)
+            size = len(content.body) if isinstance(content.body, bytes) else content.declared_size or 0
+            total = state_of(item).parts.bytes + size - hidden[-1].size
+            check_total(total, max_total)
+            # The parts are charged to their user. They must also fit into the object's directory.
+            await check_size(context, _without_file_limit(principal), (), None, size - hidden[-1].size)
+            existing = chain[-1] if chain[-1].path == upload.path else None
+            await check_size(context, replace(principal, quota=None), chain, existing, total)
+            return CheckedWrite(content, hidden[: ITEM_DEPTH + 1], None)
+
+        def factory(
+            context: FileContext, principal: Principal, path: str, content: Upload, content_id: str | None
+        ) -> Callable[[BlobRef], PutPart]:
+            put = put_command_factory(context, principal, path, content, content_id)
+            return lambda blob: PutPart(
+                **asdict(put(blob)),
+                object_path=upload.path,
+                max_total=max_total,
+                expires_at=context.now() + microseconds(expiry_seconds),
+            )
+
+        path = paths.join(upload.item.path, part_name(number))
+        return (await write_content(self._context, principal, path, content, check, factory, None)).inode
+
+    async def complete(
+        self,
+        principal: Principal,
+        upload: MultipartUpload,
+        parts: Sequence[Inode],
+        headers: dict[str, str],
+        preconditions: Preconditions,
+    ) -> Inode:
+        """
+        Join parts into the upload's object, and remove the upload. After a failure the upload is unchanged.
+
+        :param headers: stored headers in addition to those of the upload.
+        :raises callfs.errors.BadRequest: a part has been replaced or lost.
+        :raises callfs.errors.PeerUnavailable: a part is on a node that is unavailable.
+        """
+
+        async def check(context: FileContext, principal: Principal, path: str, content: Upload) -> CheckedWrite:
+            # The parts are already charged to the user, so the user's total does not grow.
+            return await check_put(context, replace(principal, quota=None), path, content)
+
+        def factory(
+            context: FileContext, principal: Principal, path: str, content: Upload, content_id: str | None
+        ) -> Callable[[BlobRef], CompleteUpload]:
+            put = put_command_factory(context, principal, path, content, content_id)
+            return lambda blob: CompleteUpload(**asdict(put(blob)), upload_id=upload.id)
+
+        context, state, size = self._context, upload.state, sum(part.size for part in parts)
+        async with aclosing(self._joined(parts)) as body:
+            content = Upload(
+                body=body,
+                max_size=size,
+                declared_size=size,
+                content_type=state.content_type,
+                headers=state.headers | headers,
+                preconditions=preconditions,
+            )
+            content_id = _content_id(upload.id)
+            written = await write_content(context, principal, upload.path, content, check, factory, content_id)
+        context.on_garbage_queued()
+        return written.inode
+
+    async def _joined(self, parts: Sequence[Inode]) -> AsyncGenerator[bytes, None]:
+        for part in parts:
+            try:
+                opened = await open_with_retry(self._context, lambda part=part: self._same_part(part))  # type: ignore[misc]
+                with closing(opened.reader) as reader:
+                    await prepare_read(reader, 0, part.size)
+                    async for chunk in read_source(reader):
+                        yield chunk
+            except (ContentLost, AllCopiesMissing):
+                raise _invalid_part(part, "is lost; upload it again") from None
+            except (PeerUnavailable, Unreadable):
+                raise PeerUnavailable(f"part {part_number(part)} is temporarily unavailable") from None
+
+    async def _same_part(self, part: Inode) -> StoredFile:
+        """Look up a part again, because it may have been relocated or sent again."""
+        found = await self._context.metadata.get_with_content(part.path)
+        if found is None or require_blob(found.inode).sha256 != require_blob(part).sha256:
+            raise _invalid_part(part, "was replaced or removed while the upload was being completed")
+        return found
+
+    async def result(self, principal: Principal, path: str, upload_id: str) -> Inode | None:
+        """Return the object at ``path`` if it is readable and an upload with this ID wrote its content."""
+        access = await access_to(self._context.metadata, principal, path)
+        is_result = access.level_at(path) and access.inode.content_id == _content_id(upload_id)
+        return access.inode if is_result else None
+
+    async def abort(self, principal: Principal | None, path: str, upload_id: str) -> None:
+        """Remove an upload with its parts. See :class:`AbortUpload`."""
+        context = self._context
+        upload_path(upload_id)  # a command with a malformed ID has no locks
+        await context.metadata.apply(
+            AbortUpload(at=context.now(), principal=principal, path=path, upload_id=upload_id)
+        )
+        context.on_garbage_queued()
+
+    async def abort_all(self, bucket_id: str = "", user: str | None = None) -> None:
+        """Remove the uploads of a bucket or a user that no longer exists."""
+        async for record in UPLOADS.read_all(self._context.metadata, bucket_id):
+            if user in (None, record.value.owner):
+                with suppress(NotFound):
+                    await self.abort(None, "", paths.name(record.value.path))
+
+    async def page(
+        self, principal: Principal, bucket: Inode, keys: KeyRange, after_id: str | None
+    ) -> KeyPage[MultipartUpload]:
+        """
+        Return a page of the uploads that the principal may list, by key and then by age.
+
+        :param after_id: also include the uploads of the marker's own key whose IDs are greater than this.
+        """
+        await check_listable(self._context.metadata, principal, bucket.path, keys.prefix)
+        return await read_page(_UploadCursor(self._context, principal, bucket, keys, after_id), keys)
+
+
+class _UploadCursor:
+    """A :class:`callfs.fs.buckets.pages.Cursor` over the index of a bucket's uploads."""
+
+    def __init__(
+        self, context: FileContext, principal: Principal, bucket: Inode, keys: KeyRange, after_id: str | None
+    ) -> None:
+        self._metadata = context.metadata
+        self._principal = principal
+        self._bucket = bucket
+        self._prefix = keys.prefix
+        self._marker = (keys.marker, "\U0010ffff" if after_id is None else after_id)
+        self._floor = max(keys.prefix, keys.marker)
+        self._start, self._end = prefix_range(self._record_key(keys.prefix))
+        self._ready: deque[Inode] = deque()
+        self._is_complete = False
+
+    def _record_key(self, text: str) -> str:
+        return UPLOADS.prefix + upload_name(self._bucket.id, truncated(storable_start(text))).removesuffix(
+            SEPARATOR
+        )
+
+    def seek(self, key: str) -> None:
+        self._floor = max(self._floor, key)
+
+    async def next(self) -> tuple[str, MultipartUpload] | None:
+        while self._ready or await self._read():
+            item = self._ready.popleft()
+            key = key_of(retained_of(item).path)
+            upload = MultipartUpload(f"{self._bucket.path}/{key}", item)
+            is_in_range = key >= self._floor and key.startswith(self._prefix) and (key, upload.id) > self._marker
+            if is_in_range and may_inspect(
+                await access_to(self._metadata, self._principal, upload.path), item, upload.path
+            ):
+                return key, upload
+        return None
+
+    async def _read(self) -> bool:
+        start = max(self._start, self._record_key(self._floor))
+        if not self._is_complete and start < self._end:
+            rows = await self._metadata.records(start, self._end, _UPLOADS_PER_READ)
+            self._ready.extend(record.value for record in UPLOADS.decode(rows))
+            self._is_complete = len(rows) < _UPLOADS_PER_READ
+            self._start = rows[-1][0] + SEPARATOR if rows else start
+        return bool(self._ready)
+
+
+def _content_id(upload_id: str) -> str:
+    """Return the content ID of an upload's object, by which a repeated request finds its result."""
+    return upload_id + "0" * 8
+
+
+def _without_file_limit(principal: Principal) -> Principal:
+    """Return the principal without a limit on the number of files."""
+    return principal if principal.quota is None else replace(principal, quota=replace(principal.quota, files=None))
+
+
+def _invalid_part(part: Inode, problem: str) -> BadRequest:
+    return BadRequest(f"part {part_number(part)} {problem}", s3_code="InvalidPart")

@@ -1,0 +1,215 @@
+"""
+Multipart uploads: their stored form, the permissions on them, and their commands.
+
+An upload is a directory in the firm history, and its name is the upload's ID. Each part is a file in it. Parts are
+therefore charged to their user, and are covered by every job that maintains files. An idle upload expires like any
+other item. An upload refers to its bucket by ID, so it does not reappear in a later bucket with the same name.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import msgspec
+
+from callfs import paths
+from callfs.errors import NotFound, PermissionDenied
+from callfs.metadata.buckets.objects import bucket_of
+from callfs.metadata.commands import Command, PutFile
+from callfs.metadata.features import Feature
+from callfs.metadata.history.items import FIRM_PATH, Kind, is_version, retained_of
+from callfs.metadata.quotas import NOTHING, Totals
+from callfs.model import Inode, Level, Principal
+from callfs.permissions import Access, is_in_scope
+
+UPLOAD = ":upload"
+"""The attribute of an upload's directory that holds its :class:`UploadState`."""
+
+MAX_PARTS = 10_000
+
+
+class UploadState(msgspec.Struct, frozen=True, omit_defaults=True):
+    """
+    The options and progress of an upload.
+
+    :param content_type: the object's content type.
+    :param headers: the object's stored headers.
+    :param checksum_algorithm: the algorithm that every part has a checksum of.
+    :param checksum_type: how the object's checksum follows from those of the parts.
+    :param key_id: the stored key that began the upload.
+    :param parts: the number and total size of the parts.
+    """
+
+    content_type: str | None = None
+    headers: dict[str, str] = {}
+    checksum_algorithm: str | None = None
+    checksum_type: str | None = None
+    key_id: str | None = None
+    parts: Totals = NOTHING
+
+    def encode(self) -> str:
+        """Return the text of the attribute."""
+        return msgspec.json.encode(self).decode()
+
+
+_decode = msgspec.json.Decoder(UploadState).decode
+
+
+def state_of(item: Inode) -> UploadState:
+    """Return the state of an upload."""
+    assert item.headers is not None
+    return _decode(item.headers[UPLOAD])
+
+
+def key_of(path: str) -> str:
+    """Return an object's path without its bucket."""
+    return path.split("/", 2)[2]
+
+
+def no_such_upload() -> NotFound:
+    """Return the error for an unknown upload."""
+    return NotFound("the upload does not exist; it was completed, aborted or has expired", s3_code="NoSuchUpload")
+
+
+def upload_path(upload_id: str) -> str:
+    """Return the hidden path of an upload. Raises :func:`no_such_upload` if the ID is malformed."""
+    if not is_version(upload_id):
+        raise no_such_upload()
+    return paths.join(FIRM_PATH, upload_id)
+
+
+def part_name(number: int) -> str:
+    """Return the name of a part's file. Names sort by number."""
+    return f"{number:05d}"
+
+
+def part_number(part: Inode) -> int:
+    """Return the number of a part."""
+    return int(paths.name(part.path))
+
+
+def find_upload(hidden: Sequence[Inode], upload_id: str, chain: Sequence[Inode], path: str) -> Inode:
+    """
+    Return an upload of an object, or raise :func:`no_such_upload`.
+
+    :param hidden: the existing inodes along the path of the upload, or of one of its parts.
+    :param chain: the existing inodes along ``path``, the path of the object.
+    """
+    bucket = bucket_of(chain, path)
+    if len(hidden) > 2 and hidden[2].path == upload_path(upload_id):
+        retained = retained_of(hidden[2])
+        is_same_key = retained.kind is Kind.UPLOAD and key_of(retained.path) == key_of(path)
+        if is_same_key and retained.ancestor_ids[0] == bucket.id:
+            return hidden[2]
+    raise no_such_upload()
+
+
+def is_own(principal: Principal, item: Inode, path: str) -> bool:
+    """Return whether an upload is the principal's. A key that can only append has only those that it began."""
+    if principal.user != item.owner or principal.level < Level.APPEND or not is_in_scope(principal, path):
+        return False
+    return principal.level >= Level.WRITE or principal.key_id == state_of(item).key_id
+
+
+def may_inspect(access: Access, item: Inode, path: str) -> bool:
+    """Return whether the principal may list and abort an upload of the object at ``path``."""
+    level = min(access.principal.level, max(access.by_ownership, access.by_grants))
+    return is_own(access.principal, item, path) or (level >= Level.WRITE and is_in_scope(access.principal, path))
+
+
+def check_may_inspect(access: Access, item: Inode, path: str) -> None:
+    """Check that the principal may list and abort an upload."""
+    if not may_inspect(access, item, path):
+        raise PermissionDenied(f"the upload belongs to another user or key, and {path} needs write permission")
+
+
+def check_may_continue(access: Access, item: Inode, path: str) -> None:
+    """Check that the principal may add parts to an upload and complete it."""
+    if not is_own(access.principal, item, path):
+        raise PermissionDenied("the upload belongs to another user or key")
+    check_may_store(access, path)
+
+
+def check_may_store(access: Access, path: str) -> None:
+    """Check that the principal may create or replace the file at ``path``."""
+    exists = access.inode.path == path
+    if not (access.level >= Level.WRITE if exists else access.may_create(path)):
+        level = Level.WRITE if exists else Level.APPEND
+        raise access.refusal(level, path, f"{access.principal.user} is not allowed to write {path}")
+
+
+class BeginUpload(Command[Inode], frozen=True, kw_only=True, tag="begin_upload"):
+    """
+    Create an upload for the object at ``path``, and return its directory.
+
+    :raises callfs.errors.FileNotFound: the bucket does not exist.
+    :raises callfs.errors.NotAFile: the path is a directory.
+    :raises callfs.errors.ParentNotADirectory: an ancestor is a file.
+    """
+
+    principal: Principal
+    path: str
+    inode_id: str
+    state: UploadState
+    expires_at: int
+
+    since = Feature.FORMAT_3
+    needs_space = True
+
+    def locks(self) -> tuple[str, ...]:
+        return (self.path,)
+
+
+class PutPart(PutFile, omit_defaults=True, frozen=True, kw_only=True, tag="put_part"):
+    """
+    Add or replace a part, and postpone the upload's expiry. ``path`` is the hidden path of the part.
+
+    :param object_path: the path of the upload's object.
+    :param max_total: the maximum total size of the parts.
+    :raises callfs.errors.NotFound: the upload does not exist.
+    :raises callfs.errors.PayloadTooLarge: the parts would exceed ``max_total``.
+    """
+
+    object_path: str
+    max_total: int
+    expires_at: int
+
+    def required_feature(self) -> Feature:
+        return Feature.FORMAT_3
+
+    def locks(self) -> tuple[str, ...]:
+        return (paths.parent(self.path),)
+
+
+class CompleteUpload(PutFile, omit_defaults=True, frozen=True, kw_only=True, tag="complete_upload"):
+    """
+    Publish the joined parts as :class:`callfs.metadata.commands.PutFile` does, and remove the upload.
+
+    :raises callfs.errors.NotFound: the upload does not exist.
+    """
+
+    upload_id: str
+
+    def required_feature(self) -> Feature:
+        return Feature.FORMAT_3
+
+    def locks(self) -> tuple[str, ...]:
+        return (self.path, upload_path(self.upload_id))
+
+
+class AbortUpload(Command[None], frozen=True, kw_only=True, tag="abort_upload"):
+    """
+    Remove an upload of the object at ``path``, with its parts.
+
+    :param principal: ``None`` if the upload's user or bucket is gone. ``path`` is then ignored.
+    :raises callfs.errors.NotFound: the upload does not exist.
+    """
+
+    principal: Principal | None
+    path: str
+    upload_id: str
+
+    since = Feature.FORMAT_3
+
+    def locks(self) -> tuple[str, ...]:
+        return (upload_path(self.upload_id),)

@@ -1,0 +1,143 @@
+"""The decisions for multipart uploads; see :mod:`callfs.metadata.buckets.multipart`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from msgspec.structs import replace
+
+from callfs import paths
+from callfs.errors import Conflict, NotAFile, PayloadTooLarge
+from callfs.metadata.buckets.multipart import (
+    UPLOAD,
+    AbortUpload,
+    BeginUpload,
+    CompleteUpload,
+    PutPart,
+    check_may_continue,
+    check_may_inspect,
+    check_may_store,
+    find_upload,
+    no_such_upload,
+    state_of,
+    upload_path,
+)
+from callfs.metadata.buckets.objects import bucket_of
+from callfs.metadata.commands import Command, Written
+from callfs.metadata.decisions.effects import AddInode, Decision, Effect, RemoveInode, Retention
+from callfs.metadata.decisions.facts import Facts
+from callfs.metadata.decisions.history.purge import update_item
+from callfs.metadata.decisions.history.uploads import add_upload, remove_upload
+from callfs.metadata.decisions.placement.goals import with_written_goal
+from callfs.metadata.decisions.tree import changes
+from callfs.metadata.decisions.tree.create import put_file
+from callfs.metadata.decisions.tree.lookup import check_parents, new_directory, resolve_path
+from callfs.metadata.decisions.tree.quotas import Demand, check_demands
+from callfs.metadata.feed import ChangeKind
+from callfs.metadata.history.items import ITEM_DEPTH, Kind, retained_of
+from callfs.metadata.quotas import NOTHING, Totals, user_account
+from callfs.metadata.storage.policy import NO_SHARDS, StoragePolicy, with_policy
+from callfs.metadata.system_attributes import with_attribute
+from callfs.model import FILE_MODE, ROOT_USER, Inode, InodeType
+
+_ONE_COPY = StoragePolicy(survive=0, min_survive=0, shards=NO_SHARDS, s3_after=0)
+"""The policy of parts. The client still has them until the upload is complete."""
+
+
+def begin_upload(command: BeginUpload, facts: Facts) -> Decision:
+    """Decide :class:`BeginUpload`."""
+    lookup = resolve_path(facts, command.path, command.principal)
+    bucket = bucket_of(lookup.access.whole_chain, command.path)
+    check_parents(lookup)
+    if lookup.inode is not None and lookup.inode.is_directory:
+        raise NotAFile(f"{command.path} is a directory")
+    check_may_store(lookup.access, command.path)
+    state = replace(command.state, key_id=command.principal.key_id)
+    directory = new_directory(command.path, command.inode_id, "", command.principal.user, command.at)
+    directory = with_policy(with_attribute(directory, UPLOAD, state.encode()), _ONE_COPY)
+    item, effects = add_upload(facts, directory, bucket, command.expires_at)
+    return Decision(item, tuple(effects))
+
+
+def put_part(command: PutPart, facts: Facts) -> Decision:
+    """Decide :class:`PutPart`."""
+    principal, hidden = command.principal, facts.chain(command.path)
+    access = resolve_path(facts, command.object_path, principal).access
+    item = find_upload(hidden, paths.name(paths.parent(command.path)), access.whole_chain, command.object_path)
+    check_may_continue(access, item, command.object_path)
+    old = hidden[-1] if hidden[-1].path == command.path else None
+    growth = Totals(1, command.blob.size) + -(NOTHING if old is None else Totals(1, old.size))
+    state = state_of(item)
+    check_total(state.parts.bytes + growth.bytes, command.max_total)
+    if principal.quota is not None:  # the number of files is not limited, because the parts will become one
+        demand = Demand(user_account(principal.user), principal.quota, Totals(0, growth.bytes))
+        check_demands(principal, [demand], command.usage or {})
+    if facts.any_condemned([each.id for each in command.blob.stored_blobs()]):
+        raise Conflict("the part stayed unfinished for too long and its data was discarded; upload it again")
+    part = Inode(
+        id=command.inode_id,
+        path=command.path,
+        parent_id=item.id,
+        type=InodeType.FILE,
+        mode=FILE_MODE,
+        owner=item.owner,
+        mtime=command.at,
+        ctime=command.at,
+        created_at=command.at,
+        headers=command.headers,
+        content_id=command.content_id,
+        blob=command.blob,
+    )
+    part = with_written_goal(command, part, None, hidden[: ITEM_DEPTH + 1])
+    effects: list[Effect] = []
+    if old is not None:
+        effects.append(RemoveInode(old, Retention(command.at, command.garbage_not_before_at)))
+        effects += changes.record(facts, ChangeKind.DELETE, command.at, principal.user, (old, ()), None)
+    effects.append(AddInode(part, command.content))
+    effects += changes.record(facts, ChangeKind.CREATE, command.at, principal.user, None, (part, ()))
+    counted = with_attribute(item, UPLOAD, replace(state, parts=state.parts + growth).encode())
+    retained = retained_of(item)
+    # The item is rewritten only if its expiry changes, and the clocks of nodes differ.
+    effects += update_item(counted, replace(retained, expires_at=max(retained.expires_at + 1, command.expires_at)))
+    return Decision(Written(part, created=old is None), tuple(effects))
+
+
+def check_total(size: int, max_total: int) -> None:
+    """Check the total size of an upload's parts."""
+    if size > max_total:
+        raise PayloadTooLarge(f"the parts of the upload exceed the limit of {max_total} bytes")
+
+
+def complete_upload(command: CompleteUpload, facts: Facts) -> Decision:
+    """Decide :class:`CompleteUpload`."""
+    principal, hidden = command.principal, facts.chain(upload_path(command.upload_id))
+    access = resolve_path(facts, command.path, principal).access
+    item = find_upload(hidden, command.upload_id, access.whole_chain, command.path)
+    check_may_continue(access, item, command.path)
+    usage, account = command.usage or {}, user_account(principal.user)
+    if (used := usage.get(account)) is not None:
+        command = replace(command, usage=usage | {account: used + -state_of(item).parts})
+    written = put_file(command, facts)
+    return Decision(written.result, (*written.effects, *remove_upload(facts, item, command.at, principal.user)))
+
+
+def abort_upload(command: AbortUpload, facts: Facts) -> Decision:
+    """Decide :class:`AbortUpload`."""
+    principal, hidden = command.principal, facts.chain(upload_path(command.upload_id))
+    if principal is None:
+        if len(hidden) <= ITEM_DEPTH or retained_of(hidden[-1]).kind is not Kind.UPLOAD:
+            raise no_such_upload()
+        return Decision(None, tuple(remove_upload(facts, hidden[-1], command.at, ROOT_USER)))
+    access = resolve_path(facts, command.path, principal).access
+    item = find_upload(hidden, command.upload_id, access.whole_chain, command.path)
+    check_may_inspect(access, item, command.path)
+    return Decision(None, tuple(remove_upload(facts, item, command.at, principal.user)))
+
+
+DECISIONS: Mapping[type[Command[Any]], Callable[[Any, Facts], Decision]] = {
+    BeginUpload: begin_upload,
+    PutPart: put_part,
+    CompleteUpload: complete_upload,
+    AbortUpload: abort_upload,
+}

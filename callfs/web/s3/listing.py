@@ -1,0 +1,148 @@
+"""ListObjects and ListObjectsV2, and the parameters and elements that all listings share."""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+from urllib.parse import quote
+
+from callfs.fs.buckets.pages import KeyPage, KeyRange
+from callfs.metadata.buckets.objects import etag_of
+from callfs.model import Inode
+from callfs.web.messages import Response
+from callfs.web.s3.acl import owner_element
+from callfs.web.s3.attributes import last_modified
+from callfs.web.s3.checksums import checksum_of
+from callfs.web.s3.errors import invalid_argument
+from callfs.web.s3.operations import BUCKET, Operations
+from callfs.web.s3.request import S3Request
+from callfs.web.s3.xml import Xml, element, escape, timestamp, xml_response
+
+OPERATIONS = Operations()
+
+MAX_PAGE_SIZE = 1000
+RANGE_PARAMETERS = ("prefix", "delimiter", "encoding-type")
+
+Encode = Callable[[str], str]
+"""A function that encodes a key, or a part of one, as the client has asked."""
+
+
+def key_range(request: S3Request, marker: str, limit_name: str = "max-keys") -> KeyRange:
+    """Return the range that a listing request asks for."""
+    return KeyRange(
+        prefix=request.query.get("prefix", ""),
+        delimiter=request.query.get("delimiter", ""),
+        marker=marker,
+        limit=min(request.number(limit_name, MAX_PAGE_SIZE), MAX_PAGE_SIZE),
+    )
+
+
+def encoder(request: S3Request) -> Encode:
+    """Return the function that applies the request's ``encoding-type``."""
+    name = request.query.get("encoding-type")
+    if name not in (None, "url"):
+        raise invalid_argument("encoding-type", name or "", "must be url")
+    return str if name is None else partial(quote, safe="/")
+
+
+def range_elements(request: S3Request, page: KeyPage[Any], encode: Encode) -> Xml:
+    """Return the elements that repeat :data:`RANGE_PARAMETERS`, and ``IsTruncated``."""
+    query = request.query
+    return Xml(
+        element("Prefix", encode(query.get("prefix", "")))
+        + element("Delimiter", encode(query.get("delimiter", "")) or None)
+        + element("EncodingType", query.get("encoding-type"))
+        + element("IsTruncated", page.is_truncated)
+    )
+
+
+def common_prefixes(page: KeyPage[Any], encode: Encode) -> Xml:
+    """Return the elements for the common prefixes of a page."""
+    return Xml("".join(element("CommonPrefixes", element("Prefix", encode(each))) for each in page.common_prefixes))
+
+
+def object_elements(inode: Inode, with_owner: bool) -> Xml:
+    """Return the elements that describe a listed object or version, apart from its key."""
+    # This runs a thousand times per page, so it does not build each element separately.
+    text = (
+        f"<LastModified>{timestamp(last_modified(inode))}</LastModified><ETag>{escape(etag_of(inode))}</ETag>"
+        f"<Size>{inode.size}</Size><StorageClass>STANDARD</StorageClass>"
+    )
+    if (checksum := checksum_of(inode)) is not None:
+        text += f"<ChecksumAlgorithm>{checksum.algorithm}</ChecksumAlgorithm>"
+        text += f"<ChecksumType>{checksum.type}</ChecksumType>"
+    return Xml(text + owner_element(inode.owner) if with_owner else text)
+
+
+async def _read(request: S3Request, marker: str) -> KeyPage[Inode]:
+    keys, buckets = key_range(request, marker), request.fs.buckets
+    await buckets.find(request.principal, request.bucket_path)
+    return await buckets.keys.page(request.principal, request.bucket_path, keys)
+
+
+def _result(request: S3Request, page: KeyPage[Inode], encode: Encode, with_owner: bool, *paging: Xml) -> Response:
+    with_owner = with_owner and not request.is_anonymous
+    contents = [
+        f"<Contents><Key>{escape(encode(key))}</Key>{object_elements(inode, with_owner)}</Contents>"
+        for key, inode in page.entries
+    ]
+    return xml_response(
+        "ListBucketResult",
+        element("Name", request.bucket),
+        *paging,
+        element("MaxKeys", request.number("max-keys", MAX_PAGE_SIZE)),
+        range_elements(request, page, encode),
+        Xml("".join(contents)),
+        common_prefixes(page, encode),
+        headers={"x-amz-bucket-region": request.services.settings.region},
+    )
+
+
+@OPERATIONS.add("ListObjects", "GET", BUCKET, parameters=(*RANGE_PARAMETERS, "marker", "max-keys"), anonymous=True)
+async def list_objects(request: S3Request) -> Response:
+    """List a page of keys. Without a delimiter, the client continues from the last key."""
+    encode, marker = encoder(request), request.query.get("marker", "")
+    page = await _read(request, marker)
+    next_marker = encode(page.last) if page.is_truncated and request.query.get("delimiter") else None
+    return _result(
+        request, page, encode, True, element("Marker", encode(marker)), element("NextMarker", next_marker)
+    )
+
+
+@OPERATIONS.add(
+    "ListObjectsV2",
+    "GET",
+    BUCKET,
+    "list-type",
+    parameters=(*RANGE_PARAMETERS, "continuation-token", "fetch-owner", "max-keys", "start-after"),
+    anonymous=True,
+)
+async def list_objects_v2(request: S3Request) -> Response:
+    """List a page of keys. The continuation token is the last entry in Base64."""
+    query, encode = request.query, encoder(request)
+    if query["list-type"] != "2":
+        raise invalid_argument("list-type", query["list-type"], "must be 2")
+    if (fetch_owner := query.get("fetch-owner", "false").lower()) not in ("true", "false"):
+        raise invalid_argument("fetch-owner", fetch_owner, "must be true or false")
+    token, start_after = query.get("continuation-token"), query.get("start-after")
+    page = await _read(request, _marker_in(token) if token else start_after or "")
+    next_token = base64.urlsafe_b64encode(page.last.encode()).decode() if page.is_truncated else None
+    return _result(
+        request,
+        page,
+        encode,
+        fetch_owner == "true",
+        element("StartAfter", start_after and encode(start_after)),
+        element("ContinuationToken", token),
+        element("NextContinuationToken", next_token),
+        element("KeyCount", len(page.entries) + len(page.common_prefixes)),
+    )
+
+
+def _marker_in(token: str) -> str:
+    try:
+        return base64.b64decode(token, altchars="-_", validate=True).decode()
+    except ValueError:
+        raise invalid_argument("continuation-token", token, "must come from an earlier response") from None

@@ -1,0 +1,280 @@
+"""Multipart uploads through boto3. Permissions and quotas are checked in the contract of the stores."""
+
+import base64
+import hashlib
+import json
+import random
+import sys
+import zlib
+from dataclasses import dataclass, field
+from typing import Any
+
+import pytest
+from botocore.exceptions import BotoCoreError
+
+from tests.support.cluster import Cluster, at_once, metadata_server
+from tests.support.daemon import callfs
+from tests.support.s3_api import error_of, new_bucket, refused, s3_client, s3_settings
+from tests.support.waiting import eventually
+from tests.tiers import sized
+
+MIB = 1 << 20
+FIRST, LAST = random.Random(1).randbytes(5 * MIB), b"the last part"
+
+
+@dataclass
+class Upload:
+    s3: Any
+    target: dict
+    parts: list = field(default_factory=list)
+
+    @classmethod
+    def begin(cls, s3, bucket, key="key", **options):
+        created = s3.create_multipart_upload(Bucket=bucket, Key=key, **options)
+        return cls(s3, {"Bucket": bucket, "Key": key, "UploadId": created["UploadId"]})
+
+    def add(self, *contents, through=None, **options):
+        for data in contents:
+            number = len(self.parts) + 1
+            sent = (through or self.s3).upload_part(**self.target, PartNumber=number, Body=data, **options)
+            kept = {name: value for name, value in sent.items() if name == "ETag" or name.startswith("Checksum")}
+            self.parts.append({"PartNumber": number, **kept})
+        return self
+
+    def complete(self, parts=None, **options):
+        listed = {"Parts": self.parts if parts is None else parts}
+        return self.s3.complete_multipart_upload(**self.target, MultipartUpload=listed, **options)
+
+    def read(self, **options):
+        return self.s3.get_object(Bucket=self.target["Bucket"], Key=self.target["Key"], **options)
+
+
+def encoded(digest):
+    return base64.b64encode(digest).decode()
+
+
+def test_an_upload(s3, alice, bucket):
+    upload = Upload.begin(s3, bucket, "a b/c", ContentType="video/mp4", Metadata={"camera": "x"}, Tagging="a=b")
+    upload.add(FIRST, b"unused", LAST)
+    page = s3.list_parts(**upload.target, MaxParts=1, PartNumberMarker=1)
+    assert [(each["PartNumber"], each["Size"]) for each in page["Parts"]] == [(2, 6)]
+    assert (page["IsTruncated"], page["NextPartNumberMarker"]) == (True, 2)
+    assert "Contents" not in s3.list_objects_v2(Bucket=bucket)
+    del upload.parts[1]
+    etag = hashlib.md5(hashlib.md5(FIRST).digest() + hashlib.md5(LAST).digest()).hexdigest()
+    results = [*at_once([upload.complete] * 3), upload.complete()]
+    assert {each["ETag"] for each in results} == {f'"{etag}-2"'}
+    assert results[0]["Location"].endswith(f"/{bucket}/a%20b/c")
+    last = upload.read(PartNumber=2)
+    assert (last["Body"].read(), last["PartsCount"], last["TagCount"]) == (LAST, 2, 1)
+    assert (last["ContentType"], last["Metadata"]) == ("video/mp4", {"camera": "x"})
+    assert alice.content(f"/{bucket}/a b/c") == FIRST + LAST
+    with refused(404, "NoSuchUpload"):
+        upload.complete(upload.parts[:1])
+    with refused(404, "NoSuchUpload"):
+        s3.abort_multipart_upload(**upload.target)
+
+
+def test_an_empty_object(s3, bucket):
+    upload = Upload.begin(s3, bucket).add(b"")
+    upload.complete()
+    assert upload.read()["Body"].read() == b""
+
+
+def test_invalid_part_lists(s3, raw, bucket):
+    upload = Upload.begin(s3, bucket).add(b"small", LAST)
+    first, second = upload.parts
+    for parts, code in (
+        ([], "MalformedXML"),
+        ([second, first], "InvalidPartOrder"),
+        ([first, first], "InvalidPartOrder"),
+        ([first | {"PartNumber": 3}], "InvalidPart"),
+        ([first | {"ETag": second["ETag"]}], "InvalidPart"),
+        ([first | {"ChecksumCRC32": second["ChecksumCRC32"]}], "InvalidPart"),
+        ([first, second], "EntityTooSmall"),
+    ):
+        with refused(400, code):
+            upload.complete(parts)
+    with refused(400, "InvalidRequest"):
+        upload.complete([second], MpuObjectSize=1)
+    for query in ("", "&partNumber=0", "&partNumber=10001"):
+        answer = raw("PUT", f"/{bucket}/key?uploadId={upload.target['UploadId']}{query}", b"data")
+        assert error_of(answer) == (400, "InvalidArgument")
+    upload.complete([second | {"ETag": second["ETag"].strip('"')}], MpuObjectSize=len(LAST))
+
+
+def test_a_damaged_part_is_not_stored(s3, bucket):
+    upload = Upload.begin(s3, bucket)
+    with refused(400, "BadDigest"):
+        upload.add(FIRST, ContentMD5=encoded(bytes(16)))
+    assert "Parts" not in s3.list_parts(**upload.target)
+
+
+def test_a_composite_checksum(s3, bucket):
+    upload = Upload.begin(s3, bucket, ChecksumAlgorithm="SHA256")
+    with refused(400, "InvalidRequest"):
+        upload.add(LAST, ChecksumAlgorithm="CRC32")
+    upload.add(FIRST, LAST, ChecksumAlgorithm="SHA256")
+    expected = encoded(hashlib.sha256(hashlib.sha256(FIRST).digest() + hashlib.sha256(LAST).digest()).digest())
+    with refused(400, "InvalidRequest"):
+        upload.complete([{"PartNumber": each["PartNumber"], "ETag": each["ETag"]} for each in upload.parts])
+    with refused(400, "BadDigest"):
+        upload.complete(ChecksumSHA256=encoded(bytes(32)) + "-2")
+    with refused(400, "BadDigest"):
+        upload.complete(ChecksumType="FULL_OBJECT")
+    done = upload.complete(ChecksumSHA256=expected + "-2")
+    assert (done["ChecksumSHA256"], done["ChecksumType"]) == (expected + "-2", "COMPOSITE")
+
+
+def test_a_full_object_checksum(s3, bucket):
+    for algorithm, kind in (("SHA1", "FULL_OBJECT"), ("CRC64NVME", "COMPOSITE")):
+        with refused(400, "InvalidRequest"):
+            Upload.begin(s3, bucket, ChecksumAlgorithm=algorithm, ChecksumType=kind)
+    upload = Upload.begin(s3, bucket, ChecksumAlgorithm="CRC32", ChecksumType="FULL_OBJECT").add(FIRST, LAST)
+    expected = encoded(zlib.crc32(FIRST + LAST).to_bytes(4))
+    with refused(400, "BadDigest"):
+        upload.complete(ChecksumCRC32=encoded(bytes(4)))
+    upload.complete(ChecksumCRC32=expected)
+    read = upload.read(ChecksumMode="ENABLED")
+    assert (read["ChecksumCRC32"], read["Body"].read()) == (expected, FIRST + LAST)
+
+
+def test_conditions(s3, bucket):
+    upload = Upload.begin(s3, bucket).add(LAST)
+    with refused(404, "NoSuchKey"):
+        upload.complete(IfMatch='"other"')
+    etag = s3.put_object(Bucket=bucket, Key="key", Body=b"old")["ETag"]
+    for condition in ({"IfNoneMatch": "*"}, {"IfMatch": '"other"'}):
+        with refused(412, "PreconditionFailed"):
+            upload.complete(**condition)
+    assert upload.complete(IfMatch=etag)["ETag"] == upload.complete(IfMatch=etag)["ETag"]
+
+
+def test_copied_parts(s3, s3_bob, bucket):
+    s3.put_object(Bucket=bucket, Key="source", Body=FIRST)
+    upload = Upload.begin(s3, bucket, ChecksumAlgorithm="CRC32C")
+
+    def copy(upload, **options):
+        number = len(upload.parts) + 1
+        options |= {"PartNumber": number, "CopySource": f"{bucket}/source"}
+        result = upload.s3.upload_part_copy(**upload.target, **options)["CopyPartResult"]
+        upload.parts.append(
+            {"PartNumber": number, "ETag": result["ETag"], "ChecksumCRC32C": result["ChecksumCRC32C"]}
+        )
+
+    for text, code in (
+        ("0-1", "InvalidArgument"),
+        ("bytes=2-1", "InvalidArgument"),
+        (f"bytes=0-{5 * MIB}", "InvalidRange"),
+    ):
+        with refused(400, code):
+            copy(upload, CopySourceRange=text)
+    with refused(412, "PreconditionFailed"):
+        copy(upload, CopySourceIfMatch='"other"')
+    with refused(403, "AccessDenied"):
+        copy(Upload.begin(s3_bob, new_bucket(s3_bob)))
+    copy(upload)
+    copy(upload, CopySourceRange=f"bytes=7-{2 * MIB}")
+    upload.complete()
+    assert upload.read()["Body"].read() == FIRST + FIRST[7 : 2 * MIB + 1]
+
+
+def test_listing_and_aborting(s3, s3_bob, bucket):
+    uploads = [Upload.begin(s3, bucket, key).target for key in ("a", "a", "a", "d/1", "e")]
+    pages = s3.get_paginator("list_multipart_uploads").paginate(Bucket=bucket, PaginationConfig={"PageSize": 2})
+    assert [each["UploadId"] for page in pages for each in page["Uploads"]] == [
+        each["UploadId"] for each in uploads
+    ]
+    assert s3.list_multipart_uploads(Bucket=bucket, Delimiter="/")["CommonPrefixes"] == [{"Prefix": "d/"}]
+    with refused(403, "AccessDenied"):
+        s3_bob.list_multipart_uploads(Bucket=bucket)
+    assert s3.abort_multipart_upload(**uploads[0])["ResponseMetadata"]["HTTPStatusCode"] == 204
+    for target in (uploads[0], uploads[1] | {"Key": "e"}, uploads[1] | {"UploadId": "../x"}):
+        with refused(404, "NoSuchUpload"):
+            s3.list_parts(**target)
+    s3.delete_bucket(Bucket=bucket)
+    with refused(404, "NoSuchBucket"):
+        s3.create_multipart_upload(Bucket=bucket, Key="a")
+    s3.create_bucket(Bucket=bucket)
+    assert "Uploads" not in s3.list_multipart_uploads(Bucket=bucket)
+
+
+def test_parts_are_deleted(start_s3):
+    """The parts go when an upload is completed or aborted, and when its bucket or its user is removed."""
+    daemon = start_s3()
+    config = ("-c", str(daemon.config_path))
+    s3 = s3_client(daemon)
+    kept, removed = new_bucket(s3), new_bucket(s3)
+    assert callfs("user", "add", "dave", *config).returncode == 0
+    key = json.loads(callfs("key", "create", "--s3", "--user", "dave", "--json", *config).stdout)
+    dave = s3_client(daemon, (key["access_key_id"], key["key"]))
+    places = [(s3, kept), (s3, kept), (s3, removed), (dave, new_bucket(dave))]
+    completed, aborted, *_ = [Upload.begin(*each).add(FIRST[:MIB]) for each in places]
+    assert len(daemon.blobs()) == 4
+    completed.complete()
+    s3.abort_multipart_upload(**aborted.target)
+    s3.delete_bucket(Bucket=removed)
+    assert callfs("user", "remove", "dave", *config).returncode == 0
+    eventually(lambda: len(daemon.blobs()) == 1, what="the deletion of the parts")
+
+
+@pytest.mark.parametrize("step", ["write.body_complete", "write.before_command", "write.after_command"])
+def test_killed_during_completion(start_s3, step):
+    daemon = start_s3()
+    s3 = s3_client(daemon)
+    upload = Upload.begin(s3, new_bucket(s3)).add(FIRST, LAST)
+    daemon.restart(launcher=(sys.executable, "-m", "tests.support.failing_daemon", step, "1"))
+    with pytest.raises(BotoCoreError):
+        upload.complete()
+    daemon.wait_ended()
+    daemon.start()
+    upload.complete()
+    assert upload.read()["Body"].read() == FIRST + LAST
+    done = daemon.fsck("--deep")
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_a_damaged_part_fails_the_completion(start_s3):
+    daemon = start_s3()
+    s3 = s3_client(daemon)
+    upload = Upload.begin(s3, new_bucket(s3)).add(FIRST, LAST)
+    with daemon.blob_of(FIRST).open("r+b") as blob:
+        blob.seek(3 * MIB)
+        blob.write(b"damage")
+    with refused(400, "InvalidPart"):
+        upload.complete()
+    s3.upload_part(**upload.target, PartNumber=1, Body=FIRST)
+    upload.complete()
+    assert upload.read()["Body"].read() == FIRST + LAST
+
+
+def test_parts_on_different_nodes(tmp_path, request):
+    server = metadata_server("redis")
+    request.addfinalizer(server.close)
+    server.start()
+    cluster = Cluster(tmp_path, server, nodes=0)
+    request.addfinalizer(cluster.close)
+    for number in (1, 2, 3):
+        cluster.add_node(s3_settings(host=f"127.0.0.{number}"))
+    cluster.start()
+    first, second, third = [s3_client(node) for node in cluster.nodes]
+    upload = Upload.begin(first, new_bucket(first)).add(FIRST, through=second).add(FIRST[:MIB], through=third)
+    assert [len(node.blobs()) for node in cluster.nodes] == [0, 1, 1]
+    cluster.nodes[2].kill()
+    with refused(503, "ServiceUnavailable"):
+        upload.complete()
+    cluster.nodes[2].start()
+    upload.complete()
+    cluster.nodes[0].kill()
+    upload.s3 = second
+    assert upload.read()["Body"].read() == FIRST + FIRST[:MIB]
+
+
+def test_memory_is_constant(start_s3):
+    daemon = start_s3()
+    s3 = s3_client(daemon)
+    upload = Upload.begin(s3, new_bucket(s3)).add(*[FIRST] * sized(20, 200))
+    before = daemon.resident_bytes()
+    daemon.forget_peak()
+    upload.complete()
+    assert daemon.resident_bytes(peak=True) - before < 40 * MIB
