@@ -36,6 +36,7 @@ from callfs.daemon.tls.server_tls import ServerTLS
 from callfs.daemon.uploads import upload_resources
 from callfs.daemon.workers.processes import ProcessModel
 from callfs.fs.accounts.lookups import KeyLookups
+from callfs.fs.buckets.lifecycle_job import LifecycleJob
 from callfs.fs.context import MAX_S3_CODED_UPLOADS, StorageContext, disk_is_present
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.history.early_purge import EarlyPurge
@@ -158,7 +159,7 @@ class Node:
     :param internal_secrets: the secrets that cluster members authenticate with. A reload updates the list in place.
     :param processes: the process model, which coordinates with the node's other processes.
     :param raw_store: ``store`` without metrics instrumentation.
-    :param s3_api: ``None`` unless ``s3.listen_addr`` is set.
+    :param s3_api: ``None`` unless ``s3.listen_addr`` is set. So is ``lifecycle``.
     """
 
     instance_id: str
@@ -189,6 +190,7 @@ class Node:
     site: CallFSSite
     metrics_site: CallFSSite
     s3_api: S3Api | None
+    lifecycle: LifecycleJob | None
 
 
 def build(
@@ -391,11 +393,12 @@ def build(
         PasswordFrontEnd(config.server.basic_over_http),
     ]
     api = site(resources, front_ends, certificates.server)
-    s3_api = None
+    s3_api = lifecycle = None
     if config.s3.listen_addr:
         from callfs.daemon.s3_api import S3Api
 
         s3_api = S3Api(config, reactor, filesystem, storage.jobs, authenticator, api, certificates.server)
+        lifecycle = LifecycleJob(filesystem.buckets, config.s3.lifecycle_day)
     return Node(
         instance_id=instance_id,
         metrics=metrics,
@@ -425,6 +428,7 @@ def build(
         site=api,
         metrics_site=site([PublicMetricsResource(render)], []),
         s3_api=s3_api,
+        lifecycle=lifecycle,
     )
 
 

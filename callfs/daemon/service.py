@@ -197,6 +197,8 @@ class NodeService(Service):
         self._node.monitor.startService()
         self._node.changes.start()
         self._node.early_purge.startService()
+        if self._node.lifecycle is not None:
+            self._node.lifecycle.startService()
         if not self._is_stopping:
             await self._node.processes.start_workers(self._node, self._config)
             self._node.site.ready = True

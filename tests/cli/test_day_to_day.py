@@ -10,10 +10,12 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import boto3
 import pytest
 
 from callfs.cli.tls import self_signed_pair
 from tests.support.daemon import Daemon, callfs, callfs_begun
+from tests.support.forking import begin, child_environment
 from tests.support.http import Client
 from tests.support.ports import free_port
 from tests.support.waiting import eventually
@@ -157,6 +159,33 @@ def taken_port() -> Iterator[int]:
     """A port at which another program listens."""
     with socket.create_server(("127.0.0.1", 0)) as taken:
         yield taken.getsockname()[1]
+
+
+@pytest.mark.parametrize("is_taken", [False, True])
+def test_serve_with_the_s3_api(tmp_path: Path, taken_port: int, is_taken: bool) -> None:
+    """The printed settings work. If the port is taken, the node starts without the S3 API."""
+    address, output = f"127.0.0.1:{taken_port if is_taken else free_port()}", tmp_path / "output"
+    environment = child_environment({"CALLFS_S3__LISTEN_ADDR": address, "CALLFS_METRICS__LISTEN_ADDR": ""})
+    arguments = ["serve", "--listen", f"127.0.0.1:{free_port()}", str(tmp_path / "node")]
+    with output.open("wb") as file:
+        process = begin([sys.executable, "-m", "callfs", *arguments], stderr=file.fileno(), environment=environment)
+    try:
+        eventually(lambda: ("Web UI" if is_taken else "s3 mb") in output.read_text(), what="the announcement")
+        printed = dict(re.findall(r"AWS_(\w+)=(\S+)", output.read_text()))
+        assert ("starting without the S3 API" in output.read_text()) == is_taken == (not printed)
+        if not is_taken:
+            assert printed["ENDPOINT_URL"] == f"http://{address}"
+            client = boto3.client(
+                "s3",
+                endpoint_url=printed["ENDPOINT_URL"],
+                region_name=printed["DEFAULT_REGION"],
+                aws_access_key_id=printed["ACCESS_KEY_ID"],
+                aws_secret_access_key=printed["SECRET_ACCESS_KEY"],
+            )
+            client.create_bucket(Bucket="my-bucket")
+    finally:
+        process.kill()
+        process.wait(10)
 
 
 def test_serve(tmp_path: Path, taken_port: int) -> None:

@@ -48,7 +48,8 @@ def test_users(node):
     assert "alice" not in node.run(block("users", "callfs user add alice")).partition("USER")[2]
     assert "disabled" in node.run(block("users", "callfs user set"))
     assert "admin bob" in node.run(block("users", "callfs group add"))
-    assert "CI job" in node.run(block("users", "callfs key create"))
+    assert "CI job" in node.run(block("users", "callfs key list"))
+    assert "AWS_SECRET_ACCESS_KEY=" in node.run(block("users", "callfs key create --s3"))
 
 
 def test_self_signed_certificate(machine):

@@ -137,3 +137,21 @@ class RawS3:
     ) -> Answer:
         """Sign and send a request. ``target`` is the percent-encoded path and query."""
         return self.send(method, target, body, self.sign(method, target, body or b"", headers))
+
+
+def target_of(url: str) -> str:
+    """Return the path and query of a presigned URL."""
+    return "/" + url.split("/", 3)[3]
+
+
+def form_request(
+    fields: Mapping[str, str], content: bytes = b"content", filename: str = "a.txt"
+) -> tuple[bytes, dict[str, str]]:
+    """Return the body and the headers that a browser sends for a form whose last input is its submit button."""
+    parts = [(f'name="{name}"', value.encode()) for name, value in fields.items()]
+    parts += [(f'name="file"; filename="{filename}"', content), ('name="submit"', b"Upload")]
+    body = b"".join(
+        f"--boundary\r\nContent-Disposition: form-data; {names}\r\n\r\n".encode() + value + b"\r\n"
+        for names, value in parts
+    )
+    return body + b"--boundary--\r\n", {"Content-Type": "multipart/form-data; boundary=boundary"}

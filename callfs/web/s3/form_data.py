@@ -77,6 +77,7 @@ class FormReader:
             if part[0] == FILE:
                 raise _one_file_needed()
             await self._read_until(self._delimiter)
+        self._spend(len(self._buffer))
         async for chunk in self._chunks:
             self._spend(len(chunk))
 

@@ -27,6 +27,7 @@ from callfs.web.s3 import (
     objects,
     post_form,
     tagging,
+    version_listing,
     versioning,
 )
 from callfs.web.s3.attributes import check_supported
@@ -38,7 +39,7 @@ from callfs.web.s3.xml import error_response
 Authenticate = Callable[[Incoming, keys.Address], Awaitable[Caller]]
 
 _MODULES = (acl, buckets, copies, cors, deletes, lifecycle, listing, multipart, object_lock, objects, post_form)
-OPERATIONS = Operations(module.OPERATIONS for module in (*_MODULES, tagging, versioning))
+OPERATIONS = Operations(module.OPERATIONS for module in (*_MODULES, tagging, version_listing, versioning))
 
 
 class S3FrontEnd(FrontEnd):

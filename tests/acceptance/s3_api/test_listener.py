@@ -46,7 +46,7 @@ def test_access_log_and_metrics(daemon, s3, alice, bucket):
         200,
     )
     assert not [each for each in (*daemon.secrets(), url.rpartition("=")[2]) if each in daemon.log_text()]
-    assert b'route="s3:PutObject"' in alice.request("GET", "/metrics").body
+    assert b'path="s3:PutObject"' in alice.request("GET", "/metrics").body
 
 
 def test_an_empty_upload_gets_100_continue(raw, bucket):

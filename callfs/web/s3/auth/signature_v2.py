@@ -35,6 +35,7 @@ _SIGNED_PARAMETERS = frozenset(
     select-type tagging torrent uploadId uploads versionId versioning versions website
     """.split()  # noqa: SIM905 (a list would take 30 lines)
 )
+_EMBEDDED_PARAMETER = re.compile(f"&(?:{'|'.join(_SIGNED_PARAMETERS)})(?:[=&]|$)")
 _PAGING_PARAMETERS = frozenset(("max-parts", "part-number-marker"))
 _COPIED_HEADERS = ("content-md5", "content-type")
 """Signed headers that boto3 also copies into the query. The request must still send them."""
@@ -79,6 +80,8 @@ def url_claim(head: RequestHead, address: Address, query: dict[str, str], now: i
     headers = move_to_headers(head.headers, query)
     # The holder of a URL could add or change whatever the signature does not cover, such as a listing's prefix.
     unsigned = query.keys() - _SIGNED_PARAMETERS - (_PAGING_PARAMETERS if address.key else frozenset())
+    # Values are signed without their encoding, so one could be made to swallow the next parameter.
+    unsigned |= {name for name, value in query.items() if _EMBEDDED_PARAMETER.search(value)}
     reads_bucket = address.bucket and not address.key and head.method == "GET"
     if unsigned or (reads_bucket and (not query or "versions" in query or "uploads" in query)):
         raise S3Error(
