@@ -57,7 +57,7 @@ def download(server: Server, target: str, size: int) -> float:
     return size / elapsed
 
 
-def upload(server: Server, target: str, source: Path) -> float:
+def upload(server: Server, target: str, source: Path, headers: str = "") -> float:
     """
     Upload a file and return the throughput in bytes per second.
 
@@ -66,7 +66,7 @@ def upload(server: Server, target: str, source: Path) -> float:
     size = source.stat().st_size
     with server.connect() as connection, source.open("rb") as file:
         started = time.perf_counter()
-        connection.sendall(server.head("PUT", target, f"Content-Length: {size}\r\nConnection: close\r\n"))
+        connection.sendall(server.head("PUT", target, f"Content-Length: {size}\r\nConnection: close\r\n{headers}"))
         connection.sendfile(file)
         response = connection.recv(65536)
         elapsed = time.perf_counter() - started

@@ -13,6 +13,8 @@ T = TypeVar("T")
 
 MIB = 1 << 20
 GIB = 1 << 30
+NO_TARGET = -1.0
+"""The target of a figure that is only informative."""
 
 
 @dataclass(frozen=True)
@@ -65,6 +67,8 @@ class Figure:
     @property
     def met(self) -> bool:
         """Whether the target is met."""
+        if self.target == NO_TARGET:
+            return True
         return self.value <= self.target if self.at_most else self.value >= self.target
 
 
@@ -123,5 +127,7 @@ def format_table(figures: Sequence[Figure]) -> str:
         value = f"{figure.value:.{digits}f} {figure.unit}".rstrip()
         target = f"{sign} {figure.target:g}"
         verdict = "met" if figure.met else "MISSED"
+        if figure.target == NO_TARGET:
+            target = verdict = ""
         lines.append(f"{figure.name:{width}}  {value:>10}  {target:>12}  {verdict:>6}  {figure.detail}")
     return "\n".join(lines)

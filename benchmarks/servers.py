@@ -11,7 +11,7 @@ import socket
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -134,7 +134,7 @@ def nginx(
     configuration.write_text(
         _NGINX.format(folder=directory, port=port, user=user, tls=tls, module=module, more=more)
     )
-    with _process("nginx", "-e", str(directory / "nginx.log"), "-c", str(configuration), port=port) as server:
+    with process("nginx", "-e", str(directory / "nginx.log"), "-c", str(configuration), port=port) as (_, server):
         yield server
 
 
@@ -158,25 +158,25 @@ def bare_klein(directory: Path) -> Iterator[Server]:
     script = directory / "bare_klein.py"
     script.write_text(_KLEIN)
     port = free_port()
-    with _process(sys.executable, str(script), str(port), port=port) as server:
+    with process(sys.executable, str(script), str(port), port=port) as (_, server):
         yield server
 
 
 @contextlib.contextmanager
-def _process(*command: str, port: int) -> Iterator[Server]:
-    """Run a server process for the duration of the ``with`` block."""
-    process = subprocess.Popen(command, preexec_fn=die_with_parent, stderr=subprocess.DEVNULL)
+def process(*command: str, port: int, environment: Mapping[str, str] | None = None) -> Iterator[tuple[int, Server]]:
+    """Run a server process for the duration of the ``with`` block, and yield its ID and address."""
+    child = subprocess.Popen(command, preexec_fn=die_with_parent, stderr=subprocess.DEVNULL, env=environment)
     server = Server(port)
     try:
         deadline = time.monotonic() + _START_TIMEOUT_SECONDS
         while not _is_listening(server):
-            if time.monotonic() > deadline or process.poll() is not None:
+            if time.monotonic() > deadline or child.poll() is not None:
                 raise SystemExit(f"{command[0]} failed to start")
             time.sleep(0.05)
-        yield server
+        yield child.pid, server
     finally:
-        process.terminate()
-        process.wait()
+        child.terminate()
+        child.wait()
 
 
 def _is_listening(server: Server) -> bool:

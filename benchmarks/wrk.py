@@ -121,13 +121,13 @@ class LoadGenerator:
         file.write_text(script + _DONE)
         options = ["-t1", f"-c{connections}", f"-d{seconds}", "-s", str(file)]
         headers = ["-H", f"Authorization: Bearer {self.node.keys[USER]}"]
-        server_cpu_before, client_cpu_before = _cpu_seconds(self.node.pid), _client_seconds()
+        server_cpu_before, client_cpu_before = cpu_seconds(self.node.pid), _client_seconds()
         output = subprocess.run(
             ["wrk", *options, *headers, self.node.origin], check=True, stdout=subprocess.PIPE, text=True
         ).stdout
         client_cpu, server_cpu = (
             _client_seconds() - client_cpu_before,
-            _cpu_seconds(self.node.pid) - server_cpu_before,
+            cpu_seconds(self.node.pid) - server_cpu_before,
         )
         responses, failed, duration, p99 = map(float, output.rpartition("answers")[2].split())
         if failed or not responses:
@@ -153,7 +153,7 @@ def process_tree(pid: int) -> Iterator[int]:
             yield from process_tree(int(child))
 
 
-def _cpu_seconds(pid: int) -> float:
+def cpu_seconds(pid: int) -> float:
     """Return the CPU time used by a process and its descendants."""
     stats = [Path(f"/proc/{each}/stat").read_text() for each in process_tree(pid)]
     fields = [stat.rpartition(")")[2].split() for stat in stats]
