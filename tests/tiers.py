@@ -71,6 +71,10 @@ NOT_FAST = (
 
 FULL_ONLY = (
     "manual/test_sign_in.py",
+    "acceptance/s3_api/test_clients.py::test_aws_cli",
+    "acceptance/s3_api/test_clients.py::test_restic",
+    "acceptance/s3_api/test_multipart.py::test_a_slow_completion",
+    "acceptance/s3_api/test_multipart.py::test_killed_during_completion[write.body_complete]",
     "acceptance/test_bucket_outages.py::TestStart::*[1]",
     "acceptance/test_cluster_outages.py::test_outage[postgres-killed]",
     "acceptance/test_cluster_outages.py::test_outage[redis-paused]",

@@ -36,6 +36,7 @@ from tests.contract.metadata_records import FeedContract, Format3RulesContract, 
 from tests.contract.metadata_storage import StorageContract
 from tests.contract.metadata_trees import MoveContract, TreeRemovalContract
 from tests.contract.metadata_usage import UsageContract
+from tests.contract.metadata_versions import VersionContract
 
 
 class AnyVersionContract(
@@ -77,5 +78,6 @@ class MetadataContract(
     HistoryContract,
     KeyListingContract,
     MultipartContract,
+    VersionContract,
 ):
     """The whole contract."""

@@ -16,7 +16,7 @@ from callfs.metadata.buckets.multipart import MAX_PARTS, UploadState, no_such_up
 from callfs.metadata.buckets.objects import etag_of
 from callfs.model import ByteRange, Inode
 from callfs.web.messages import Response
-from callfs.web.s3 import checksums, completion, copies, keys, listing, versioning
+from callfs.web.s3 import checksums, completion, copies, keys, lifecycle, listing, versioning
 from callfs.web.s3.acl import owner_element
 from callfs.web.s3.attributes import attributes_from, last_modified, write_conditions
 from callfs.web.s3.checksums import checksum_of
@@ -177,7 +177,7 @@ async def _complete(request: S3Request, listed: Sequence[completion.ListedPart])
         element("Key", request.key),
         element("ETag", etag_of(inode)),
         checksum and checksum.elements(),
-        headers=versioning.version_headers(inode),
+        headers=versioning.version_headers(inode) | await lifecycle.expiration_headers(request, inode),
     )
 
 

@@ -6,15 +6,18 @@ import json
 import random
 import sys
 import zlib
-from dataclasses import dataclass, field
+from contextlib import closing
+from dataclasses import dataclass, field, replace
+from http.client import HTTPConnection
 from typing import Any
+from xml.etree import ElementTree
 
 import pytest
-from botocore.exceptions import BotoCoreError
+from botocore.exceptions import BotoCoreError, ReadTimeoutError
 
 from tests.support.cluster import Cluster, at_once, metadata_server
 from tests.support.daemon import callfs
-from tests.support.s3_api import error_of, new_bucket, refused, s3_client, s3_settings
+from tests.support.s3_api import RawS3, error_of, new_bucket, refused, s3_address, s3_client, s3_settings
 from tests.support.waiting import eventually
 from tests.tiers import sized
 
@@ -248,15 +251,18 @@ def test_a_damaged_part_fails_the_completion(start_s3):
     assert upload.read()["Body"].read() == FIRST + LAST
 
 
-def test_parts_on_different_nodes(tmp_path, request):
-    server = metadata_server("redis")
-    request.addfinalizer(server.close)
-    server.start()
-    cluster = Cluster(tmp_path, server, nodes=0)
-    request.addfinalizer(cluster.close)
-    for number in (1, 2, 3):
-        cluster.add_node(s3_settings(host=f"127.0.0.{number}"))
-    cluster.start()
+@pytest.fixture
+def cluster(tmp_path):
+    with closing(metadata_server("redis")) as server:
+        server.start()
+        with closing(Cluster(tmp_path, server, nodes=0)) as cluster:
+            for number in (1, 2, 3):
+                cluster.add_node(s3_settings({"server": {"file_op_timeout": "30s"}}, f"127.0.0.{number}"))
+            cluster.start()
+            yield cluster
+
+
+def test_parts_on_different_nodes(cluster):
     first, second, third = [s3_client(node) for node in cluster.nodes]
     upload = Upload.begin(first, new_bucket(first)).add(FIRST, through=second).add(FIRST[:MIB], through=third)
     assert [len(node.blobs()) for node in cluster.nodes] == [0, 1, 1]
@@ -270,6 +276,33 @@ def test_parts_on_different_nodes(tmp_path, request):
     assert upload.read()["Body"].read() == FIRST + FIRST[:MIB]
 
 
+def test_a_completion_survives_a_disconnect(cluster):
+    first, second, _ = cluster.nodes
+    s3 = s3_client(first)
+    upload = Upload.begin(s3, new_bucket(s3)).add(FIRST, through=s3_client(second))
+    second.stop()
+    with pytest.raises(ReadTimeoutError):
+        replace(upload, s3=s3_client(first, read_timeout=0.3)).complete()
+    second.cont()
+    eventually(lambda: s3.list_objects_v2(Bucket=upload.target["Bucket"])["KeyCount"], what="the object")
+    assert upload.read()["Body"].read() == FIRST
+
+
+def test_a_slow_completion_sends_its_status_first(cluster):
+    first, second, _ = cluster.nodes
+    s3 = s3_client(first)
+    upload = Upload.begin(s3, new_bucket(s3)).add(FIRST, through=s3_client(second))
+    target = "/{Bucket}/{Key}?uploadId={UploadId}".format(**upload.target)
+    part = f"<Part><PartNumber>1</PartNumber><ETag>{upload.parts[0]['ETag']}</ETag></Part>"
+    body = f"<CompleteMultipartUpload>{part}</CompleteMultipartUpload>".encode()
+    second.stop()
+    with closing(HTTPConnection(*s3_address(first), timeout=30)) as connection:
+        connection.request("POST", target, body, RawS3(first).sign("POST", target, body))
+        response = connection.getresponse()
+        second.cont()
+        assert ElementTree.fromstring(response.read()).findtext("{*}ETag") == upload.read()["ETag"]
+
+
 def test_memory_is_constant(start_s3):
     daemon = start_s3()
     s3 = s3_client(daemon)
@@ -278,3 +311,25 @@ def test_memory_is_constant(start_s3):
     daemon.forget_peak()
     upload.complete()
     assert daemon.resident_bytes(peak=True) - before < 40 * MIB
+
+
+def test_an_idle_upload_expires(start_s3):
+    daemon = start_s3({"server": {"upload_expiry": "1s"}})
+    s3 = s3_client(daemon)
+    bucket = new_bucket(s3)
+    Upload.begin(s3, bucket)
+
+    def has_expired():
+        # Aborting another upload starts the janitor's round.
+        s3.abort_multipart_upload(**Upload.begin(s3, bucket, "other").target)
+        return "Uploads" not in s3.list_multipart_uploads(Bucket=bucket)
+
+    eventually(has_expired, what="the expiry of the upload")
+
+
+def test_an_upload_adds_a_version(s3, bucket):
+    s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
+    first, second = Upload.begin(s3, bucket).add(b"first"), Upload.begin(s3, bucket).add(b"second")
+    version_id = first.complete()["VersionId"]
+    assert second.complete()["VersionId"] != version_id
+    assert first.read(VersionId=version_id)["Body"].read() == b"first"
