@@ -66,6 +66,7 @@ class Shutdown:
             "the scrubber": node.scrubber,
             "the reconciler": node.reconciler,
             "the early purge": node.early_purge,
+            "the lifecycle job": node.lifecycle,
             "the janitor": node.janitor,
         }
         # Together, because each may have to wait for an unavailable store.

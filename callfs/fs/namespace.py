@@ -36,7 +36,7 @@ from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.metadata.decisions.tree.rename import move as decide_move
 from callfs.metadata.features import Feature, require, require_for_headers
 from callfs.metadata.history.commands import Restore, Restored
-from callfs.metadata.history.items import item_path
+from callfs.metadata.history.items import Kind, item_path
 from callfs.metadata.records import Row
 from callfs.model import Inode, Preconditions, Principal
 from callfs.paths import is_hidden
@@ -114,10 +114,12 @@ async def remove(
             is_scratch=(is_scratch and context.metadata.supports(Feature.FORMAT_3)) or UNSET,
         )
 
-    removed = await context.background.shield(_apply_locked(context, path, command))
+    removed = await context.background.shield(apply_locked(context, path, command))
     context.metrics.file_operation("delete", backend_type(inode))
     item = None if removed.item is None else Item.of(removed.item)
-    return item if item is not None and item.retained.expires_at > item.retained.at else None
+    if item is None or item.retained.kind is Kind.VERSION:
+        return None
+    return item if item.retained.expires_at > item.retained.at else None
 
 
 async def restore(
@@ -138,7 +140,7 @@ async def restore(
             overwrite=overwrite,
         )
 
-    restored = await context.background.shield(_apply_locked(context, destination or item.path, command))
+    restored = await context.background.shield(apply_locked(context, destination or item.path, command))
     context.metrics.file_operation("move", backend_type(restored.inode))
     return restored
 
@@ -152,7 +154,7 @@ async def _visible(context: FileContext, principal: Principal, path: str) -> Ino
 
 
 @returns_deferred
-async def _apply_locked(context: FileContext, path: str, command: Callable[[int], Command[R]]) -> R:
+async def apply_locked(context: FileContext, path: str, command: Callable[[int], Command[R]]) -> R:
     """Apply a command that may leave garbage. It is built from the time at which the lock was acquired."""
     async with locked(context, path):
         result = await apply_with_usage(context, command(context.now()))

@@ -88,7 +88,7 @@ def _feature_of_headers(headers: dict[str, str] | None) -> Feature:
 
 
 def _feature_of_write(command: CreateFile | PutFile) -> Feature:
-    if command.goal is not None or command.usage is not None:
+    if command.goal is not None or command.usage is not None or command.preconditions.in_bucket:
         return Feature.FORMAT_3
     if command.mtime is not None or command.succeeds is not None or command.preconditions.inside is not None:
         return Feature.FORMAT_3
@@ -116,7 +116,7 @@ class CreateFile(Command[Written], omit_defaults=True, frozen=True, kw_only=True
     :param parent_ids: inode IDs for missing parents, at least one per ancestor of the path.
     :param replicate: a replication task to queue in the same transaction.
     :param headers: headers stored with the file. Never set while the cluster may include nodes without header
-        support.
+        support. A ``:retention`` attribute among them requests an object lock.
     :param content: the file's content if the blob is inline, or the checksums of all chunks if it is erasure-coded.
         The store must support inline content or shards, respectively.
     :param mode: the mode of a new file, if not the default. The store must support copy tracking.
@@ -211,7 +211,7 @@ class PutFile(Command[Written], omit_defaults=True, frozen=True, kw_only=True, t
 
 class CreateDirectory(Command[Written], frozen=True, kw_only=True, tag="create_directory"):
     """
-    Create a directory and its missing parents. An existing directory is left unchanged (``created`` is false).
+    Create a directory and its missing parents. An existing directory only stops being implicit.
 
     :param mode: the mode of the new directory, if not the default. The store must support format 3.
     :raises callfs.errors.FileAlreadyExists: the path is a file.
@@ -240,22 +240,25 @@ class Removed(msgspec.Struct, frozen=True, omit_defaults=True):
 
     :param count: the number of inodes, including the target. A tree that is purged later always counts as 2.
     :param item: the target in its hidden directory, if it was retained.
+    :param marker_id: the version ID of the delete marker, in a versioned bucket.
     """
 
     count: int
     item: Inode | None = None
+    marker_id: str | None = None
 
 
 class Remove(Command[Removed], frozen=True, kw_only=True, tag="remove"):
     """
     Remove a file, an empty directory, or a whole tree (with ``recursive``).
 
-    The entry is retained if the history policy asks for it. Otherwise its blobs are queued as garbage.
+    The entry is retained if the history policy asks for it. Otherwise its blobs are queued as garbage. A file in a
+    versioned bucket becomes a noncurrent version behind a delete marker.
 
     :param directory_expected: whether the client's path had a trailing slash.
     :param permanent: retain nothing. The principal must manage the entry, and the store must support format 3.
     :param is_scratch: do not retain an empty file or directory. The store must support format 3.
-    :raises callfs.errors.Conflict: firm retention forbids the removal.
+    :raises callfs.errors.Conflict: firm retention or S3 versioning forbids the removal.
     :raises callfs.errors.FileNotFound: the path does not exist.
     :raises callfs.errors.NotADirectory: ``directory_expected`` is set and the path is a file.
     :raises callfs.errors.BadRequest: the path is the root.
@@ -338,7 +341,8 @@ class Move(Command[Moved], omit_defaults=True, frozen=True, kw_only=True, tag="m
         that it actually overwrites pass instead.
     :param destination_if_match: entity tags, one of which the overwritten file must have.
     :param usage: see :class:`CreateFile`.
-    :raises callfs.errors.Conflict: the source would leave a protected directory, or replace one.
+    :raises callfs.errors.Conflict: the source would leave a protected directory or replace one, or either path
+        is in a versioned bucket.
     :raises callfs.errors.QuotaExceeded: the source does not fit within a quota of the destination.
     :raises callfs.errors.FileNotFound: the source does not exist.
     :raises callfs.errors.NotADirectory: ``directory_expected`` is set and the source is a file.

@@ -32,8 +32,23 @@ RESTORED = ":restored"
 INHERITED_STORAGE = ":inherited"
 """The storage policy that a retained item had from its former ancestors, apart from the root."""
 
+ETAG = ":etag"
+CHECKSUM = ":checksum"
+PARTS = ":parts"
+"""The attributes of content that was written through the S3 API; see :mod:`callfs.metadata.buckets.objects`."""
+VERSION = ":version"
+RETENTION = ":retention"
+"""The S3 version ID of a file in a versioned bucket, and its object lock."""
+VERSIONING = ":versioning"
+"""The versioning and object lock settings of a bucket; see :mod:`callfs.metadata.buckets.versioning`."""
+IMPLICIT = ":implicit"
+"""Marks a directory that was created as a missing parent. It is not an S3 key, and S3 deletes prune it."""
+SETTINGS = ":settings"
+"""The names of a bucket's setting records, separated by spaces."""
+
 _OF_INODE = frozenset(
-    {ACCESS_ATTRIBUTE, QUOTA, WRITER, LOCKED, STORED, STORAGE_POLICY, TOPOLOGY}
+    {IMPLICIT, SETTINGS, VERSIONING, VERSION, RETENTION}
+    | {ACCESS_ATTRIBUTE, QUOTA, WRITER, LOCKED, STORED, STORAGE_POLICY, TOPOLOGY}
     | {HISTORY_POLICY, RETAINED, RESTORED, INHERITED_STORAGE}
 )
 """The attributes that belong to an inode rather than to its content. Only decisions set them."""

@@ -21,6 +21,7 @@ from callfs.errors import (
 from callfs.fs import namespace
 from callfs.fs.access import access_to, is_waypoint, waypoints
 from callfs.fs.buckets.keys import KeyListings
+from callfs.fs.buckets.lifecycle import Lifecycles
 from callfs.fs.buckets.multipart import MultipartUploads
 from callfs.fs.buckets.versions import Versions
 from callfs.fs.context import FileContext
@@ -49,6 +50,7 @@ class Buckets:
     :ivar keys: the listings.
     :ivar multipart: the multipart uploads.
     :ivar versions: the versions and their locks.
+    :ivar lifecycles: the lifecycle rules.
     """
 
     def __init__(self, context: FileContext) -> None:
@@ -56,6 +58,12 @@ class Buckets:
         self.keys = KeyListings(context)
         self.multipart = MultipartUploads(context)
         self.versions = Versions(context)
+        self.lifecycles = Lifecycles(context)
+
+    @property
+    def context(self) -> FileContext:
+        """The dependencies, for the jobs that maintain buckets."""
+        return self._context
 
     def check_available(self) -> None:
         """Raise :class:`callfs.errors.ServiceUnavailable` during a rolling upgrade."""

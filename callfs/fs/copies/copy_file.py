@@ -23,6 +23,7 @@ from callfs.ids import new_blob_id
 from callfs.metadata.commands import Written
 from callfs.metadata.storage.layout import location_of
 from callfs.metadata.storage.stored import damaged_ids
+from callfs.metadata.system_attributes import of_content
 from callfs.model import FILE_MODE, BlobRef, Inode, Preconditions, Principal
 from callfs.paths import is_within
 from callfs.permissions import OTHERS_MAY_READ
@@ -162,7 +163,7 @@ def _make_upload(
         max_size=blob.size,
         declared_size=blob.size,
         content_type=inode.content_type,
-        headers=inode.headers,
+        headers=of_content(inode.headers),
         digests=(ExpectedDigest("sha256", blob.sha256),),
         preconditions=preconditions,
         backend=backend,

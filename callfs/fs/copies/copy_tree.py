@@ -17,6 +17,7 @@ from callfs.fs.replace import OWNER_BITS, inherited, move_request, restricted
 from callfs.fs.tree_reader import TreeReader
 from callfs.fs.types import OpenFile, Replacement
 from callfs.metadata.commands import AttributeChanges
+from callfs.metadata.decisions.history.protection import check_not_versioned
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.metadata.decisions.tree.properties import property_names
 from callfs.model import DIRECTORY_MODE, Inode, Preconditions, Principal
@@ -78,6 +79,8 @@ class Copy:
         context, principal, request = self._context, self._principal, self._request
         source, replaced, parent = request.source, request.replaced, paths.parent(request.destination)
         await check_may_change_new(context, principal, request.destination)
+        problem = "only single files can be copied into it, without a condition on the source"
+        check_not_versioned(await context.metadata.get_chain(request.destination), problem)
         async with UnfinishedCopies(context).temporary_directory(principal, parent, self._tokens) as staging:
             try:
                 staged = await self._fill(staging, mode, shallow)

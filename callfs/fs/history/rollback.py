@@ -24,6 +24,8 @@ from callfs.fs.history.cursors import Position
 from callfs.fs.history.items import Item, ItemReader
 from callfs.fs.listing import list_page
 from callfs.fs.namespace import restore
+from callfs.metadata.buckets.versioning import VERSIONS
+from callfs.metadata.decisions.history.protection import check_not_versioned
 from callfs.metadata.history.items import HISTORY_PATH
 from callfs.metadata.history.periods import (
     NEVER,
@@ -94,6 +96,9 @@ class Rollback:
             raise access.refusal(Level.WRITE, path, f"{path} belongs to another user")
         elif access.level < Level.WRITE:
             warnings.append(f"you have no write permission for {path}, so only your own entries are rolled back")
+        check_not_versioned(access.chain, "it can't be rolled back; restore its object versions through S3")
+        if path == paths.ROOT and await VERSIONS.read_page(self._context.metadata, limit=1):
+            warnings.append("the object versions of buckets with S3 versioning are not rolled back")
         rule, began = rule_of(access.chain, now), await self._context.metadata.get(HISTORY_PATH)
         if began is None or not rule.keep:
             warnings.append(f"{path} keeps no history, so files that were deleted there can't be detected")

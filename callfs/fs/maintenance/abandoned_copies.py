@@ -8,7 +8,7 @@ from msgspec import UNSET
 from twisted.logger import Logger
 
 from callfs import paths
-from callfs.errors import FileNotFound, ResourceLocked
+from callfs.errors import Conflict, FileNotFound, ResourceLocked
 from callfs.fs.copies.unfinished import has_temporary_name
 from callfs.metadata.commands import NoteCopy, Remove
 from callfs.metadata.decisions.root_values import copies_in
@@ -57,7 +57,12 @@ async def remove_abandoned(metadata: IMetadataStore, now: Callable[[], int], gar
             except (FileNotFound, ResourceLocked):
                 # Another node removed it first, or a client holds a lock on it. The next run checks again.
                 continue
-            removed += 1
-            _log.info("removed {path}, left behind by an interrupted copy", event="copy_removed", path=inode.path)
+            except Conflict as error:  # the bucket got versioning during the copy
+                text = "cannot remove {path}, left behind by an interrupted copy: {reason}"
+                _log.warn(text, event="copy_not_removed", path=inode.path, reason=error.message)
+            else:
+                removed += 1
+                text = "removed {path}, left behind by an interrupted copy"
+                _log.info(text, event="copy_removed", path=inode.path)
         await metadata.apply(NoteCopy(at=now(), inode_id=inode_id, ends_at=0))
     return removed

@@ -13,6 +13,7 @@ from callfs.fs.maintenance.fsck import PAGE_SIZE, Finding, FindingKind
 from callfs.fs.maintenance.orphans import Verdict, check_orphan_ratio, condemn_and_quarantine, restore_referenced
 from callfs.fs.placement.rules import without_blob
 from callfs.ids import UploadCount
+from callfs.metadata.buckets.versioning import versioning_of
 from callfs.metadata.commands import Relocate, Remove
 from callfs.metadata.features import Feature
 from callfs.metadata.history.commands import Purge, PurgeReason
@@ -158,13 +159,14 @@ class Repair:
             raise BadRequest(
                 f"{file.path} is nested too deeply; move one of its parent directories closer to the root and retry"
             )
-        rule = rule_of(await self._metadata.get_chain(file.path), at)
+        chain = await self._metadata.get_chain(file.path)
+        rule = rule_of(chain, at)
         remove = Remove(
             at=at,
             principal=principal,
             path=file.path,
             garbage_not_before_at=at,
             preconditions=Preconditions(if_match=(file.etag,)),
-            permanent=True if rule.keep and not rule.is_firm else UNSET,
+            permanent=True if rule.keep and not rule.is_firm and versioning_of(chain) is None else UNSET,
         )
         return (await self._metadata.apply(remove)).item

@@ -48,6 +48,7 @@ from callfs.metadata.commands import (
 )
 from callfs.metadata.decisions import legacy
 from callfs.metadata.decisions.activate import activate
+from callfs.metadata.decisions.buckets import directories, multipart, settings, versions
 from callfs.metadata.decisions.effects import Decision
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.history.purge import postpone_expiry, purge
@@ -107,6 +108,10 @@ _UNINDEXED: Mapping[type[Command[Any]], Callable[[Any, Facts], Decision]] = Mapp
         UpdateGoal: update_goal,
         MarkDamaged: mark_damaged,
         AbandonBlobs: abandon_blobs,
+        **directories.DECISIONS,
+        **settings.DECISIONS,
+        **multipart.DECISIONS,
+        **versions.DECISIONS,
     }
 )
 

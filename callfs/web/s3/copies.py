@@ -17,7 +17,7 @@ from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.metadata.system_attributes import RETENTION
 from callfs.model import DEFAULT_CONTENT_TYPE, IN_BUCKET, Inode
 from callfs.web.messages import Response
-from callfs.web.s3 import acl, attributes, checksums, keys, versioning
+from callfs.web.s3 import acl, attributes, checksums, keys, lifecycle, versioning
 from callfs.web.s3.attributes import ObjectAttributes
 from callfs.web.s3.content import Digests
 from callfs.web.s3.errors import S3Error, invalid_argument
@@ -93,13 +93,13 @@ async def _copy(request: S3Request, path: str) -> Response:
             inode = await _replace_attributes(request, source, new)
         else:
             inode = await _copy_content(request, path, opened, new, algorithm)
-    checksum = checksums.checksum_of(inode)
+    checksum, expiration = checksums.checksum_of(inode), await lifecycle.expiration_headers(request, inode)
     return xml_response(
         "CopyObjectResult",
         element("LastModified", timestamp(attributes.last_modified(inode))),
         element("ETag", etag_of(inode)),
         checksum and checksum.elements(),
-        headers=source_headers(name, source) | versioning.version_headers(inode),
+        headers=source_headers(name, source) | versioning.version_headers(inode) | expiration,
     )
 
 

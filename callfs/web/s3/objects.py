@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from contextlib import ExitStack
 
 from callfs.backends.interfaces import ContentReader
 from callfs.errors import RangeNotSatisfiable
@@ -11,8 +10,9 @@ from callfs.metadata.buckets.objects import etag_of
 from callfs.metadata.buckets.parts import part_sizes
 from callfs.metadata.system_attributes import RETENTION
 from callfs.model import ByteRange, Inode
+from callfs.web.header_cache import HeaderCache
 from callfs.web.messages import BlobBody, Policy, Response
-from callfs.web.s3 import attributes, content, keys, versioning
+from callfs.web.s3 import attributes, content, keys, lifecycle, versioning
 from callfs.web.s3.checksums import checksum_of
 from callfs.web.s3.errors import S3Error, invalid_argument
 from callfs.web.s3.lookup import find_object, open_object
@@ -47,6 +47,7 @@ async def put_object(request: S3Request) -> Response:
         inode = (await request.fs.put_file(request.principal, path, upload)).inode
     checksum = digests.checksum
     described = {"ETag": etag_of(inode), **versioning.version_headers(inode)}
+    described |= await lifecycle.expiration_headers(request, inode)
     return Response(headers=described if checksum is None else described | checksum.headers())
 
 
@@ -64,44 +65,55 @@ async def put_directory(request: S3Request, path: str, given: attributes.ObjectA
 async def get_object(request: S3Request) -> Response:
     """Send an object, a range or a part."""
     opened = await open_object(request)
-    reader = opened.reader
-    with ExitStack() as cleanup:
-        cleanup.callback(reader.close)
-        status, headers, part = _describe(request, opened.inode)
-        if not part.length or isinstance(reader, ContentReader):
-            data = reader.content[part.start : part.end] if isinstance(reader, ContentReader) else b""
-            return Response(status=status, headers=headers, body=data, policy=Policy.STORED)
-        cleanup.pop_all()
-    return Response(status=status, headers=headers, body=BlobBody(reader, (part,)), policy=Policy.STORED)
+    inode, reader = opened.inode, opened.reader
+    try:
+        status, headers, part = _describe(request, inode, await lifecycle.expiration_headers(request, inode))
+    except BaseException:
+        reader.close()
+        raise
+    if part.length and not isinstance(reader, ContentReader):
+        return Response(status=status, headers=headers, body=BlobBody(reader, (part,)), policy=Policy.STORED)
+    data = reader.content[part.start : part.end] if isinstance(reader, ContentReader) else b""
+    reader.close()
+    return Response(status=status, headers=headers, body=data, policy=Policy.STORED)
 
 
 @OPERATIONS.add("HeadObject", "HEAD", OBJECT, parameters=_READ_PARAMETERS, anonymous=True)
 async def head_object(request: S3Request) -> Response:
     """Send the headers that GetObject would."""
-    status, headers, part = _describe(request, await find_object(request))
+    inode = await find_object(request)
+    status, headers, part = _describe(request, inode, await lifecycle.expiration_headers(request, inode))
     length = None if status == 304 else part.length
     return Response(status=status, headers=headers, content_length=length, policy=Policy.STORED)
 
 
-def _describe(request: S3Request, inode: Inode) -> tuple[int, dict[str, str], ByteRange]:
-    """Return the status and the headers of a read, and the bytes to send."""
+def _whole_headers(inode: Inode, with_checksum: bool) -> dict[str, str]:
     headers = attributes.object_headers(inode) | versioning.version_headers(inode)
+    checksum = checksum_of(inode) if with_checksum else None
+    return headers if checksum is None else headers | checksum.headers()
+
+
+_header_cache = HeaderCache(_whole_headers)
+
+
+def _describe(request: S3Request, inode: Inode, extra: dict[str, str]) -> tuple[int, Mapping[str, str], ByteRange]:
+    """Return the status and the headers of a read, and the bytes to send. The headers include ``extra``."""
+    given, size, part = request.headers, inode.size, None
     if request.query:
-        headers |= _overrides(request)
-    if conditional.is_conditional(request.headers) and attributes.is_not_modified(request.headers, inode):
-        return 304, {name: headers[name] for name in _NOT_MODIFIED_HEADERS if name in headers}, ByteRange(0, 0)
-    part, size = None, inode.size
+        extra = extra | _overrides(request)
+    if conditional.is_conditional(given) and attributes.is_not_modified(given, inode):
+        current = _whole_headers(inode, with_checksum=False) | extra
+        return 304, {name: current[name] for name in _NOT_MODIFIED_HEADERS if name in current}, ByteRange(0, 0)
     if "partNumber" in request.query:
-        part = _numbered_part(request, inode, headers)
-    elif "range" in request.headers:
-        part = _requested_range(request.headers, inode)
-    if request.headers.get("x-amz-checksum-mode", "").upper() == "ENABLED":
-        # Clients compare the checksum with the bytes that they receive.
-        checksum = checksum_of(inode) if part is None or part.length == size else None
-        headers |= {} if checksum is None else checksum.headers()
+        part = _numbered_part(request, inode, extra)
+    elif "range" in given:
+        part = _requested_range(given, inode)
+    # Clients compare the checksum with the bytes that they receive.
+    wants_checksum = given.get("x-amz-checksum-mode", "").upper() == "ENABLED"
+    headers = _header_cache.get(inode, wants_checksum and (part is None or part.length == size))
     if part is None or not part.length:
-        return 200, headers, part or ByteRange(0, size)
-    return 206, headers | {"Content-Range": ranges.content_range(part, size)}, part
+        return 200, headers | extra if extra else headers, part or ByteRange(0, size)
+    return 206, headers | extra | {"Content-Range": ranges.content_range(part, size)}, part
 
 
 def _overrides(request: S3Request) -> dict[str, str]:

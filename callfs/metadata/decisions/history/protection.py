@@ -1,15 +1,18 @@
-"""The rules that keep content inside a protected directory, where everything that is displaced is retained."""
+"""The rules that keep content inside a firm directory or a versioned bucket, which retain all that is displaced."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
 from callfs import paths
-from callfs.errors import Conflict
+from callfs.errors import Conflict, DirectoryNotEmpty
+from callfs.metadata.buckets.versioning import VERSIONS, versioning_of
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.history.items import BY_PATH
 from callfs.metadata.history.policy import firm_keep
+from callfs.metadata.records import truncated
 from callfs.model import Inode
+from callfs.permissions import OTHERS_MAY_READ
 
 
 def check_stays_inside(source: Sequence[Inode], destination: str, at: int) -> None:
@@ -30,4 +33,25 @@ def check_protection_may_end(facts: Facts, directory: Inode) -> None:
         raise Conflict(
             f"{directory.path} has firm retention, so it can be removed only when it is empty and its history has "
             "expired; its entries can be deleted"
+        )
+
+
+def check_not_versioned(chain: Sequence[Inode], problem: str) -> None:
+    """Refuse an action that could not add a version or a delete marker for each file that it affects."""
+    if versioning_of(chain) is not None:
+        raise Conflict(f"{chain[1].path} is a bucket with S3 versioning, so {problem}")
+
+
+def has_versions_below(facts: Facts, chain: Sequence[Inode]) -> bool:
+    """Return whether a path below the last directory of a chain has a noncurrent version or a delete marker."""
+    prefix = truncated(paths.subtree_start(chain[-1].path))
+    return versioning_of(chain) is not None and bool(VERSIONS.scan(facts, prefix, 1))
+
+
+def check_guards_no_versions(facts: Facts, chain: Sequence[Inode]) -> None:
+    """Refuse to remove a bucket or a closed directory while it decides who may access some versions."""
+    directory = chain[-1]
+    if (len(chain) == 2 or not directory.mode & OTHERS_MAY_READ) and has_versions_below(facts, chain):
+        raise DirectoryNotEmpty(
+            f"{directory.path} still has S3 object versions or delete markers; delete them first"
         )

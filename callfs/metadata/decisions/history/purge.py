@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from callfs import paths
 from callfs.errors import BadRequest
+from callfs.metadata.buckets.versioning import drop_version
 from callfs.metadata.decisions.effects import ChangeInode, Decision, DetachTree, Effect, RemoveInode, Retention
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.tree import changes
@@ -18,6 +19,7 @@ from callfs.metadata.history.commands import MAX_PURGE_PATHS, Destroyed, Postpon
 from callfs.metadata.history.items import (
     HIDDEN_DIRECTORIES,
     ITEM_DEPTH,
+    Kind,
     Retained,
     index_item,
     item_path,
@@ -46,6 +48,8 @@ def purge(command: Purge, facts: Facts) -> Decision:
             partial[ancestors[ITEM_DEPTH].id] = ancestors[ITEM_DEPTH]
         elif inode.is_directory:
             effects += unindex_item(inode)
+        elif (retained := retained_of(inode)).kind is Kind.VERSION:
+            effects += drop_version(retained.path, retained.position)
     for item in partial.values():
         effects += update_item(item, replace(retained_of(item), is_partial=True))
     result = Destroyed(tuple(chain[-1].path for chain in chains), sum(chain[-1].size for chain in chains))

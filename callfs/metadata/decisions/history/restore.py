@@ -8,11 +8,13 @@ from msgspec.structs import replace
 
 from callfs import paths
 from callfs.errors import Conflict, FileAlreadyExists, FileNotFound
+from callfs.metadata.buckets.versioning import outlives_replacement
 from callfs.metadata.commands import Move
 from callfs.metadata.decisions.effects import ChangeInode, Decision, Effect, RemoveInode, ReplaceBlob, Retention
 from callfs.metadata.decisions.facts import Facts
-from callfs.metadata.decisions.history.protection import check_stays_inside
+from callfs.metadata.decisions.history.protection import check_not_versioned, check_stays_inside
 from callfs.metadata.decisions.history.retention import retain_content
+from callfs.metadata.decisions.history.versions import with_new_version
 from callfs.metadata.decisions.placement.goals import with_current_goal
 from callfs.metadata.decisions.placement.index import reindex
 from callfs.metadata.decisions.tree import changes
@@ -52,6 +54,14 @@ def restore(command: Restore, facts: Facts) -> Decision:
     inode = with_attribute(with_attribute(hidden[-1], RETAINED, None), INHERITED_STORAGE, None)
     if destination == command.path:
         inode = with_new_period(with_inherited_gaps(inode, hidden[:-1]), retained.at, command.at)
+    versioned: Sequence[Effect] = ()
+    if not inode.is_directory:
+        new, versioned = with_new_version(
+            facts, command.at, command.principal, lookup.chain, replace(inode, path=destination)
+        )
+        inode = replace(new, path=inode.path)
+    elif lookup.inode is not None or facts.has_children(inode.id):
+        check_not_versioned(lookup.chain, "a directory can't be restored into it; restore single files instead")
     move = Move(
         at=command.at,
         principal=command.principal,
@@ -68,13 +78,15 @@ def restore(command: Restore, facts: Facts) -> Decision:
     if (file := _file_to_rewrite(access, retained, lookup)) is not None:
         check_locks(facts, lookup.chain, destination, command.at, command.principal, NO_PRECONDITIONS)
         check_move_fits(move, inode, file, hidden[:-1], lookup.ancestors)
-        return _rewrite(command, hidden, _with_content(file, inode, retained, command.at), lookup, facts, min_keep)
+        new = _with_content(file, inode, retained, command.at)
+        return Decision(Restored(new), (*_rewrite(command, hidden, new, lookup, facts, min_keep), *versioned))
     check_destination(move, access, lookup, facts)
     check_destination_locks(move, lookup, facts)
     check_move_fits(move, inode, lookup.inode, hidden[:-1], lookup.ancestors)
-    moved, effects = move_effects(move, inode, hidden[:-1], lookup, facts, min_keep)
+    kind = Kind.VERSION if lookup.inode and outlives_replacement(lookup.chain, lookup.inode) else None
+    moved, effects = move_effects(move, inode, hidden[:-1], lookup, facts, min_keep, kind)
     unindex = unindex_item(hidden[-1]) if len(hidden) == ITEM_DEPTH + 1 else []
-    return Decision(Restored(moved, retained.is_partial and moved.is_directory), (*effects, *unindex))
+    return Decision(Restored(moved, retained.is_partial and moved.is_directory), (*effects, *unindex, *versioned))
 
 
 def _find(command: Restore, facts: Facts) -> tuple[Sequence[Inode], Retained, Access]:
@@ -139,8 +151,8 @@ def _with_content(file: Inode, source: Inode, retained: Retained, at: int) -> In
 
 def _rewrite(
     command: Restore, hidden: Sequence[Inode], new: Inode, lookup: PathLookup, facts: Facts, min_keep: int
-) -> Decision:
-    """Give an existing file the blob of a retained one, and retain its own."""
+) -> tuple[Effect, ...]:
+    """Return the effects that give an existing file the blob of a retained one, and retain its own."""
     at, user, source, old = command.at, command.principal.user, hidden[-1], lookup.chain[-1]
     assert old.blob is not None
     assert source.blob is not None
@@ -149,7 +161,7 @@ def _rewrite(
     rule = rule_of(lookup.ancestors, at)
     rule = rule if rule.is_firm else rule._replace(keep=max(rule.keep, min_keep))
     heir, retaining = retain_content(facts, at, user, lookup.chain, rule, command.inode_id)
-    effects: tuple[Effect, ...] = (
+    return (
         RemoveInode(source, None),
         ChangeInode(new),
         ReplaceBlob(new.id, old.blob, source.blob, Retention(at, at), None, heir),
@@ -158,4 +170,3 @@ def _rewrite(
         *changes.record(facts, ChangeKind.WRITE, at, user, (old, lookup.ancestors), (new, lookup.ancestors)),
         *retaining,
     )
-    return Decision(Restored(new), effects)

@@ -1,4 +1,4 @@
-"""The effects that move a deleted entry, or the old content of a file, into the history."""
+"""The effects that move a deleted entry, or the old content of a file, into the history or among the versions."""
 
 from __future__ import annotations
 
@@ -7,23 +7,53 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from callfs import paths
+from callfs.metadata.buckets.versioning import (
+    NULL,
+    VERSIONS,
+    Version,
+    add_version,
+    drop_version,
+    outlives_replacement,
+    position_of,
+    version_id_of,
+)
 from callfs.metadata.decisions.effects import ChangeInode, Effect, MoveTree
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.placement.goals import moved_goals, with_current_goal
 from callfs.metadata.decisions.placement.index import reindex
 from callfs.metadata.decisions.tree import changes
 from callfs.metadata.feed import ChangeKind
-from callfs.metadata.history.items import FIRM_PATH, HISTORY_PATH, Kind, Retained, index_item, version_of
-from callfs.metadata.history.periods import with_inherited_gaps
+from callfs.metadata.history.items import (
+    FIRM_PATH,
+    HISTORY_PATH,
+    Kind,
+    Retained,
+    index_item,
+    index_name,
+    retained_of,
+    version_of,
+)
+from callfs.metadata.history.periods import NEVER, with_inherited_gaps
 from callfs.metadata.history.policy import SECOND, Rule, rule_of
 from callfs.metadata.storage.policy import NO_POLICY, policy_of, with_policy
 from callfs.metadata.storage.topology import NO_TOPOLOGY, topology_of
-from callfs.metadata.system_attributes import INHERITED_STORAGE, LOCKED, RETAINED, STORED
+from callfs.metadata.system_attributes import (
+    CHECKSUM,
+    ETAG,
+    INHERITED_STORAGE,
+    LOCKED,
+    RETAINED,
+    RETENTION,
+    STORED,
+    VERSION,
+)
 from callfs.model import FIRM_ID, HISTORY_ID, Inode
 from callfs.permissions import OTHERS_MAY_READ
 
 _MAX_ANCESTORS = 64
 """The number of ancestors that an item records. A removal is accepted on a full disk, so it must add little."""
+_LISTED = (VERSION, ETAG, CHECKSUM)
+"""The attributes that the record of a version repeats, so that a listing need not read the item."""
 
 
 def retain_entry(
@@ -38,12 +68,14 @@ def retain_entry(
     if min_keep > rule.keep and not rule.is_firm:
         rule = rule._replace(keep=min_keep)
     # Without a keep, a tree expires immediately. The expiry job spares the subdirectories that have their own.
-    if not rule.keep and not (
-        inode.is_directory and facts.has_children(inode.id) and has_hidden_directories(facts)
+    if (
+        kind is not Kind.VERSION
+        and not rule.keep
+        and not (inode.is_directory and facts.has_children(inode.id) and has_hidden_directories(facts))
     ):
         return None, []
     updated, goal_effects = moved_goals(facts, inode, ancestors, ancestors, at)
-    item, index = _as_item(updated, inode.id, ancestors, rule, kind, at, user)
+    item, index = _as_item(facts, updated, inode.id, ancestors, rule, kind, at, user)
     return item, [
         *([MoveTree(inode.path, item.path)] if inode.is_directory else []),
         ChangeInode(item),
@@ -64,7 +96,8 @@ def retain_content(
     file, ancestors = chain[-1], chain[:-1]
     if file.headers and STORED in file.headers and (topology := topology_of(chain[0])) is not NO_TOPOLOGY:
         file = with_current_goal(file, policy_of(ancestors), topology, at)
-    item, index = _as_item(file, inode_id, ancestors, rule, Kind.OVERWRITTEN, at, user)
+    kind = Kind.VERSION if outlives_replacement(ancestors, file) else Kind.OVERWRITTEN
+    item, index = _as_item(facts, file, inode_id, ancestors, rule, kind, at, user)
     return item, [
         *index,
         *reindex(None, item),
@@ -72,29 +105,58 @@ def retain_content(
     ]
 
 
+def demote_version(facts: Facts, at: int, user: str, item: Inode, ancestors: Sequence[Inode]) -> list[Effect]:
+    """Return the effects that turn a noncurrent version into a deleted file. Without a ``keep``, it has expired."""
+    retained = retained_of(item)
+    former = replace(item, id=retained.file_id, path=retained.path)
+    deleted, index = _as_item(facts, former, item.id, ancestors, rule_of(ancestors, at), Kind.DELETED, at, user)
+    moved = changes.record(facts, ChangeKind.MOVE, at, user, (item, ()), (deleted, ()))
+    return [ChangeInode(deleted), *drop_version(retained.path, retained.position), *index, *moved]
+
+
+def current_position(facts: Facts, file: Inode) -> str:
+    """Return the position of a live file among the versions of its path."""
+    newest = VERSIONS.scan(facts, index_name(file.path), 1) if version_id_of(file) == NULL else ()
+    return position_of(file, newest[0].value if newest else None)
+
+
 def has_hidden_directories(facts: Facts) -> bool:
-    """Return whether the store has ever had a ``keep``."""
+    """Return whether the store has ever had a ``keep``, a versioned bucket or a multipart upload."""
     return facts.rules >= 3 and len(facts.chain(HISTORY_PATH)) > 1
 
 
 def _as_item(
-    inode: Inode, inode_id: str, ancestors: Sequence[Inode], rule: Rule, kind: Kind, at: int, user: str
+    facts: Facts,
+    inode: Inode,
+    inode_id: str,
+    ancestors: Sequence[Inode],
+    rule: Rule,
+    kind: Kind,
+    at: int,
+    user: str,
 ) -> tuple[Inode, Sequence[Effect]]:
     ids = tuple([each.id for each in ancestors[1 : _MAX_ANCESTORS + 1]])
     retained = Retained(inode.path, kind, at, user, at + rule.keep * SECOND, inode.id, ids, _closed(ancestors))
-    headers = {**(with_inherited_gaps(inode, ancestors).headers or {}), RETAINED: retained.encode()}
-    headers.pop(LOCKED, None)
+    headers = dict(with_inherited_gaps(inode, ancestors).headers or ())
+    if kind is Kind.VERSION:
+        retained = replace(retained, expires_at=NEVER, position=current_position(facts, inode))
+    for name in (LOCKED,) if kind is Kind.VERSION else (LOCKED, VERSION, RETENTION):
+        headers.pop(name, None)
+    is_firm = rule.is_firm or kind is Kind.VERSION
     item = replace(
         inode,
         id=inode_id,
-        path=paths.join(FIRM_PATH if rule.is_firm else HISTORY_PATH, version_of(inode_id, at)),
-        parent_id=FIRM_ID if rule.is_firm else HISTORY_ID,
+        path=paths.join(FIRM_PATH if is_firm else HISTORY_PATH, version_of(inode_id, at)),
+        parent_id=FIRM_ID if is_firm else HISTORY_ID,
         generation=inode.generation + 1,
-        headers=headers,
+        headers=headers | {RETAINED: retained.encode()},
     )
     if (storage := policy_of(ancestors[1:])) is not NO_POLICY:
         item = with_policy(item, storage, INHERITED_STORAGE)
-    return item, index_item(item, retained)
+    if kind is not Kind.VERSION:
+        return item, index_item(item, retained)
+    listed = replace(item, path=inode.path, headers={name: headers[name] for name in _LISTED if name in headers})
+    return item, add_version(Version(inode.path, retained.position, at, inode.owner, listed))
 
 
 def _closed(ancestors: Sequence[Inode]) -> tuple[tuple[int, str], ...]:

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 from callfs.grants import settings_of
+from callfs.metadata.decisions.buckets.settings import drop_settings
 from callfs.metadata.decisions.effects import AddInode, Decision, Effect, RemoveInode
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.tree.grants import unindex
@@ -38,6 +39,7 @@ def indexing(decide: Callable[[Any, Facts], Decision]) -> Callable[[Any, Facts],
                     effects += index_item(effect.inode, retained_of(effect.inode))
             elif type(effect) is RemoveInode and effect.inode.headers:
                 effects += (*reindex(effect.inode, None), *unindex(effect.inode, settings_of(effect.inode).grants))
+                effects += drop_settings(effect.inode)
                 if RETAINED in effect.inode.headers:
                     effects += unindex_item(effect.inode)
         return Decision(decision.result, (*decision.effects, *effects)) if effects else decision

@@ -8,14 +8,19 @@ condemned).
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 import msgspec
 
 from callfs.errors import Conflict, ContentMoved, NotAFile
 from callfs.metadata import system_attributes
+from callfs.metadata.buckets.objects import is_implicit
+from callfs.metadata.buckets.versioning import lock_in, outlives_replacement
 from callfs.metadata.commands import CreateDirectory, CreateFile, PutFile, Written
 from callfs.metadata.decisions.effects import AddInode, ChangeInode, Decision, Effect, ReplaceBlob, Retention
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.history.retention import retain_content
+from callfs.metadata.decisions.history.versions import with_new_version
 from callfs.metadata.decisions.placement.goals import with_written_goal
 from callfs.metadata.decisions.placement.index import reindex
 from callfs.metadata.decisions.placement.relocate import replication_effects
@@ -38,7 +43,7 @@ from callfs.metadata.decisions.tree.succession import pass_links
 from callfs.metadata.decisions.tree.write_locks import check_locks
 from callfs.metadata.feed import ChangeKind
 from callfs.metadata.history.policy import rule_of
-from callfs.model import FILE_MODE, INLINE, BlobRef, Inode, InodeType
+from callfs.model import FILE_MODE, INLINE, BlobRef, Inode, InodeType, Level
 
 
 def create_file(command: CreateFile, facts: Facts) -> Decision:
@@ -81,10 +86,14 @@ def create_directory(command: CreateDirectory, facts: Facts) -> Decision:
         if not lookup.inode.is_directory:
             raise already_exists_error(lookup.inode)
         check_preconditions(lookup.inode, command.preconditions)
+        if is_implicit(lookup.inode) and lookup.access.level >= Level.APPEND:
+            explicit = system_attributes.with_attribute(lookup.inode, system_attributes.IMPLICIT, None)
+            explicit = msgspec.structs.replace(explicit, generation=explicit.generation + 1)
+            return Decision(Written(explicit, created=False), (ChangeInode(explicit),))
         return Decision(Written(lookup.inode, created=False))
     _check_may_create(command, lookup, facts)
     check_preconditions(None, command.preconditions)
-    effects, parent_id = new_parents(lookup, command.parent_ids, command.principal.user, command.at)
+    effects, parent_id = new_parents(facts, lookup, command.parent_ids, command.principal.user, command.at)
     inode = new_directory(command.path, command.inode_id, parent_id, command.principal.user, command.at)
     if isinstance(command.mode, int):
         inode = msgspec.structs.replace(inode, mode=command.mode)
@@ -119,7 +128,7 @@ def _new_file(command: CreateFile | PutFile, lookup: PathLookup, facts: Facts) -
     _check_may_create(command, lookup, facts)
     check_preconditions(None, command.preconditions)
     _check_not_condemned(command.blob, facts)
-    effects, parent_id = new_parents(lookup, command.parent_ids, command.principal.user, command.at)
+    effects, parent_id = new_parents(facts, lookup, command.parent_ids, command.principal.user, command.at)
     inode = Inode(
         id=command.inode_id,
         path=command.path,
@@ -137,10 +146,15 @@ def _new_file(command: CreateFile | PutFile, lookup: PathLookup, facts: Facts) -
     )
     inode = admit_write(command, inode, None, lookup.ancestors, facts)
     inode = with_written_goal(command, inode, None, lookup.ancestors)
+    inode, versioned = _versioned(command, inode, lookup, facts)
     replication = replication_effects(command.blob.id, inode.id, command.replicate, command.at)
     links = () if command.succeeds is None else pass_links(facts, command.principal, command.succeeds, inode)
     return _creation(
-        command, inode, (*effects, AddInode(inode, command.content), *replication, *links), lookup, facts
+        command,
+        inode,
+        (*effects, AddInode(inode, command.content), *replication, *links, *versioned),
+        lookup,
+        facts,
     )
 
 
@@ -158,10 +172,11 @@ def _replace_content(command: PutFile, old: Inode, old_blob: BlobRef, lookup: Pa
     )
     inode = admit_write(command, inode, old, lookup.ancestors, facts)
     inode = with_written_goal(command, inode, old, lookup.ancestors)
+    inode, versioned = _versioned(command, inode, lookup, facts)
     retention = Retention(command.at, command.garbage_not_before_at)
     replication = replication_effects(command.blob.id, inode.id, command.replicate, command.at)
     heir, retaining = None, list[Effect]()
-    if (rule := rule_of(lookup.ancestors, command.at)).overwrites:
+    if (rule := rule_of(lookup.ancestors, command.at)).overwrites or outlives_replacement(lookup.ancestors, old):
         heir, retaining = retain_content(
             facts, command.at, command.principal.user, lookup.chain, rule, command.inode_id
         )
@@ -170,7 +185,13 @@ def _replace_content(command: PutFile, old: Inode, old_blob: BlobRef, lookup: Pa
     before, after = (old, lookup.ancestors), (inode, lookup.ancestors)
     appends = changes.record(facts, ChangeKind.WRITE, command.at, command.principal.user, before, after)
     effects = (ChangeInode(inode), replaced, *replication, *links, *reindex(old, inode), *appends, *retaining)
-    return Decision(Written(inode, created=False), effects)
+    return Decision(Written(inode, created=False), (*effects, *versioned))
+
+
+def _versioned(
+    command: CreateFile | PutFile, inode: Inode, lookup: PathLookup, facts: Facts
+) -> tuple[Inode, Sequence[Effect]]:
+    return with_new_version(facts, command.at, command.principal, lookup.chain, inode, lock_in(command.headers))
 
 
 def _check_may_create(command: CreateFile | PutFile | CreateDirectory, lookup: PathLookup, facts: Facts) -> None:

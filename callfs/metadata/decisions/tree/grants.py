@@ -22,6 +22,7 @@ from callfs.metadata import system_attributes
 from callfs.metadata.commands import Command
 from callfs.metadata.decisions.effects import ChangeInode, Decision, Effect
 from callfs.metadata.decisions.facts import Facts
+from callfs.metadata.decisions.history.protection import has_versions_below
 from callfs.metadata.decisions.tree import changes
 from callfs.metadata.decisions.tree.lookup import check_may_manage, existing_entry
 from callfs.metadata.features import Feature
@@ -67,6 +68,11 @@ def set_access(command: SetAccess, facts: Facts) -> Decision:
     if not directory.is_directory:
         raise NotADirectory(f"{command.path} is a file; grants belong to a directory")
     check_may_manage(access, facts, "access")
+    # Anybody could otherwise recreate a pruned directory, and grant themselves the versions below it.
+    if access.by_grants < Level.MANAGE and len(ancestors) > 1 and has_versions_below(facts, access.chain):
+        raise PermissionDenied(
+            f"{command.path} has S3 object versions, so changing its access needs a manage grant"
+        )
     old = settings_of(directory)
     new = _changed(command, old, access)
     if new == old:
@@ -74,7 +80,7 @@ def set_access(command: SetAccess, facts: Facts) -> Decision:
     effects: list[Effect] = list(unindex(directory, sorted(old.grants.keys() - new.grants.keys())))
     for subject in sorted(new.grants.keys() - old.grants.keys()):
         # Administrators are exempt, so that no user can keep them from sharing by using up a subject's limit.
-        if not command.principal.is_admin and _is_at_limit(subject, facts):
+        if not command.principal.is_admin and is_at_limit(subject, facts):
             raise BadRequest(
                 f"{subject} already has grants on {MAX_GRANTS_PER_SUBJECT} directories; share a parent instead"
             )
@@ -113,7 +119,8 @@ def _changed(command: SetAccess, old: DirectoryAccess, access: Access) -> Direct
     )
 
 
-def _is_at_limit(subject: str, facts: Facts) -> bool:
+def is_at_limit(subject: str, facts: Facts) -> bool:
+    """Return whether a subject cannot get another grant."""
     return len(SHARED.scan(facts, subject + SEPARATOR, MAX_GRANTS_PER_SUBJECT)) == MAX_GRANTS_PER_SUBJECT
 
 

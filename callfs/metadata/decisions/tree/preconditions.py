@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from callfs.errors import Conflict, PreconditionFailed
+from callfs.errors import Conflict, FileNotFound, PreconditionFailed
+from callfs.metadata.buckets.objects import bucket_of, etag_of
 from callfs.model import Inode, Preconditions
 
 _ANY = ("*",)
@@ -18,6 +19,8 @@ def check_preconditions(inode: Inode | None, preconditions: Preconditions) -> No
     :param inode: the current inode at the path, or ``None`` if the path does not exist.
     :raises callfs.errors.PreconditionFailed: a precondition does not hold.
     """
+    if preconditions.in_bucket:
+        _check_object(inode, preconditions)
     if preconditions.if_match is not None:
         if not _matches(inode, preconditions.if_match):
             raise PreconditionFailed(_if_match_message(preconditions.if_match))
@@ -29,12 +32,25 @@ def check_preconditions(inode: Inode | None, preconditions: Preconditions) -> No
         raise PreconditionFailed("If-None-Match failed: the resource exists and has a matching entity tag")
 
 
+def _check_object(inode: Inode | None, preconditions: Preconditions) -> None:
+    if inode is None:
+        if preconditions.if_match is not None:
+            raise FileNotFound("the key does not exist, so If-Match cannot be met")
+    elif preconditions.if_size not in (None, inode.size):
+        raise PreconditionFailed("the object has a different size")
+    elif preconditions.if_modified_at not in (None, min(inode.mtime, inode.ctime) // _SECOND * _SECOND):
+        raise PreconditionFailed("the object has a different modification time")
+
+
 def check_inside(ancestors: Sequence[Inode], path: str, preconditions: Preconditions) -> None:
     """
     Check that the directory that must contain a written file is among its existing ancestors.
 
     :raises callfs.errors.Conflict: it is not.
+    :raises callfs.errors.FileNotFound: the bucket does not exist.
     """
+    if preconditions.in_bucket:
+        bucket_of(ancestors, path)
     if preconditions.inside is not None and all(each.id != preconditions.inside for each in ancestors):
         raise Conflict(f"a directory above {path} was moved or removed during the upload; nothing was stored")
 
@@ -51,7 +67,7 @@ def _if_match_message(tags: tuple[str, ...]) -> str:
 def _matches(inode: Inode | None, tags: tuple[str, ...]) -> bool:
     if inode is None:
         return False
-    return tags == _ANY or (inode.etag is not None and inode.etag in tags)
+    return tags == _ANY or (inode.etag is not None and (inode.etag in tags or etag_of(inode) in tags))
 
 
 def _matches_weakly(inode: Inode | None, tags: tuple[str, ...]) -> bool:

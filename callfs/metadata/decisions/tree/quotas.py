@@ -12,6 +12,7 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from callfs.errors import Conflict, QuotaExceeded
+from callfs.metadata.buckets.versioning import outlives_replacement
 from callfs.metadata.commands import CreateFile, Move, PutFile
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.history.policy import rule_of
@@ -50,9 +51,11 @@ def write_demands(
     growth = Totals(1, size) if old is None else Totals(0, size - old.size)
     demands = [Demand(part[-1].id, quota, growth, part) for part, quota in quotas]
     if principal.quota is not None:
-        # Content that enters the firm history stays charged to its writer.
+        # Content that enters the firm history or becomes a noncurrent version stays charged to its writer.
         frees_old = (
-            old is not None and (writer_of(old) or old.owner) == principal.user and not rule_of(chain, at).is_firm
+            old is not None
+            and (writer_of(old) or old.owner) == principal.user
+            and not (rule_of(chain, at).is_firm or outlives_replacement(chain, old))
         )
         demands.append(
             Demand(user_account(principal.user), principal.quota, growth if frees_old else Totals(1, size))

@@ -6,6 +6,7 @@ from typing import cast
 
 from callfs import paths
 from callfs.errors import BadRequest, DirectoryNotEmpty, PermissionDenied
+from callfs.metadata.buckets.versioning import outlives_replacement, versioning_of
 from callfs.metadata.commands import Remove, Removed
 from callfs.metadata.decisions.effects import (
     Decision,
@@ -17,8 +18,14 @@ from callfs.metadata.decisions.effects import (
     TouchDirectory,
 )
 from callfs.metadata.decisions.facts import Facts, FactsForRules1
-from callfs.metadata.decisions.history.protection import check_not_protected, check_protection_may_end
+from callfs.metadata.decisions.history.protection import (
+    check_guards_no_versions,
+    check_not_protected,
+    check_not_versioned,
+    check_protection_may_end,
+)
 from callfs.metadata.decisions.history.retention import retain_entry
+from callfs.metadata.decisions.history.versions import new_marker
 from callfs.metadata.decisions.tree import changes
 from callfs.metadata.decisions.tree.foreign_entries import ForeignEntries
 from callfs.metadata.decisions.tree.lookup import check_may_delete, existing_entry
@@ -31,12 +38,14 @@ from callfs.model import Inode, Level
 from callfs.permissions import Access
 
 
-def remove(command: Remove, facts: Facts) -> Decision:
+def remove(command: Remove, facts: Facts, deletes_version: bool = False) -> Decision:
     """
     Decide :class:`callfs.metadata.commands.Remove`.
 
     Preconditions are checked late because they are ignored if the request would fail anyway (RFC 9110, section
     13.2.1).
+
+    :param deletes_version: whether a file in a versioned bucket ends, instead of being hidden by a marker.
     """
     if command.path == paths.ROOT:
         raise BadRequest("the root can't be removed")
@@ -50,26 +59,38 @@ def remove(command: Remove, facts: Facts) -> Decision:
     entries = ForeignEntries(facts)
     entries.change(ancestors, entries.is_foreign(inode, ancestors[-1]), after=False)
     at, user = command.at, command.principal.user
-    item, effects = retain_entry(facts, at, user, chain, Kind.DELETED) if is_retainable else (None, [])
+    is_marked = versioning_of(chain) is not None and not inode.is_directory and not deletes_version
+    kind = Kind.VERSION if is_marked and outlives_replacement(chain, inode) else Kind.DELETED
+    item, effects = retain_entry(facts, at, user, chain, kind) if is_retainable else (None, [])
+    marker, marking = new_marker(facts, at, command.principal, chain, inode.path) if is_marked else (None, ())
     if item is None:
         effects += _removal_effects(command, inode, descendants, facts)
         effects += changes.record(facts, ChangeKind.DELETE, at, user, (inode, ancestors), None)
     effects += (TouchDirectory(ancestors[-1].id, at), *entries.effects(), *end_locks(facts, inode))
-    return Decision(Removed(descendants + 1, item), tuple(effects))
+    return Decision(Removed(descendants + 1, item, marker.id if marker else None), (*effects, *marking))
 
 
 def _check_history(command: Remove, access: Access, descendants: int, facts: Facts) -> bool:
     """Check a removal against the rules of the history, and return whether the entry may be retained."""
-    inode = access.inode
+    inode, is_versioned = access.inode, versioning_of(access.chain) is not None
+    if descendants:
+        check_not_versioned(access.chain, "only files and empty directories can be deleted in it")
+    elif inode.is_directory:
+        check_guards_no_versions(facts, access.chain)
+    elif command.permanent is True:
+        check_not_versioned(access.chain, "a file can be destroyed only by deleting its versions through S3")
     if paths.depth(inode.path) == 1 and firm_keep(access.chain, command.at):
         check_protection_may_end(facts, inode)
         return False
+    if paths.depth(inode.path) == 1 and is_versioned:
+        return False  # its setting must not return at another path
     if command.permanent is True:
         if not access.may_destroy(facts.foreign_entries(inode.id) if descendants else 0):
             raise access.refusal(Level.MANAGE, inode.path, f"deleting {inode.path} permanently needs manage")
         check_not_protected(access.chain, command.at, "deleted permanently")
         return False
-    return not (command.is_scratch is True and not descendants and not inode.size)
+    is_empty_scratch = command.is_scratch is True and not descendants and not inode.size
+    return not is_empty_scratch or outlives_replacement(access.chain, inode)
 
 
 def _removal_effects(command: Remove, inode: Inode, descendants: int, facts: Facts) -> tuple[Effect, ...]:

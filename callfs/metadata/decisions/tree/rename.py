@@ -6,7 +6,7 @@ The checks run in this order:
 1. The request itself.
 2. The source: existence, expected type and permissions.
 3. The attributes.
-4. The destination: parents, existence, type, permissions, emptiness, path length and firm retention.
+4. The destination: parents, existence, type, permissions, emptiness, path length, firm retention and versioning.
 5. The preconditions, which are ignored if the request would fail anyway (RFC 9110, section 13.2.1).
 6. The locks, and the quotas of the destination.
 """
@@ -34,7 +34,11 @@ from callfs.metadata.decisions.effects import (
     TouchDirectory,
 )
 from callfs.metadata.decisions.facts import Facts, FactsForRules1
-from callfs.metadata.decisions.history.protection import check_not_protected, check_stays_inside
+from callfs.metadata.decisions.history.protection import (
+    check_not_protected,
+    check_not_versioned,
+    check_stays_inside,
+)
 from callfs.metadata.decisions.history.retention import retain_entry
 from callfs.metadata.decisions.placement.goals import moved_goals
 from callfs.metadata.decisions.tree import changes, lock_records
@@ -90,6 +94,8 @@ def move(command: Move, facts: Facts) -> Decision:
     lookup = resolve_path(facts, command.destination, command.principal)
     check_destination(command, access, lookup, facts)
     check_stays_inside(access.chain, command.destination, command.at)
+    for chain in (access.chain, lookup.chain):
+        check_not_versioned(chain, "nothing can move into, out of or within it; copy the files and delete them")
     check_preconditions(inode, command.preconditions)
     check_preconditions(lookup.inode, Preconditions(if_match=command.destination_if_match))
     _check_locks(command, (*ancestors, inode), facts, command.source, renames=True)
@@ -200,14 +206,21 @@ def _check_length(command: Move, inode: Inode, facts: Facts) -> None:
 
 
 def move_effects(
-    command: Move, inode: Inode, ancestors: Sequence[Inode], lookup: PathLookup, facts: Facts, min_keep: int = 0
+    command: Move,
+    inode: Inode,
+    ancestors: Sequence[Inode],
+    lookup: PathLookup,
+    facts: Facts,
+    min_keep: int = 0,
+    replaced_as: Kind | None = None,
 ) -> tuple[Inode, tuple[Effect, ...]]:
     """
     Return the moved inode and the effects of a move that has been checked.
 
     :param min_keep: the shortest time in seconds for which a replaced entry is retained.
+    :param replaced_as: the kind of item that it becomes, if not the usual one.
     """
-    parents, parent_id = new_parents(lookup, command.parent_ids, command.principal.user, command.at)
+    parents, parent_id = new_parents(facts, lookup, command.parent_ids, command.principal.user, command.at)
     moved, effects = _move_locks(command, inode, _updated_inode(command, inode, parent_id), lookup, facts)
     moved, goal_effects = moved_goals(facts, moved, ancestors, lookup.ancestors, command.at)
     if _succeeds_replaced(command, inode, lookup):
@@ -215,7 +228,7 @@ def move_effects(
     elif not (command.overwrite or command.overwrite_tree):
         effects += pass_links(facts, command.principal, command.succeeds, moved)
     if lookup.inode is not None:
-        effects += _replacement_effects(command, inode, lookup, facts, min_keep)
+        effects += _replacement_effects(command, inode, lookup, facts, min_keep, replaced_as)
     effects += parents
     effects += changes.record_created(facts, command.at, command.principal.user, parents, lookup.ancestors)
     if inode.is_directory:
@@ -228,13 +241,11 @@ def move_effects(
 
 
 def _replacement_effects(
-    command: Move, inode: Inode, lookup: PathLookup, facts: Facts, min_keep: int
+    command: Move, inode: Inode, lookup: PathLookup, facts: Facts, min_keep: int, kind: Kind | None
 ) -> list[Effect]:
     """Return the effects that retain or remove the entry at the destination."""
-    replaced, kind = (
-        lookup.chain[-1],
-        Kind.OVERWRITTEN if _succeeds_replaced(command, inode, lookup) else Kind.REPLACED,
-    )
+    replaced = lookup.chain[-1]
+    kind = kind or (Kind.OVERWRITTEN if _succeeds_replaced(command, inode, lookup) else Kind.REPLACED)
     item, effects = retain_entry(facts, command.at, command.principal.user, lookup.chain, kind, min_keep)
     if item is not None:
         return effects
@@ -313,15 +324,13 @@ def _updated_inode(command: Move, inode: Inode, parent_id: str) -> Inode:
         owner=inode.owner if attributes.owner is None else attributes.owner,
         mtime=inode.mtime if attributes.mtime is None else attributes.mtime,
         content_type=inode.content_type if attributes.content_type is None else attributes.content_type,
-        headers=inode.headers if attributes.headers is None else _with_headers(inode, attributes.headers),
+        headers=inode.headers if attributes.headers is None else changed_headers(inode, attributes.headers),
         ctime=command.at,
         generation=inode.generation + 1,
     )
     return charged_after_move(command, inode, updated)
 
 
-def _with_headers(inode: Inode, updates: dict[str, str]) -> dict[str, str] | None:
-    merged = (inode.headers or {}) | (system_attributes.of_content(updates) or {})
-    headers = {name: value for name, value in merged.items() if value}
-    user_attributes.check_limits(headers)
-    return headers or None
+def changed_headers(inode: Inode, updates: dict[str, str]) -> dict[str, str] | None:
+    """Return the stored headers of an inode with some set, and those with an empty value deleted."""
+    return user_attributes.with_changes(inode.headers, system_attributes.of_content(updates) or {})

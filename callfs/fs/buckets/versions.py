@@ -1,0 +1,179 @@
+"""The operations on the versions of objects; see :mod:`callfs.metadata.buckets.versioning`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec import UNSET, UnsetType
+from msgspec.structs import replace
+
+from callfs.errors import FileNotFound
+from callfs.fs.buckets.pages import KeyPage, KeyRange, read_page
+from callfs.fs.buckets.version_listing import Entry, newest_record, position_of_id, version_cursor
+from callfs.fs.content.read import open_with_retry
+from callfs.fs.context import FileContext
+from callfs.fs.namespace import apply_locked
+from callfs.fs.placement.rules import METADATA_ONLY, backend_type
+from callfs.fs.types import OpenFile
+from callfs.metadata.buckets.versioning import (
+    VERSIONS,
+    DefaultRetention,
+    Period,
+    Version,
+    access_as_live,
+    version_id_of,
+)
+from callfs.metadata.buckets.versions import Deleted, DeleteObject, SetVersionAttributes, SetVersioning
+from callfs.metadata.history.items import index_name
+from callfs.metadata.interfaces import StoredFile
+from callfs.metadata.system_attributes import VERSION, with_attribute
+from callfs.model import NO_PRECONDITIONS, Inode, Level, Preconditions, Principal
+from callfs.permissions import check_scope
+
+
+class IsDeleteMarker(FileNotFound):
+    """A version ID names a delete marker, which cannot be read."""
+
+    def __init__(self, marker: Version) -> None:
+        super().__init__("this version is a delete marker")
+        self.marker = marker
+
+
+class Versions:
+    """The versions of the objects in all buckets. In an unversioned bucket, each file is the version ``null``."""
+
+    def __init__(self, context: FileContext) -> None:
+        self._context = context
+
+    async def configure(
+        self,
+        principal: Principal,
+        path: str,
+        *,
+        is_suspended: bool | None = None,
+        has_lock: bool = False,
+        default: DefaultRetention | None = None,
+        managers_may_lock: bool = False,
+    ) -> None:
+        """Apply :class:`SetVersioning`."""
+        command = SetVersioning(
+            at=self._context.now(),
+            principal=principal,
+            path=path,
+            is_suspended=is_suspended,
+            has_lock=has_lock,
+            default=default,
+            managers_may_lock=managers_may_lock,
+        )
+        await self._context.background.shield(self._context.metadata.apply(command))
+
+    async def find(self, principal: Principal, path: str, version_id: str) -> Inode:
+        """
+        Return a version that the principal may read, with its object's path and an explicit version ID.
+
+        :raises callfs.errors.FileNotFound: there is none that the principal can see.
+        :raises IsDeleteMarker: the version is a delete marker.
+        :raises callfs.errors.PermissionDenied: the version is private.
+        """
+        check_scope(principal, path)
+        for _ in range(2):  # a version can be promoted between the lookups
+            live = await self._context.metadata.get_chain(path)
+            found = await self._look_up(live, path, version_id)
+            inode = found.as_inode() if isinstance(found, Version) else found
+            if inode is None or (access := access_as_live(principal, live, inode)) is None:
+                continue
+            if access.level < Level.READ:
+                raise access.refusal(Level.READ, path, f"this version of {path} is private to {inode.owner}")
+            if isinstance(found, Version):
+                raise IsDeleteMarker(found)
+            return with_attribute(inode, VERSION, version_id)
+        raise FileNotFound(f"{path} has no version {version_id}")
+
+    async def _look_up(self, live: Sequence[Inode], path: str, version_id: str) -> Inode | Version | None:
+        """Return a live or noncurrent file, or a marker."""
+        metadata, last = self._context.metadata, live[-1]
+        if last.path == path and not last.is_directory and version_id_of(last) == version_id:
+            return last
+        position = await position_of_id(metadata, path, version_id)
+        record = None if position is None else await VERSIONS.read(metadata, index_name(path, position))
+        if record is None or record.value.file is None:
+            return None if record is None else record.value
+        item = await metadata.get(record.value.item_path)
+        return None if item is None else replace(item, path=path)
+
+    async def open(self, principal: Principal, path: str, version_id: str) -> OpenFile:
+        """Open a version. Raises the errors of :meth:`find` and :func:`callfs.fs.content.read.open_with_retry`."""
+
+        async def find() -> StoredFile:
+            return StoredFile(await self.find(principal, path, version_id))
+
+        opened = await open_with_retry(self._context, find)
+        self._context.metrics.file_operation("read", backend_type(opened.inode))
+        return opened
+
+    async def newest_marker(self, path: str) -> Version | None:
+        """Return the delete marker that hides a missing file, if there is one. No permissions are checked."""
+        newest = await newest_record(self._context.metadata, path)
+        return newest if newest is not None and newest.file is None else None
+
+    async def page(
+        self, principal: Principal, bucket: Inode, keys: KeyRange, after_id: str | None
+    ) -> KeyPage[Entry]:
+        """Return a page of versions. See :func:`callfs.fs.buckets.version_listing.version_cursor`."""
+        return await read_page(await version_cursor(self._context, principal, bucket, keys, after_id), keys)
+
+    async def delete(
+        self,
+        principal: Principal,
+        path: str,
+        version_id: str | None = None,
+        preconditions: Preconditions = NO_PRECONDITIONS,
+        *,
+        bypass_governance: bool = False,
+        unchanged: str | None = None,
+    ) -> Deleted:
+        """Apply :class:`DeleteObject`. The caller prunes the directories that this empties."""
+        context = self._context
+        current = await context.metadata.get(path)
+
+        def command(at: int) -> DeleteObject:
+            return DeleteObject(
+                at=at,
+                principal=principal,
+                path=path,
+                parent_ids=() if version_id is None else context.parent_ids(path),
+                garbage_not_before_at=context.garbage_not_before(at),
+                version_id=version_id,
+                preconditions=preconditions,
+                bypass_governance=bypass_governance,
+                unchanged=unchanged,
+            )
+
+        deleted = await context.background.shield(apply_locked(context, path, command))
+        context.metrics.file_operation("delete", METADATA_ONLY if current is None else backend_type(current))
+        return deleted
+
+    async def change(
+        self,
+        principal: Principal,
+        path: str,
+        version_id: str | None,
+        *,
+        headers: dict[str, str] | None = None,
+        period: Period | UnsetType | None = UNSET,
+        legal_hold: bool | None = None,
+        bypass_governance: bool = False,
+    ) -> Inode:
+        """Apply :class:`SetVersionAttributes`."""
+        command = SetVersionAttributes(
+            at=self._context.now(),
+            principal=principal,
+            path=path,
+            version_id=version_id,
+            headers=headers,
+            period=period,
+            legal_hold=legal_hold,
+            bypass_governance=bypass_governance,
+        )
+        changed = await self._context.background.shield(self._context.metadata.apply(command))
+        return changed if version_id is None else with_attribute(changed, VERSION, version_id)

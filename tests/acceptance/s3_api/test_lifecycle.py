@@ -1,0 +1,150 @@
+"""Lifecycle rules. A day of the shared daemon lasts one second."""
+
+from datetime import UTC, datetime, timedelta
+from email.utils import parsedate_to_datetime
+
+from tests.acceptance.test_permission_levels import call
+from tests.support.s3_api import new_bucket, refused
+from tests.support.waiting import eventually
+
+PAST, FUTURE = datetime(2020, 1, 1, tzinfo=UTC), datetime(2100, 1, 1, tzinfo=UTC)
+TAG = {"Key": "kind", "Value": "log"}
+ONE_DAY = {"Expiration": {"Days": 1}}
+
+
+def set_rules(s3, bucket, *rules):
+    complete = [{"ID": str(index), "Status": "Enabled", "Filter": {}} | rule for index, rule in enumerate(rules)]
+    complete = [{name: value for name, value in rule.items() if value is not None} for rule in complete]
+    s3.put_bucket_lifecycle_configuration(Bucket=bucket, LifecycleConfiguration={"Rules": complete})
+    return complete
+
+
+def keys(s3, bucket):
+    return [each["Key"] for each in s3.list_objects_v2(Bucket=bucket).get("Contents", [])]
+
+
+def versions(s3, bucket):
+    page = s3.list_object_versions(Bucket=bucket)
+    return {each["VersionId"] for each in page.get("Versions", []) + page.get("DeleteMarkers", [])}
+
+
+def test_rules_are_returned_as_they_were_set(s3, s3_bob, bucket):
+    sizes = {"ObjectSizeGreaterThan": 0, "ObjectSizeLessThan": 9}
+    rules = set_rules(
+        s3,
+        bucket,
+        {"Filter": None, "Prefix": "", "Expiration": {"Date": FUTURE}, "Status": "Disabled"},
+        {"Filter": {"And": {"Prefix": "a", "Tags": [TAG], **sizes}}, **ONE_DAY},
+        {
+            "Filter": {"Tag": TAG},
+            "NoncurrentVersionExpiration": {"NoncurrentDays": 2, "NewerNoncurrentVersions": 3},
+        },
+        {
+            "Expiration": {"ExpiredObjectDeleteMarker": True},
+            "AbortIncompleteMultipartUpload": {"DaysAfterInitiation": 7},
+        },
+    )
+    assert s3.get_bucket_lifecycle_configuration(Bucket=bucket)["Rules"] == rules
+    for operation in (s3_bob.get_bucket_lifecycle_configuration, s3_bob.delete_bucket_lifecycle):
+        with refused(403, "AccessDenied"):
+            operation(Bucket=bucket)
+    s3.delete_bucket_lifecycle(Bucket=bucket)
+    with refused(404, "NoSuchLifecycleConfiguration"):
+        s3.get_bucket_lifecycle_configuration(Bucket=bucket)
+
+
+def test_invalid_rules(s3, bucket):
+    for status, code, *rules in (
+        (400, "MalformedXML"),
+        (400, "MalformedXML", {"Status": "enabled", **ONE_DAY}),
+        (400, "MalformedXML", {"Filter": None, **ONE_DAY}),
+        (400, "MalformedXML", {"Filter": {"Prefix": "a", "Tag": TAG}, **ONE_DAY}),
+        (400, "MalformedXML", {"Expiration": {"Days": 1, "Date": PAST}}),
+        (400, "InvalidArgument", {"Expiration": {"Days": 0}}),
+        (400, "InvalidArgument", {"Expiration": {"Date": PAST + timedelta(hours=1)}}),
+        (400, "InvalidArgument", {"ID": "x" * 256, **ONE_DAY}),
+        (400, "InvalidArgument", {"ID": "a", **ONE_DAY}, {"ID": "a", **ONE_DAY}),
+        (400, "InvalidRequest", {}),
+        (400, "InvalidRequest", {"Filter": {"And": {"Tags": [TAG, TAG]}}, **ONE_DAY}),
+        (400, "InvalidRequest", {"Filter": {"Tag": TAG}, "Expiration": {"ExpiredObjectDeleteMarker": True}}),
+        (501, "NotImplemented", {"Transitions": [{"Days": 30, "StorageClass": "GLACIER"}]}),
+    ):
+        with refused(status, code):
+            set_rules(s3, bucket, *rules)
+    with refused(404, "NoSuchLifecycleConfiguration"):
+        s3.get_bucket_lifecycle_configuration(Bucket=bucket)
+
+
+def test_the_expiration_header(s3, bucket):
+    set_rules(s3, bucket, {"ID": "old logs", "Filter": {"Prefix": "logs/"}, "Expiration": {"Days": 1000}})
+    header = s3.put_object(Bucket=bucket, Key="logs/k")["Expiration"]
+    _, date, _, rule_id, _ = header.split('"')
+    assert ((parsedate_to_datetime(date) - datetime.now(UTC)).days, rule_id) == (1000, "old logs")
+    assert date.endswith("00:00:00 GMT")
+    for operation in (s3.head_object, s3.get_object):
+        assert operation(Bucket=bucket, Key="logs/k")["Expiration"] == header
+    assert "Expiration" not in s3.put_object(Bucket=bucket, Key="k")
+
+
+def test_only_matching_objects_and_uploads_expire(s3, alice, bucket):
+    kept = {"disabled/k": b"", "future/k": b"", "sized/large": b"xxx", "sized/small": b"x", "untagged": b""}
+    for key, body in (kept | {"dated/k": b"", "days/d/k": b"", "sized/medium": b"xx"}).items():
+        s3.put_object(Bucket=bucket, Key=key, Body=body)
+        s3.create_multipart_upload(Bucket=bucket, Key=key)
+    s3.put_object(Bucket=bucket, Key="z", Tagging="kind=log")
+    backdated = {"X-CallFS-MTime": "2001-01-01T00:00:00Z"}
+    assert alice.request("PUT", f"/v1/files/{bucket}/young/k", b"", backdated).status == 201
+    set_rules(
+        s3,
+        bucket,
+        {"Filter": {"Prefix": "dated/"}, "Expiration": {"Date": PAST}},
+        {"Filter": {"Prefix": "days/"}, **ONE_DAY},
+        {"Filter": {"Prefix": "disabled/"}, "Status": "Disabled", **ONE_DAY},
+        {"Filter": {"Prefix": "future/"}, "Expiration": {"Date": FUTURE}},
+        {"Filter": {"And": {"Prefix": "sized/", "ObjectSizeGreaterThan": 1, "ObjectSizeLessThan": 3}}, **ONE_DAY},
+        {"Filter": {"Prefix": "young/"}, "Expiration": {"Days": 1000}},
+        {"Filter": {"Tag": TAG}, **ONE_DAY},
+        {"Filter": {"Prefix": "sized/"}, "AbortIncompleteMultipartUpload": {"DaysAfterInitiation": 1}},
+    )
+    eventually(
+        lambda: "z" not in keys(s3, bucket) and len(s3.list_multipart_uploads(Bucket=bucket)["Uploads"]) <= 5
+    )
+    assert keys(s3, bucket) == [*kept, "young/k"]
+    assert not any(each["Key"].startswith("sized/") for each in s3.list_multipart_uploads(Bucket=bucket)["Uploads"])
+
+
+def test_versions_and_markers_expire_unless_they_are_locked(s3_admin):
+    s3, bucket = s3_admin, new_bucket(s3_admin, ObjectLockEnabledForBucket=True)
+
+    def put(key, **options):
+        return s3.put_object(Bucket=bucket, Key=key, **options)["VersionId"]
+
+    kept = {put("held", ObjectLockLegalHoldStatus="ON"), s3.delete_object(Bucket=bucket, Key="held")["VersionId"]}
+    kept |= set([put("newest") for _ in range(5)][-3:])
+    put("gone/k")
+    put("marked")
+    s3.delete_object(Bucket=bucket, Key="marked")
+    noncurrent = {"NoncurrentVersionExpiration": {"NoncurrentDays": 1}}
+    lone = {"Expiration": {"ExpiredObjectDeleteMarker": True}}
+    set_rules(
+        s3,
+        bucket,
+        {"Filter": {"Prefix": "gone/"}, **ONE_DAY, **noncurrent},
+        *({"Filter": {"Prefix": prefix}, **lone, **noncurrent} for prefix in ("held", "marked")),
+        {
+            "Filter": {"Prefix": "new"},
+            "NoncurrentVersionExpiration": {"NoncurrentDays": 1, "NewerNoncurrentVersions": 2},
+        },
+    )
+    eventually(lambda: len(versions(s3, bucket)) <= len(kept))
+    assert versions(s3, bucket) == kept
+
+
+def test_rules_apply_with_the_current_permissions_of_their_user(daemon, s3, s3_bob, alice, bucket):
+    call(alice, "PATCH", f"/v1/grants/{bucket}", grants={"user:bob": "manage"})
+    set_rules(s3_bob, bucket, {"Expiration": {"Date": PAST}})
+    call(alice, "PATCH", f"/v1/grants/{bucket}", grants={"user:bob": "read"})
+    s3.put_object(Bucket=bucket, Key="k")
+    eventually(lambda: any(each.get("path") == f"/{bucket}" and each.get("refused") for each in daemon.events()))
+    assert keys(s3, bucket) == ["k"]
+    s3.delete_bucket_lifecycle(Bucket=bucket)

@@ -1,0 +1,190 @@
+"""Versioned buckets, through S3 and the other front ends."""
+
+import hashlib
+import random
+
+import pytest
+
+from tests.acceptance.test_permission_levels import call
+from tests.support.s3_api import error_of, new_bucket, refused, s3_client
+
+
+def set_versioning(s3, bucket, status="Enabled"):
+    s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": status})
+
+
+@pytest.fixture
+def versioned(s3, bucket):
+    set_versioning(s3, bucket)
+    return bucket
+
+
+def put(s3, bucket, key="k", body=b"x", **options):
+    return s3.put_object(Bucket=bucket, Key=key, Body=body, **options).get("VersionId")
+
+
+def read(s3, bucket, key="k", **options):
+    return s3.get_object(Bucket=bucket, Key=key, **options)["Body"].read()
+
+
+def entries(page):
+    found = page.get("Versions", []) + page.get("DeleteMarkers", [])
+    return [(each["Key"], each["VersionId"], each["IsLatest"]) for each in found]
+
+
+def listed(s3, bucket, size=1, **options):
+    """Return the entries and common prefixes of all pages. Only pages of one entry preserve the order."""
+    pages = s3.get_paginator("list_object_versions").paginate(
+        Bucket=bucket, PaginationConfig={"PageSize": size}, **options
+    )
+    return [
+        each for page in pages for each in entries(page) + [p["Prefix"] for p in page.get("CommonPrefixes", [])]
+    ]
+
+
+def test_configuration(s3, s3_bob, raw, bucket):
+    assert "Status" not in s3.get_bucket_versioning(Bucket=bucket)
+    for status in ("Suspended", "Enabled"):
+        set_versioning(s3, bucket, status)
+        assert s3.get_bucket_versioning(Bucket=bucket)["Status"] == status
+    with refused(403, "AccessDenied"):
+        s3_bob.get_bucket_versioning(Bucket=bucket)
+    with refused(404, "NoSuchBucket"):
+        set_versioning(s3, "no-such-bucket")
+    for content, error in {
+        "<Status>Disabled</Status>": (400, "MalformedXML"),
+        "": (400, "IllegalVersioningConfigurationException"),
+        "<Status>Enabled</Status><MfaDelete>Enabled</MfaDelete>": (501, "NotImplemented"),
+    }.items():
+        body = f"<VersioningConfiguration>{content}</VersioningConfiguration>".encode()
+        assert error_of(raw("PUT", f"/{bucket}?versioning", body)) == error
+
+
+def test_reading_copying_and_tagging_an_old_version(s3, versioned):
+    large = random.Random(0).randbytes(200_000)
+    old, new = put(s3, versioned, body=large, Metadata={"a": "1"}), put(s3, versioned, body=b"new")
+    found = s3.get_object(Bucket=versioned, Key="k", VersionId=old, Range="bytes=5-9")
+    assert (found["Body"].read(), found["VersionId"], found["Metadata"]) == (large[5:10], old, {"a": "1"})
+    assert s3.head_object(Bucket=versioned, Key="k")["VersionId"] == new
+    tags = [{"Key": "a", "Value": "b"}]
+    assert (
+        s3.put_object_tagging(Bucket=versioned, Key="k", VersionId=old, Tagging={"TagSet": tags})["VersionId"]
+        == old
+    )
+    assert s3.get_object_tagging(Bucket=versioned, Key="k", VersionId=old)["TagSet"] == tags
+    assert s3.get_object_tagging(Bucket=versioned, Key="k")["TagSet"] == []
+    copy = s3.copy_object(Bucket=versioned, Key="k", CopySource={"Bucket": versioned, "Key": "k", "VersionId": old})
+    assert (copy["CopySourceVersionId"], read(s3, versioned)) == (old, large)
+    versions = s3.list_object_versions(Bucket=versioned)["Versions"]
+    assert [each["VersionId"] for each in versions] == [copy["VersionId"], new, old]
+    assert (versions[2]["ETag"], versions[2]["Size"]) == (f'"{hashlib.md5(large).hexdigest()}"', len(large))
+    assert versions[2]["LastModified"] == found["LastModified"]
+    with refused(404, "NoSuchVersion"):
+        read(s3, versioned, "other", VersionId=old)
+    with refused(400, "InvalidArgument"):
+        read(s3, versioned, VersionId="../x")
+
+
+def test_delete_markers(s3, raw, versioned):
+    version = put(s3, versioned, "d/k")
+    deleted = s3.delete_object(Bucket=versioned, Key="d/k")
+    marker = deleted["VersionId"]
+    assert deleted["DeleteMarker"]
+    assert s3.list_objects_v2(Bucket=versioned)["KeyCount"] == 0
+    for query, status in (("", 404), (f"?versionId={marker}", 405)):
+        answer = raw("HEAD", f"/{versioned}/d/k{query}")
+        assert (answer.status, answer.headers["x-amz-delete-marker"]) == (status, "true")
+    with refused(409, "BucketNotEmpty"):
+        s3.delete_bucket(Bucket=versioned)
+    with refused(412, "PreconditionFailed"):
+        s3.delete_object(Bucket=versioned, Key="d/k", IfMatch="*")
+    with refused(412, "PreconditionFailed"):
+        s3.delete_object(Bucket=versioned, Key="d/k", VersionId=version, IfMatch='"other"')
+    over = put(s3, versioned, "d/k", b"over", IfNoneMatch="*")
+    assert s3.delete_object(Bucket=versioned, Key="d/k", VersionId=marker)["DeleteMarker"]
+    assert "DeleteMarker" not in s3.delete_object(Bucket=versioned, Key="d/k", VersionId=over)
+    assert read(s3, versioned, "d/k") == b"x"
+    for _ in range(2):
+        assert s3.delete_object(Bucket=versioned, Key="d/k", VersionId=version)["VersionId"] == version
+    s3.delete_bucket(Bucket=versioned)
+
+
+def test_null_versions(s3, bucket):
+    assert put(s3, bucket, body=b"first") is None
+    assert listed(s3, bucket) == [("k", "null", True)]
+    set_versioning(s3, bucket)
+    version = put(s3, bucket)
+    assert read(s3, bucket, VersionId="null") == b"first"
+    set_versioning(s3, bucket, "Suspended")
+    put(s3, bucket, body=b"second")
+    assert listed(s3, bucket) == [("k", "null", True), ("k", version, False)]
+    assert s3.get_object(Bucket=bucket, Key="k", VersionId="null")["VersionId"] == "null"
+    assert s3.delete_object(Bucket=bucket, Key="k")["VersionId"] == "null"
+    s3.delete_object(Bucket=bucket, Key="k", VersionId="null")
+    assert listed(s3, bucket) == [("k", version, True)]
+
+
+def test_listing_matches_a_model_and_survives_deleting_each_page(s3, bucket):
+    rng, model = random.Random(3), {}
+    keys = ["a-b", "a.b", "a/b", "a/c/d", "a0", "b c", "é/+"]
+    for key in keys[::2]:
+        put(s3, bucket, key)
+        model[key] = ["null"]
+    set_versioning(s3, bucket)
+    for key in rng.choices(keys, k=24):
+        is_put = rng.random() < 0.7
+        version = put(s3, bucket, key) if is_put else s3.delete_object(Bucket=bucket, Key=key)["VersionId"]
+        model.setdefault(key, []).insert(0, version)
+    expected = [(key, each, not index) for key in sorted(model) for index, each in enumerate(model[key])]
+    assert listed(s3, bucket) == expected
+    assert sorted(listed(s3, bucket, 4)) == sorted(expected)
+    assert listed(s3, bucket, Prefix="a/", Delimiter="/") == [*(e for e in expected if e[0] == "a/b"), "a/c/"]
+    assert listed(s3, bucket, 1000, Delimiter="/")[-2:] == ["a/", "é/"]
+    assert sorted(listed(s3, bucket, 1000, KeyMarker="a0")) == sorted(each for each in expected if each[0] > "a0")
+    deleted = []
+    for page in s3.get_paginator("list_object_versions").paginate(Bucket=bucket, PaginationConfig={"PageSize": 2}):
+        objects = [{"Key": key, "VersionId": version} for key, version, _ in entries(page)]
+        deleted += s3.delete_objects(Bucket=bucket, Delete={"Objects": objects})["Deleted"]
+    assert len(deleted) == len(expected)
+    s3.delete_bucket(Bucket=bucket)
+
+
+def test_versions_have_the_permissions_of_their_path(daemon, s3, s3_bob, alice, versioned):
+    versions = {key: put(s3, versioned, key) for key in ("shared/k", "shared/private", "other/k")}
+    call(alice, "PATCH", f"/v1/files/{versioned}/shared/private", mode="0600")
+    for key in versions:
+        s3.delete_object(Bucket=versioned, Key=key)
+    with refused(403, "AccessDenied"):
+        s3_bob.list_object_versions(Bucket=versioned)
+    put(s3, versioned, "shared/")
+    call(alice, "PATCH", f"/v1/grants/{versioned}/shared", grants={"user:bob": "read"})
+    assert read(s3_bob, versioned, "shared/k", VersionId=versions["shared/k"]) == b"x"
+    for key in ("shared/private", "other/k"):
+        with refused(403, "AccessDenied"):
+            read(s3_bob, versioned, key, VersionId=versions[key])
+    assert {key for key, *_ in listed(s3_bob, versioned, 1000)} == {"shared/", "shared/k", "shared/private"}
+    scoped = call(alice, "POST", "/v1/keys", s3=True, path=f"/{versioned}/shared")
+    limited = s3_client(daemon, (scoped["access_key_id"], scoped["key"]))
+    assert {key for key, *_ in listed(limited, versioned, 1000)} == {"shared/", "shared/k", "shared/private"}
+    with refused(403, "AccessDenied"):
+        read(limited, versioned, "other/k", VersionId=versions["other/k"])
+
+
+def test_rest_and_webdav_add_versions_and_markers(s3, alice, versioned):
+    files, dav = f"/v1/files/{versioned}", f"/dav/{versioned}"
+    put(s3, versioned, "source", b"copied")
+    for method, target, body, headers in (
+        ("PUT", f"{files}/k", b"rest", {}),
+        ("PUT", f"{dav}/k", b"dav", {}),
+        ("COPY", f"{dav}/source", None, {"Destination": f"{dav}/k"}),
+        ("DELETE", f"{files}/k", None, {}),
+    ):
+        assert alice.request(method, target, body, headers).status in (200, 201, 204)
+    marker, *versions = (version for _, version, _ in listed(s3, versioned, Prefix="k"))
+    assert [read(s3, versioned, VersionId=each) for each in versions] == [b"copied", b"dav", b"rest"]
+    assert alice.request("GET", f"/v1/history/{versioned}/k").json()["items"] == []
+    assert alice.request("MOVE", f"{dav}/source", None, {"Destination": f"{dav}/k"}).status == 409
+    other = new_bucket(s3)
+    assert alice.request("COPY", f"/dav/{other}", None, {"Destination": f"{dav}/tree"}).status == 409
+    assert alice.request("DELETE", dav).status == 409
+    assert [each["Key"] for each in s3.list_objects_v2(Bucket=versioned)["Contents"]] == ["source"]
