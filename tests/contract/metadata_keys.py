@@ -131,13 +131,14 @@ class KeyListingContract(StoreTests):
             assert await self.listed_keys(BOB, prefix=prefix) == []
         assert await self.listed_keys(BOB, marker="closed/empty.") == await self.listed_keys(BOB)
         assert await self.listed_keys(BOB, prefix="closed/", delimiter="/") == ["closed/shared/"]
-        assert [key for key in await self.listed_keys(BOB) if key.endswith("x")] == ["closed/shared/x", "open/x"]
+        assert await self.listed_keys(BOB) == ["closed/shared/x", "open/x"]
 
     async def test_key_listings_stay_within_the_path_of_a_key(self):
         for path in ("/b/mine/x", "/b/other/x"):
             await self.apply(self.make.create(path))
         key = ALICE.with_key("id", Level.WRITE, "/b/mine")
         assert await self.listed_keys(key, delimiter="/") == ["mine/"]
-        await failure(started(self.listed_keys(key, prefix="other/")), PermissionDenied)
+        for prefix in ("other/", "missing/"):
+            await failure(started(self.listed_keys(key, prefix=prefix)), PermissionDenied)
         await self.remove_tree("/b/mine")
         assert await self.listed_keys(key, prefix="mine/deeper/") == []

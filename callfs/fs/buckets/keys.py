@@ -5,7 +5,8 @@ A walk of the tree returns a directory at ``name``, but its key is ``name/``, wh
 ``name.txt``. Each directory therefore stays *pending* until the walk passes its key. The next entry then also shows
 whether the directory is empty. A page costs the same wherever it starts, and however large the bucket is.
 
-A directory is a key if it is explicit and readable, or if the listing shows nothing inside it.
+A directory is a key if it is explicit and readable, or if the listing shows nothing inside it. An unreadable
+entry is listed without the digests of its content. Anonymous clients see only readable entries.
 """
 
 from __future__ import annotations
@@ -13,14 +14,14 @@ from __future__ import annotations
 from collections import deque
 
 from callfs import paths
-from callfs.errors import FileNotFound, InvalidPath, NotADirectory
+from callfs.errors import FileNotFound, InvalidPath, NotADirectory, PermissionDenied
 from callfs.fs.access import access_to, is_waypoint, waypoints
 from callfs.fs.buckets.pages import KeyPage, KeyRange, read_page, storable_start
 from callfs.fs.context import FileContext
 from callfs.fs.listing import list_page
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.sql.walk import pending_siblings
-from callfs.metadata.system_attributes import IMPLICIT
+from callfs.metadata.system_attributes import CHECKSUM, ETAG, IMPLICIT, with_attribute
 from callfs.model import Inode, Level, Principal
 from callfs.permissions import is_in_scope, may_read_entry
 
@@ -66,7 +67,9 @@ async def check_listable(
     access = await access_to(metadata, principal, path)
     # A key's own path may be missing, so the key need not cover the deepest inode.
     is_readable = max(access.by_ownership, access.by_grants) >= Level.READ and is_in_scope(principal, path)
-    if not is_readable and not await is_waypoint(metadata, principal, path):
+    if not is_readable and not (principal.user and await is_waypoint(metadata, principal, path)):
+        if not principal.user:
+            raise PermissionDenied("this request needs a signature")
         raise access.refusal(Level.READ, path, f"{principal.user} is not allowed to list {path}")
     last = access.whole_chain[-1]
     return directory if last.path == directory and last.is_directory else None
@@ -104,8 +107,13 @@ class KeyCursor:
         """Return the next key and its inode, or ``None`` at the end."""
         while True:
             while self._ready:
-                if (found := self._ready.popleft())[0] >= self._floor:
+                key, inode = found = self._ready.popleft()
+                if key < self._floor:
+                    continue
+                if may_read_entry(self._principal, inode):
                     return found
+                if self._principal.user:
+                    return key, with_attribute(with_attribute(inode, ETAG, None), CHECKSUM, None)
             if self._directory is None or not self._floor.startswith(self._prefix):
                 return None
             start = storable_start(self._floor)

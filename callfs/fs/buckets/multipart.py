@@ -11,6 +11,7 @@ from collections import deque
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing, closing, suppress
 from dataclasses import dataclass
+from functools import partial
 
 from msgspec.structs import asdict, replace
 
@@ -216,7 +217,7 @@ class MultipartUploads:
     async def _joined(self, parts: Sequence[Inode]) -> AsyncGenerator[bytes, None]:
         for part in parts:
             try:
-                opened = await open_with_retry(self._context, lambda part=part: self._same_part(part))  # type: ignore[misc]
+                opened = await open_with_retry(self._context, partial(self._same_part, part))
                 with closing(opened.reader) as reader:
                     await prepare_read(reader, 0, part.size)
                     async for chunk in read_source(reader):
@@ -297,11 +298,12 @@ class _UploadCursor:
             key = key_of(retained_of(item).path)
             upload = MultipartUpload(f"{self._bucket.path}/{key}", item)
             is_in_range = key >= self._floor and key.startswith(self._prefix) and (key, upload.id) > self._marker
-            if is_in_range and may_inspect(
-                await access_to(self._metadata, self._principal, upload.path), item, upload.path
-            ):
+            if is_in_range and await self._is_visible(upload):
                 return key, upload
         return None
+
+    async def _is_visible(self, upload: MultipartUpload) -> bool:
+        return may_inspect(await access_to(self._metadata, self._principal, upload.path), upload.item, upload.path)
 
     async def _read(self) -> bool:
         start = max(self._start, self._record_key(self._floor))

@@ -64,7 +64,7 @@ def test_invalid_parameters(raw, bucket, query):
     assert error_of(raw("GET", f"/{bucket}?{query}")) == (400, "InvalidArgument")
 
 
-def test_permissions(daemon, s3, s3_bob, s3_anonymous, filled):
+def test_permissions(daemon, alice, s3, s3_bob, s3_anonymous, filled):
     for client in (s3_bob, s3_anonymous):
         with refused(403, "AccessDenied"):
             client.list_objects_v2(Bucket=filled)
@@ -73,8 +73,12 @@ def test_permissions(daemon, s3, s3_bob, s3_anonymous, filled):
     environment = {"CALLFS_CLIENT_URL": daemon.origin, "CALLFS_CLIENT_KEY": daemon.keys["carol"]}
     done = callfs("grant", f"/{filled}/a", "anyone", "read", environment=environment)
     assert done.returncode == 0, done.stderr
-    page = s3_anonymous.list_objects(Bucket=filled)
+    s3.put_object(Bucket=filled, Key="a/private", Body=b"data")
+    assert alice.patch(f"/{filled}/a/private", mode="0600").status == 200
+    page = s3_anonymous.list_objects(Bucket=filled, Prefix="a/")
     assert names(page) == ["a/1", "a/2/x"]
     assert "Owner" not in page["Contents"][0]
     with refused(403, "AccessDenied"):
-        s3_anonymous.list_objects(Bucket=filled, Prefix="d/")
+        s3_anonymous.list_objects(Bucket=filled)
+    readable, _, private = s3_bob.list_objects(Bucket=filled)["Contents"]
+    assert private["ETag"] != readable["ETag"], "the MD5 of an unreadable file is shown"
