@@ -153,7 +153,8 @@ def measure_small(directory: Path, scale: Scale) -> Iterator[Figure]:
         return 1e6 * (cpu_seconds(subject.pid) - before) / next(sent)
 
     def get(subject: _Subject) -> float:
-        return cost(subject, [subject.server.head("GET", f"{subject.bucket}/read/{n}") for n in range(_FILES)])
+        headers, prefix = "x-amz-checksum-mode: ENABLED\r\n" if subject.is_s3 else "", f"{subject.bucket}/read"
+        return cost(subject, [subject.server.head("GET", f"{prefix}/{n}", headers) for n in range(_FILES)])
 
     def put(subject: _Subject) -> float:
         headers = f"Content-Length: {len(_SMALL)}\r\n{_digests([_SMALL]) if subject.is_s3 else ''}"

@@ -54,9 +54,11 @@ class MetadataModel:
     Every refusal comes before the first change.
 
     :param enforces_mode: whether ``mode`` takes rights away.
+    :param marks_implicit: whether missing parents become implicit directories.
     """
 
-    def __init__(self, enforces_mode: bool = False) -> None:
+    def __init__(self, enforces_mode: bool = False, marks_implicit: bool = False) -> None:
+        self.marks_implicit = marks_implicit
         self.enforces_mode = enforces_mode
         self.inodes: dict[str, Inode] = {"/": ROOT_INODE}
         self.links: dict[bytes, Link] = {}
@@ -127,6 +129,8 @@ class MetadataModel:
         if old is not None:
             check(old.is_directory, errors.FileAlreadyExists)
             self.check_conditions(old, command.preconditions)
+            if old.headers and self.closed_above(paths.join(old.path, "*"), command.principal) is None:
+                old = self.changed(old, old.ctime, headers=None)
             return Written(old, created=False)
         self.check_conditions(None, command.preconditions)
         return Written(self.add(command, InodeType.DIRECTORY, 0o755), created=True)
@@ -308,7 +312,9 @@ class MetadataModel:
         ids = iter(command.parent_ids)
         for ancestor in paths.ancestors(path):
             if ancestor not in self.inodes:
-                self.insert(ancestor, next(ids), InodeType.DIRECTORY, 0o755, command.principal, command.at)
+                new = self.insert(ancestor, next(ids), InodeType.DIRECTORY, 0o755, command.principal, command.at)
+                if self.marks_implicit:
+                    self.inodes[ancestor] = msgspec.structs.replace(new, headers={":implicit": "1"})
 
     def insert(self, path: str, inode_id: str, kind: InodeType, mode: int, principal: Principal, at: int) -> Inode:
         """One inode."""

@@ -119,10 +119,13 @@ class Buckets:
         shared = None
         listing = await open_listing(self._context, principal, paths.ROOT, False, after=after)
         async for page in listing.pages():
-            for inode in page.entries:
-                if inode.is_directory and not may_read_entry(principal, inode) and shared is None:
+            for inode in (entry for entry in page.entries if entry.is_directory):
+                if may_read_entry(principal, inode):
+                    yield inode
+                    continue
+                if shared is None:
                     shared = await waypoints(self._context.metadata, principal, paths.ROOT)
-                if inode.is_directory and (may_read_entry(principal, inode) or inode.path in (shared or ())):
+                if inode.path in shared:
                     yield inode
 
     async def create(self, principal: Principal, path: str) -> bool:

@@ -231,7 +231,7 @@ class Exchange:
         try:
             if self._disconnected:
                 return False
-            head = head_of(response, self.request_id, self.head.method)
+            head = head_of(response, self.request_id, self.head.method, self._front_end.id_header)
             if not try_send_immediately(self._transport, head):
                 await self._await_cancellable(send(self._transport, head))
             return not self._disconnected
@@ -256,7 +256,9 @@ class Exchange:
             return
         response = self._error_response(error if isinstance(error, CallFSError) else internal_error())
         self._status = response.status
-        try_send_immediately(self._transport, head_of(response, self.request_id, self.head.method))
+        try_send_immediately(
+            self._transport, head_of(response, self.request_id, self.head.method, self._front_end.id_header)
+        )
 
     async def _release(self, response: Response) -> None:
         try:

@@ -110,10 +110,12 @@ class FrontEnd(ABC):
 
     :cvar routes: the routes that this front end serves in addition to those of the site's resources.
     :cvar vocabulary: the methods and headers that the protocol adds to HTTP.
+    :cvar id_header: the name of a header that repeats ``X-Request-ID`` in HTTP/1 responses, if any.
     """
 
     routes: tuple[RouteEntry, ...] = ()
     vocabulary = Vocabulary()
+    id_header = b""
 
     @abstractmethod
     def claims(self, head: RequestHead) -> bool:

@@ -37,12 +37,14 @@ class ResponseHead(msgspec.Struct, frozen=True):
 
     :param length: the body length in bytes, or ``None`` if it is not known in advance.
     :param has_body: whether a body is sent (RFC 9110, section 6.4.1).
+    :param id_header: see :attr:`callfs.web.http.front_end.FrontEnd.id_header`.
     """
 
     response: Response
     request_id: str
     length: int | None
     has_body: bool
+    id_header: bytes = b""
 
 
 class ResponseStream(Protocol):
@@ -93,13 +95,13 @@ def is_bodyless(method: str, response: Response) -> bool:
     return method == "HEAD" or response.status in _BODYLESS_STATUSES
 
 
-def head_of(response: Response, request_id: str, method: str) -> ResponseHead:
+def head_of(response: Response, request_id: str, method: str, id_header: bytes = b"") -> ResponseHead:
     """Build the head of a response."""
     has_body = not is_bodyless(method, response)
     length = response.content_length
     if length is None:
         length = _length(response.body, has_body)
-    return ResponseHead(response, request_id, length, has_body)
+    return ResponseHead(response, request_id, length, has_body, id_header)
 
 
 def _length(body: ResponseBody, has_body: bool) -> int | None:

@@ -49,6 +49,8 @@ def serialize_head(head: ResponseHead, date_line: bytes, static: bytes, *, chunk
         b"X-Request-ID: %b\r\n" % head.request_id.encode("ascii"),
         header_lines(response.headers),
     ]
+    if head.id_header:
+        parts.append(b"%b: %b\r\n" % (head.id_header, head.request_id.encode("ascii")))
     if chunked:
         parts.append(b"Transfer-Encoding: chunked\r\n")
     elif head.length is not None and response.status != _NO_CONTENT:

@@ -42,7 +42,7 @@ async def check_owner(request: S3Request, bucket: str, expected: str) -> None:
 
 
 async def check_requested(request: S3Request, path: str | None, headers: Mapping[str, str]) -> None:
-    """Refuse the ACL headers of a request for the object at ``path``, or for a bucket, unless they change nothing."""
+    """Refuse the ACL headers for the object at ``path``, or for a bucket, unless they change nothing."""
     canned = headers.get("x-amz-acl", "private")
     if canned not in (*_PRIVATE, *_SHARED, "log-delivery-write"):
         raise invalid_argument("x-amz-acl", canned, "must be a canned ACL")

@@ -85,9 +85,11 @@ async def delete_object(request: S3Request) -> Response:
         await _prune(request, [request.key])
         return deleted
 
-    version_id, is_marker = await request.fs.buckets.in_background(run())
-    described = {} if version_id is None else {"x-amz-version-id": version_id}
-    return Response(status=204, headers=described | {"x-amz-delete-marker": "true"} if is_marker else described)
+    deleted = await request.fs.buckets.in_background(run())
+    described = {} if deleted.version_id is None else {"x-amz-version-id": deleted.version_id}
+    if deleted.is_marker:
+        described["x-amz-delete-marker"] = "true"
+    return Response(status=204, headers=described)
 
 
 @OPERATIONS.add("DeleteObjects", "POST", BUCKET, "delete")

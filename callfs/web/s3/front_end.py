@@ -50,6 +50,7 @@ class S3FrontEnd(FrontEnd):
     """
 
     vocabulary = Vocabulary(methods=("GET", "HEAD", "PUT", "POST", "DELETE", "OPTIONS"))
+    id_header = b"x-amz-request-id"
 
     def __init__(self, services: S3Services, authenticate: Authenticate) -> None:
         self._services = services
@@ -80,8 +81,7 @@ class S3FrontEnd(FrontEnd):
                 refusal = to_s3_error(error)
                 refusal.headers = {**refusal.headers, **cross_origin}
                 raise refusal from None
-        headers = {**response.headers, **cross_origin, "x-amz-request-id": incoming.request_id}
-        return replace(response, headers=headers)
+        return replace(response, headers={**response.headers, **cross_origin}) if cross_origin else response
 
     async def _dispatch(self, incoming: Incoming, address: keys.Address) -> Response:
         services, head = self._services, incoming.head

@@ -78,8 +78,8 @@ def check_new_bucket_name(name: str) -> None:
     if not _NEW_BUCKET.fullmatch(name) or name.startswith(_RESERVED_PREFIXES) or name.endswith(_RESERVED_SUFFIXES):
         raise S3Error(
             "InvalidBucketName",
-            "a new bucket's name needs 3 to 63 lowercase letters, digits, '.' or '-', with a letter or digit at both "
-            "ends and around each '.'; it must not be an IP address or use a prefix or suffix that Amazon reserves",
+            "a new bucket's name needs 3 to 63 lowercase letters, digits, '.' or '-', with a letter or digit at "
+            "both ends and around each dot; it must not be an IP address, or have an affix that Amazon reserves",
             BucketName=name,
         )
 

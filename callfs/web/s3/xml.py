@@ -64,7 +64,7 @@ def error_response(error: S3Error, request_id: str) -> Response:
     """Return the response for an error. Its root has no namespace, because some clients require that."""
     fields = {"Code": error.s3_code, "Message": error.message, **error.fields, "RequestId": request_id}
     root = element("Error", *(element(name, _printable(str(value))) for name, value in fields.items()))
-    headers = {"Content-Type": CONTENT_TYPE, "x-amz-request-id": request_id, **error.headers}
+    headers = {"Content-Type": CONTENT_TYPE, **error.headers}
     return Response(status=error.status, headers=headers, body=(DECLARATION + root).encode())
 
 

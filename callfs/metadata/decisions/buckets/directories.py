@@ -83,7 +83,7 @@ def put_directory_marker(command: PutDirectoryMarker, facts: Facts) -> Decision:
     check_inside(lookup.chain, command.path, command.preconditions)
     if (old := lookup.inode) is None or not old.is_directory:
         return _with_headers(create_directory(command, facts), command.headers)
-    new = with_attribute(replace(old, headers=with_new_headers(old, command.headers)), IMPLICIT, None)
+    new = with_attribute(replace(old, headers=with_new_headers(old, command.headers or None)), IMPLICIT, None)
     # Clients write the markers of all parents before each upload, which must work for anyone who may upload.
     if new == with_attribute(old, IMPLICIT, None):
         check_may_create(lookup.access, paths.join(command.path, "*"))

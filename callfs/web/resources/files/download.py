@@ -8,7 +8,8 @@ from callfs import paths
 from callfs.backends.interfaces import ContentReader, IBlobReader
 from callfs.fs.filesystem import OpenFile
 from callfs.model import ByteRange, Inode
-from callfs.web.messages import BlobBody, Policy, Request, Response, SharedHeaders
+from callfs.web.header_cache import HeaderCache
+from callfs.web.messages import BlobBody, Policy, Request, Response
 from callfs.web.semantics import conditional, ranges, representation, user_headers
 
 
@@ -118,24 +119,11 @@ def _not_modified(inode: Inode, headers: dict[str, str]) -> Response:
     return Response(status=304, headers=representation.validators(inode) | headers, policy=Policy.STORED)
 
 
-_MAX_CACHED_HEADERS = 2048
-_header_cache: dict[str, tuple[Inode, str, SharedHeaders]] = {}
-
-
-def _shared_headers(inode: Inode, instance_id: str) -> SharedHeaders:
-    """Return the response headers of a file. They are cached until the inode changes."""
-    found = _header_cache.get(inode.id)
-    if found is not None and (found[0] is inode or found[0] == inode) and found[1] == instance_id:
-        return found[2]
-    headers = SharedHeaders(representation.file_headers(inode, instance_id))
-    if len(_header_cache) >= _MAX_CACHED_HEADERS:
-        _header_cache.clear()
-    _header_cache[inode.id] = inode, instance_id, headers
-    return headers
+_header_cache = HeaderCache(representation.file_headers)
 
 
 def _headers(request: Request, inode: Inode, instance_id: str, as_attachment: bool) -> Mapping[str, str]:
-    shared = _shared_headers(inode, instance_id)
+    shared = _header_cache.get(inode, instance_id)
     if not _uses_cookie_auth(request) and not as_attachment:
         return shared
     headers = {**shared, **_cache_control(request, inode)}
