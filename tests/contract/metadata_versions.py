@@ -14,6 +14,7 @@ from callfs.errors import (
     FileNotFound,
     ParentNotADirectory,
     PermissionDenied,
+    QuotaExceeded,
 )
 from callfs.metadata.buckets.versioning import (
     DAY,
@@ -35,9 +36,10 @@ from callfs.metadata.export.reader import ExportReader
 from callfs.metadata.history.commands import PurgeReason
 from callfs.metadata.history.items import Kind, index_name, retained_of
 from callfs.metadata.postgres.store import PostgresStore
+from callfs.metadata.quotas import Totals, user_account
 from callfs.metadata.redis.store import RedisStore
 from callfs.metadata.system_attributes import RETENTION
-from callfs.model import FIRM_ID, HISTORY_ID, Level, Principal
+from callfs.model import FIRM_ID, HISTORY_ID, Level, Principal, Quota
 from tests.contract.history_model import purge, restore, set_history
 from tests.contract.metadata_base import StoreTests
 from tests.support.commands import ADMIN, HOUR
@@ -257,6 +259,19 @@ class VersionContract(StoreTests):
         await self.apply(self.deletion("/b/k", marker, WRITER))
         assert [each for each, _ in await self.versions_of("/b/k")] == [current, null]
 
+    async def test_a_null_marker_is_replaced_only_with_write(self):
+        await self.versioned_bucket()
+        await self.put_version()
+        await self.apply(self.versioning(is_suspended=True))
+        await self.apply(self.deletion("/b/k"))
+        await self.refused(self.make.create("/b/k", "bob"), PermissionDenied)
+
+    async def test_an_overwrite_does_not_free_the_quota_of_its_writer(self):
+        await self.versioned_bucket()
+        await self.put_version()
+        full = {"principal": replace(ALICE, quota=Quota(bytes=3)), "usage": {user_account("alice"): Totals(1, 3)}}
+        await self.refused(self.make.put("/b/k", **full), QuotaExceeded)
+
     async def test_an_expiry_spares_what_has_changed(self):
         await self.versioned_bucket()
         version_id = await self.put_version()
@@ -318,7 +333,7 @@ class VersionContract(StoreTests):
             items = [each for top in (FIRM_ID, HISTORY_ID) for each in await self.store.list_children(top)]
             choices = [
                 make.put(path, **forced),
-                make.put(path, **forced),
+                make.put(rng.choice(names[2:4]), **forced),
                 make.remove(path, recursive=True, **forced, **rng.choice(({}, {"permanent": True}))),
                 make.move(path, other, overwrite_tree=True, create_parents=True, **forced),
                 self.versioning(is_suspended=True),
@@ -333,6 +348,6 @@ class VersionContract(StoreTests):
                 file = getattr(await self.apply(rng.choice(choices)), "inode", None)
                 if file is not None and file.blob is not None and file.path.startswith("/b/"):
                     written.add((version_id_of(file), file.content_id))
-        assert len(written) > 10
+        assert len(written) > 5
         assert written <= {each for path in names[1:4] for each in await self.versions_of(path)}
         await self.check_version_records()

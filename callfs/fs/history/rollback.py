@@ -41,6 +41,7 @@ _PAGE_SIZE = 500
 _HISTORY, _LIVE = "history", "live"
 _NO_VERSION = "it was changed later, and no version from that time is available under this path"
 _SHORT_KEEP = "its own history does not reach back that far, so deleted files may be missing"
+_VERSIONED = "it can't be rolled back; restore its object versions through S3"
 _PARTIAL = "some of its entries have been purged"
 
 
@@ -96,7 +97,7 @@ class Rollback:
             raise access.refusal(Level.WRITE, path, f"{path} belongs to another user")
         elif access.level < Level.WRITE:
             warnings.append(f"you have no write permission for {path}, so only your own entries are rolled back")
-        check_not_versioned(access.chain, "it can't be rolled back; restore its object versions through S3")
+        check_not_versioned(access.chain, _VERSIONED)
         if path == paths.ROOT and await VERSIONS.read_page(self._context.metadata, limit=1):
             warnings.append("the object versions of buckets with S3 versioning are not rolled back")
         rule, began = rule_of(access.chain, now), await self._context.metadata.get(HISTORY_PATH)
@@ -226,6 +227,8 @@ class Rollback:
                 f"another entry is in the way, and it is not a {item.inode.type.value}; move it, and run this again"
             )
         try:
+            if self._path == paths.ROOT:
+                check_not_versioned(await self._context.metadata.get_chain(item.path), _VERSIONED)
             if not self._dry_run:
                 await restore(self._context, self._principal, item, None, overwrite=not item.inode.is_directory)
         except (BadRequest, Conflict, FileNotFound, PermissionDenied, QuotaExceeded, ResourceLocked) as error:

@@ -4,7 +4,7 @@ from datetime import UTC, datetime, timedelta
 from email.utils import parsedate_to_datetime
 
 from tests.acceptance.test_permission_levels import call
-from tests.support.s3_api import new_bucket, refused
+from tests.support.s3_api import new_bucket, refused, s3_client
 from tests.support.waiting import eventually
 
 PAST, FUTURE = datetime(2020, 1, 1, tzinfo=UTC), datetime(2100, 1, 1, tzinfo=UTC)
@@ -146,5 +146,19 @@ def test_rules_apply_with_the_current_permissions_of_their_user(daemon, s3, s3_b
     call(alice, "PATCH", f"/v1/grants/{bucket}", grants={"user:bob": "read"})
     s3.put_object(Bucket=bucket, Key="k")
     eventually(lambda: any(each.get("path") == f"/{bucket}" and each.get("refused") for each in daemon.events()))
+    assert keys(s3, bucket) == ["k"]
+    s3.delete_bucket_lifecycle(Bucket=bucket)
+
+
+def test_the_rules_of_a_removed_user_are_not_applied(daemon, s3, alice, carol, bucket):
+    name = f"user-{bucket[-8:]}"
+    call(carol, "POST", "/v1/users", user=name)
+    call(alice, "PATCH", f"/v1/grants/{bucket}", grants={f"user:{name}": "manage"})
+    key = call(carol, "POST", "/v1/keys", s3=True, user=name, level="manage")
+    set_rules(s3_client(daemon, (key["access_key_id"], key["key"])), bucket, {"Expiration": {"Date": PAST}})
+    call(carol, "DELETE", f"/v1/users/{name}")
+    s3.put_object(Bucket=bucket, Key="k")
+    denied = ("lifecycle_denied", f"/{bucket}")
+    eventually(lambda: any((each.get("event"), each.get("path")) == denied for each in daemon.events()))
     assert keys(s3, bucket) == ["k"]
     s3.delete_bucket_lifecycle(Bucket=bucket)

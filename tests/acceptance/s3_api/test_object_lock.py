@@ -4,6 +4,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from tests.acceptance.test_permission_levels import call
 from tests.support.s3_api import new_bucket, refused, s3_client
 
 
@@ -47,7 +48,11 @@ def test_enabling(s3, s3_admin, bucket):
 
 
 def test_the_settings_let_managers_lock_up_to_a_limit(start_s3):
-    s3 = s3_client(start_s3({"s3": {"managers_may_lock": True}, "limits": {"max_retention": "40d"}}))
+    s3 = s3_client(daemon := start_s3({"s3": {"managers_may_lock": True}, "limits": {"max_retention": "40d"}}))
+    key = call(daemon.client(), "POST", "/v1/keys", s3=True, level="write")
+    with refused(403, "AccessDenied"):
+        new_bucket(s3_client(daemon, (key["access_key_id"], key["key"])), ObjectLockEnabledForBucket=True)
+    assert s3.list_buckets()["Buckets"] == []
     bucket = new_bucket(s3, ObjectLockEnabledForBucket=True)
     configure(s3, bucket, Mode="COMPLIANCE", Days=40)
     with refused(400, "InvalidRetentionPeriod"):

@@ -2,6 +2,7 @@
 
 import hashlib
 import random
+from datetime import UTC, datetime
 
 import pytest
 
@@ -93,7 +94,7 @@ def test_delete_markers(s3, raw, versioned):
     assert s3.list_objects_v2(Bucket=versioned)["KeyCount"] == 0
     for query, status in (("", 404), (f"?versionId={marker}", 405)):
         answer = raw("HEAD", f"/{versioned}/d/k{query}")
-        assert (answer.status, answer.headers["x-amz-delete-marker"]) == (status, "true")
+        assert (answer.status, answer["x-amz-delete-marker"]) == (status, "true")
     with refused(409, "BucketNotEmpty"):
         s3.delete_bucket(Bucket=versioned)
     with refused(412, "PreconditionFailed"):
@@ -156,7 +157,7 @@ def test_versions_have_the_permissions_of_their_path(daemon, s3, s3_bob, alice, 
         s3.delete_object(Bucket=versioned, Key=key)
     with refused(403, "AccessDenied"):
         s3_bob.list_object_versions(Bucket=versioned)
-    put(s3, versioned, "shared/")
+    put(s3, versioned, "shared/", b"")
     call(alice, "PATCH", f"/v1/grants/{versioned}/shared", grants={"user:bob": "read"})
     assert read(s3_bob, versioned, "shared/k", VersionId=versions["shared/k"]) == b"x"
     for key in ("shared/private", "other/k"):
@@ -180,7 +181,7 @@ def test_rest_and_webdav_add_versions_and_markers(s3, alice, versioned):
         ("DELETE", f"{files}/k", None, {}),
     ):
         assert alice.request(method, target, body, headers).status in (200, 201, 204)
-    marker, *versions = (version for _, version, _ in listed(s3, versioned, Prefix="k"))
+    _, *versions = (version for _, version, _ in listed(s3, versioned, Prefix="k"))
     assert [read(s3, versioned, VersionId=each) for each in versions] == [b"copied", b"dav", b"rest"]
     assert alice.request("GET", f"/v1/history/{versioned}/k").json()["items"] == []
     assert alice.request("MOVE", f"{dav}/source", None, {"Destination": f"{dav}/k"}).status == 409
@@ -188,3 +189,32 @@ def test_rest_and_webdav_add_versions_and_markers(s3, alice, versioned):
     assert alice.request("COPY", f"/dav/{other}", None, {"Destination": f"{dav}/tree"}).status == 409
     assert alice.request("DELETE", dav).status == 409
     assert [each["Key"] for each in s3.list_objects_v2(Bucket=versioned)["Contents"]] == ["source"]
+
+
+def test_a_rollback_leaves_versioned_buckets_alone(start_s3):
+    daemon = start_s3({"metadata_store": {"initial_keep": "1d"}})
+    s3, carol = s3_client(daemon), daemon.client("carol")
+    set_versioning(s3, bucket := new_bucket(s3))
+    old = put(s3, bucket, body=b"old")
+    put(s3, bucket, body=b"new")
+    to = f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%S.%fZ}"
+    s3.delete_object(Bucket=bucket, Key="k", VersionId=old)
+    assert carol.request("POST", f"/v1/rollback/{bucket}?to={to}").status == 409
+    assert carol.request("POST", f"/v1/rollback/?to={to}").status == 200
+    assert read(s3, bucket) == b"new"
+    assert carol.request("POST", f"/v1/history/{bucket}/k", b'{"overwrite": true}').status in (200, 201)
+    assert [read(s3, bucket, VersionId=version) for _, version, _ in listed(s3, bucket)] == [b"old", b"new"]
+
+
+def test_fsck_removes_lost_versions(start_s3):
+    daemon, contents = start_s3(), [random.Random(seed).randbytes(100_000) for seed in range(3)]
+    s3 = s3_client(daemon)
+    set_versioning(s3, bucket := new_bucket(s3))
+    versions = [put(s3, bucket, body=each) for each in contents]
+    daemon.terminate()
+    for lost in contents[::2]:
+        daemon.blob_of(lost).unlink()
+    daemon.fsck("--remove-lost")
+    daemon.start()
+    _, (_, survivor, _) = listed(s3, bucket)
+    assert (survivor, read(s3, bucket, VersionId=survivor)) == (versions[1], contents[1])

@@ -108,12 +108,12 @@ def _drop_null_version(
     is_current = live[-1].path == path and not live[-1].is_directory and version_id_of(live[-1]) == NULL
     if is_current or (null := find_record(facts, path, NULL)) is None:
         return ()
-    if null.file is None:
-        return drop_version(path, null.position)
-    access = access_as_live(principal, live, null.file)
+    access = access_as_live(principal, live, null.as_inode())
     if access is None or not access.may_delete():
         raise PermissionDenied(
             f"versioning is suspended, so this would replace a version of {path}; that needs write"
         )
+    if null.file is None:
+        return drop_version(path, null.position)
     item = facts.chain(null.item_path)[-1]
     return demote_version(facts, at, principal.user, item, directories_above(live, path))
