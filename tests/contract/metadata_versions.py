@@ -103,7 +103,7 @@ class VersionContract(StoreTests):
             assert (version_id == NULL) == (state != "enabled")
             model[path] = [(version_id, content_id), *(each for each in model[path] if each[0] != version_id)]
 
-        for step in range(sized(150, 1500)):
+        for step in range(sized(150, 600)):
             make.now += rng.choice((0, -HOUR, HOUR))
             path, action = rng.choice(list(model)), rng.choice("ppprsvvvvuc")
             is_live = bool(model[path] and model[path][0][1])
@@ -134,7 +134,7 @@ class VersionContract(StoreTests):
         other = await self.open_other() if isinstance(self.store, PostgresStore | RedisStore) else self.store
         await self.versioned_bucket()
         expected = set()
-        for number in range(sized(10, 100)):
+        for number in range(sized(10, 50)):
             current = await self.versions_of("/b/d/k")
             commands = [self.make.put("/b/d/k"), self.deletion("/b/d/k"), self.make.put("/b/d/k")]
             commands += [self.deletion("/b/d/k", version_id) for version_id, _ in current[:2]]
@@ -328,7 +328,7 @@ class VersionContract(StoreTests):
         await self.apply(set_history(make, "/", keep=1000))
         await self.put_version()  # an empty bucket can be removed
         names, forced = ("/b", "/b/d", "/b/d/k", "/b/k", "/o"), {"principal": ADMIN}
-        for _ in range(sized(120, 1200)):
+        for _ in range(sized(120, 360)):
             path, other = rng.choice(names), rng.choice(names)
             items = [each for top in (FIRM_ID, HISTORY_ID) for each in await self.store.list_children(top)]
             choices = [

@@ -6,6 +6,7 @@ from email.utils import parsedate_to_datetime
 from tests.acceptance.test_permission_levels import call
 from tests.support.s3_api import new_bucket, refused, s3_client
 from tests.support.waiting import eventually
+from tests.tiers import sized
 
 PAST, FUTURE = datetime(2020, 1, 1, tzinfo=UTC), datetime(2100, 1, 1, tzinfo=UTC)
 TAG = {"Key": "kind", "Value": "log"}
@@ -156,9 +157,23 @@ def test_the_rules_of_a_removed_user_are_not_applied(daemon, s3, alice, carol, b
     call(alice, "PATCH", f"/v1/grants/{bucket}", grants={f"user:{name}": "manage"})
     key = call(carol, "POST", "/v1/keys", s3=True, user=name, level="manage")
     set_rules(s3_client(daemon, (key["access_key_id"], key["key"])), bucket, {"Expiration": {"Date": PAST}})
-    call(carol, "DELETE", f"/v1/users/{name}")
+    assert carol.request("DELETE", f"/v1/users/{name}").status in (200, 204)
     s3.put_object(Bucket=bucket, Key="k")
     denied = ("lifecycle_denied", f"/{bucket}")
     eventually(lambda: any((each.get("event"), each.get("path")) == denied for each in daemon.events()))
     assert keys(s3, bucket) == ["k"]
     s3.delete_bucket_lifecycle(Bucket=bucket)
+
+
+def test_many_versions_are_listed_and_expired(s3, alice, bucket):
+    s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
+    count = sized(120, 1200)
+    for number in range(count):
+        assert alice.request("PUT", f"/v1/files/{bucket}/{number % 7}/{number % 3}", b"x").status < 300
+    pages = s3.get_paginator("list_object_versions").paginate(Bucket=bucket)
+    assert len({each["VersionId"] for page in pages for each in page["Versions"]}) == count
+    assert len(s3.list_object_versions(Bucket=bucket, Delimiter="/")["CommonPrefixes"]) == 7
+    set_rules(s3, bucket, {"Expiration": {"Date": PAST}, "NoncurrentVersionExpiration": {"NoncurrentDays": 1}})
+    eventually(lambda: not s3.list_object_versions(Bucket=bucket, MaxKeys=1)["IsTruncated"], within_seconds=60)
+    eventually(lambda: not versions(s3, bucket))
+    s3.delete_bucket(Bucket=bucket)
