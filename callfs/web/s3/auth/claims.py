@@ -4,17 +4,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING
 
 import msgspec
 
 from callfs.web.http.parser import HTTP1Head
 from callfs.web.http.request_head import TOKEN, VALUE, RequestHead
+from callfs.web.s3.auth.scope import Scope
 from callfs.web.s3.errors import S3Error
 from callfs.web.semantics.dates import SECOND, parse_http_date, rfc3339
-
-if TYPE_CHECKING:
-    from callfs.web.s3.auth.signature_v4 import Scope
 
 MAX_SKEW_SECONDS = 15 * 60
 MAX_URL_SECONDS = 7 * 86_400

@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 import hashlib
-import hmac
 import re
 from collections.abc import Mapping
-from datetime import UTC, datetime
+from datetime import datetime
 from functools import lru_cache
 from urllib.parse import quote_from_bytes, unquote_to_bytes
-
-import msgspec
 
 from callfs.web.http.request_head import RequestHead
 from callfs.web.s3.auth.claims import (
@@ -23,6 +20,7 @@ from callfs.web.s3.auth.claims import (
     parse_request_date,
     signed_value,
 )
+from callfs.web.s3.auth.scope import Scope
 from callfs.web.s3.errors import S3Error
 from callfs.web.semantics.dates import SECOND, rfc3339
 
@@ -50,44 +48,13 @@ _CANONICAL_TEXT = re.compile(r"[A-Za-z0-9\-._~]*")
 _BLANKS = re.compile(r"[ \t]+")
 
 
-class Scope(msgspec.Struct, frozen=True):
-    """
-    The part of a signature that selects the signing key.
-
-    :param text: such as ``20260131/us-east-1/s3/aws4_request``.
-    :param time: the request's time, such as ``20260131T081500Z``.
-    """
-
-    text: str
-    time: str
-
-    def string_to_sign(self, algorithm: str, rest: str) -> bytes:
-        """Return the text that the signature of a request, chunk or trailer covers."""
-        return f"{algorithm}\n{self.time}\n{self.text}\n{rest}".encode()
-
-    def sign(self, secret: str, text: bytes) -> str:
-        """Return a signature."""
-        signer = _signer(secret, self.text).copy()
-        signer.update(text)
-        return signer.hexdigest()
-
-
-@lru_cache(4096)
-def _signer(secret: str, scope: str) -> hmac.HMAC:
-    """Return an HMAC with the signing key. Copying it is cheaper than creating one, and keeps the GIL."""
-    key = f"AWS4{secret}".encode()
-    for part in scope.split("/"):
-        key = hmac.digest(key, part.encode(), "sha256")
-    return hmac.new(key, digestmod="sha256")
-
-
 def header_claim(head: RequestHead, authorization: str, now: int) -> Claim:
     """Parse the signature in an ``Authorization`` header that starts with :data:`ALGORITHM`."""
     usual = _USUAL_HEADER.fullmatch(authorization)
     credential, names, signature = usual.groups() if usual else _header_fields(authorization)
     headers = head.headers
     time = headers.get("x-amz-date") or headers.get("date", "")
-    signed_at = _parse_time(time) if len(time) == len("20260131T081500Z") else None
+    signed_at = _parse_time(time)
     if signed_at is None and (signed_at := parse_request_date(time)) is not None:
         time = re.sub("[-:]", "", rfc3339(signed_at)[:19]) + "Z"
     check_skew(signed_at, now)
@@ -137,7 +104,7 @@ def form_claim(fields: Mapping[str, str]) -> Claim:
 
 
 def _timestamp(time: str, code: str) -> int:
-    signed_at = _parse_time(time) if _TIME.fullmatch(time) else None
+    signed_at = _parse_time(time)
     if signed_at is None:
         raise S3Error(code, "X-Amz-Date must be a time in UTC like 20260131T081500Z")
     return signed_at
@@ -146,11 +113,12 @@ def _timestamp(time: str, code: str) -> int:
 @lru_cache(64)
 def _parse_time(time: str) -> int | None:
     try:
-        return int(datetime.fromisoformat(time).astimezone(UTC).timestamp()) * SECOND if _TIME.match(time) else None
+        return int(datetime.fromisoformat(time).timestamp()) * SECOND if _TIME.fullmatch(time) else None
     except (ValueError, OverflowError):
         return None
 
 
+@lru_cache(256)
 def _parse_credential(credential: str, time: str, code: str) -> tuple[str, Scope]:
     """Return the access key ID and the scope. ``code`` is the error code for a malformed credential."""
     match = _CREDENTIAL.fullmatch(credential)
@@ -168,30 +136,40 @@ def _parse_credential(credential: str, time: str, code: str) -> tuple[str, Scope
 
 def _strings_to_sign(head: RequestHead, scope: Scope, names: str, payload: str) -> list[bytes]:
     query = _canonical_query(head.query) if head.query else ""
-    rest = f"{query}\n{_canonical_headers(head, names.split(';'))}\n{names}\n{payload}"
-    paths = [head.path]
+    rest = f"{query}\n{_canonical_headers(head, names)}\n{names}\n{payload}"
+    text = _string_to_sign(scope, f"{head.method}\n{head.path}\n{rest}")
+    if _CANONICAL_PATH.fullmatch(head.path) or (canonical := _reencode(head.path, "/")) == head.path:
+        return [text]
     # Some clients sign the path as they send it, even if they encode it differently from Amazon's rules.
-    if not _CANONICAL_PATH.fullmatch(head.path) and (canonical := _reencode(head.path, "/")) != head.path:
-        paths.insert(0, canonical)
-    requests = [f"{head.method}\n{path}\n{rest}".encode("latin-1", "replace") for path in paths]
-    return [scope.string_to_sign(ALGORITHM, hashlib.sha256(each).hexdigest()) for each in requests]
+    return [_string_to_sign(scope, f"{head.method}\n{canonical}\n{rest}"), text]
 
 
-def _canonical_headers(head: RequestHead, names: list[str]) -> str:
-    headers, signed = head.headers, set(names)
+def _string_to_sign(scope: Scope, request: str) -> bytes:
+    return scope.string_to_sign(ALGORITHM, hashlib.sha256(request.encode("latin-1", "replace")).hexdigest())
+
+
+@lru_cache(256)
+def _header_names(names: str, present: tuple[str, ...]) -> list[str]:
+    """Return the names of the signed headers, and check that they cover the request's. Clients repeat both."""
+    listed = names.split(";")
+    signed = set(listed)
     # Otherwise an added x-amz-copy-source would turn an upload URL into a read of any object.
     unsigned = [
-        name for name in headers if name.startswith(AMZ_PREFIX) and name not in signed and name != PAYLOAD_HEADER
+        name for name in present if name.startswith(AMZ_PREFIX) and name not in signed and name != PAYLOAD_HEADER
     ]
     if "host" not in signed:
         unsigned.append("host")
     if unsigned:
         message = "There were headers present in the request which were not signed"
         raise S3Error("AccessDenied", message, HeadersNotSigned=", ".join(unsigned))
-    if len(signed) < len(names):
+    if len(signed) < len(listed):
         raise S3Error("InvalidArgument", "the list of signed headers repeats a name")
-    lines = ""
-    for name in names:
+    return listed
+
+
+def _canonical_headers(head: RequestHead, names: str) -> str:
+    headers, lines = head.headers, ""
+    for name in _header_names(names, tuple(headers)):
         value = head.host if name == "host" else headers.get(name, "")
         if " " in value or "\t" in value:
             value = _BLANKS.sub(" ", signed_value(head, name, value))
