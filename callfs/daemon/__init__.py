@@ -10,6 +10,7 @@ The server process, which builds a node from the configuration, starts it and st
 ``storage.py``            Builds the storage backends and the clients for other nodes
 ``links.py``              Builds the resources for share links
 ``uploads.py``            Builds the resources for resumable uploads
+``s3_api.py``             Builds the S3 API and its listener
 ``changes.py``            Builds the change feed, the webhooks and their jobs
 ``space.py``              Builds the early purge of history, and connects the writes to it
 ``metadata.py``           Builds the metadata store and the lock service

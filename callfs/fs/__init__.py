@@ -24,6 +24,7 @@ The operations are built on the metadata store, the blob backends and the lock s
 - ``uploads/``: resumable uploads
 - ``changes/``: the change feed
 - ``history/``: the trash, versions, rollback and purging
+- ``buckets/``: the operations that only the S3 API has
 - ``usage/``: usage totals and quotas
 - ``webhooks/``: webhooks
 - ``erasure/``: erasure coding

@@ -9,6 +9,7 @@ Metadata storage: the directory tree, ownership, links, and the mapping from pat
 - ``feed``: the records of the change feed
 - ``system_attributes``: the attributes that are stored with an inode's headers
 - ``history/``: deleted and overwritten content that is retained
+- ``buckets/``: the commands, attributes and records of the S3 API
 - ``quotas``: the quotas of directories, and the accounts to which files are charged
 - ``user_attributes``: tags and user metadata
 - ``decisions/``: the semantics of each command, as pure functions

@@ -8,6 +8,7 @@ result and the effects that the store must apply, or raises an error that reject
 - ``facts``, ``effects``: the inputs and outputs of a decision
 - ``tree/``: files, directories, preconditions, and WebDAV locks and properties
 - ``history/``: retaining, restoring and purging deleted and overwritten content
+- ``buckets/``: buckets, directory markers, S3 versions and multipart uploads
 - ``placement/``: relocation, replicas and shard repair
 - ``links``: share links
 - ``instances``: node registration and draining

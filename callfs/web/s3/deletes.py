@@ -6,8 +6,7 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from msgspec.structs import replace
-from twisted.internet.defer import Deferred, DeferredList
-from twisted.python.failure import Failure
+from twisted.internet.defer import Deferred
 
 from callfs import paths
 from callfs.errors import CallFSError, FileNotFound
@@ -131,9 +130,8 @@ async def _delete_all(request: S3Request, deletions: Sequence[_Deletion]) -> lis
 
     groups = iter(by_key.values())
     workers = [Deferred.fromCoroutine(work(groups)) for _ in range(_IN_FLIGHT)]
-    for _, outcome in await DeferredList(workers, consumeErrors=True):
-        if isinstance(outcome, Failure):
-            outcome.raiseException()
+    for worker in workers:
+        await worker
     await _prune(request, [deletions[at].key for at, result in results.items() if isinstance(result, Deleted)])
     return [results[position] for position in range(len(deletions))]
 

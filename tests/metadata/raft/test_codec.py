@@ -46,7 +46,7 @@ from callfs.model import (
 )
 from tests.support.commands import Commands
 
-WIRE_FORMAT = "55d4f7a4b7d2598aa062f0bd8d625cb5e3cd7ae6987e6dce7a08d903c7151598"
+WIRE_FORMAT = "a16e976b5ac9af092d92aee3c011d1fc6ada5f7f41204729ee63a8ede2d9e432"
 """
 Of all kinds and their fields. When it changes, commands in the logs of older nodes mean something else, or can't be
 read. A new command declares ``since``. A new field is omitted while it is unused, and is otherwise reported by

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -16,7 +17,7 @@ from callfs.metadata.buckets.directories import (
     PutDirectoryMarker,
 )
 from callfs.metadata.buckets.objects import is_implicit
-from callfs.metadata.commands import CreateDirectory, Written
+from callfs.metadata.commands import Command, CreateDirectory, Written
 from callfs.metadata.decisions.effects import (
     AddInode,
     ChangeInode,
@@ -142,7 +143,7 @@ def prune_directory(command: PruneDirectory, facts: Facts) -> Decision:
     return Decision(True, effects)
 
 
-DECISIONS = {
+DECISIONS: Mapping[type[Command[Any]], Callable[[Any, Facts], Decision]] = {
     CreateBucket: create_bucket,
     PutDirectoryMarker: put_directory_marker,
     DropDirectoryMarker: drop_directory_marker,

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping
+from typing import Any
+
 from msgspec.structs import replace
 
 from callfs.errors import BadRequest
 from callfs.metadata.buckets.objects import bucket_of
 from callfs.metadata.buckets.settings import BUCKET_SETTINGS, SetBucketSetting, record_name, setting_names
+from callfs.metadata.commands import Command
 from callfs.metadata.decisions.effects import ChangeInode, Decision, Effect
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.tree.lookup import check_may_manage, existing_entry
@@ -39,4 +43,4 @@ def drop_settings(bucket: Inode) -> list[Effect]:
     return [DropRecords(*key_range(key)) for key in keys]
 
 
-DECISIONS = {SetBucketSetting: set_bucket_setting}
+DECISIONS: Mapping[type[Command[Any]], Callable[[Any, Facts], Decision]] = {SetBucketSetting: set_bucket_setting}
