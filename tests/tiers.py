@@ -73,6 +73,7 @@ FULL_ONLY = (
     "manual/test_sign_in.py",
     "acceptance/s3_api/test_clients.py::test_aws_cli",
     "acceptance/s3_api/test_clients.py::test_restic",
+    "acceptance/s3_api/test_clients.py::test_s3cmd",
     "acceptance/s3_api/test_multipart.py::test_a_slow_completion",
     "acceptance/s3_api/test_multipart.py::test_killed_during_completion[write.body_complete]",
     "acceptance/test_bucket_outages.py::TestStart::*[1]",
@@ -133,6 +134,7 @@ FULL_ONLY = (
 """Variants of tests whose other variants are in the standard tier, and tests that are slow by nature."""
 
 SAMPLED = {
+    "acceptance/s3_api/test_own_backend.py": 2,
     "acceptance/test_cluster_sharing.py::*[postgres": 2,
     "acceptance/test_cluster_sharing.py::*[redis": 2,
     "backends/s3/test_servers.py::GarageTests": 2,

@@ -119,7 +119,8 @@ class KeyListingContract(StoreTests):
     async def test_key_listings_show_only_the_way_to_a_grant(self):
         for path in ("/b/open/x", "/b/closed/a/x", "/b/closed/secret", "/b/closed/shared/x"):
             await self.apply(self.make.create(path))
-        await self.apply(self.make.make_directory("/b/closed/empty"))
+        for path in ("/b/closed", "/b/closed/empty"):
+            await self.apply(self.make.make_directory(path))
         await self.apply(self.make.change("/b/closed", mode=0o700))
         await failure(started(self.listed_keys(BOB, prefix="closed/")), PermissionDenied)
         await failure(started(self.listed_keys(BOB, prefix="closed/missing/")), PermissionDenied)

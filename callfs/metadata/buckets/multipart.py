@@ -106,7 +106,7 @@ def find_upload(hidden: Sequence[Inode], upload_id: str, chain: Sequence[Inode],
 
 def is_own(principal: Principal, item: Inode, path: str) -> bool:
     """Return whether an upload is the principal's. A key that can only append has only those that it began."""
-    if principal.user != item.owner or principal.level < Level.APPEND or not is_in_scope(principal, path):
+    if principal.user != item.owner or not is_in_scope(principal, path):
         return False
     return principal.level >= Level.WRITE or principal.key_id == state_of(item).key_id
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 from collections.abc import Callable
-from functools import partial
+from functools import lru_cache, partial
 from typing import Any
 from urllib.parse import quote
 
@@ -27,6 +27,8 @@ RANGE_PARAMETERS = ("prefix", "delimiter", "encoding-type")
 
 Encode = Callable[[str], str]
 """A function that encodes a key, or a part of one, as the client has asked."""
+
+_cached_owner = lru_cache(256)(owner_element)
 
 
 def key_range(request: S3Request, marker: str, limit_name: str = "max-keys") -> KeyRange:
@@ -67,13 +69,14 @@ def object_elements(inode: Inode, with_owner: bool) -> Xml:
     """Return the elements that describe a listed object or version, apart from its key."""
     # This runs a thousand times per page, so it does not build each element separately.
     text = (
-        f"<LastModified>{timestamp(last_modified(inode))}</LastModified><ETag>{escape(etag_of(inode))}</ETag>"
+        f"<LastModified>{timestamp(last_modified(inode))}</LastModified>"
+        f"<ETag>&quot;{escape(etag_of(inode)[1:-1])}&quot;</ETag>"
         f"<Size>{inode.size}</Size><StorageClass>STANDARD</StorageClass>"
     )
     if (checksum := checksum_of(inode)) is not None:
         text += f"<ChecksumAlgorithm>{checksum.algorithm}</ChecksumAlgorithm>"
         text += f"<ChecksumType>{checksum.type}</ChecksumType>"
-    return Xml(text + owner_element(inode.owner) if with_owner else text)
+    return Xml(text + _cached_owner(inode.owner) if with_owner else text)
 
 
 async def _read(request: S3Request, marker: str) -> KeyPage[Inode]:
