@@ -259,6 +259,7 @@ def cluster(tmp_path):
             for number in (1, 2, 3):
                 cluster.add_node(s3_settings({"server": {"file_op_timeout": "30s"}}, f"127.0.0.{number}"))
             cluster.start()
+            cluster.nodes[0].keep_single_copies()
             yield cluster
 
 
@@ -271,8 +272,8 @@ def test_parts_on_different_nodes(cluster):
         upload.complete()
     cluster.nodes[2].start()
     upload.complete()
-    cluster.nodes[0].kill()
-    upload.s3 = second
+    cluster.nodes[1].kill()
+    upload.s3 = third
     assert upload.read()["Body"].read() == FIRST + FIRST[:MIB]
 
 
