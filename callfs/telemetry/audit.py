@@ -18,6 +18,8 @@ _FIELDS = (
     "route",
     *PATH_FIELDS,
     "status",
+    "version_id",
+    "objects",
     "close_code",
     "client_address",
     "request_id",

@@ -65,6 +65,8 @@ class AuditDetails(msgspec.Struct, omit_defaults=True):
     :param link_of: the user whose link authorized the request.
     :param key_id: the stored key or session that authenticated the request.
     :param subject: the account that the request changes: ``user:NAME``, ``group:NAME`` or ``key:ID``.
+    :param version_id: the version of an S3 object that the request changes or deletes.
+    :param objects: the number of objects that an S3 batch delete names.
     :param close_code: the WebSocket close code that the server sent, which is the result of an upload.
     """
 
@@ -74,6 +76,8 @@ class AuditDetails(msgspec.Struct, omit_defaults=True):
     link_of: str | None = None
     key_id: str | None = None
     subject: str | None = None
+    version_id: str | None = None
+    objects: int | None = None
     close_code: int | None = None
 
 

@@ -255,7 +255,7 @@ class VersionContract(StoreTests):
             await self.refused(self.deletion("/b/k", None, principal), PermissionDenied)
         await self.apply(self.versioning(is_suspended=True))
         for principal in (BOB, APPENDER):
-            await self.refused(self.make.create("/b/k", principal=principal), PermissionDenied)
+            await self.refused(self.make.put("/b/k", principal=principal), PermissionDenied)
         await self.apply(self.deletion("/b/k", marker, WRITER))
         assert [each for each, _ in await self.versions_of("/b/k")] == [current, null]
 

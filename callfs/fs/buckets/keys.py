@@ -19,9 +19,10 @@ from callfs.fs.access import access_to, is_waypoint, waypoints
 from callfs.fs.buckets.pages import KeyPage, KeyRange, read_page, storable_start
 from callfs.fs.context import FileContext
 from callfs.fs.listing import list_page
+from callfs.metadata.buckets.objects import without_digests
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.sql.walk import pending_siblings
-from callfs.metadata.system_attributes import CHECKSUM, ETAG, IMPLICIT, with_attribute
+from callfs.metadata.system_attributes import IMPLICIT
 from callfs.model import Inode, Level, Principal
 from callfs.permissions import is_in_scope, may_read_entry
 
@@ -113,7 +114,7 @@ class KeyCursor:
                 if may_read_entry(self._principal, inode):
                     return found
                 if self._principal.user:
-                    return key, with_attribute(with_attribute(inode, ETAG, None), CHECKSUM, None)
+                    return key, without_digests(inode)
             if self._directory is None or not self._floor.startswith(self._prefix):
                 return None
             start = storable_start(self._floor)

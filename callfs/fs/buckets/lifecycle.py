@@ -11,7 +11,7 @@ import msgspec
 from callfs.fs.context import FileContext
 from callfs.metadata.buckets.settings import BUCKET_SETTINGS, SetBucketSetting, record_name, setting_names
 from callfs.metadata.buckets.versioning import DAY
-from callfs.metadata.storage.stored import written_at
+from callfs.metadata.history.periods import current_since
 from callfs.metadata.user_attributes import tags_in
 from callfs.model import Inode, Principal
 
@@ -102,8 +102,10 @@ def due_at(start: int, days: int, day: int = DAY) -> int:
 
 def expiry_of(rules: Sequence[Rule], key: str, file: Inode, day: int = DAY) -> tuple[int, Rule] | None:
     """Return when a current version expires, and the rule that is due first."""
+    # An old mtime must not hasten the expiry, but a copy onto itself or a restore restarts the object's age.
+    start = max(current_since(file), min(file.mtime, file.ctime))
     found = [
-        (rule.date if rule.date is not None else due_at(written_at(file), rule.days or 0, day), rule)
+        (rule.date if rule.date is not None else due_at(start, rule.days or 0, day), rule)
         for rule in rules
         if (rule.days is not None or rule.date is not None) and rule.filter.matches(key, file)
     ]

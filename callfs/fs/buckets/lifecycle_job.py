@@ -21,6 +21,7 @@ from callfs.fs.buckets.pages import KeyRange
 from callfs.fs.buckets.service import Buckets
 from callfs.fs.buckets.version_listing import Entry, version_cursor
 from callfs.fs.context import microseconds
+from callfs.fs.history.expiry import MAX_CLOCK_JUMP
 from callfs.fs.redundancy.jobs import new_job
 from callfs.metadata.buckets.multipart import key_of
 from callfs.metadata.buckets.settings import BUCKET_SETTINGS, record_name
@@ -93,6 +94,13 @@ class LifecycleJob(PeriodicService):
         # A lease that ends too far in the future comes from a wrong clock.
         if state.holder != self._context.settings.instance_id and now < state.leased_until < now + DAY:
             raise HandledByAnotherNode
+        if state.began_at and now - state.began_at > MAX_CLOCK_JUMP:
+            text = (
+                "lifecycle rules are skipped for a day, because the last pass was {days} days ago; check the clock"
+            )
+            _log.warn(text, event="lifecycle_paused", days=(now - state.began_at) // DAY)
+            await self._store(_State(began_at=now))
+            return
         await self._renew()
         async for record in BUCKET_SETTINGS.read_all(metadata, prefix):
             with suppress(_Interrupted):

@@ -12,8 +12,10 @@ from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing, closing, suppress
 from dataclasses import dataclass
 from functools import partial
+from weakref import WeakValueDictionary
 
 from msgspec.structs import asdict, replace
+from twisted.internet.defer import DeferredLock
 
 from callfs import paths
 from callfs.backends.interfaces import prepare_read
@@ -89,6 +91,8 @@ class MultipartUploads:
 
     def __init__(self, context: FileContext) -> None:
         self._context = context
+        # A client that retries a slow completion must not make this process stage the object several times.
+        self._joins = WeakValueDictionary[str, DeferredLock]()
 
     async def begin(
         self, principal: Principal, path: str, state: UploadState, expiry_seconds: float
@@ -200,7 +204,7 @@ class MultipartUploads:
             return lambda blob: CompleteUpload(**asdict(put(blob)), upload_id=upload.id)
 
         context, state, size = self._context, upload.state, sum(part.size for part in parts)
-        async with aclosing(self._joined(parts)) as body:
+        async with self._joins.setdefault(upload.id, DeferredLock()), aclosing(self._joined(parts)) as body:
             content = Upload(
                 body=body,
                 max_size=size,

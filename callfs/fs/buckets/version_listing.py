@@ -6,10 +6,13 @@ from collections import deque
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from callfs import paths
 from callfs.fs.buckets.keys import KeyListings
 from callfs.fs.buckets.pages import Cursor, KeyRange, storable_start
 from callfs.fs.context import FileContext
+from callfs.metadata.buckets.objects import without_digests
 from callfs.metadata.buckets.versioning import (
     NULL,
     NULL_POSITIONS,
@@ -24,7 +27,7 @@ from callfs.metadata.history.items import index_name
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.records import SEPARATOR, key_part, prefix_range, truncated
 from callfs.model import Inode, Principal
-from callfs.permissions import is_in_scope
+from callfs.permissions import is_in_scope, may_read_entry
 
 _SMALL_READ, _MAX_READ = 16, 1024
 
@@ -112,6 +115,8 @@ class _RecordCursor:
             version = self._ready.popleft()
             key = version.path[len(self._base) :]
             if key >= self._floor and key.startswith(self._prefix) and await self._is_visible(version):
+                if version.file is not None and not may_read_entry(self._principal, version.file):
+                    version = replace(version, file=without_digests(version.file))
                 return key, version
         return None
 
@@ -190,5 +195,9 @@ class _MergedCursor:
         is_first = self._seen[0] != key
         if is_first:
             self._seen = key, version.id
-        is_latest = is_first and version.file is None and (key != resumed_key or version == newest)
+        is_latest = (
+            is_first
+            and version.file is None
+            and (key != resumed_key or (newest and newest.position) == version.position)
+        )
         return Entry(version.id, is_latest, version.file, version)

@@ -13,7 +13,8 @@ from callfs.fs.maintenance.fsck import PAGE_SIZE, Finding, FindingKind
 from callfs.fs.maintenance.orphans import Verdict, check_orphan_ratio, condemn_and_quarantine, restore_referenced
 from callfs.fs.placement.rules import without_blob
 from callfs.ids import UploadCount
-from callfs.metadata.buckets.versioning import versioning_of
+from callfs.metadata.buckets.versioning import version_id_of, versioning_of
+from callfs.metadata.buckets.versions import DeleteObject, fingerprint
 from callfs.metadata.commands import Relocate, Remove
 from callfs.metadata.features import Feature
 from callfs.metadata.history.commands import Purge, PurgeReason
@@ -160,13 +161,27 @@ class Repair:
                 f"{file.path} is nested too deeply; move one of its parent directories closer to the root and retry"
             )
         chain = await self._metadata.get_chain(file.path)
-        rule = rule_of(chain, at)
+        rule, versioning = rule_of(chain, at), versioning_of(chain)
+        if versioning is not None and versioning.is_suspended:
+            # A delete marker would replace the version null, which may be intact.
+            delete = DeleteObject(
+                at=at,
+                principal=principal,
+                path=file.path,
+                garbage_not_before_at=at,
+                parent_ids=(),
+                version_id=version_id_of(file),
+                unchanged=fingerprint(file),
+            )
+            await self._metadata.apply(delete)
+            item = await self._metadata.get_by_id(file.id)
+            return item if item is not None and is_hidden(item.path) else None
         remove = Remove(
             at=at,
             principal=principal,
             path=file.path,
             garbage_not_before_at=at,
             preconditions=Preconditions(if_match=(file.etag,)),
-            permanent=True if rule.keep and not rule.is_firm and versioning_of(chain) is None else UNSET,
+            permanent=True if rule.keep and not rule.is_firm and versioning is None else UNSET,
         )
         return (await self._metadata.apply(remove)).item

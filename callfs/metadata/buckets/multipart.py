@@ -37,6 +37,7 @@ class UploadState(msgspec.Struct, frozen=True, omit_defaults=True):
     :param checksum_algorithm: the algorithm that every part has a checksum of.
     :param checksum_type: how the object's checksum follows from those of the parts.
     :param key_id: the stored key that began the upload.
+    :param inside: the ID of the object's nearest closed ancestor, which the completion must not recreate as open.
     :param parts: the number and total size of the parts.
     """
 
@@ -45,6 +46,7 @@ class UploadState(msgspec.Struct, frozen=True, omit_defaults=True):
     checksum_algorithm: str | None = None
     checksum_type: str | None = None
     key_id: str | None = None
+    inside: str | None = None
     parts: Totals = NOTHING
 
     def encode(self) -> str:

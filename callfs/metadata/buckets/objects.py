@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from callfs.errors import FileNotFound
-from callfs.metadata.system_attributes import ETAG, IMPLICIT
+from callfs.metadata.system_attributes import CHECKSUM, ETAG, IMPLICIT, with_attribute
 from callfs.model import Inode
 
 _EMPTY_MD5 = "d41d8cd98f00b204e9800998ecf8427e"
@@ -26,6 +26,11 @@ def etag_of(inode: Inode) -> str:
     if inode.headers and ETAG in inode.headers:
         return f'"{inode.headers[ETAG]}"'
     return f'"{_EMPTY_MD5}"' if inode.content_id is None else f'"{inode.content_id}-1"'
+
+
+def without_digests(file: Inode) -> Inode:
+    """Return a file as it is listed for a principal who cannot read it. A digest could reveal its content."""
+    return with_attribute(with_attribute(file, ETAG, None), CHECKSUM, None)
 
 
 def is_implicit(inode: Inode) -> bool:

@@ -45,6 +45,11 @@ def end_of_period(inode: Inode, ended_at: int, at: int) -> int | None:
     return next((end for start, end in zip(bounds[::2], bounds[1::2], strict=True) if start <= at < end), None)
 
 
+def current_since(file: Inode) -> int:
+    """Return when a live file's content was written or last restored."""
+    return _bounds(file, NEVER)[-2]
+
+
 def was_changed_since(file: Inode, at: int) -> bool:
     """Return whether a file had been created by a time, but got this content only later."""
     return file.created_at <= at < _bounds(file, NEVER)[0]

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from types import MappingProxyType
 from typing import Any
 
+from callfs.metadata.buckets.versions import DeleteObject
 from callfs.metadata.commands import (
     ClearImport,
     Command,
@@ -76,7 +77,10 @@ def script_options(command: Command[Any], effects: Sequence[Effect]) -> Iterator
     # A server at maxmemory still accepts deletions and upkeep. With attribute changes, clients could add any amount
     # of data.
     may_grow = command.needs_space or any(isinstance(effect, ChangeInode) for effect in effects)
-    if not may_grow or isinstance(command, Remove | Purge | PostponeExpiry):
+    is_deletion = isinstance(command, Remove | Purge | PostponeExpiry)
+    if isinstance(command, DeleteObject):  # for a missing key, it only adds a marker
+        may_grow = all(isinstance(effect, SetRecord) for effect in effects) and bool(effects)
+    if not may_grow or is_deletion:
         yield ("ignore_memory_limit",)
     elif effects and isinstance(effects[0], DropRecords):
         yield ("check_memory_limit",)

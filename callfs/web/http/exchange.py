@@ -122,7 +122,7 @@ class Exchange:
         A route that reads the body gets an error when it does so. Other routes continue normally.
         """
         self._truncated = True
-        self.body.fail(BadRequest("the request ended before its body was complete"))
+        self.body.fail(BadRequest("the request ended before its body was complete", s3_code="IncompleteBody"))
 
     def half_closed(self) -> None:
         """Handle a client that closed its side after a complete request. An ordinary close looks the same."""

@@ -37,6 +37,8 @@ def _identity(user: str) -> Xml:
 
 async def check_owner(request: S3Request, bucket: str, expected: str) -> None:
     """Refuse a request that expects a bucket to belong to another user than it does."""
+    if request.is_anonymous:
+        raise PermissionDenied("an expected bucket owner needs a signature")
     if (await request.fs.buckets.find(request.principal, keys.bucket_path(bucket))).owner != expected:
         raise PermissionDenied("the bucket does not belong to the expected owner")
 

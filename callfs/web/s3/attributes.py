@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from callfs.errors import BadRequest
 from callfs.metadata import user_attributes
 from callfs.metadata.buckets.objects import etag_of
+from callfs.metadata.system_attributes import ETAG
 from callfs.model import DEFAULT_CONTENT_TYPE, IN_BUCKET, Inode, Preconditions
 from callfs.web.s3 import acl, object_lock
 from callfs.web.s3.errors import S3Error, invalid_argument, not_implemented
@@ -30,6 +31,7 @@ _UNSUPPORTED = frozenset(
     {
         *(f"x-amz-server-side-encryption{suffix}" for suffix in (*_ENCRYPTION, *_CUSTOMER_KEY)),
         *(f"x-amz-copy-source-server-side-encryption{suffix}" for suffix in _CUSTOMER_KEY),
+        *(f"x-amz-object-lock-event-hold{suffix}" for suffix in ("", "-duration-days", "-duration-years")),
         *("x-amz-mfa", "x-amz-rename-source", "x-amz-website-redirect-location", "x-amz-write-offset-bytes"),
     }
 )
@@ -115,6 +117,8 @@ def tag_headers(tags: list[tuple[str, str]]) -> dict[str, str]:
     """Validate the tags of an object, and return them as stored headers."""
     if len(dict(tags)) < len(tags):
         raise S3Error("InvalidTag", "a tag key is given twice")
+    if any(key.startswith("aws:") for key, _ in tags):
+        raise S3Error("InvalidTag", "tag keys that start with aws: are reserved")
     try:
         return user_attributes.to_headers(dict(tags), {})
     except BadRequest as error:
@@ -159,16 +163,26 @@ def is_not_modified(headers: Mapping[str, str], inode: Inode, prefix: str = "") 
     """
     given = {name: headers[prefix + name] for name in _READ_CONDITIONS if prefix + name in headers}
     given |= {name: ", ".join(entity_tags(value)) for name, value in given.items() if name.endswith("match")}
-    is_ambiguous = conditional.identifying_date(inode) is None
-    outcome = conditional.evaluate_read(given, etag_of(inode), last_modified(inode), inode.ctime, is_ambiguous)
+    is_ambiguous, modified_at = conditional.identifying_date(inode) is None, last_modified(inode)
+    # Other front ends can set the mtime of new content, so only the ctime shows that their files have changed.
+    changed_at = modified_at if ETAG in (inode.headers or ()) and inode.mtime >= inode.created_at else inode.ctime
+    outcome = conditional.evaluate_read(given, etag_of(inode), modified_at, changed_at, is_ambiguous)
     return outcome is conditional.ReadOutcome.NOT_MODIFIED
 
 
 def write_conditions(headers: Mapping[str, str]) -> Preconditions:
     """Return the preconditions of a write."""
+    refuse_conditions(headers, "if-unmodified-since")
     conditions = IN_BUCKET
     if "if-match" in headers:
         conditions = replace(conditions, if_match=entity_tags(headers["if-match"]))
     if "if-none-match" in headers:
         conditions = replace(conditions, if_none_match=entity_tags(headers["if-none-match"]))
     return conditions
+
+
+def refuse_conditions(headers: Mapping[str, str], *names: str) -> None:
+    """Refuse conditions that an operation cannot evaluate, because it would otherwise be unconditional."""
+    for name in names:
+        if name in headers:
+            raise not_implemented(f"the header {name} for this operation")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 
 from callfs import paths
+from callfs.errors import PermissionDenied
 from callfs.model import Level
 from callfs.web.messages import Response
 from callfs.web.s3 import acl, keys, object_lock, tagging
@@ -67,7 +68,11 @@ async def create_bucket(request: S3Request) -> Response:
     if headers.get("x-amz-object-ownership", "BucketOwnerEnforced") != "BucketOwnerEnforced":
         raise not_implemented("ACLs, so the object ownership is always BucketOwnerEnforced")
     tags = await _read_configuration(request)
-    is_locked = headers.get("x-amz-bucket-object-lock-enabled", "").lower() == "true"
+    if headers.get("x-amz-bucket-namespace", "global") != "global":
+        raise not_implemented("bucket namespaces")
+    if tags and request.principal.level < Level.MANAGE:
+        raise PermissionDenied(f"this key allows only {request.principal.level.label}, and bucket tags need manage")
+    is_locked = request.flag("x-amz-bucket-object-lock-enabled")
     if is_locked:
         object_lock.check_may_enable_lock(request)
 
@@ -104,8 +109,12 @@ async def _read_configuration(request: S3Request) -> dict[str, str]:
 @OPERATIONS.add("HeadBucket", "HEAD", BUCKET, anonymous=True)
 async def head_bucket(request: S3Request) -> Response:
     """Report whether a bucket exists and is accessible."""
-    await request.fs.buckets.find_usable(request.principal, request.bucket_path)
-    return Response(headers={"x-amz-bucket-region": request.services.settings.region}, content_length=0)
+    headers = {"x-amz-bucket-region": request.services.settings.region}
+    try:
+        await request.fs.buckets.find_usable(request.principal, request.bucket_path)
+    except PermissionDenied as error:
+        raise S3Error("AccessDenied", error.message, headers) from None
+    return Response(headers=headers, content_length=0)
 
 
 @OPERATIONS.add("GetBucketLocation", "GET", BUCKET, "location", anonymous=True)

@@ -123,5 +123,6 @@ def declared_algorithm(headers: Mapping[str, str]) -> str | None:
     algorithm = parse_algorithm(_BY_HEADER.get(names[0], "")) if names else None
     announced = headers.get("x-amz-sdk-checksum-algorithm")
     if announced is not None and parse_algorithm(announced) != algorithm:
-        raise S3Error("InvalidRequest", "x-amz-sdk-checksum-algorithm has no matching checksum header or trailer")
+        code = "InvalidRequest" if algorithm is None else "BadDigest"
+        raise S3Error(code, "x-amz-sdk-checksum-algorithm has no matching checksum header or trailer")
     return algorithm

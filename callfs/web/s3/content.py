@@ -125,6 +125,10 @@ async def _collect(payload: Payload, max_bytes: int) -> bytes:
             if len(collected) > max_bytes:
                 break
         else:
+            if payload.has_sender_changed:
+                raise S3Error(
+                    "OperationAborted", "your permissions changed while the request was being sent; retry"
+                )
             return bytes(collected)
     raise S3Error("MaxMessageLengthExceeded", f"the body is longer than {max_bytes} bytes")
 
@@ -134,10 +138,6 @@ async def read_body(request: S3Request, max_bytes: int, has_checksum: bool = Tru
     payload = request.payload
     digests = DeclaredDigests(request.headers, payload, has_checksum=has_checksum)
     data = await _collect(payload, max_bytes)
-    if payload.has_sender_changed:
-        raise S3Error(
-            "OperationAborted", "your permissions changed while the request was being sent; send it again"
-        )
     sha256 = HASHERS["SHA256"]()
     sha256.update(data)
     if payload.sha256 not in (None, sha256.digest()):

@@ -153,7 +153,7 @@ async def _copy_content(
     async with aclosing(iter_chunks(opened.reader)) as chunks:
         upload = Upload(
             body=digests.hashed(chunks, request.services.jobs),
-            max_size=source.size,
+            max_size=request.services.settings.max_upload_bytes,
             declared_size=source.size,
             content_type=new.content_type,
             headers=new.headers,

@@ -11,9 +11,10 @@ from twisted.internet.defer import Deferred
 from callfs import paths
 from callfs.errors import CallFSError, FileNotFound
 from callfs.model import IN_BUCKET, Level, Preconditions
+from callfs.runtime.deferreds import gather_all
 from callfs.web.messages import Response
 from callfs.web.s3 import keys, versioning
-from callfs.web.s3.attributes import entity_tags
+from callfs.web.s3.attributes import entity_tags, refuse_conditions
 from callfs.web.s3.content import read_xml
 from callfs.web.s3.errors import S3Error, invalid_argument, to_s3_error
 from callfs.web.s3.operations import BUCKET, OBJECT, Operations
@@ -75,6 +76,7 @@ async def _prune(request: S3Request, deleted: Sequence[str]) -> None:
 async def delete_object(request: S3Request) -> Response:
     """Delete an object or one of its versions."""
     headers, size = request.headers, request.number("x-amz-if-match-size", -1, maximum=2**62)
+    refuse_conditions(headers, "if-none-match", "if-unmodified-since")
     conditions = _conditions(
         headers.get("if-match"), None if size < 0 else size, headers.get("x-amz-if-match-last-modified-time")
     )
@@ -99,7 +101,7 @@ async def delete_objects(request: S3Request) -> Response:
     deletions = [_parse(node) for node in root.only("Object", "Quiet").children("Object")]
     if not 0 < len(deletions) <= MAX_KEYS:
         raise malformed(f"a request must name 1 to {MAX_KEYS} objects")
-    is_quiet = root.boolean("Quiet")
+    is_quiet, request.audit.objects = root.boolean("Quiet"), len(deletions)
     results = await request.fs.buckets.in_background(_delete_all(request, deletions))
     shown = [pair for pair in zip(deletions, results, strict=True) if not is_quiet or isinstance(pair[1], S3Error)]
     return xml_response("DeleteResult", *(_result(*pair) for pair in shown))
@@ -129,9 +131,7 @@ async def _delete_all(request: S3Request, deletions: Sequence[_Deletion]) -> lis
                     results[position] = to_s3_error(error)
 
     groups = iter(by_key.values())
-    workers = [Deferred.fromCoroutine(work(groups)) for _ in range(_IN_FLIGHT)]
-    for worker in workers:
-        await worker
+    await gather_all([Deferred.fromCoroutine(work(groups)) for _ in range(_IN_FLIGHT)])
     await _prune(request, [deletions[at].key for at, result in results.items() if isinstance(result, Deleted)])
     return [results[position] for position in range(len(deletions))]
 

@@ -80,6 +80,8 @@ class S3FrontEnd(FrontEnd):
             except CallFSError as error:
                 refusal = to_s3_error(error)
                 refusal.headers = {**refusal.headers, **cross_origin}
+                if refusal.s3_code == "NoSuchBucket" and "x-amz-copy-source" not in head.headers:
+                    refusal.fields["BucketName"] = address.bucket
                 raise refusal from None
         return replace(response, headers={**response.headers, **cross_origin}) if cross_origin else response
 
@@ -93,7 +95,10 @@ class S3FrontEnd(FrontEnd):
         incoming.route = f"s3:{operation.name}"
         if head.method in MUTATING_METHODS and address.bucket:
             incoming.audit.path = f"/{address.bucket}/{address.key}".removesuffix("/")
+            incoming.audit.version_id = query.get("versionId", "")[:64] or None
         if not (principal.user or operation.anonymous):
+            if address.bucket and operation.name != "CreateBucket":
+                await services.filesystem.buckets.find(VISITOR, keys.bucket_path(address.bucket))
             raise PermissionDenied("this request needs a signature")
         request = S3Request(
             services=services,

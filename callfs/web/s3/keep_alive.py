@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Coroutine
 from typing import Any
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from callfs.errors import CallFSError
+from callfs.metadata.buckets.versioning import is_versioned
 from callfs.runtime.deferreds import Signal
 from callfs.web.errors import internal_error
 from callfs.web.messages import Response
@@ -18,15 +19,22 @@ from callfs.web.s3.errors import to_s3_error
 from callfs.web.s3.request import S3Request
 
 INTERVAL_SECONDS = 10.0
+_VERSIONED_SECONDS = 50.0
+"""The wait for the status if the headers will have a version ID. Most clients wait for 60 seconds."""
 
 _log = Logger()
 
 
-async def respond_when_done(request: S3Request, work: Coroutine[Deferred[Any], Any, Response]) -> Response:
+async def respond_when_done(
+    request: S3Request, work: Coroutine[Deferred[Any], Any, Response], *, outlives_client: bool = False
+) -> Response:
     """
-    Run work that returns an XML response. The work continues if the client disconnects.
+    Run work that returns an XML response.
 
-    If it is slow, the status is 200, and whitespace is sent until the document or an ``Error`` element follows.
+    If it is slow, the status is 200, and whitespace is sent until the document or an ``Error`` element follows. The
+    response's own headers are then lost.
+
+    :param outlives_client: whether the work continues if the client disconnects.
     """
     outcomes: list[Response | CallFSError] = []
     changed = Signal()
@@ -34,6 +42,8 @@ async def respond_when_done(request: S3Request, work: Coroutine[Deferred[Any], A
     def finish(result: Response | Failure) -> None:
         if not isinstance(result, Failure):
             outcomes.append(result)
+        elif isinstance(result.value, CancelledError):
+            outcomes.append(internal_error())  # nobody receives it
         elif isinstance(result.value, CallFSError):
             outcomes.append(result.value)
         else:
@@ -41,9 +51,13 @@ async def respond_when_done(request: S3Request, work: Coroutine[Deferred[Any], A
             outcomes.append(internal_error())
         changed.fire()
 
-    async def wait() -> bool:
+    def abandon() -> None:
+        if not outlives_client:
+            running.cancel()
+
+    async def wait(seconds: float = INTERVAL_SECONDS) -> bool:
         if not outcomes:
-            timer = request.services.clock.callLater(INTERVAL_SECONDS, changed.fire)
+            timer = request.services.clock.callLater(seconds, changed.fire)
             try:
                 await changed.wait()
             finally:
@@ -52,17 +66,27 @@ async def respond_when_done(request: S3Request, work: Coroutine[Deferred[Any], A
         return bool(outcomes)
 
     async def body() -> AsyncIterator[bytes]:
-        yield xml.DECLARATION.encode()
-        while not await wait():
-            yield b" "
+        try:
+            yield xml.DECLARATION.encode()
+            while not await wait():
+                yield b" "
+        finally:
+            abandon()
         (response,) = outcomes
         if isinstance(response, CallFSError):
             response = xml.error_response(to_s3_error(response), request.request_id)
         assert isinstance(response.body, bytes)
         yield response.body.removeprefix(xml.DECLARATION.encode())
 
-    request.fs.buckets.in_background(work).addBoth(finish)
-    if not await wait():
+    buckets = request.fs.buckets
+    running = (buckets.in_background if outlives_client else Deferred.fromCoroutine)(work).addBoth(finish)
+    try:
+        if not await wait() and is_versioned(await buckets.find(request.principal, request.bucket_path)):
+            await wait(_VERSIONED_SECONDS - INTERVAL_SECONDS)
+    except BaseException:
+        abandon()
+        raise
+    if not outcomes:
         return Response(headers={"Content-Type": xml.CONTENT_TYPE}, body=body())
     if isinstance(outcomes[0], CallFSError):
         raise outcomes[0]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import re
 from collections.abc import Callable
 from functools import lru_cache, partial
 from typing import Any
@@ -28,6 +29,7 @@ RANGE_PARAMETERS = ("prefix", "delimiter", "encoding-type")
 Encode = Callable[[str], str]
 """A function that encodes a key, or a part of one, as the client has asked."""
 
+_NEEDS_ENCODING = re.compile("[%+\x00-\x08\x0b-\x1f\ufffe\uffff]")
 _cached_owner = lru_cache(256)(owner_element)
 
 
@@ -52,8 +54,11 @@ def encoder(request: S3Request) -> Encode:
 def range_elements(request: S3Request, page: KeyPage[Any], encode: Encode) -> Xml:
     """Return the elements that repeat :data:`RANGE_PARAMETERS`, and ``IsTruncated``."""
     query = request.query
+    prefix = query.get("prefix", "")
+    # boto3 decodes this element only in version 2, so others get it as it is if decoding would not change it.
+    is_plain = "list-type" not in query and _NEEDS_ENCODING.search(prefix) is None
     return Xml(
-        element("Prefix", encode(query.get("prefix", "")))
+        element("Prefix", prefix if is_plain else encode(prefix))
         + element("Delimiter", encode(query.get("delimiter", "")) or None)
         + element("EncodingType", query.get("encoding-type"))
         + element("IsTruncated", page.is_truncated)

@@ -18,7 +18,7 @@ from callfs.model import ByteRange, Inode
 from callfs.web.messages import Response
 from callfs.web.s3 import checksums, completion, copies, keys, lifecycle, listing, versioning
 from callfs.web.s3.acl import owner_element
-from callfs.web.s3.attributes import attributes_from, last_modified, write_conditions
+from callfs.web.s3.attributes import attributes_from, last_modified, refuse_conditions, write_conditions
 from callfs.web.s3.checksums import checksum_of
 from callfs.web.s3.content import MAX_PUT_BYTES, DeclaredDigests, Digests, read_xml, receive
 from callfs.web.s3.errors import S3Error, invalid_argument, not_implemented
@@ -52,6 +52,7 @@ async def create_multipart_upload(request: S3Request) -> Response:
     path = keys.path_for_writing(request.bucket, request.key)
     if request.key.endswith("/"):
         raise S3Error("InvalidArgument", "a key that ends with a slash is a directory, and cannot have content")
+    refuse_conditions(request.headers, "if-match", "if-none-match", "if-unmodified-since")
     algorithm, kind = completion.checksum_options(request.headers)
     content_type, headers = await attributes_from(request, path, request.headers)
     state = UploadState(content_type, headers, algorithm, kind)
@@ -152,7 +153,7 @@ async def complete_multipart_upload(request: S3Request) -> Response:
         max_elements=_MAX_LIST_ELEMENTS,
         has_checksum=False,  # a checksum header describes the object
     )
-    return await respond_when_done(request, _complete(request, completion.parse_parts(root)))
+    return await respond_when_done(request, _complete(request, completion.parse_parts(root)), outlives_client=True)
 
 
 async def _complete(request: S3Request, listed: Sequence[completion.ListedPart]) -> Response:

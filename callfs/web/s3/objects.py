@@ -171,6 +171,8 @@ async def get_object_attributes(request: S3Request) -> Response:
     if not wanted.issubset(_ATTRIBUTES):
         raise invalid_argument("x-amz-object-attributes", text, f"must list some of {', '.join(_ATTRIBUTES)}")
     inode = await find_object(request)
+    if attributes.is_not_modified(request.headers, inode):
+        return Response(status=304, headers={"ETag": etag_of(inode)})
     checksum = checksum_of(inode)
     values = {
         "ETag": etag_of(inode).strip('"'),

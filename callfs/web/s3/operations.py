@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass
 
 from callfs.web.messages import Response
-from callfs.web.s3.errors import S3Error, not_implemented
+from callfs.web.s3.errors import S3Error, invalid_argument, not_implemented
 from callfs.web.s3.request import S3Request
 
 Handler = Callable[[S3Request], Awaitable[Response]]
@@ -28,7 +28,7 @@ class Target(enum.IntEnum):
 
 SERVICE, BUCKET, OBJECT = Target
 
-_OBJECT_SUBRESOURCES = frozenset({"acl", "restore", "select", "torrent", "uploads", "uploadId"})
+_OBJECT_SUBRESOURCES = frozenset({"acl", "annotation", "restore", "select", "torrent", "uploads", "uploadId"})
 """The only parameters that a read of an object must not ignore. Browsers add others to bypass caches."""
 
 
@@ -92,6 +92,8 @@ class Operations:
             if operation is not None and (name in operation.parameters or name[:2].lower() == "x-"):
                 continue
             is_read = method in ("GET", "HEAD") and target is OBJECT and operation and not operation.subresource
+            if name == "partNumber":
+                raise invalid_argument(name, query[name], "needs an uploadId")
             if not is_read or name in _OBJECT_SUBRESOURCES:
                 raise not_implemented(f"{method} with the parameter {name[:64]!r} for this {target.name.lower()}")
         if operation is None:

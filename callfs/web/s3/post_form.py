@@ -25,7 +25,7 @@ OPERATIONS = Operations()
 _FILENAME = "${filename}"
 _HEADER_NAMES = {"acl": "x-amz-acl", "x-amz-checksum-algorithm": "x-amz-sdk-checksum-algorithm"}
 """The fields that PutObject has under another name."""
-_URL = re.compile(r"https?://[!-~]+", re.IGNORECASE)
+_URL = re.compile(r"https?://[!-~]+", re.IGNORECASE | re.ASCII)
 
 
 class _FilePayload:

@@ -140,3 +140,10 @@ class S3Request(msgspec.Struct, frozen=True, kw_only=True):
         if _NUMBER.fullmatch(text) is None or not minimum <= int(text) <= maximum:
             raise invalid_argument(name, text, f"must be an integer from {minimum} to {maximum}")
         return int(text)
+
+    def flag(self, name: str) -> bool:
+        """Return a header that is true or false, by default false, or raise ``InvalidArgument``."""
+        text = self.headers.get(name, "false")
+        if text.lower() not in ("true", "false"):
+            raise invalid_argument(name, text, "must be true or false")
+        return text.lower() == "true"

@@ -117,10 +117,7 @@ def version_headers(inode: Inode) -> dict[str, str]:
 
 def bypasses_governance(request: S3Request) -> bool:
     """Return whether a request asks to bypass retention periods in governance mode."""
-    value = request.headers.get("x-amz-bypass-governance-retention", "false")
-    if value.lower() not in ("true", "false"):
-        raise invalid_argument("x-amz-bypass-governance-retention", value, "must be true or false")
-    return value.lower() == "true"
+    return request.flag("x-amz-bypass-governance-retention")
 
 
 async def delete_object(

@@ -3,7 +3,14 @@
 from datetime import UTC, datetime, timedelta
 from email.utils import parsedate_to_datetime
 
+from msgspec.structs import replace
+
+from callfs.fs.buckets.lifecycle import Filter, Rule, expiry_of
+from callfs.metadata.buckets.versioning import DAY
+from callfs.metadata.history.periods import with_new_period
+from callfs.model import ROOT_INODE, InodeType
 from tests.acceptance.test_permission_levels import call
+from tests.support.commands import Commands
 from tests.support.s3_api import new_bucket, refused, s3_client
 from tests.support.waiting import eventually
 from tests.tiers import sized
@@ -177,3 +184,14 @@ def test_many_versions_are_listed_and_expired(s3, alice, bucket):
     eventually(lambda: not s3.list_object_versions(Bucket=bucket, MaxKeys=1)["IsTruncated"], within_seconds=60)
     eventually(lambda: not versions(s3, bucket))
     s3.delete_bucket(Bucket=bucket)
+
+
+def test_the_age_restarts_with_a_copy_or_a_restore():
+    """The shared daemon's day is too short to observe an object that does not expire."""
+    file = Commands().create("/b/key")
+    old = replace(ROOT_INODE, type=InodeType.FILE, blob=file.blob, created_at=file.at, mtime=file.at, ctime=file.at)
+    rules, later = [Rule(id="", is_enabled=True, filter=Filter(), days=30)], file.at + 29 * DAY
+    copied, restored = replace(old, mtime=later, ctime=later), with_new_period(old, file.at + 1, later)
+    backdated = replace(old, mtime=0, ctime=later)
+    days = [(expiry_of(rules, "key", each)[0] - file.at) // DAY for each in (old, backdated, copied, restored)]
+    assert days == [30, 30, 59, 59]

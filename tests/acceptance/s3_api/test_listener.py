@@ -1,6 +1,7 @@
 """The S3 listener shares the certificate, limits, logs and shutdown of the main one."""
 
 import signal
+from contextlib import ExitStack
 
 import pytest
 
@@ -71,8 +72,14 @@ def test_connection_limit_and_graceful_shutdown(start_s3, workers):
         headers = raw.sign("PUT", "/bucket/a", b"content") | {"Content-Length": "7", "Expect": "100-continue"}
         upload.send_request("PUT", "/bucket/a", headers)
         assert upload.read_head().status == 100
-        with Wire(daemon.address), Wire(daemon.address), Wire(daemon.address):
-            eventually(lambda: error_of(raw("GET", "/")) == (503, "ServiceUnavailable"))
+        with ExitStack() as held:
+
+            def is_full():
+                # A connection to the main port is refused, and so holds no slot, while a closed one still counts.
+                held.enter_context(Wire(daemon.address))
+                return error_of(raw("GET", "/")) == (503, "ServiceUnavailable")
+
+            eventually(is_full)
         daemon.signal(signal.SIGTERM)
         eventually(lambda: "stopping" in daemon.log_text())
         upload.send(b"content")

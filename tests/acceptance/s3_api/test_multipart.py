@@ -259,40 +259,51 @@ def cluster(tmp_path):
             for number in (1, 2, 3):
                 cluster.add_node(s3_settings({"server": {"file_op_timeout": "30s"}}, f"127.0.0.{number}"))
             cluster.start()
-            cluster.nodes[0].keep_single_copies()
             yield cluster
 
 
 def test_parts_on_different_nodes(cluster):
     first, second, third = [s3_client(node) for node in cluster.nodes]
     upload = Upload.begin(first, new_bucket(first)).add(FIRST, through=second).add(FIRST[:MIB], through=third)
-    assert [len(node.blobs()) for node in cluster.nodes] == [0, 1, 1]
     cluster.nodes[2].kill()
+    upload.complete()
+    cluster.nodes[0].kill()
+    upload.s3 = second
+    assert upload.read()["Body"].read() == FIRST + FIRST[:MIB]
+
+
+def upload_on_second_node(cluster):
+    """Return an upload through the first node, whose only part has one copy, on the second node."""
+    first, second, _ = cluster.nodes
+    first.keep_single_copies()
+    s3 = s3_client(first)
+    return Upload.begin(s3, new_bucket(s3)).add(FIRST, through=s3_client(second))
+
+
+def test_a_part_that_is_unavailable(cluster):
+    upload = upload_on_second_node(cluster)
+    cluster.nodes[1].kill()
     with refused(503, "ServiceUnavailable"):
         upload.complete()
-    cluster.nodes[2].start()
+    cluster.nodes[1].start()
     upload.complete()
-    cluster.nodes[1].kill()
-    upload.s3 = third
-    assert upload.read()["Body"].read() == FIRST + FIRST[:MIB]
+    assert upload.read()["Body"].read() == FIRST
 
 
 def test_a_completion_survives_a_disconnect(cluster):
     first, second, _ = cluster.nodes
-    s3 = s3_client(first)
-    upload = Upload.begin(s3, new_bucket(s3)).add(FIRST, through=s3_client(second))
+    upload = upload_on_second_node(cluster)
     second.stop()
     with pytest.raises(ReadTimeoutError):
         replace(upload, s3=s3_client(first, read_timeout=0.3)).complete()
     second.cont()
-    eventually(lambda: s3.list_objects_v2(Bucket=upload.target["Bucket"])["KeyCount"], what="the object")
+    eventually(lambda: upload.s3.list_objects_v2(Bucket=upload.target["Bucket"])["KeyCount"], what="the object")
     assert upload.read()["Body"].read() == FIRST
 
 
 def test_a_slow_completion_sends_its_status_first(cluster):
     first, second, _ = cluster.nodes
-    s3 = s3_client(first)
-    upload = Upload.begin(s3, new_bucket(s3)).add(FIRST, through=s3_client(second))
+    upload = upload_on_second_node(cluster)
     target = "/{Bucket}/{Key}?uploadId={UploadId}".format(**upload.target)
     part = f"<Part><PartNumber>1</PartNumber><ETag>{upload.parts[0]['ETag']}</ETag></Part>"
     body = f"<CompleteMultipartUpload>{part}</CompleteMultipartUpload>".encode()
@@ -334,3 +345,11 @@ def test_an_upload_adds_a_version(s3, bucket):
     version_id = first.complete()["VersionId"]
     assert second.complete()["VersionId"] != version_id
     assert first.read(VersionId=version_id)["Body"].read() == b"first"
+
+
+def test_a_completion_does_not_recreate_a_private_directory(s3, alice, bucket):
+    assert alice.patch(alice.made(f"/{bucket}/private"), mode="0700").status == 200
+    upload = Upload.begin(s3, bucket, "private/key").add(b"secret")
+    assert alice.patch(f"/{bucket}/private", destination=f"/{bucket}/renamed").status == 200
+    with refused(409, "OperationAborted"):
+        upload.complete()

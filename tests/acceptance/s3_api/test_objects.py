@@ -119,6 +119,8 @@ def test_a_write_never_creates_a_bucket(s3, alice, data):
         ("key", {"x-amz-sdk-checksum-algorithm": "CRC32"}, (400, "InvalidRequest")),
         ("key", {"Content-MD5": "YQ=="}, (400, "InvalidDigest")),
         ("key", {"x-amz-expected-bucket-owner": "bob"}, (403, "AccessDenied")),
+        ("key", {"If-Unmodified-Since": "Sat, 26 Dec 2026 00:00:00 GMT"}, (501, "NotImplemented")),
+        ("key?partNumber=1", {}, (400, "InvalidArgument")),
         ("key?unknown", {}, (501, "NotImplemented")),
         ("directory/", {}, (400, "InvalidRequest")),
     ],

@@ -1,8 +1,11 @@
 """Versioned buckets, through S3 and the other front ends."""
 
 import hashlib
+import json
 import random
+import secrets
 from datetime import UTC, datetime
+from urllib.parse import urlsplit
 
 import pytest
 
@@ -218,3 +221,58 @@ def test_fsck_removes_lost_versions(start_s3):
     daemon.start()
     _, (_, survivor, _) = listed(s3, bucket)
     assert (survivor, read(s3, bucket, VersionId=survivor)) == (versions[1], contents[1])
+
+
+def test_nobody_takes_over_the_versions_below_a_pruned_directory(s3, s3_bob, alice, bob, versioned):
+    call(alice, "PATCH", f"/v1/grants/{versioned}", grants={"user:bob": "write"})
+    s3.put_object(Bucket=versioned, Key="d/key")
+    s3_bob.delete_object(Bucket=versioned, Key="d/key")
+    own = new_bucket(s3_bob)
+    call(bob, "PATCH", f"/v1/policy/{own}", history={"keep": 60})
+    call(bob, "PATCH", f"/v1/grants{bob.made(f'/{own}/d')}", grants={"user:bob": "manage"})
+    assert bob.delete(f"/{own}/d").status == 204
+    restore = json.dumps({"destination": f"/{versioned}/d"}).encode()
+    assert bob.request("POST", f"/v1/history/{own}/d", restore).status == 409
+
+
+def test_nobody_hides_the_versions_below_a_pruned_directory(s3, alice, bob):
+    name = alice.made(f"/open-{secrets.token_hex(4)}")[1:]
+    s3.put_bucket_versioning(Bucket=name, VersioningConfiguration={"Status": "Enabled"})
+    s3.put_object(Bucket=name, Key="d/key")
+    s3.delete_object(Bucket=name, Key="d/key")
+    assert bob.post(f"/{name}/d/", headers={"X-CallFS-Create-Mode": "0700"}).status == 403
+    assert bob.patch(bob.made(f"/{name}/d"), mode="0700").status == 403
+
+
+def test_an_upload_link_does_not_replace_the_null_version(s3, alice, nobody, bucket):
+    s3.put_object(Bucket=bucket, Key="key", Body=b"only copy")
+    s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
+    s3.delete_object(Bucket=bucket, Key="key")
+    s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Suspended"})
+    link = call(alice, "POST", "/v1/links/generate", path=f"/{bucket}", expiry_seconds=60, kind="upload")
+    assert nobody.request("PUT", urlsplit(link["url"]).path + "/key", b"new").status == 409
+    assert s3.get_object(Bucket=bucket, Key="key", VersionId="null")["Body"].read() == b"only copy"
+
+
+def test_the_digest_of_an_unreadable_version_is_not_listed(s3, s3_bob, alice, versioned):
+    call(alice, "PATCH", f"/v1/grants/{versioned}", grants={"user:bob": "read"})
+    etag = s3.put_object(Bucket=versioned, Key="key", Body=b"1234")["ETag"]
+    assert alice.patch(f"/{versioned}/key", mode="0600").status == 200
+    s3.delete_object(Bucket=versioned, Key="key")
+    etags = [each.list_object_versions(Bucket=versioned)["Versions"][0]["ETag"] for each in (s3, s3_bob)]
+    assert etags[0] == etag != etags[1]
+
+
+def test_fsck_keeps_the_null_version_of_a_lost_file(start_s3):
+    daemon = start_s3()
+    s3 = s3_client(daemon)
+    name = {"Bucket": new_bucket(s3), "Key": "key"}
+    for content, status in ((b"intact", "Enabled"), (b"lost", "Suspended")):
+        s3.put_object(**name, Body=content)
+        s3.put_bucket_versioning(Bucket=name["Bucket"], VersioningConfiguration={"Status": status})
+    daemon.terminate()
+    daemon.blob_of(b"lost").unlink()
+    daemon.fsck("--remove-lost")
+    assert daemon.fsck().returncode == 0
+    daemon.start()
+    assert s3_client(daemon).get_object(**name)["Body"].read() == b"intact"

@@ -46,7 +46,7 @@ from callfs.model import (
 )
 from tests.support.commands import Commands
 
-WIRE_FORMAT = "a16e976b5ac9af092d92aee3c011d1fc6ada5f7f41204729ee63a8ede2d9e432"
+WIRE_FORMAT = "10ee660b490a924efe5892d17b38bbe230ed8bd6013356d5d9c975fa9ef716db"
 """
 Of all kinds and their fields. When it changes, commands in the logs of older nodes mean something else, or can't be
 read. A new command declares ``since``. A new field is omitted while it is unused, and is otherwise reported by

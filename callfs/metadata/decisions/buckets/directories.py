@@ -42,7 +42,7 @@ from callfs.metadata.decisions.tree.preconditions import check_inside, check_pre
 from callfs.metadata.decisions.tree.properties import with_new_headers
 from callfs.metadata.decisions.tree.write_locks import check_locks
 from callfs.metadata.feed import ChangeKind
-from callfs.metadata.system_attributes import IMPLICIT, with_attribute
+from callfs.metadata.system_attributes import IMPLICIT, RESTORED, with_attribute
 from callfs.model import NO_PRECONDITIONS, Inode, Level
 from callfs.permissions import OTHERS_MAY_READ, Access
 
@@ -84,7 +84,7 @@ def put_directory_marker(command: PutDirectoryMarker, facts: Facts) -> Decision:
     check_inside(lookup.chain, command.path, command.preconditions)
     if (old := lookup.inode) is None or not old.is_directory:
         return _with_headers(create_directory(command, facts), command.headers)
-    new = with_attribute(replace(old, headers=with_new_headers(old, command.headers or None)), IMPLICIT, None)
+    new = _as_marker(old, command.headers or None)
     # Clients write the markers of all parents before each upload, which must work for anyone who may upload.
     if new == with_attribute(old, IMPLICIT, None):
         check_may_create(lookup.access, paths.join(command.path, "*"))
@@ -102,8 +102,14 @@ def drop_directory_marker(command: DropDirectoryMarker, facts: Facts) -> Decisio
     old = access.inode
     if not is_implicit(old):
         check_preconditions(old, command.preconditions)
-    new = with_attribute(replace(old, headers=with_new_headers(old, None)), IMPLICIT, "1")
+    new = with_attribute(_as_marker(old, None), IMPLICIT, "1")
     return Decision(None, _change(command, access, new, facts).effects)
+
+
+def _as_marker(directory: Inode, headers: dict[str, str] | None) -> Inode:
+    """Return an explicit directory with the stored headers of a marker. Unlike a file, it starts no new period."""
+    new = with_attribute(replace(directory, headers=with_new_headers(directory, headers)), IMPLICIT, None)
+    return with_attribute(new, RESTORED, (directory.headers or {}).get(RESTORED))
 
 
 def _change(

@@ -33,16 +33,15 @@ from callfs.metadata.decisions.placement.goals import with_written_goal
 from callfs.metadata.decisions.tree import changes
 from callfs.metadata.decisions.tree.create import put_file
 from callfs.metadata.decisions.tree.lookup import check_parents, new_directory, resolve_path
+from callfs.metadata.decisions.tree.preconditions import check_inside
 from callfs.metadata.decisions.tree.quotas import Demand, check_demands
 from callfs.metadata.feed import ChangeKind
 from callfs.metadata.history.items import ITEM_DEPTH, Kind, retained_of
 from callfs.metadata.quotas import NOTHING, Totals, user_account
-from callfs.metadata.storage.policy import NO_SHARDS, StoragePolicy, with_policy
+from callfs.metadata.storage.policy import NO_SHARDS, policy_of, with_policy
 from callfs.metadata.system_attributes import with_attribute
-from callfs.model import FILE_MODE, ROOT_USER, Inode, InodeType
-
-_ONE_COPY = StoragePolicy(survive=0, min_survive=0, shards=NO_SHARDS, s3_after=0)
-"""The policy of parts. The client still has them until the upload is complete."""
+from callfs.model import FILE_MODE, ROOT_USER, Inode, InodeType, Preconditions
+from callfs.permissions import OTHERS_MAY_READ
 
 
 def begin_upload(command: BeginUpload, facts: Facts) -> Decision:
@@ -53,9 +52,12 @@ def begin_upload(command: BeginUpload, facts: Facts) -> Decision:
     if lookup.inode is not None and lookup.inode.is_directory:
         raise NotAFile(f"{command.path} is a directory")
     check_may_store(lookup.access, command.path)
-    state = replace(command.state, key_id=command.principal.key_id)
+    inside = next((each.id for each in reversed(lookup.ancestors) if not each.mode & OTHERS_MAY_READ), None)
+    state = replace(command.state, key_id=command.principal.key_id, inside=inside)
     directory = new_directory(command.path, command.inode_id, "", command.principal.user, command.at)
-    directory = with_policy(with_attribute(directory, UPLOAD, state.encode()), _ONE_COPY)
+    # Parts with fewer copies than the object would keep their node from being stopped until the upload expires.
+    policy = replace(policy_of(lookup.ancestors[1:]), shards=NO_SHARDS, s3_after=0)
+    directory = with_policy(with_attribute(directory, UPLOAD, state.encode()), policy)
     item, effects = add_upload(facts, directory, bucket, command.expires_at)
     return Decision(item, tuple(effects))
 
@@ -115,6 +117,7 @@ def complete_upload(command: CompleteUpload, facts: Facts) -> Decision:
     access = resolve_path(facts, command.path, principal).access
     item = find_upload(hidden, command.upload_id, access.whole_chain, command.path)
     check_may_continue(access, item, command.path)
+    check_inside(access.whole_chain, command.path, Preconditions(inside=state_of(item).inside))
     usage, account = command.usage or {}, user_account(principal.user)
     if (used := usage.get(account)) is not None:
         command = replace(command, usage=usage | {account: used + -state_of(item).parts})

@@ -38,7 +38,7 @@ from callfs.metadata.decisions.effects import ChangeInode, Decision, Effect
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.history.retention import demote_version
 from callfs.metadata.decisions.history.settings import hidden_directory_effects
-from callfs.metadata.decisions.history.versions import check_has_lock, find_record, new_marker
+from callfs.metadata.decisions.history.versions import check_has_lock, find_record, item_chain, new_marker
 from callfs.metadata.decisions.tree import changes
 from callfs.metadata.decisions.tree.lookup import (
     PathLookup,
@@ -112,7 +112,7 @@ def _find(facts: Facts, lookup: PathLookup, version_id: str | None) -> _Target |
     access = access_as_live(lookup.access.principal, lookup.access.whole_chain, record.as_inode())
     if access is None:
         return None
-    return _Target(access, None if record.file is None else facts.chain(record.item_path)[-1], record)
+    return _Target(access, None if record.file is None else item_chain(facts, record)[-1], record)
 
 
 def _newest(facts: Facts, path: str, limit: int) -> list[Version]:
@@ -225,7 +225,7 @@ def _promote(command: DeleteObject, version: Version, lookup: PathLookup, facts:
     check_parents(lookup)
     if lookup.inode is not None and lookup.inode.is_directory:
         raise already_exists_error(lookup.inode)
-    *hidden, item = facts.chain(version.item_path)
+    *hidden, item = item_chain(facts, version)
     file = with_attribute(with_attribute(item, RETAINED, None), INHERITED_STORAGE, None)
     move = Move(
         at=command.at,

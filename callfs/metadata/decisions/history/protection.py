@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from callfs import paths
-from callfs.errors import Conflict, DirectoryNotEmpty
+from callfs.errors import Conflict, DirectoryNotEmpty, PermissionDenied
 from callfs.metadata.buckets.versioning import VERSIONS, versioning_of
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.history.items import BY_PATH
 from callfs.metadata.history.policy import firm_keep
 from callfs.metadata.records import truncated
-from callfs.model import Inode
-from callfs.permissions import OTHERS_MAY_READ
+from callfs.model import Inode, Level
+from callfs.permissions import OTHERS_MAY_READ, Access
 
 
 def check_stays_inside(source: Sequence[Inode], destination: str, at: int) -> None:
@@ -54,4 +54,16 @@ def check_guards_no_versions(facts: Facts, chain: Sequence[Inode]) -> None:
     if (len(chain) == 2 or not directory.mode & OTHERS_MAY_READ) and has_versions_below(facts, chain):
         raise DirectoryNotEmpty(
             f"{directory.path} still has S3 object versions or delete markers; delete them first"
+        )
+
+
+def check_may_regulate(facts: Facts, access: Access, chain: Sequence[Inode]) -> None:
+    """
+    Refuse to change who can access the last directory of a chain, if it has versions and only ownership allows it.
+
+    Anybody could otherwise recreate a pruned directory, and take over or hide the versions below it.
+    """
+    if access.by_grants < Level.MANAGE and len(chain) > 2 and has_versions_below(facts, chain):
+        raise PermissionDenied(
+            f"{chain[-1].path} has S3 object versions, so changing its access needs a manage grant"
         )

@@ -60,7 +60,7 @@ def restore(command: Restore, facts: Facts) -> Decision:
             facts, command.at, command.principal, lookup.chain, replace(inode, path=destination)
         )
         inode = replace(new, path=inode.path)
-    elif lookup.inode is not None or facts.has_children(inode.id):
+    else:  # even an empty directory, whose grants would apply to the versions below its path
         check_not_versioned(lookup.chain, "a directory can't be restored into it; restore single files instead")
     move = Move(
         at=command.at,

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from callfs.errors import BadRequest, PermissionDenied
+from callfs.errors import BadRequest, Conflict, FileAlreadyExists, PermissionDenied
 from callfs.metadata.buckets.versioning import (
     NO_LOCK,
     NULL,
@@ -49,8 +49,22 @@ def find_record(facts: Facts, path: str, version_id: str) -> Version | None:
     return None if record is None else record.value
 
 
+def item_chain(facts: Facts, version: Version) -> Sequence[Inode]:
+    """Return the inodes that lead to a noncurrent version. Only a purge of lost content can remove it meanwhile."""
+    chain = facts.chain(version.item_path)
+    if chain[-1].path != version.item_path:
+        raise Conflict(f"a version of {version.path} was removed concurrently; retry")
+    return chain
+
+
 def with_new_version(
-    facts: Facts, at: int, principal: Principal, live: Sequence[Inode], file: Inode, lock: ObjectLock = NO_LOCK
+    facts: Facts,
+    at: int,
+    principal: Principal,
+    live: Sequence[Inode],
+    file: Inode,
+    lock: ObjectLock = NO_LOCK,
+    may_replace: bool = True,
 ) -> tuple[Inode, Sequence[Effect]]:
     """
     Return a new or rewritten file with its version ID and object lock, and further effects.
@@ -59,6 +73,7 @@ def with_new_version(
 
     :param live: the existing inodes along the file's path.
     :param lock: the lock that the request specifies.
+    :param may_replace: false for a request that only creates files, such as one through an upload link.
     """
     versioning = versioning_of(live)
     if lock is not NO_LOCK:
@@ -66,6 +81,8 @@ def with_new_version(
     if versioning is None:
         return file, ()
     if versioning.is_suspended:
+        if not may_replace and (null := find_record(facts, file.path, NULL)) is not None and null.file is not None:
+            raise FileAlreadyExists(f"versioning is suspended, so this would replace a version of {file.path}")
         return with_attribute(file, VERSION, None), _drop_null_version(facts, at, principal, live, file.path)
     if lock.period is None and versioning.default is not None:
         lock = replace(lock, period=versioning.default.starting(at))
@@ -115,5 +132,5 @@ def _drop_null_version(
         )
     if null.file is None:
         return drop_version(path, null.position)
-    item = facts.chain(null.item_path)[-1]
+    item = item_chain(facts, null)[-1]
     return demote_version(facts, at, principal.user, item, directories_above(live, path))

@@ -19,6 +19,7 @@ from callfs.metadata.buckets.versioning import lock_in, outlives_replacement
 from callfs.metadata.commands import CreateDirectory, CreateFile, PutFile, Written
 from callfs.metadata.decisions.effects import AddInode, ChangeInode, Decision, Effect, ReplaceBlob, Retention
 from callfs.metadata.decisions.facts import Facts
+from callfs.metadata.decisions.history.protection import check_may_regulate
 from callfs.metadata.decisions.history.retention import retain_content
 from callfs.metadata.decisions.history.versions import with_new_version
 from callfs.metadata.decisions.placement.goals import with_written_goal
@@ -44,6 +45,7 @@ from callfs.metadata.decisions.tree.write_locks import check_locks
 from callfs.metadata.feed import ChangeKind
 from callfs.metadata.history.policy import rule_of
 from callfs.model import FILE_MODE, INLINE, BlobRef, Inode, InodeType, Level
+from callfs.permissions import OTHERS_MAY_READ
 
 
 def create_file(command: CreateFile, facts: Facts) -> Decision:
@@ -97,6 +99,8 @@ def create_directory(command: CreateDirectory, facts: Facts) -> Decision:
     inode = new_directory(command.path, command.inode_id, parent_id, command.principal.user, command.at)
     if isinstance(command.mode, int):
         inode = msgspec.structs.replace(inode, mode=command.mode)
+        if not command.mode & OTHERS_MAY_READ:
+            check_may_regulate(facts, lookup.access, (*lookup.ancestors, inode))
     return _creation(command, inode, (*effects, AddInode(inode)), lookup, facts)
 
 
@@ -191,7 +195,8 @@ def _replace_content(command: PutFile, old: Inode, old_blob: BlobRef, lookup: Pa
 def _versioned(
     command: CreateFile | PutFile, inode: Inode, lookup: PathLookup, facts: Facts
 ) -> tuple[Inode, Sequence[Effect]]:
-    return with_new_version(facts, command.at, command.principal, lookup.chain, inode, lock_in(command.headers))
+    lock, may_replace = lock_in(command.headers), isinstance(command, PutFile)
+    return with_new_version(facts, command.at, command.principal, lookup.chain, inode, lock, may_replace)
 
 
 def _check_may_create(command: CreateFile | PutFile | CreateDirectory, lookup: PathLookup, facts: Facts) -> None:

@@ -22,7 +22,7 @@ from callfs.metadata import system_attributes
 from callfs.metadata.commands import Command
 from callfs.metadata.decisions.effects import ChangeInode, Decision, Effect
 from callfs.metadata.decisions.facts import Facts
-from callfs.metadata.decisions.history.protection import has_versions_below
+from callfs.metadata.decisions.history.protection import check_may_regulate
 from callfs.metadata.decisions.tree import changes
 from callfs.metadata.decisions.tree.lookup import check_may_manage, existing_entry
 from callfs.metadata.features import Feature
@@ -68,11 +68,7 @@ def set_access(command: SetAccess, facts: Facts) -> Decision:
     if not directory.is_directory:
         raise NotADirectory(f"{command.path} is a file; grants belong to a directory")
     check_may_manage(access, facts, "access")
-    # Anybody could otherwise recreate a pruned directory, and grant themselves the versions below it.
-    if access.by_grants < Level.MANAGE and len(ancestors) > 1 and has_versions_below(facts, access.chain):
-        raise PermissionDenied(
-            f"{command.path} has S3 object versions, so changing its access needs a manage grant"
-        )
+    check_may_regulate(facts, access, access.chain)
     old = settings_of(directory)
     new = _changed(command, old, access)
     if new == old:

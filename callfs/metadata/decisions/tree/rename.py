@@ -35,6 +35,7 @@ from callfs.metadata.decisions.effects import (
 )
 from callfs.metadata.decisions.facts import Facts, FactsForRules1
 from callfs.metadata.decisions.history.protection import (
+    check_may_regulate,
     check_not_protected,
     check_not_versioned,
     check_stays_inside,
@@ -143,6 +144,8 @@ def _check_attributes(command: Move, access: Access, facts: Facts) -> None:
         raise PermissionDenied("only administrators may change the owner")
     if command.attributes.mode not in (None, inode.mode) and not access.may_change_mode():
         raise PermissionDenied(f"only the owner of {inode.path}, or a user who manages it, may change its mode")
+    if inode.is_directory and command.attributes.mode not in (None, inode.mode):
+        check_may_regulate(facts, access, access.chain)
     headers = command.attributes.headers or {}
     sets_headers = command.attributes.content_type is not None or len(property_names(headers)) < len(headers)
     if inode.is_directory and sets_headers:
