@@ -153,8 +153,10 @@ def measure_small(directory: Path, scale: Scale) -> Iterator[Figure]:
         return 1e6 * (cpu_seconds(subject.pid) - before) / next(sent)
 
     def get(subject: _Subject) -> float:
-        headers, prefix = "x-amz-checksum-mode: ENABLED\r\n" if subject.is_s3 else "", f"{subject.bucket}/read"
-        return cost(subject, [subject.server.head("GET", f"{prefix}/{n}", headers) for n in range(_FILES)])
+        # Unlike REST requests, those of an SDK never repeat, so they must not hit the daemon's cache of heads.
+        own = "x-amz-checksum-mode: ENABLED\r\namz-sdk-invocation-id: {}\r\n" if subject.is_s3 else ""
+        targets = [f"{subject.bucket}/read/{number}" for number in range(_FILES)] * 3
+        return cost(subject, [subject.server.head("GET", each, own.format(n)) for n, each in enumerate(targets)])
 
     def put(subject: _Subject) -> float:
         headers = f"Content-Length: {len(_SMALL)}\r\n{_digests([_SMALL]) if subject.is_s3 else ''}"

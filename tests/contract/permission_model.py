@@ -25,6 +25,7 @@ from callfs.fs.changes.feed import ChangeFeed
 from callfs.fs.grants import change_grants
 from callfs.fs.types import MoveRequest, Upload
 from callfs.metadata.commands import AttributeChanges
+from callfs.metadata.system_attributes import IMPLICIT, with_attribute
 from callfs.model import Level, Principal
 
 NONE, READ, APPEND, WRITE, MANAGE = Level
@@ -326,7 +327,8 @@ class Run:
         await self.check_feed(watcher, cursor, listed, arguments[0] if name == "put" else None)
 
     async def everything(self):
-        inodes = await self.store.walk("/", limit=100_000)
+        # Creating a directory that exists makes it explicit, which only keeps S3 deletes from pruning it.
+        inodes = [with_attribute(each, IMPLICIT, None) for each in await self.store.walk("/", limit=100_000)]
         return {each.path: (each.id, each.content_id, each.owner, each.mode, str(each.headers)) for each in inodes}
 
     async def check_feed(self, watcher, cursor, listed_before, written):

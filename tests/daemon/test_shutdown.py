@@ -52,6 +52,7 @@ class TestTakingDown(SynchronousTestCase):
             reconciler=SimpleNamespace(stopService=self.step("reconciler")),
             early_purge=SimpleNamespace(stopService=self.step("early purge")),
             janitor=SimpleNamespace(stopService=self.step("janitor")),
+            lifecycle=SimpleNamespace(stopService=self.step("lifecycle")),
             disk=SimpleNamespace(
                 blobs=place("localfs"),
                 root=SimpleNamespace(unlock=self.step("unlock")),
@@ -76,7 +77,7 @@ class TestTakingDown(SynchronousTestCase):
         """Everything ends in the order of who needs whom, nothing is cut, and no timer stays."""
         self.successResultOf(self.begin())
         before = ("processes", "site", "changes", "transfers", "metrics site", "settled", "unfinished uploads")
-        care = ("presence", "monitor", "scrubber", "reconciler", "early purge", "janitor")
+        care = ("presence", "monitor", "scrubber", "reconciler", "early purge", "lifecycle", "janitor")
         assert tuple(self.done) == (*before, *care, "localfs", "s3", "peers", "locks", "store", "unlock", "pools")
         assert self.clock.getDelayedCalls() == []
 

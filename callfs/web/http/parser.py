@@ -45,6 +45,7 @@ _MAX_REQUEST_LINE_BYTES = MAX_TARGET_BYTES + 64
 _REQUEST_LINE = re.compile(rb"(" + TOKEN + rb") (" + TARGET + rb") HTTP/1\.([01])")
 # The possessive quantifier prevents backtracking, which takes seconds on long whitespace before an invalid byte.
 _HEADER_LINE = re.compile(rb"(" + TOKEN + rb"):[ \t]*+(" + VALUE + rb")")
+_HEADER_LINES = re.compile(TOKEN + rb"+:" + VALUE + rb"+(?:\r\n" + TOKEN + rb"+:" + VALUE + rb"+)*+")
 _ABSOLUTE = re.compile(r"https?://([^/?]+)(.*)", re.IGNORECASE)
 
 
@@ -142,7 +143,7 @@ def _parse_head(raw: bytes) -> HTTP1Head:
 
 def _parse_fields(fields: bytes, http_1_1: bool) -> tuple[dict[str, str], str, int | None, bool]:
     """Return the parsed headers, the host, the body length, and whether the connection is persistent."""
-    headers = _parse_headers(fields.split(b"\r\n") if fields else [])
+    headers = _parse_usual_headers(fields) or _parse_headers(fields.split(b"\r\n") if fields else [])
     keep_alive = http_1_1 and "close" not in tokens(headers.get("connection"))
     return headers, _host(headers, http_1_1), _body_length(headers, http_1_1), keep_alive
 
@@ -150,6 +151,16 @@ def _parse_fields(fields: bytes, http_1_1: bool) -> tuple[dict[str, str], str, i
 _MAX_CACHED_HEAD_BYTES = 1024
 _parse_head_cached = lru_cache(2048)(_parse_head)
 _parse_fields_cached = lru_cache(256)(_parse_fields)
+
+
+def _parse_usual_headers(fields: bytes) -> dict[str, str] | None:
+    """Parse short, valid headers without a repeated name in one step. Signed requests never hit the caches."""
+    if len(fields) > MAX_HEADER_LINE_BYTES or _HEADER_LINES.fullmatch(fields) is None:
+        return None
+    lines = [line.partition(":") for line in fields.decode("latin-1").split("\r\n")]
+    check_header_count(len(lines))
+    headers = {name.lower(): value.strip(" \t") for name, _, value in lines}
+    return headers if len(headers) == len(lines) else None
 
 
 def _parse_headers(lines: list[bytes]) -> dict[str, str]:
