@@ -1,16 +1,18 @@
 """
 Adds files to the database of a stopped daemon: ``python -m benchmarks.populate DATABASE DIRECTORY COUNT``.
 
-The files have no content, so they are only useful for listings.
+The files are empty and stored inline, so that the daemon has no missing blobs to report while it is measured.
 """
 
 from __future__ import annotations
 
+import hashlib
 import secrets
 import sys
 import time
 from typing import Any
 
+from msgspec.structs import replace
 from twisted.internet.defer import gatherResults
 from twisted.internet.task import react
 from twisted.python.threadpool import ThreadPool
@@ -18,7 +20,7 @@ from twisted.python.threadpool import ThreadPool
 from callfs.ids import new_blob_id, new_content_id, new_inode_id
 from callfs.metadata.commands import CreateFile
 from callfs.metadata.sqlite.store import SqliteStore
-from callfs.model import BlobRef, LocalPlacement, Principal
+from callfs.model import INLINE, BlobRef, LocalPlacement, Principal
 
 OWNER = "alice"
 _BATCH_SIZE = 500
@@ -39,6 +41,11 @@ def create_command(path: str) -> CreateFile:
     )
 
 
+def _empty_file(path: str) -> CreateFile:
+    command = create_command(path)
+    return replace(command, blob=BlobRef(command.blob.id, 0, hashlib.sha256().digest(), INLINE))
+
+
 async def main(reactor: Any, database: str, directory: str, count: str) -> None:
     """Create the files. This is the entry point for ``react``."""
     pool = ThreadPool(0, 2)
@@ -50,7 +57,7 @@ async def main(reactor: Any, database: str, directory: str, count: str) -> None:
         await store.open()
         for start in range(0, int(count), _BATCH_SIZE):
             end = min(start + _BATCH_SIZE, int(count))
-            await gatherResults([store.apply(create_command(f"{directory}/{n:06}")) for n in range(start, end)])
+            await gatherResults([store.apply(_empty_file(f"{directory}/{n:06}")) for n in range(start, end)])
     finally:
         await store.close()
         pool.stop()

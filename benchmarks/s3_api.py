@@ -235,6 +235,12 @@ def _field(pattern: str, response: bytes) -> str:
     return match[1]
 
 
+def _is_idle(pid: int) -> bool:
+    before = cpu_seconds(pid)
+    time.sleep(6)  # longer than the interval of the usage job
+    return cpu_seconds(pid) - before < 0.3
+
+
 def measure_listings(directory: Path, scale: Scale) -> Iterator[Figure]:
     """Time a page from the middle of a large bucket, and the only page of a small one."""
     count = 10 * scale.directory_entries
@@ -255,6 +261,8 @@ def measure_listings(directory: Path, scale: Scale) -> Iterator[Figure]:
         servers = {"S3": ours} | {name: each.server for name, each in subjects.items() if each.is_s3}
         for server, number in itertools.product(servers.values(), range(PAGE)):
             send_request(server, "PUT", f"/bucket/{number:06}", _SMALL, _digests([_SMALL]))
+        # The background jobs first catch up with the files that were added while the daemon was stopped.
+        eventually(partial(_is_idle, node.pid), within_seconds=900, what="an idle daemon")
         middle = partial(page, ours, f"/large?list-type=2&start-after={count // 2:06}")
         times = interleave(rounds, {"large": middle, "small": partial(page, ours, "/small?list-type=2")})
         name = f"page of {PAGE:,} keys among {count:,}"

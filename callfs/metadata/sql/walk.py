@@ -19,7 +19,7 @@ from callfs import paths
 from callfs.model import ROOT_INODE_ID, Inode
 
 _FIRST_ROWS = 64
-_MAX_ROWS = 1024
+_MAX_ROWS = 256  # more would read up to twice the rows that a page of 1,000 entries needs
 
 
 class Entry(NamedTuple):
