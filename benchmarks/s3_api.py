@@ -46,17 +46,12 @@ _MAX_PUT_RATE = 8000
 _MINIO_KEY = "a secret for the benchmark"
 
 
-class _Signer(SigV4Auth):  # type: ignore[misc]
-    def _normalize_url_path(self, path: str) -> str:
-        return path
-
-
 class S3Server(Server):
     """A server that gets signed requests. The payload hash is that of an empty body unless a header gives it."""
 
     def __init__(self, port: int, secret: str) -> None:
         super().__init__(port)
-        self._signer = _Signer(Credentials(USER, secret), "s3", "us-east-1")
+        self._signer = SigV4Auth(Credentials(USER, secret), "s3", "us-east-1")
 
     def head(self, method: str, target: str, extra_headers: str = "") -> bytes:
         """See :class:`Server`."""

@@ -61,7 +61,7 @@ _STATES = RecordKind("job", _State)
 
 
 class _Interrupted(Exception):
-    """The pass over a bucket must end, because the node is stopping or the bucket or its rules have changed."""
+    """Raised to end a bucket's pass, because the node is stopping or the bucket or its rules have changed."""
 
 
 class LifecycleJob(PeriodicService):

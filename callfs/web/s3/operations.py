@@ -19,7 +19,7 @@ Handler = Callable[[S3Request], Awaitable[Response]]
 
 
 class Target(enum.IntEnum):
-    """What the URL of a request names."""
+    """The kind of resource in a request's URL."""
 
     SERVICE = 0
     BUCKET = 1
