@@ -7,7 +7,14 @@ import psycopg
 from callfs.errors import CallFSError, InsufficientStorage, InternalError, MetadataUnavailable
 
 _CONFLICT_CONSTRAINTS = frozenset(
-    {"callfs_inodes_name", "callfs_links_hash", "callfs_replications_blob", "callfs_records_key", "instances_id"}
+    {
+        "callfs_inodes_id",  # the hidden directories have fixed IDs, and are created on first use
+        "callfs_inodes_name",
+        "callfs_links_hash",
+        "callfs_replications_blob",
+        "callfs_records_key",
+        "instances_id",
+    }
 )
 """Unique constraints that concurrent commands can violate. The losing command is decided again."""
 
