@@ -89,7 +89,7 @@ def init(directory: Path | None, data: Path | None) -> None:
     The configuration is written to config.yaml in --directory, or to the YAML file given with -c, and is readable
     only by its owner. An existing file is never overwritten. The administrator's API key is printed.
     """
-    target = _target(config_path(), directory)
+    target = target_file(config_path(), directory)
     key = new_key()
     content = initial_configuration(Path("data") if data is None else data.absolute(), new_key, key)
     try:
@@ -105,7 +105,8 @@ def init(directory: Path | None, data: Path | None) -> None:
     click.echo(f"Wrote {target}. The API key of the user admin is:\n{key}")
 
 
-def _target(config: Path | None, directory: Path | None) -> Path:
+def target_file(config: Path | None, directory: Path | None) -> Path:
+    """Return the configuration file to write, from the options ``--config`` and ``--directory``."""
     if config is None:
         return (directory or Path()) / "config.yaml"
     if directory is not None:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import datetime
-import ipaddress
 import os
 import socket
 import sys
@@ -11,16 +9,10 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import click
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from callfs.cli.certificates import LOOPBACK_NAMES, certificate_pem, generate_key, key_pem, self_signed_certificate
 from callfs.cli.config import write_new
 from callfs.cli.options import config_option
-
-_LOOPBACK_NAMES = ("localhost", "127.0.0.1", "::1")
-_MAX_COMMON_NAME_LENGTH = 64
 
 
 def self_signed_pair(names: Sequence[str], days: int) -> tuple[str, str]:
@@ -30,36 +22,8 @@ def self_signed_pair(names: Sequence[str], days: int) -> tuple[str, str]:
     :param names: the host names and IP addresses that the certificate covers.
     :param days: the validity period.
     """
-    key = ec.generate_private_key(ec.SECP256R1())
-    subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, names[0][:_MAX_COMMON_NAME_LENGTH])])
-    now = datetime.datetime.now(datetime.UTC)
-    usage = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH])
-    certificate = (
-        x509.CertificateBuilder()
-        .subject_name(subject)
-        .issuer_name(subject)
-        .public_key(key.public_key())
-        .serial_number(x509.random_serial_number())
-        # Allow for clock skew.
-        .not_valid_before(now - datetime.timedelta(hours=1))
-        .not_valid_after(now + datetime.timedelta(days=days))
-        .add_extension(x509.SubjectAlternativeName([_general_name(name) for name in names]), critical=False)
-        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
-        .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-        .add_extension(usage, critical=False)
-        .sign(key, hashes.SHA256())
-    )
-    private = key.private_bytes(
-        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
-    )
-    return certificate.public_bytes(serialization.Encoding.PEM).decode("ascii"), private.decode("ascii")
-
-
-def _general_name(name: str) -> x509.GeneralName:
-    try:
-        return x509.IPAddress(ipaddress.ip_address(name))
-    except ValueError:
-        return x509.DNSName(name)
+    key = generate_key()
+    return certificate_pem(self_signed_certificate(key, names, days)), key_pem(key)
 
 
 def _share_with_daemon(key_file: Path) -> None:
@@ -104,7 +68,7 @@ def self_signed(directory: Path, names: tuple[str, ...], days: int) -> None:
     Clients must be configured to trust the certificate, for example with curl --cacert server.crt. Existing files
     are never overwritten.
     """
-    chosen = names or tuple(dict.fromkeys((socket.gethostname(), *_LOOPBACK_NAMES)))
+    chosen = names or tuple(dict.fromkeys((socket.gethostname(), *LOOPBACK_NAMES)))
     try:
         certificate, key = self_signed_pair(chosen, days)
     except ValueError as error:

@@ -10,7 +10,7 @@ from callfs.config.scalars import Duration, Size, text_from_bytes, text_from_sec
 from callfs.config.schema import VALUE_TYPES, Config
 from callfs.config.secret import MASK, Secret
 from callfs.config.sources import DEFAULT
-from callfs.config.types import Optional, ValueType
+from callfs.config.types import ListOf, Optional, ValueType
 
 
 def render_config(config: Config, sources: Mapping[str, str] | None = None) -> str:
@@ -60,16 +60,23 @@ def _text(value: Any) -> str:
     return json.dumps(_plain(value))
 
 
-def _plain(value: Any) -> Any:
+def revealed_value(key: str, value: Any) -> Any:
+    """Return the value of a setting as it is written in a file, with secrets in plain text."""
+    plain = _plain(_with_units(VALUE_TYPES[key], value), reveal=True)
+    return [plain] if type(VALUE_TYPES[key]) is ListOf and isinstance(plain, str) else plain
+
+
+def _plain(value: Any, reveal: bool = False) -> Any:
     if isinstance(value, float) and value.is_integer():
         return int(value)
     if value is None or isinstance(value, bool | int | float):
         return value
     if isinstance(value, Secret):
-        return MASK
+        return value.reveal() if reveal else MASK
     if isinstance(value, Mapping):
-        return {name: _plain(entry) for name, entry in value.items()}
+        return {name: _plain(entry, reveal) for name, entry in value.items()}
     if isinstance(value, tuple):
+        entries = [_plain(entry, reveal) for entry in value]
         # Most people write a single secret as a plain value rather than as a list of one.
-        return _plain(value[0]) if len(value) == 1 and isinstance(value[0], Secret) else [_plain(v) for v in value]
+        return entries[0] if len(value) == 1 and isinstance(value[0], Secret) else entries
     return str(value)

@@ -12,7 +12,7 @@ from callfs.config.types import MapOf
 from callfs.config.unknown_keys import unknown_variable
 
 PREFIX = "CALLFS_"
-IGNORED_PREFIXES = ("CALLFS_TEST_", "CALLFS_CLIENT_")
+IGNORED_PREFIXES = ("CALLFS_TEST_", "CALLFS_CLIENT_", "CALLFS_IMPORT_", "CALLFS_JOIN_")
 FILE_SUFFIX = "__FILE"
 
 

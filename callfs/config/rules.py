@@ -224,7 +224,9 @@ def _certificates(config: Config) -> Iterator[Problem]:
 def _raft_certificates(config: Config) -> Iterator[Problem]:
     raft = config.raft
     files = {"cert": raft.tls_cert_file, "key": raft.tls_key_file, "ca": raft.tls_ca_file}
-    if any(files.values()):
+    if raft.tls_ca_key_file is not None and not config.tls:
+        yield Problem("raft.tls_ca_key_file", "needs HTTPS, because joining nodes receive the cluster's secrets")
+    if any(files.values()) or raft.tls_ca_key_file is not None:
         for name, path in files.items():
             if path is None:
                 yield Problem(f"raft.tls_{name}_file", "missing: mutual TLS needs certificate, key and CA")

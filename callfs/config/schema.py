@@ -216,6 +216,7 @@ class RaftConfig:
     tls_cert_file: ReadableFile = None
     tls_key_file: ReadableFile = None
     tls_ca_file: ReadableFile = None
+    tls_ca_key_file: ReadableFile = None
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -74,6 +74,8 @@ from callfs.web.resources.grants import GrantResource
 from callfs.web.resources.history import HistoryResource
 from callfs.web.resources.internal.blobs import InternalBlobResource
 from callfs.web.resources.internal.cluster import ClusterResource
+from callfs.web.resources.internal.enrollment import EnrollmentResource
+from callfs.web.resources.internal.imports import ImportResource
 from callfs.web.resources.internal.nodes import NodeResource
 from callfs.web.resources.internal.redundancy import RedundancyResource
 from callfs.web.resources.links.guard import LinkLimits
@@ -186,6 +188,7 @@ class Node:
     keys: ApiKeys
     limits: RateLimits
     sign_in: SignIn
+    enrollment: EnrollmentResource
     transfers: WebSocketTransfers
     site: CallFSSite
     metrics_site: CallFSSite
@@ -369,6 +372,8 @@ def build(
     resources.append(
         ClusterResource(membership.raft, membership.tick_seconds) if membership else ClusterResource(None)
     )
+    enrollment = EnrollmentResource(config, wall_clock)
+    resources.append(enrollment)
 
     resources = [processes.wrap_resource(each) for each in resources]
 
@@ -424,6 +429,7 @@ def build(
         keys=keys,
         limits=limits,
         sign_in=sign_in,
+        enrollment=enrollment,
         transfers=transfers,
         site=api,
         metrics_site=site([PublicMetricsResource(render)], []),
@@ -474,6 +480,7 @@ def _resources(
         GrantResource(filesystem.grants),
         PublicResource(filesystem, base_path),
         UsageResource(filesystem.usage),
+        ImportResource(filesystem.imports),
         HealthResource(readiness),
         MetricsResource(render),
         InternalBlobResource(

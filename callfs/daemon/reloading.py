@@ -16,6 +16,7 @@ def apply_config(node: Node, config: Config) -> None:
     node.filesystem.replace_link_secrets(encode_secrets(config.auth.single_use_link_secret))
     node.changes.reload(config)
     node.sign_in.reload(config)
+    node.enrollment.config = config
     if node.s3_api is not None:
         node.s3_api.reload(config)
     node.certificates.reload(config)

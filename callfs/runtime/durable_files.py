@@ -69,10 +69,11 @@ def sync_path(path: Path) -> None:
         os.close(fd)
 
 
-def replace_durably(path: Path, data: bytes) -> None:
+def replace_durably(path: Path, data: bytes, mode: int = 0o600, owner: tuple[int, int] | None = None) -> None:
     """
     Replace a small file atomically. A crash leaves the old or the new content; on return the new one is durable.
 
+    :param owner: the user and group IDs of the new file. They default to those of this process.
     :raises OSError: the file system reported an error.
     """
     temporary = path.with_name(path.name + ".new")
@@ -80,7 +81,9 @@ def replace_durably(path: Path, data: bytes) -> None:
         temporary.unlink()
     fd = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     with open(fd, "wb") as file:
-        os.fchmod(fd, 0o600)
+        if owner is not None:
+            os.fchown(fd, *owner)
+        os.fchmod(fd, mode)
         file.write(data)
         file.flush()
         os.fsync(fd)

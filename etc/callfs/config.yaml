@@ -170,6 +170,8 @@ raft:
   #tls_cert_file: null
   #tls_key_file: null
   #tls_ca_file: null
+  # The CA's key, which lets nodes join with a token. 'callfs cluster init' sets it.
+  #tls_ca_key_file: null
 
 dlm:
   # Lock manager: local, redis, or raft (with raft metadata)

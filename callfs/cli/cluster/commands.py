@@ -5,67 +5,132 @@ from __future__ import annotations
 import sys
 from collections.abc import Mapping, Sequence
 from functools import partial
+from pathlib import Path
 from threading import Thread
 
 import click
 import msgspec
 
+from callfs.cli.cluster.credentials import TOKEN_VARIABLE, renew_command, token_command
+from callfs.cli.cluster.enrollment import ROUTES
+from callfs.cli.cluster.identity import NodeOptions
 from callfs.cli.cluster.recover import recover
+from callfs.cli.cluster.setup import init_command, join_with_token, node_options
 from callfs.cli.cluster.status import MemberView, NodeView, gather_view, parse_node_view, render_view
 from callfs.cli.connect import FAILURE_STATUS, connect, run_or_exit, url_option
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.output import size_text
 from callfs.cli.redundancy.report import ROUTES as REDUNDANCY_ROUTES
 from callfs.client.daemon import DaemonClient, DaemonFailure
+from callfs.config.addresses import HostPort
 from callfs.config.schema import Config
 
 CHANGE_TIMEOUT_SECONDS = 60.0
 STATUS_TIMEOUT_SECONDS = 5.0
-_ROUTES = "/v1/internal/raft"
 
 
 @click.group()
 @config_option
 def cluster() -> None:
     """
-    Manage the metadata cluster (metadata_store.type: raft).
+    Create and manage a cluster (metadata_store.type: raft).
 
-    All commands except recover connect to a running daemon, by default the one of this configuration. Any node can
-    handle them.
+    To create one, run `callfs cluster init` on the first machine, and the command that it prints on the others.
+
+    The commands status, remove and transfer-leader connect to a running daemon, by default the one of this
+    configuration. Any node can handle them.
     """
 
 
-cluster.add_command(recover)
+for _command in (init_command, token_command, renew_command, recover):
+    cluster.add_command(_command)
 
 
 @cluster.command("join")
 @config_option
-@click.option("--leader", metavar="URL", required=True, help="Base URL of the API of any node in the cluster.")
-@click.option("--node-id", metavar="ID", help="ID of the joining node. Defaults to this configuration's node.")
+@click.argument("url", required=False)
+@click.option(
+    "--token",
+    metavar="TOKEN",
+    help=f"The join token. Defaults to {TOKEN_VARIABLE}, which keeps it out of the process list.",
+)
+@click.option(
+    "--token-file",
+    metavar="PATH",
+    help="Read the token from a file, waiting up to a minute for it and for the member. With -, read standard "
+    "input.",
+)
+@click.option("--replace", is_flag=True, help="Take the place of the node with this ID, whose disk is lost.")
+@node_options
+@click.option("--leader", metavar="URL", help="Add a manually configured node through the member at this URL.")
 @click.option(
     "--raft-addr",
     metavar="HOST:PORT",
-    help="Raft address at which peers reach the node. Defaults to raft.advertise_addr.",
+    help="With --leader: Raft address at which peers reach the node. Defaults to raft.advertise_addr.",
 )
-@click.option("--api-endpoint", metavar="URL", help="Base URL at which peers reach the node's API.")
+@click.option("--api-endpoint", metavar="URL", help="With --leader: base URL at which peers reach the node's API.")
 @click.option(
     "--internal-secret",
     metavar="SECRET",
-    help="The cluster's internal secret. Defaults to auth.internal_proxy_secret, which keeps it out of the "
-    "process list.",
+    help="With --leader: the cluster's internal secret. Defaults to auth.internal_proxy_secret, which keeps it out "
+    "of the process list.",
 )
 def join_command(
-    leader: str, node_id: str | None, raft_addr: str | None, api_endpoint: str | None, internal_secret: str | None
+    url: str | None,
+    token: str | None,
+    token_file: str | None,
+    replace: bool,
+    address: HostPort | None,
+    raft_port: int | None,
+    node_id: str | None,
+    directory: Path | None,
+    data: Path | None,
+    no_start: bool,
+    leader: str | None,
+    raft_addr: str | None,
+    api_endpoint: str | None,
+    internal_secret: str | None,
 ) -> None:
     """
-    Add a node to a cluster.
+    Add this machine to the cluster of the member at URL.
 
-    The node's daemon must be running with Raft metadata, an empty raft.data_dir and raft.bootstrap off. The node
-    first replicates the log and becomes a voter once it has caught up. A repeated or rejected join changes nothing.
+    `callfs cluster init` and `callfs cluster token` print this command with its token. It fetches the cluster's
+    secrets and writes the configuration. It then starts the systemd service, or runs the node in the foreground if
+    there is none. It never replaces a store that holds data. If it fails, run it again. On a member, it only starts
+    the node.
+
+    With --leader instead of URL, the command adds a node that you have configured manually. Its daemon must be
+    running with Raft metadata, an empty raft.data_dir and raft.bootstrap off. The node first replicates the log and
+    becomes a voter once it has caught up. A repeated or rejected join changes nothing.
 
     Exit status: 0 if the node is a member, 1 if the join was rejected or failed, 2 on a usage or configuration
     error.
     """
+    if url is not None:
+        if any((leader, raft_addr, api_endpoint, internal_secret)):
+            raise click.UsageError("--leader, --raft-addr, --api-endpoint and --internal-secret do not take URL.")
+        options = NodeOptions(address, raft_port, node_id, data)
+        join_with_token(
+            url,
+            options,
+            directory=directory,
+            token=token,
+            token_file=token_file,
+            replaces=replace,
+            no_start=no_start,
+        )
+    elif leader is None or any((token, token_file, replace, address, raft_port, directory, data, no_start)):
+        raise click.UsageError(
+            "Specify the URL of a member, as in the command that 'callfs cluster token' prints. Use --leader only "
+            "for a manually configured node, and without the options that set up a node."
+        )
+    else:
+        _join_configured_node(leader, node_id, raft_addr, api_endpoint, internal_secret)
+
+
+def _join_configured_node(
+    leader: str, node_id: str | None, raft_addr: str | None, api_endpoint: str | None, internal_secret: str | None
+) -> None:
     config: Config = load_configuration(config_path()).config
     payload = {
         "node_id": node_id or config.raft_node_id,
@@ -76,7 +141,7 @@ def join_command(
     def job() -> None:
         client = connect(config, leader, CHANGE_TIMEOUT_SECONDS, internal_secret)
         replica_bytes = _replica_bytes(client, config, node_id)
-        response = client.post(f"{_ROUTES}/join", payload)
+        response = client.post(f"{ROUTES}/join", payload)
         click.echo(
             f"Node {payload['node_id']} has joined the cluster led by {_leader(response)}. It becomes a voter once "
             "it has caught up with the log; 'callfs cluster status' shows its progress."
@@ -117,7 +182,7 @@ def remove_command(url: str | None, node: str) -> None:
     config: Config = load_configuration(config_path()).config
 
     def job() -> None:
-        response = connect(config, url, CHANGE_TIMEOUT_SECONDS).post(f"{_ROUTES}/remove", {"node_id": node})
+        response = connect(config, url, CHANGE_TIMEOUT_SECONDS).post(f"{ROUTES}/remove", {"node_id": node})
         # List the members, so that a user who mistyped the ID sees that the intended node is still one.
         click.echo(f"Node {node} is not a member of the cluster. Current members: {_members(response)}.")
 
@@ -138,7 +203,7 @@ def transfer_command(url: str | None, node: str) -> None:
     config: Config = load_configuration(config_path()).config
 
     def job() -> None:
-        connect(config, url, CHANGE_TIMEOUT_SECONDS).post(f"{_ROUTES}/transfer-leader", {"node_id": node})
+        connect(config, url, CHANGE_TIMEOUT_SECONDS).post(f"{ROUTES}/transfer-leader", {"node_id": node})
         click.echo(f"Node {node} is the leader.")
 
     run_or_exit("cluster transfer-leader", job)
@@ -202,7 +267,7 @@ def _query_member(config: Config, member: MemberView) -> NodeView | str:
 
 
 def _fetch_status(client: DaemonClient) -> NodeView:
-    response = client.get(f"{_ROUTES}/status")
+    response = client.get(f"{ROUTES}/status")
     try:
         return parse_node_view(response)
     except msgspec.ValidationError as error:

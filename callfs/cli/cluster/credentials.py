@@ -1,0 +1,149 @@
+"""``callfs cluster token`` and ``callfs cluster renew``: issue join tokens and node certificates."""
+
+from __future__ import annotations
+
+import shlex
+import sys
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, TypeVar
+
+import click
+from cryptography import x509
+
+from callfs.cli.certificates import CertificateAuthority, certificate_pem, general_name, parse_key
+from callfs.cli.cluster.failure import SetupFailed, reporting
+from callfs.cli.cluster.node_files import read_certificate, write_like
+from callfs.cli.options import config_option, config_path, load_configuration
+from callfs.cli.running_daemon import reload_daemon
+from callfs.cluster.join_token import JoinToken, fingerprint
+from callfs.config.addresses import is_host
+from callfs.config.scalars import seconds_from_text, text_from_seconds
+from callfs.config.schema import Config
+from callfs.runtime.durable_files import replace_durably
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+TOKEN_VARIABLE = "CALLFS_JOIN_TOKEN"  # noqa: S105 - a variable's name
+_MAX_TOKEN_SECONDS = 30 * 86400
+_MAX_TOKEN_CHARACTERS = 1024
+
+
+def _parse_lifetime(_ctx: click.Context, _parameter: click.Parameter, text: str) -> int:
+    seconds = seconds_from_text(text)
+    if seconds is None or not 1 <= seconds <= _MAX_TOKEN_SECONDS:
+        raise click.BadParameter(f"{text} is not a duration from 1s to 30d, such as 15m or 12h")
+    return int(seconds)
+
+
+def token_options(function: F) -> F:
+    """Add the options ``--expires`` and ``--token-file``."""
+    expires = click.option(
+        "--expires",
+        metavar="DURATION",
+        default="1h",
+        show_default=True,
+        callback=_parse_lifetime,
+        help="Lifetime of the join token.",
+    )
+    token_file = click.option(
+        "--token-file",
+        metavar="PATH",
+        help="Write the token to this private file instead of printing it. With -, print only the token.",
+    )
+    return expires(token_file(function))
+
+
+def issue_token(config: Config, lifetime_seconds: int, token_file: str | None) -> str:
+    """Create a join token, and return the instructions for its use. See :func:`token_options`."""
+    secret = config.auth.internal_proxy_secret[0].reveal()
+    ca = fingerprint(read_certificate(config.raft.tls_ca_file))
+    text = JoinToken.create(secret, int(time.time()) + lifetime_seconds, ca).reveal()
+    command = f"callfs cluster join {shlex.quote(config.advertise_url)}"
+    if token_file == "-":  # noqa: S105 - a file name
+        return text
+    if token_file is None:
+        command = f"{TOKEN_VARIABLE}={text} {command}"
+    else:
+        path = Path(token_file)
+        replace_durably(path.parent.resolve() / path.name, f"{text}\n".encode())
+        command = f"{command} --token-file {shlex.quote(token_file)}"
+    return (
+        f"To add a node, run this on it within {text_from_seconds(lifetime_seconds)}. Keep the token secret: it "
+        f"gives full access to the cluster.\n\n    {command}"
+    )
+
+
+def read_token(given: str | None, token_file: str | None) -> JoinToken | None:
+    """
+    Return the token from the options of ``callfs cluster join``, or ``None`` if they have none.
+
+    :raises SetupFailed: the token is malformed.
+    """
+    if token_file == "-":  # noqa: S105 - a file name
+        is_terminal = sys.stdin.isatty()
+        given = (
+            click.prompt("Join token", hide_input=True) if is_terminal else sys.stdin.read(_MAX_TOKEN_CHARACTERS)
+        )
+    elif token_file is not None:
+        with open(token_file, encoding="ascii", errors="replace") as file:
+            given = file.read(_MAX_TOKEN_CHARACTERS)
+    if given is None:
+        return None
+    if (token := JoinToken.parse(given)) is None:
+        raise SetupFailed("the join token is malformed or incomplete; copy it again from 'callfs cluster token'")
+    return token
+
+
+def _load_cluster_config() -> Config:
+    config: Config = load_configuration(config_path()).config
+    if config.raft.tls_ca_key_file is None:
+        raise SetupFailed("this node was not set up by 'callfs cluster init' or with a join token")
+    return config
+
+
+@click.command("token")
+@config_option
+@token_options
+def token_command(expires: int, token_file: str | None) -> None:
+    """
+    Print a join command with a new token. Run this on any member.
+
+    The token admits any number of nodes until it expires.
+    """
+    with reporting("token"):
+        click.echo(issue_token(_load_cluster_config(), expires, token_file))
+
+
+@click.command("renew")
+@config_option
+@click.option(
+    "--name",
+    "names",
+    metavar="HOST",
+    multiple=True,
+    help="Host name or IP address to add to the certificate. Can be repeated.",
+)
+def renew_command(names: tuple[str, ...]) -> None:
+    """Issue a new certificate for this node from the cluster's CA, valid for ten years, and reload the daemon."""
+    if invalid := [name for name in names if not is_host(name)]:
+        raise click.BadParameter(f"{invalid[0]} is not a host name or an IP address", param_hint="--name")
+    with reporting("renew"):
+        config = _load_cluster_config()
+        raft = config.raft
+        assert raft.tls_cert_file and raft.tls_key_file and raft.tls_ca_key_file
+        try:
+            ca = CertificateAuthority(
+                read_certificate(raft.tls_ca_file), parse_key(raft.tls_ca_key_file.read_text())
+            )
+            key = parse_key(raft.tls_key_file.read_text())
+            old = read_certificate(raft.tls_cert_file).extensions.get_extension_for_class(
+                x509.SubjectAlternativeName
+            )
+        except (ValueError, x509.ExtensionNotFound) as error:
+            raise SetupFailed(f"the keys and certificates in raft.tls_* cannot be used: {error}") from error
+        certificate = ca.issue(key, config.raft_node_id, [*old.value, *map(general_name, names)])
+        write_like(raft.tls_cert_file, certificate_pem(certificate), raft.tls_cert_file)
+        click.echo(f"Wrote {raft.tls_cert_file}, which is valid until {certificate.not_valid_after_utc.date()}.")
+        click.echo(reload_daemon(config))

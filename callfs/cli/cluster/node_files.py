@@ -1,0 +1,294 @@
+"""The configuration, keys and certificates of a node that ``callfs cluster init`` or ``join`` sets up."""
+
+from __future__ import annotations
+
+import copy
+import json
+import os
+import re
+import secrets
+import socket
+import stat
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+from cryptography import x509
+
+from callfs.backends.localfs.root import DataDirectory
+from callfs.cli.certificates import (
+    LOOPBACK_NAMES,
+    CertificateAuthority,
+    certificate_pem,
+    general_name,
+    generate_key,
+    key_pem,
+)
+from callfs.cli.cluster.failure import SetupFailed
+from callfs.cli.cluster.identity import NodeIdentity
+from callfs.cli.cluster.unused_store import remove_unused, require_unused
+from callfs.cli.config import initial_configuration, new_key, target_file
+from callfs.cli.options import load_configuration
+from callfs.config.addresses import is_host
+from callfs.config.environment import read_environment
+from callfs.config.files import SYSTEM_FILE, find_file, read_file, read_text, read_value
+from callfs.config.merge import assemble, flatten_tree
+from callfs.config.parsers import parse_yaml
+from callfs.config.rules import rule_problems
+from callfs.config.schema import Config
+from callfs.config.shared import SHARED_KEYS
+from callfs.config.sources import ConfigurationError, Origin
+from callfs.runtime.durable_files import make_directories, replace_durably
+from callfs.runtime.file_owner import copy_owner, preserve_ownership
+
+Tree = dict[str, Any]
+
+_HEADER = "# A node of a CallFS cluster. All other settings use their defaults; 'callfs config show' lists them.\n"
+_PLAIN_KEY = re.compile(r"(?!(true|false|null|yes|no|on|off)$)[a-z][a-z0-9_]+")
+
+
+class NodeFiles:
+    """
+    A node's configuration file, which may not exist yet, and the certificates next to it.
+
+    :param config_file: the value of ``--config``.
+    :param directory: the value of ``--directory``.
+    :ivar existing: the configuration in the file, or ``None`` if there is no file.
+    """
+
+    def __init__(self, config_file: Path | None, directory: Path | None) -> None:
+        found = config_file if directory is not None else find_file(config_file, Path.cwd())
+        self.path = target_file(found, directory).absolute()
+        self.existing: Config | None = None
+        if self.path.exists():
+            self.existing = load_configuration(self.path, warn=False).config
+
+    @property
+    def cluster_config(self) -> Config | None:
+        """The existing configuration, if ``init`` or ``join`` wrote it."""
+        config = self.existing
+        return config if config is not None and config.raft.tls_ca_key_file is not None else None
+
+    def plan(self, identity: NodeIdentity, data: Path | None, shared: Mapping[str, Any] | None = None) -> NodePlan:
+        """
+        Prepare the node's configuration, keeping unrelated existing settings. Nothing is changed.
+
+        :param data: the value of ``--data``.
+        :param shared: the settings from the cluster, by full key, or ``None`` for the first node.
+        :raises SetupFailed: the node has data, or its configuration cannot be converted.
+        :raises ConfigurationError: the result is invalid.
+        """
+        existing, prefix = self.existing, "cluster" if self.path.stem == "config" else f"{self.path.stem}-cluster"
+        if data is None and existing is not None:
+            data = existing.backend.localfs_root_path
+        root = data.absolute() if data else Path("/var/lib/callfs" if self.path == SYSTEM_FILE else "data")
+        tree: Tree = parse_yaml(initial_configuration(root, new_key))[0]
+        single_node = self._assemble(tree)
+        if existing is not None:
+            self._keep_existing(existing, tree)
+        # The environment may override the data directory.
+        root = single_node.backend.localfs_root_path or root
+        stored_root = root.relative_to(self.path.parent) if root.is_relative_to(self.path.parent) else root
+        settings = {
+            **identity.settings(),
+            "server.protocol": None,
+            "server.cert_file": f"{prefix}-node.crt",
+            "server.key_file": f"{prefix}-node.key",
+            "backend.localfs_root_path": str(stored_root),
+            "backend.internal_proxy_ca_file": f"{prefix}-ca.crt",
+            "backend.internal_proxy_skip_tls_verify": None,
+            "metadata_store.type": "raft",
+            "metadata_store.sqlite_path": None,
+            "dlm.type": "raft",
+            "raft.node_id": None,
+            "raft.bootstrap": None,
+            "raft.data_dir": str(stored_root / "raft"),
+            "raft.tls_cert_file": f"{prefix}-node.crt",
+            "raft.tls_key_file": f"{prefix}-node.key",
+            "raft.tls_ca_file": f"{prefix}-ca.crt",
+            "raft.tls_ca_key_file": f"{prefix}-ca.key",
+            **({} if shared is None else {key: shared.get(key) for key in SHARED_KEYS}),
+        }
+        for key, value in settings.items():
+            _set(tree, key, value)
+        config = self._assemble(tree, fixed=[key for key in settings if key.endswith(("_file", "secret", "type"))])
+        if problems := rule_problems(config):
+            raise ConfigurationError(problems)
+        stores = [each for each in (existing, single_node, config) if each is not None]
+        for store in stores:
+            require_unused(store)
+        return NodePlan(self, identity, tree, config, stores)
+
+    def _keep_existing(self, existing: Config, tree: Tree) -> None:
+        """Merge the existing settings into ``tree``."""
+        require_unused(existing)
+        old = copy.deepcopy(dict(read_file(self.path).tree))
+        if self.cluster_config is not None:
+            # An unfinished setup starts over. Its secrets may be those of another cluster.
+            old.pop("auth", None)
+        elif existing.raft_metadata or existing.server.cert_file is not None:
+            raise SetupFailed(
+                f"{self.path} already has Raft settings or a certificate, so nothing was changed. Remove them, or "
+                "follow 'Setting up a cluster manually' in the manual's page on Raft"
+            )
+        else:
+            del tree["auth"]["api_key_users"], tree["auth"]["admins"]
+        for section, values in old.items():
+            tree.setdefault(section, {}).update(values or {})
+
+    def _assemble(self, tree: Tree, fixed: list[str] | None = None) -> Config:
+        """
+        Return the configuration that the daemon would load from ``tree`` and the environment.
+
+        :param fixed: the keys that the environment must not override.
+        """
+        values, tree_problems = flatten_tree(tree, Origin(str(self.path), self.path.parent, read_value))
+        environment = read_environment(os.environ, Path.cwd(), read_value)
+        for key in fixed or ():
+            if key in environment.values and key in values:
+                raise SetupFailed(f"{environment.values[key].origin} would override {key}; unset the variable")
+        config, _, problems = assemble(values, environment, Path.cwd())
+        if tree_problems or problems:
+            raise ConfigurationError([*tree_problems, *problems])
+        return config
+
+
+class NodePlan:
+    """
+    A node's new configuration, which has not been written yet.
+
+    :ivar config: the configuration as the daemon will load it.
+    :param stores: the configurations whose unused stores are in the way.
+    """
+
+    def __init__(
+        self, files: NodeFiles, identity: NodeIdentity, tree: Tree, config: Config, stores: list[Config]
+    ) -> None:
+        self.config = config
+        self._files = files
+        self._identity = identity
+        self._tree = tree
+        self._stores = stores
+
+    @contextmanager
+    def applying(self, ca: CertificateAuthority) -> Iterator[None]:
+        """
+        Write the node's files. The block prepares the data directory.
+
+        The configuration is written last, so an interrupted command can be repeated.
+
+        :raises callfs.errors.StartupError: a daemon is using the data directory.
+        """
+        path = self._files.path
+        make_directories(path.parent)
+        with locked_data_directory(self.config, self._files.existing):
+            for store in self._stores:
+                remove_unused(store)
+            like = path if path.exists() else path.parent
+            if like.stat().st_uid == 0 and not _is_shared_by_root(like.stat()):
+                # The daemon runs as the owner of the data directory.
+                like = self.config.backend.localfs_root_path or like
+            self._write_certificates(ca, like)
+            yield
+            if self._files.existing is not None and self._files.cluster_config is None:
+                names = (path.with_name(f"{path.name}.single-node" + f".{n}" * bool(n)) for n in count())
+                write_like(next(name for name in names if not name.exists()), read_text(path), like)
+            write_like(path, _HEADER + "".join(_yaml_lines(self._tree)), like)
+
+    def _write_certificates(self, ca: CertificateAuthority, like: Path) -> None:
+        key, raft = generate_key(), self.config.raft
+        hosts = [self._identity.address.host, *filter(is_host, [socket.gethostname()]), *LOOPBACK_NAMES]
+        certificate = ca.issue(key, self.config.raft_node_id, [general_name(host) for host in hosts])
+        for path, text in (
+            (raft.tls_ca_key_file, key_pem(ca.key)),
+            (raft.tls_key_file, key_pem(key)),
+            (raft.tls_ca_file, certificate_pem(ca.certificate)),
+            (raft.tls_cert_file, certificate_pem(certificate)),
+        ):
+            assert path is not None
+            write_like(path, text, like)
+
+
+@contextmanager
+def locked_data_directory(config: Config, previous: Config | None = None) -> Iterator[None]:
+    """
+    Create and lock the data directory. Files that root creates in the block go to the directory's owner.
+
+    :param previous: the configuration that is being replaced. A new directory gets the owner of its directory.
+    """
+    root = config.backend.localfs_root_path
+    assert root is not None
+    previous_root = None if previous is None else previous.backend.localfs_root_path
+    if not root.exists():
+        with preserve_ownership([root]):
+            make_directories(root)
+        if previous_root is not None and previous_root.exists():
+            copy_owner(root, previous_root)
+    roots = {each.resolve() for each in (root, previous_root) if each is not None and each.exists()}
+    directories = [DataDirectory(each, secrets.token_bytes) for each in roots]
+    with preserve_ownership([*roots, config.raft.data_dir]):
+        try:
+            for directory in directories:
+                directory.lock()
+            yield
+        finally:
+            for directory in directories:
+                directory.unlock()
+
+
+def write_like(path: Path, text: str, like: Path) -> None:
+    """
+    Replace a private file atomically and durably.
+
+    :param like: a file or directory whose owner and group the file gets if this process runs as root. If root
+        shares it with only one group, as the Debian package does, that group can read the file.
+    """
+    mode, ids = 0o600, None
+    if os.geteuid() == 0:
+        owner = like.stat()
+        ids = owner.st_uid, owner.st_gid
+        mode = 0o640 if _is_shared_by_root(owner) else mode
+    replace_durably(path.parent.resolve() / path.name, text.encode(), mode, ids)
+
+
+def _is_shared_by_root(entry: os.stat_result) -> bool:
+    is_group_only = entry.st_mode & (stat.S_IRGRP | stat.S_IROTH) == stat.S_IRGRP
+    return entry.st_uid == 0 and entry.st_gid != 0 and is_group_only
+
+
+def read_certificate(path: Path | None) -> x509.Certificate:
+    """
+    Return the first certificate in a file.
+
+    :raises SetupFailed: the file has none.
+    """
+    assert path is not None
+    try:
+        return x509.load_pem_x509_certificate(path.read_bytes())
+    except ValueError:
+        raise SetupFailed(f"{path} does not contain a certificate; restore the file") from None
+
+
+def _set(tree: Tree, key: str, value: Any) -> None:
+    """Set a full key, or remove it if ``value`` is ``None``."""
+    *groups, name = key.split(".")
+    for group in groups:
+        tree[group] = tree.get(group) or {}
+        tree = tree[group]
+    if value is None:
+        tree.pop(name, None)
+    else:
+        tree[name] = value
+
+
+def _yaml_lines(tree: Mapping[Any, Any], indent: str = "") -> Iterator[str]:
+    """Format nested maps in block style, omitting empty ones. Values are JSON, which is unambiguous in YAML."""
+    for name, value in tree.items():
+        key = name if _PLAIN_KEY.fullmatch(str(name)) else json.dumps(name)
+        if not isinstance(value, Mapping):
+            yield f"{indent}{key}: {json.dumps(value, ensure_ascii=False)}\n"
+        elif lines := list(_yaml_lines(value, f"{indent}  ")):
+            yield f"{indent}{key}:\n" if indent else f"\n{key}:\n"
+            yield from lines

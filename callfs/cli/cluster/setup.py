@@ -1,0 +1,311 @@
+"""``callfs cluster init``, and ``callfs cluster join`` with a token: configure a node and start it."""
+
+from __future__ import annotations
+
+import os
+import re
+import secrets
+import shlex
+from collections.abc import Callable
+from contextlib import closing
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Any, TypeVar
+
+import click
+
+from callfs.backends.localfs.root import DataDirectory
+from callfs.cli.certificates import CertificateAuthority
+from callfs.cli.cluster.credentials import TOKEN_VARIABLE, issue_token, read_token, token_options
+from callfs.cli.cluster.enrollment import ROUTES, KnownNodes, enroll, member_client, wait_for_member
+from callfs.cli.cluster.failure import SetupFailed, reporting
+from callfs.cli.cluster.identity import (
+    API_PORT,
+    RAFT_PORT,
+    NodeIdentity,
+    NodeOptions,
+    default_node_id,
+    only_address,
+)
+from callfs.cli.cluster.node_files import NodeFiles, locked_data_directory, read_certificate
+from callfs.cli.cluster.startup import Daemon
+from callfs.cli.cluster.status import NodeView
+from callfs.cli.cluster.unused_store import has_joined, remove_unjoined_log
+from callfs.cli.options import config_option, config_path
+from callfs.client.daemon import DaemonClient, DaemonFailure
+from callfs.cluster.join_token import JoinToken, fingerprint
+from callfs.cluster.log.file import LogFile
+from callfs.config.addresses import HostPort, base_url, is_host, parse_host_port
+from callfs.config.schema import Config
+from callfs.ids import new_store_id
+from callfs.metadata.features import COMMAND_VERSION
+from callfs.raft.membership import Member, Membership
+from callfs.raft.types import bootstrap_write
+from callfs.runtime.durable_files import replace_durably
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+_MIN_FAULT_TOLERANT_VOTERS = 3
+
+
+def _parse_address(_ctx: click.Context, _parameter: click.Parameter, text: str | None) -> HostPort | None:
+    if text is None:
+        return None
+    address = HostPort(text, API_PORT) if is_host(text) else parse_host_port(text)
+    if address is None or address.host in ("", "0.0.0.0", "::") or not address.port:  # noqa: S104 - not bound
+        raise click.BadParameter(f"{text} is not an address of this machine, such as 10.0.0.1 or node-1:8443")
+    return address
+
+
+def node_options(function: F) -> F:
+    """Add the options that ``init`` and ``join`` share."""
+    directory = click.Path(file_okay=False, path_type=Path)
+    options = (
+        click.option(
+            "--address",
+            metavar="HOST[:PORT]",
+            callback=_parse_address,
+            help=f"Address at which other nodes reach this one. Defaults to this machine's, with port {API_PORT}.",
+        ),
+        click.option(
+            "--raft-port", metavar="PORT", type=click.IntRange(1, 65535), help=f"Defaults to {RAFT_PORT}."
+        ),
+        click.option("--node-id", metavar="ID", help="ID of this node. A new node defaults to its host name."),
+        click.option(
+            "--directory",
+            type=directory,
+            help="Directory for config.yaml and the certificates. Defaults to that of the existing configuration, "
+            "or else the working directory.",
+        ),
+        click.option(
+            "--data", type=directory, help="Data directory. Defaults to the configured one, or else data/."
+        ),
+        click.option("--no-start", is_flag=True, help="Only write the files. Repeat without it to finish."),
+    )
+    for option in reversed(options):
+        function = option(function)
+    return function
+
+
+@click.command("init")
+@config_option
+@node_options
+@token_options
+def init_command(
+    address: HostPort | None,
+    raft_port: int | None,
+    node_id: str | None,
+    directory: Path | None,
+    data: Path | None,
+    no_start: bool,
+    expires: int,
+    token_file: str | None,
+) -> None:
+    """
+    Create a cluster with this machine as its first node, and print the command that adds the others.
+
+    The command writes the configuration, a CA and the node's certificate. It then starts the systemd service, or
+    runs the node in the foreground if there is none. It never replaces a store that holds data. On a node that is
+    already set up, it only starts the node.
+
+    Exit status: 0 on success, 1 on failure, 2 on a usage or configuration error.
+    """
+    with reporting("init"):
+        files, options = NodeFiles(config_path(), directory), NodeOptions(address, raft_port, node_id, data)
+        daemon = Daemon(files.path)
+        config = _reusable_config(files, options)
+        is_new = config is None
+        if config is None:
+            config = _create_cluster(files, options, daemon)
+        # A restart prints no token unless asked, because the output may be a log.
+        invitation = "To add a node, run 'callfs cluster token'."
+        if is_new or token_file is not None:
+            invitation = issue_token(config, expires, token_file)
+        if no_start:
+            click.echo(f"The node was not started.\n{invitation}")
+        else:
+            daemon.start("init", config, None, lambda view: f"{_summary(config, view)}\n\n{invitation}")
+
+
+def _create_cluster(files: NodeFiles, options: NodeOptions, daemon: Daemon) -> Config:
+    identity = _identity(options, options.address or only_address())
+    plan = files.plan(identity, options.data)
+    config = plan.config
+    daemon.stop()
+    with plan.applying(CertificateAuthority.create()):
+        _write_first_log_entry(config)
+    click.echo(f"Wrote {files.path}.")
+    for user, keys in config.auth.keys_by_user().items():
+        if user in config.auth.admins:
+            click.echo(f"The API key of the user {user} is:\n{keys[0].reveal()}")
+            break
+    return config
+
+
+def _write_first_log_entry(config: Config) -> None:
+    """Form a cluster of this node. Unlike ``raft.bootstrap``, this cannot happen again if the disk is lost."""
+    node_id, cluster_id = config.raft_node_id, new_store_id(secrets.token_bytes)
+    with closing(LogFile(config.raft.data_dir, node_id)) as log:
+        disk_id = log.open(secrets.token_bytes).identity.disk_id
+        member = Member(node_id, disk_id, config.raft_advertise_addr, config.advertise_url, True, COMMAND_VERSION)
+        log.connection.execute("BEGIN IMMEDIATE")
+        log.put_fact("cluster", cluster_id)
+        log.apply_write(bootstrap_write(Membership(cluster_id, (member,))))
+        log.connection.execute("COMMIT")
+
+
+def join_with_token(
+    url: str,
+    options: NodeOptions,
+    *,
+    directory: Path | None,
+    token: str | None,
+    token_file: str | None,
+    replaces: bool,
+    no_start: bool,
+) -> None:
+    """Configure this node for the cluster of the member at ``url``, start it, and add it to the cluster."""
+    member_url = base_url(url, "https")
+    if member_url is None or not member_url.startswith("https://"):
+        # The argument is not shown, because it may be the token.
+        raise click.UsageError("URL must be the HTTPS URL of a member, such as https://10.0.0.1:8443.")
+    if token is not None and token_file is not None:
+        raise click.UsageError("Specify either --token or --token-file, not both.")
+    # The daemon's processes must not inherit the token.
+    token = token or os.environ.pop(TOKEN_VARIABLE, None) or None
+    with reporting("join"):
+        files = NodeFiles(config_path(), directory)
+        daemon = Daemon(files.path)
+        config = _reusable_config(files, options)
+        is_member = config is not None and has_joined(config)
+        if is_member:
+            # The token file may be gone or outdated.
+            token_file = None
+        elif token_file is not None and token_file != "-":  # noqa: S105 - a file name
+            wait_for_member(member_url, Path(token_file))
+        given = read_token(token, token_file)
+        if config is not None and given is not None and given.ca_fingerprint != _ca_fingerprint(config):
+            if is_member:
+                raise SetupFailed(
+                    f"this node belongs to another cluster, so nothing was changed. If you do not need its data, "
+                    f"{_start_over(files, config)}"
+                )
+            config = None
+        if config is None:
+            config = _configure_joiner(files, options, daemon, member_url, given, replaces)
+        elif replaces and not is_member:
+            _reuse_for_replacement(config, daemon, member_url)
+        if no_start:
+            click.echo("The node was not started. To finish, run this command again without --no-start.")
+        else:
+            join = None if is_member else partial(_request_join, config, member_url)
+            daemon.start("join", config, join, partial(_summary, config))
+
+
+def _configure_joiner(
+    files: NodeFiles, options: NodeOptions, daemon: Daemon, url: str, token: JoinToken | None, replaces: bool
+) -> Config:
+    if token is None:
+        raise click.UsageError(
+            f"A join token is required. Run 'callfs cluster token' on a member, and pass it in {TOKEN_VARIABLE} or "
+            "with --token-file."
+        )
+    enrollment = enroll(url, token)
+    known = KnownNodes(member_client(url, enrollment.ca.certificate, enrollment.internal_secret))
+    identity = _identity(options, options.address or HostPort(enrollment.local_host, API_PORT))
+    if options.node_id is None and identity.node_id in known.running:
+        identity = replace(identity, node_id=default_node_id(identity.address))
+    plan = files.plan(identity, options.data, enrollment.settings)
+    config = plan.config
+    known.check(config.raft_node_id, replaces)
+    daemon.stop()
+    with plan.applying(enrollment.ca):
+        if replaces:
+            _replace_lost_node(config, known)
+    click.echo(f"Wrote {files.path}.")
+    return config
+
+
+def _reuse_for_replacement(config: Config, daemon: Daemon, url: str) -> None:
+    """Prepare a node that has lost its disk, but not its configuration, to join again."""
+    daemon.stop()
+    with locked_data_directory(config):
+        known = KnownNodes(_member(config, url))
+        known.check(config.raft_node_id, replace=True)
+        remove_unjoined_log(config)
+        _replace_lost_node(config, known)
+
+
+def _replace_lost_node(config: Config, known: KnownNodes) -> None:
+    """Remove the lost node from the membership, and let a new data directory take the place of its own."""
+    known.remove(config.raft_node_id)
+    assert config.backend.localfs_root_path is not None
+    root = DataDirectory(config.backend.localfs_root_path.resolve(), secrets.token_bytes)
+    if root.identity() is None:
+        replace_durably(root.adoption_marker, b"")
+
+
+def _request_join(config: Config, url: str) -> None:
+    node = {
+        "node_id": config.raft_node_id,
+        "raft_addr": config.raft_advertise_addr,
+        "api_endpoint": config.advertise_url,
+    }
+    try:
+        _member(config, url).post(f"{ROUTES}/join", node)
+    except DaemonFailure as failure:
+        raise SetupFailed(
+            f"{failure}\nThe node has not joined. Check that the other nodes can reach "
+            f"{config.raft_advertise_addr} and {config.advertise_url}, and run this command again, if necessary "
+            "with --address, --node-id or --replace"
+        ) from failure
+
+
+def _member(config: Config, url: str) -> DaemonClient:
+    ca = read_certificate(config.raft.tls_ca_file)
+    return member_client(url, ca, config.auth.internal_proxy_secret[0].reveal())
+
+
+def _ca_fingerprint(config: Config) -> str:
+    return fingerprint(read_certificate(config.raft.tls_ca_file))
+
+
+def _identity(options: NodeOptions, address: HostPort) -> NodeIdentity:
+    if options.node_id is not None and re.fullmatch(r"[A-Za-z0-9._-]{1,64}", options.node_id) is None:
+        raise click.BadParameter("use 1 to 64 of A-Z a-z 0-9 . _ -", param_hint="--node-id")
+    return NodeIdentity(options.node_id or default_node_id(), address, options.raft_port or RAFT_PORT)
+
+
+def _reusable_config(files: NodeFiles, options: NodeOptions) -> Config | None:
+    """
+    Return the configuration from an earlier run with these options, or ``None`` if the node needs a new one.
+
+    :raises SetupFailed: the node is a member, and the options differ from its configuration.
+    """
+    config = files.cluster_config
+    if config is None or options.match(config):
+        return config
+    if has_joined(config):
+        raise SetupFailed(
+            f"this machine is already node {config.raft_node_id} at {config.advertise_url}, and the options differ "
+            f"from {files.path}, so nothing was changed. If you do not need its data, {_start_over(files, config)}"
+        )
+    return None
+
+
+def _start_over(files: NodeFiles, config: Config) -> str:
+    return (
+        f"stop the node, remove {files.path} and the contents of {config.backend.localfs_root_path}, and run this "
+        "command again"
+    )
+
+
+def _summary(config: Config, view: NodeView) -> str:
+    voters = sum(member.voter for member in view.members)
+    advice = "" if voters >= _MIN_FAULT_TOLERANT_VOTERS else " It needs three to survive the loss of a node."
+    login = shlex.join(["callfs", "login", "--ca-file", str(config.raft.tls_ca_file), config.external_url])
+    return (
+        f"Node {view.node_id} is ready. The cluster has {voters} voter{'s' * (voters != 1)}.{advice}\n\n"
+        f"To log in, run this here, or on another machine with a copy of the CA file:\n\n    {login}"
+    )

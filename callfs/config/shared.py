@@ -1,0 +1,33 @@
+"""The settings that a node receives from the cluster when it joins with a token."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from callfs.config.display import revealed_value
+from callfs.config.schema import VALUE_TYPES, Config
+
+_PREFIXES = (
+    "auth.",
+    "backend.default_backend",
+    "backend.inline_max_size",
+    "backend.garbage_delay",
+    "backend.s3_",
+    "metadata_store.initial_keep",
+    "ha.",
+    "erasure.",
+    "integrity.",
+    "limits.",
+    "webhooks.",
+)
+SHARED_KEYS = tuple(key for key in VALUE_TYPES if key.startswith(_PREFIXES) and key != "erasure.shard_path")
+
+
+def shared_settings(config: Config) -> dict[str, Any]:
+    """Return the shared settings that differ from their defaults, by full key and with secrets in plain text."""
+    defaults = dict(Config().items())
+    return {
+        key: revealed_value(key, value)
+        for key, value in config.items()
+        if key in SHARED_KEYS and value != defaults[key]
+    }
