@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 import click
 
 from callfs.client import Client
+from callfs.client.connections import ConnectionPool
 from callfs.client.daemon import DaemonClient, DaemonFailure
 from callfs.config.addresses import base_url, default_base_url
 from callfs.config.schema import Config
@@ -71,10 +72,17 @@ def administrator_client(config: Config, timeout_seconds: float | None = None) -
     return Client(url, secret, timeout_seconds=timeout_seconds, patience_seconds=0, tls=tls)
 
 
+def administrator_connections(config: Config) -> ConnectionPool:
+    """Return keep-alive connections to this configuration's daemon, which send the internal secret."""
+    url = default_base_url(config.server.listen_addr, "https" if config.tls else "http")
+    headers = {"Authorization": f"Bearer {config.auth.internal_proxy_secret[0].reveal()}"}
+    return ConnectionPool(url, headers, TIMEOUT_SECONDS, _tls_context(config, True, False) if config.tls else None)
+
+
 def _tls_context(config: Config, is_local: bool, own_certificate: bool) -> ssl.SSLContext:
     """Return the TLS context that verifies the daemon's certificate."""
     if is_local and config.server.cert_file is not None:
-        return _pinned_context(config.server.cert_file)
+        return pinned_context(config.server.cert_file)
     backend = config.backend
     context = ssl.create_default_context(
         cafile=None if backend.internal_proxy_ca_file is None else str(backend.internal_proxy_ca_file)
@@ -87,7 +95,7 @@ def _tls_context(config: Config, is_local: bool, own_certificate: bool) -> ssl.S
     return context
 
 
-def _pinned_context(cert_file: Path) -> ssl.SSLContext:
+def pinned_context(cert_file: Path) -> ssl.SSLContext:
     """
     Return a TLS context that trusts the configured certificate directly.
 

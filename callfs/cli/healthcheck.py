@@ -1,0 +1,92 @@
+"""``callfs healthcheck``: reports whether the local node is ready, for container runtimes and scripts."""
+
+from __future__ import annotations
+
+import os
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import click
+import msgspec
+
+from callfs.cli.connect import pinned_context, run_or_exit
+from callfs.cli.options import config_option, config_path
+from callfs.client.connections import ConnectionPool, Request
+from callfs.client.daemon import DaemonFailure
+from callfs.client.errors import ConnectionFailed
+from callfs.config.addresses import default_base_url, tcp_address
+from callfs.config.loader import load
+from callfs.config.schema import Config
+from callfs.config.sources import ConfigurationError
+
+_MAX_RESPONSE_BYTES = 64 * 1024
+
+
+class _Readiness(msgspec.Struct):
+    """The response of ``/health/ready``."""
+
+    status: str
+    parts: dict[str, dict[str, Any]]
+
+
+@click.command()
+@config_option
+@click.option(
+    "--timeout",
+    metavar="SECONDS",
+    type=click.IntRange(1, 3600),
+    default=15,
+    show_default=True,
+    help="How long to wait for the node.",
+)
+def healthcheck(timeout: int) -> None:
+    """
+    Check that the node of this configuration is ready to serve requests.
+
+    The command requests /health/ready at server.listen_addr and sends no key. With TLS, it trusts the certificate
+    in server.cert_file.
+
+    Exit status: 0 if the node is ready. Otherwise the reason is printed and the status is 1, even for a
+    configuration error.
+    """
+    run_or_exit("healthcheck", lambda: _check(timeout))
+    click.echo("ready")
+
+
+def _check(timeout_seconds: int) -> None:
+    try:
+        config = load(config_path(), os.environ, Path.cwd()).config
+    except ConfigurationError as error:
+        raise DaemonFailure("; ".join(map(str, error.problems))) from error
+    readiness = _fetch(config, timeout_seconds)
+    if readiness.status != "ready":
+        reasons = [_describe(name, part) for name, part in readiness.parts.items() if not part.get("ok")]
+        raise DaemonFailure(f"the node is not ready: {'; '.join(reasons)}")
+
+
+def _fetch(config: Config, timeout_seconds: int) -> _Readiness:
+    address = config.server.listen_addr
+    if tcp_address(address) is None:
+        raise DaemonFailure(f"server.listen_addr ({address}) has no TCP port; request /health/ready with curl")
+    url = default_base_url(address, "https" if config.tls else "http")
+    tls = pinned_context(config.server.cert_file) if config.tls and config.server.cert_file else None
+    pool = ConnectionPool(url, {}, timeout_seconds, tls)
+    body, buffer = b"", memoryview(bytearray(_MAX_RESPONSE_BYTES))
+    try:
+        with closing(pool), closing(pool.send(Request(method="GET", target="/health/ready"))) as response:
+            while len(body) < _MAX_RESPONSE_BYTES and (count := response.readinto(buffer)):
+                body += buffer[:count]
+        return msgspec.json.decode(body, type=_Readiness)
+    except ConnectionFailed as error:
+        raise DaemonFailure(f"cannot reach the node at {url}: {error.__cause__ or error}") from error
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        raise DaemonFailure(f"{url} responded with status {response.status} and no readiness report") from None
+
+
+def _describe(name: str, part: dict[str, Any]) -> str:
+    """Return why a component is not ready. The ``backends`` component has one nested state per backend."""
+    states = [part, *(each for each in part.values() if isinstance(each, dict) and not each.get("ok"))]
+    messages = [str(each["message"]) for each in states if "message" in each]
+    default = "no leader" if name == "raft" and part.get("leader") is None else "unavailable"
+    return f"{name}: {', '.join(messages) or default}"
