@@ -24,19 +24,25 @@ from callfs.web.websocket.handshake import ENTRY
 from tests.support.published_names import Source
 
 
-def commands(
+def contexts(
     command: click.Command = main, name: str = "callfs", parent: click.Context | None = None
-) -> Iterator[str]:
-    """Yield the ``--help`` output of a command and all its subcommands."""
+) -> Iterator[click.Context]:
+    """Yield the context of a command and of all its subcommands."""
     context = click.Context(command, info_name=name, parent=parent, terminal_width=100, max_content_width=100)
-    yield from (context.command_path, "-" * len(context.command_path), "", ".. code-block:: text", "")
-    yield from (f"    {line}" for line in command.get_help(context).splitlines())
-    yield ""
+    yield context
     if isinstance(command, click.Group):
         for each in command.list_commands(context):
             found = command.get_command(context, each)
             assert found is not None
-            yield from commands(found, each, context)
+            yield from contexts(found, each, context)
+
+
+def commands() -> Iterator[str]:
+    """Yield the ``--help`` output of every command."""
+    for context in contexts():
+        yield from (context.command_path, "-" * len(context.command_path), "", ".. code-block:: text", "")
+        yield from (f"    {line}" for line in context.get_help().splitlines())
+        yield ""
 
 
 def metrics() -> Iterator[str]:

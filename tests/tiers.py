@@ -61,6 +61,7 @@ NOT_FAST = (
     "telemetry/test_dashboards.py",
     "test_debian_scripts.py",
     "test_documentation.py::test_build",
+    "test_manpage.py",
     "test_packaging.py",
     "web/http/test_channel_noise.py",
     "web/http/test_response_bodies.py",
