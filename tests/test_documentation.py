@@ -28,6 +28,8 @@ COMMAND_LINE = re.compile(r"(?:^ {4,}|-- |\| |\$\()(?:/opt/callfs/bin/)?callfs (
 
 NOT_RUN = {
     ("install", "e4aec4e8"): "apt-get install: needs the built package, which make test-deb installs",
+    ("install", "b0ad4282"): "pipx: downloads the dependencies from a package index",
+    ("install", "42963fb5"): "uv: downloads the dependencies from a package index",
     ("README", "5382c8e6"): "make check: runs this test suite",
     ("performance", "1fc3fb25"): "make bench: installs packages and runs benchmarks for an hour",
     ("install", "109e431b"): "callfs.socket: socket activation needs a running systemd",
