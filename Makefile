@@ -14,7 +14,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 .PHONY: help run check test test-full test-variant servers lint format types docs hooks bench simulate \
-  simulate-mutants mutants fuzz soak deb test-deb package-tools clean
+  simulate-mutants mutants fuzz soak deb test-deb test-image package-tools clean
 
 help: ## list the targets
 	@grep -E '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1\t/' | expand -t 18
@@ -89,6 +89,7 @@ servers:
 	@for each in restic s3cmd; do command -v $$each >/dev/null || etc/dev/apt-install $$each; done
 	@export PATH="$$PATH:/usr/sbin"; command -v mkfs.exfat >/dev/null && command -v mount.exfat-fuse >/dev/null || etc/dev/apt-install exfatprogs exfat-fuse
 	@PATH="$$PATH:/sbin" ldconfig -p | grep -q libisal.so.2 || etc/dev/apt-install libisal2
+	@for each in tini man; do command -v $$each >/dev/null || etc/dev/apt-install tini man-db; done
 	@command -v systemd-analyze >/dev/null || etc/dev/apt-install systemd
 
 bench: $(VENV)/.test-installed ## run the benchmarks, which print ratios; installs nginx and wrk if missing
@@ -128,6 +129,14 @@ deb: package-tools ## build the Debian package in dist/
 
 test-deb: package-tools ## install, upgrade and purge the package in a minimal Debian; needs root, 15 minutes
 	debian/test .dev/deb
+
+COMPOSE ?= docker compose
+
+test-image: $(VENV)/.test-installed servers ## replay the Dockerfile in a minimal Debian and test it; needs root, no engine
+	@command -v debootstrap >/dev/null || etc/dev/apt-install debootstrap
+	for file in etc/container/*.yaml; do $(COMPOSE) -f $$file config --quiet || exit 1; done
+	$(BIN)/python -m tests.support.dockerfile $(DEV)/image
+	CALLFS_TEST_IMAGE=$(abspath $(DEV)/image/root) $(BIN)/python -m pytest --tier full tests/manual/test_containers.py
 
 package-tools:
 	@for each in dh lintian debootstrap systemd-nspawn; do command -v $$each; done >/dev/null \
