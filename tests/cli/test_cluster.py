@@ -163,7 +163,16 @@ class TestChanges:
         assert "cluster" in CliRunner().invoke(main, ["--help"]).stdout
         group = main.get_command(click.Context(main), "cluster")
         assert isinstance(group, click.Group)
-        assert set(group.commands) == {"join", "remove", "transfer-leader", "status", "recover"}
+        assert set(group.commands) == {
+            "init",
+            "join",
+            "token",
+            "renew",
+            "remove",
+            "transfer-leader",
+            "status",
+            "recover",
+        }
         assert all("Exit status:" in (command.help or "") for command in group.commands.values())
 
 

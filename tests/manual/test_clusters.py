@@ -81,18 +81,6 @@ def test_erasure(new_machine):
     assert second.client().content("/backups/disk.img") == first.path("disk.img").read_bytes()
 
 
-def test_raft_on_one_machine(new_machine):
-    machine = new_machine()
-    machine.run("PATH=$VENV/bin:$PATH; export CALLFS_SERVER__WORKERS=1")
-    machine.run(block("raft", "config init -c trio.yaml"))
-    machine.wait_ready()
-    machine.wait_for("curl -fsS http://127.0.0.{2,3}:8443/health")
-    assert "leader node-1" in machine.run(block("raft", "node 2 cluster join"))
-    machine.use_key(yaml.safe_load(machine.read("trio.yaml"))["auth"]["api_key_users"]["admin"])
-    machine.client().stored("/file", b"content")
-    assert machine.run("call http://127.0.0.3:8443/v1/files/file") == "content"
-
-
 def test_raft_on_three_machines(new_machine):
     first, second, third = machines = three_nodes(new_machine, block("raft", "bootstrap: true"))
     first.run(block("raft", "openssl req"))

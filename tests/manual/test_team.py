@@ -1,8 +1,8 @@
 """The pages on teams and permissions."""
 
 import pytest
-import yaml
 
+from tests.manual.test_cluster_setup import start_on_one_machine
 from tests.support.manual import block, blocks, parse
 
 pytestmark = pytest.mark.timeout(300)
@@ -16,20 +16,15 @@ def shown(page, text):
 def test_set_up_a_team(new_machine):
     """The guide runs on three Raft nodes. Its user has no configuration, and checks the result on another node."""
     machine = new_machine()
-    machine.run("PATH=$VENV/bin:$PATH; export CALLFS_SERVER__WORKERS=1")
-    machine.run(block("raft", "config init -c trio.yaml"))
-    machine.wait_ready()
-    machine.wait_for("curl -fsS http://127.0.0.{2,3}:8443/health")
-    machine.run(block("raft", "node 2 cluster join"))
-    configuration = machine.read("trio.yaml")
-    machine.use_key(yaml.safe_load(configuration)["auth"]["api_key_users"]["admin"])
+    start_on_one_machine(machine)
+    configuration = machine.read("node-1/config.yaml")
     machine.run(block("team", "callfs login"))
     machine.run(block("team", "user add $name"))
     machine.run(block("team", "callfs mkdir"))
     machine.run(block("team", "key create"))
     assert machine.run(block("team", "callfs access")) == shown("team", "WHO")
 
-    machine.run("BASE=http://127.0.0.3:8443")
+    machine.run("BASE=https://127.0.0.3:8443")
     output = machine.run(block("team", "as alice put"))
     assert "final" in output
     assert ("bob" in output, "alice" in output) == (True, False)
@@ -40,7 +35,7 @@ def test_set_up_a_team(new_machine):
     assert machine.attempt("as erin ls /shared")
     machine.run("as dave rm /shared/erins")
     machine.run("as dave trash restore /shared/erins")
-    assert machine.read("trio.yaml") == configuration
+    assert machine.read("node-1/config.yaml") == configuration
 
 
 def test_permissions(node):

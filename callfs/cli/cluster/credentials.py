@@ -111,6 +111,8 @@ def token_command(expires: int, token_file: str | None) -> None:
     Print a join command with a new token. Run this on any member.
 
     The token admits any number of nodes until it expires.
+
+    Exit status: 0 on success, 1 on failure, 2 on a usage or configuration error.
     """
     with reporting("token"):
         click.echo(issue_token(_load_cluster_config(), expires, token_file))
@@ -126,13 +128,21 @@ def token_command(expires: int, token_file: str | None) -> None:
     help="Host name or IP address to add to the certificate. Can be repeated.",
 )
 def renew_command(names: tuple[str, ...]) -> None:
-    """Issue a new certificate for this node from the cluster's CA, valid for ten years, and reload the daemon."""
+    """
+    Renew this node's certificate, and reload the daemon.
+
+    The new certificate is from the cluster's CA, keeps the names of the old one, and is valid for ten years.
+
+    Exit status: 0 on success, 1 on failure, 2 on a usage or configuration error.
+    """
     if invalid := [name for name in names if not is_host(name)]:
         raise click.BadParameter(f"{invalid[0]} is not a host name or an IP address", param_hint="--name")
     with reporting("renew"):
         config = _load_cluster_config()
         raft = config.raft
-        assert raft.tls_cert_file and raft.tls_key_file and raft.tls_ca_key_file
+        assert raft.tls_cert_file is not None
+        assert raft.tls_key_file is not None
+        assert raft.tls_ca_key_file is not None
         try:
             ca = CertificateAuthority(
                 read_certificate(raft.tls_ca_file), parse_key(raft.tls_ca_key_file.read_text())

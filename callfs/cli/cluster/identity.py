@@ -76,7 +76,7 @@ def default_node_id(address: HostPort | None = None) -> str:
     """Return a node ID for this machine: its host name, followed by ``address`` if another node has that name."""
     suffix = "" if address is None else f"-{address.host}" + f"-{address.port}" * (address.port != API_PORT)
     name = socket.gethostname().partition(".")[0] + suffix
-    return re.sub(r"[^A-Za-z0-9._-]", "-", name)[-_MAX_ID_LENGTH:] or "node"
+    return re.sub(r"[^A-Za-z0-9._]+", "-", name)[-_MAX_ID_LENGTH:] or "node"
 
 
 def only_address() -> HostPort:

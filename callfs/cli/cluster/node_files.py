@@ -117,8 +117,7 @@ class NodeFiles:
         if problems := rule_problems(config):
             raise ConfigurationError(problems)
         stores = [each for each in (existing, single_node, config) if each is not None]
-        for store in stores:
-            require_unused(store)
+        require_unused(*stores)
         return NodePlan(self, identity, tree, config, stores)
 
     def _keep_existing(self, existing: Config, tree: Tree) -> None:
@@ -184,8 +183,7 @@ class NodePlan:
         path = self._files.path
         make_directories(path.parent)
         with locked_data_directory(self.config, self._files.existing):
-            for store in self._stores:
-                remove_unused(store)
+            remove_unused(*self._stores)
             like = path if path.exists() else path.parent
             if like.stat().st_uid == 0 and not _is_shared_by_root(like.stat()):
                 # The daemon runs as the owner of the data directory.

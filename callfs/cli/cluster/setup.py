@@ -274,6 +274,8 @@ def _ca_fingerprint(config: Config) -> str:
 def _identity(options: NodeOptions, address: HostPort) -> NodeIdentity:
     if options.node_id is not None and re.fullmatch(r"[A-Za-z0-9._-]{1,64}", options.node_id) is None:
         raise click.BadParameter("use 1 to 64 of A-Z a-z 0-9 . _ -", param_hint="--node-id")
+    if address.port == (options.raft_port or RAFT_PORT):
+        raise click.UsageError("The API and Raft need different ports; change --address or --raft-port.")
     return NodeIdentity(options.node_id or default_node_id(), address, options.raft_port or RAFT_PORT)
 
 

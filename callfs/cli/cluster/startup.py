@@ -28,7 +28,7 @@ from callfs.config.schema import Config
 _UNIT_DIRECTORIES = ("/etc/systemd/system", "/lib/systemd/system", "/usr/lib/systemd/system")
 _READY_TIMEOUT_SECONDS = 120.0
 _PROBE_TIMEOUT_SECONDS = 5.0
-_POLL_SECONDS = 0.25
+_MIN_POLL_SECONDS, _MAX_POLL_SECONDS = 0.1, 5.0
 
 
 class Daemon:
@@ -118,7 +118,7 @@ def _become_owner(directory: Path | None) -> None:
 def _wait_until_ready(config: Config, join: Callable[[], object] | None, timeout_seconds: float) -> NodeView:
     """Join the cluster if necessary, and return the node's view once it is a voter and serves requests."""
     client = connect(config, timeout_seconds=_PROBE_TIMEOUT_SECONDS)
-    deadline = time.monotonic() + timeout_seconds
+    started, has_asked = time.monotonic(), False
     while True:
         view, obstacle = None, "it is still catching up with the cluster"
         try:
@@ -133,18 +133,15 @@ def _wait_until_ready(config: Config, join: Callable[[], object] | None, timeout
                 f"node {view.node_id} was removed from its cluster. To add it again, stop it, move "
                 f"{config.raft.data_dir} elsewhere, and run 'callfs cluster join URL'"
             )
-        if view is not None and join is not None:
+        if view is not None and join is not None and not has_asked:
             join()
-            join = _already_joined
-        elif view is not None and not view.cluster_id:
+            has_asked = True
+        if view is not None and join is None and not view.cluster_id:
             raise SetupFailed(f"node {view.node_id} has no cluster metadata; run 'callfs cluster join URL'")
-        if time.monotonic() > deadline:
+        if (waited := time.monotonic() - started) > timeout_seconds:
             raise SetupFailed(
                 f"the node is not ready yet: {obstacle}\nCheck its log (journalctl -u callfs), and run this "
                 "command again"
             )
-        time.sleep(_POLL_SECONDS)
-
-
-def _already_joined() -> None:
-    """Do nothing, because the cluster has accepted the node."""
+        # The daemon logs every request, and may wait hours for a quorum.
+        time.sleep(min(_MIN_POLL_SECONDS + waited / 20, _MAX_POLL_SECONDS))

@@ -35,35 +35,43 @@ def has_joined(config: Config) -> bool:
         return True
 
 
-def require_unused(config: Config) -> None:
+def require_unused(*configs: Config) -> None:
     """
-    Check that the node of a configuration has no files, history, users or webhooks.
+    Check that the stores of some configurations have no files, history, users or webhooks.
 
-    :raises SetupFailed: it has some, or may have some.
+    :raises SetupFailed: one has some, or may have some.
     """
-    if location := _find_data(config):
-        raise SetupFailed(
-            f"{location} holds data, so nothing was changed. To turn that node into a cluster, follow 'Converting "
-            "a node that has data' in the manual's page on Raft. To leave it alone, pass --directory with a new "
-            "directory"
-        )
+    roots_with_database = {config.backend.localfs_root_path for config in configs if _has_database(config)}
+    for config in configs:
+        if location := _find_metadata(config) or _find_content(config, roots_with_database):
+            raise SetupFailed(
+                f"{location} holds data, so nothing was changed. To keep the data in a new cluster, follow "
+                "'Converting a node that has data' in the manual's page on Raft. To discard it, stop the node and "
+                "empty its data directory. To leave it alone, pass --directory with a new directory"
+            )
 
 
-def _find_data(config: Config) -> Path | str | None:
-    store, root = config.metadata_store, config.backend.localfs_root_path
+def _has_database(config: Config) -> bool:
+    return not config.raft_metadata and config.metadata_store.sqlite_path.exists()
+
+
+def _find_metadata(config: Config) -> Path | str | None:
+    store = config.metadata_store
     if store.type in ("postgres", "redis"):
         return f"the configured {store.type} store probably"
-    if has_joined(config):
+    if config.raft_metadata and has_joined(config):
         return config.raft.data_dir
-    has_database = not config.raft_metadata and store.sqlite_path.exists()
-    if has_database and config.backend.s3_bucket_name is not None:
+    if _has_database(config) and config.backend.s3_bucket_name is not None:
         return f"the bucket {config.backend.s3_bucket_name} probably"
-    if has_database and _database_has_data(store.sqlite_path):
-        return store.sqlite_path
-    if root is None:
+    return store.sqlite_path if _has_database(config) and _database_has_data(store.sqlite_path) else None
+
+
+def _find_content(config: Config, roots_with_database: set[Path | None]) -> Path | None:
+    if (root := config.backend.localfs_root_path) is None:
         return None
     directory = DataDirectory(root, secrets.token_bytes)
-    return root if directory.has_blobs() or (directory.identity() is not None and not has_database) else None
+    has_unknown_store = directory.identity() is not None and root not in roots_with_database
+    return root if directory.has_blobs() or has_unknown_store else None
 
 
 def _database_has_data(path: Path) -> bool:
@@ -76,24 +84,30 @@ def _database_has_data(path: Path) -> bool:
         return True
 
 
-def remove_unused(config: Config) -> None:
+def remove_unused(*configs: Config) -> None:
     """
-    Remove the store of a stopped node, so that its data directory can belong to a cluster.
+    Remove the stores of a stopped node, so that its data directory can belong to a cluster.
 
     :raises SetupFailed: see :func:`require_unused`.
     """
-    require_unused(config)
+    require_unused(*configs)
+    for config in configs:
+        _remove_store(config)
+
+
+def _remove_store(config: Config) -> None:
     if (root := config.backend.localfs_root_path) is not None and root.exists():
         # The identity goes first, because an identity without a database counts as data.
         for name in ("identity.json", "scrubbed", "adopt"):
-            (root / name).unlink(missing_ok=True)
+            if (root / name).exists():
+                (root / name).unlink()
         sync_path(root)
     if config.raft_metadata:
         if config.raft.data_dir.exists():
             _remove_raft_files(config.raft.data_dir)
-    else:
+    elif _has_database(config):
         database = config.metadata_store.sqlite_path
-        for suffix in ("", "-wal", "-shm", "-lock", "-reserve"):
+        for suffix in ("-wal", "-shm", "-lock", "-reserve", ""):
             Path(f"{database}{suffix}").unlink(missing_ok=True)
 
 
