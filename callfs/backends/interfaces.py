@@ -410,6 +410,18 @@ class IPartialUploadStore(Interface):
         :raises callfs.errors.InsufficientStorage: there is not enough free space.
         """
 
+    def prepare_staging() -> Deferred[None]:
+        """Create the directory for :meth:`adopt`, unless it exists."""
+
+    def adopt(blob_id: str) -> Deferred[IPartialUpload]:
+        """
+        Open a file that ``callfs import`` has placed in the staging directory, as a complete upload.
+
+        The upload does not survive a restart.
+
+        :raises callfs.errors.BadRequest: there is no such file, or it is not a regular file with a single name.
+        """
+
     def load_unfinished() -> Deferred[list[IPartialUpload]]:
         """Open all unfinished uploads. Call this once, before any other method."""
 

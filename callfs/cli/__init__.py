@@ -7,7 +7,8 @@ daemon's imports.
 - ``server``, ``serve``, ``config``, ``user``, ``webhook``, ``tls``: set up and run a node
 - ``node``, ``policy``, ``redundancy/``, ``replication``, ``erasure``, ``cluster/``: manage a running cluster
 - ``backups/``, ``fsck/``, ``metadata/``: back up, check and migrate the data
-- ``doctor``, ``where``: diagnose problems
+- ``importing/``, ``exporting/``: bring ordinary files in and out
+- ``doctor``, ``healthcheck``, ``where``: diagnose problems
 - ``files/``: ``callfs ls``, ``get``, ``put``, ``sync`` and the other file commands, for any server
 - ``quotas``: the quota options of ``policy`` and ``user``
 - ``completion``: shell completion
@@ -48,6 +49,9 @@ COMMANDS = {
     "erasure": ("callfs.cli.erasure", "erasure", "Check and repair erasure-coded files."),
     "backup": ("callfs.cli.backups.backup", "backup", "Back up this node while it is running."),
     "restore": ("callfs.cli.backups.restore", "restore", "Restore this node from a backup."),
+    "import": ("callfs.cli.importing.command", "import_command", "Import a directory, a bucket or another server."),
+    "export": ("callfs.cli.exporting.command", "export", "Write the files of a stopped node to a directory."),
+    "healthcheck": ("callfs.cli.healthcheck", "healthcheck", "Check that the local node is ready."),
     "fsck": ("callfs.cli.fsck.command", "fsck", "Check that metadata and content are consistent."),
     "serve": ("callfs.cli.serve", "serve", "Try CallFS: create a configuration in a new directory and run it."),
     "user": ("callfs.cli.accounts.user", "user", "Manage users: add, set, rotate, remove, list."),
@@ -61,7 +65,19 @@ COMMANDS = {
 }
 """The node commands. Each maps to its module, its attribute name in that module, and its summary in the help."""
 
-_SETUP_COMMANDS = ("serve", "server", "config", "user", "group", "key", "webhook", "tls", "doctor", "completion")
+_SETUP_COMMANDS = (
+    "serve",
+    "server",
+    "import",
+    "config",
+    "user",
+    "group",
+    "key",
+    "webhook",
+    "tls",
+    "doctor",
+    "completion",
+)
 _SECTIONS = {
     "File commands (for any server)": tuple(files.COMMANDS),
     "Set up and run a node": _SETUP_COMMANDS,

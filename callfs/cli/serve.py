@@ -6,6 +6,7 @@ import errno
 import os
 import shlex
 import socket
+import subprocess
 import sys
 import threading
 import time
@@ -15,6 +16,11 @@ from pathlib import Path
 import click
 
 from callfs.cli.config import initial_configuration, new_key, write_new
+from callfs.cli.files.common import printable
+from callfs.cli.files.failures import FAILURE_STATUS, report_failures
+from callfs.cli.importing.directory import DirectorySource
+from callfs.cli.importing.overlap import check_directory
+from callfs.cli.importing.source import is_local
 from callfs.cli.options import USAGE_STATUS, config_path, load_configuration
 from callfs.cli.server import run_server
 from callfs.config.addresses import addresses_conflict, default_base_url, parse_host_port
@@ -26,23 +32,28 @@ _S3_ADDRESS = "127.0.0.1:9000"
 
 @click.command()
 @click.option("--listen", metavar="ADDRESS", help="Listen address for this run, such as :8080 for all interfaces.")
+@click.option(
+    "--import", "source", metavar="SOURCE", help="Copy a directory, s3:// prefix or server into the node."
+)
 @click.argument("folder", metavar="DIR", type=click.Path(file_okay=False, path_type=Path))
-def serve(folder: Path, listen: str | None) -> None:
+def serve(folder: Path, listen: str | None, source: str | None) -> None:
     """
     Start a server that keeps its configuration and data in DIR.
 
     DIR must be new, empty, or created by an earlier `callfs serve` or `callfs config init`. CallFS stores files in
-    its own layout and does not serve existing ones; upload them with `callfs put`. Once the node is ready, a
-    working curl command and the settings for S3 clients are printed. Unless s3.listen_addr is set, the S3 API
-    listens on 127.0.0.1:9000.
+    its own layout. To try it with existing files, add --import SOURCE, which copies them as `callfs import SOURCE /`
+    does and leaves the originals untouched. Once the node is ready, a working curl command and the settings for S3
+    clients are printed. Unless s3.listen_addr is set, the S3 API listens on 127.0.0.1:9000.
 
-    Exit status: the same as for callfs server.
+    Exit status: the same as for callfs server, or that of the import if it failed or did not finish.
     """
     if config_path() is not None:
         raise click.UsageError(
             "`callfs serve` always uses config.yaml in DIR; to use -c, run `callfs server` instead"
         )
     path = folder / "config.yaml"
+    if source is not None:
+        _check_source(source, folder)
     if listen is not None:
         os.environ["CALLFS_SERVER__LISTEN_ADDR"] = listen
     if sys.stdout.isatty():
@@ -76,8 +87,37 @@ def serve(folder: Path, listen: str | None) -> None:
         os.environ["CALLFS_METRICS__LISTEN_ADDR"] = ""
     s3_address = _choose_s3_address(config, "s3.listen_addr" in loaded.sources)
     os.environ["CALLFS_S3__LISTEN_ADDR"] = s3_address
-    announcer = threading.Thread(target=_announce, args=(config, s3_address), daemon=True)
-    sys.exit(run_server(path, on_start=announcer.start))
+    import_status = 0 if source is None else FAILURE_STATUS
+
+    def on_started() -> None:
+        nonlocal import_status
+        user, keys = next(iter(config.auth.keys_by_user().items()))
+        if _wait_until_ready(config, keys[0].reveal()):
+            _announce(config, s3_address, user, keys[0].reveal())
+        if source is not None:  # the node may be ready even if its external URL is unreachable from here
+            import_status = _import(source, path, user)
+
+    status = run_server(path, on_start=threading.Thread(target=on_started, daemon=True).start)
+    if import_status and not status:
+        click.echo("callfs serve: the import was not complete; run the command again to resume it", err=True)
+    sys.exit(status or import_status)
+
+
+def _check_source(source: str, folder: Path) -> None:
+    """Exit before anything is created if a local source cannot be imported."""
+    if is_local(source):
+        with report_failures("serve"):
+            check_directory(source, [folder])
+            DirectorySource(source).root()
+
+
+def _import(source: str, config_file: Path, owner: str) -> int:
+    """Run the import in a process of its own, so that the daemon never reads the source. Return its exit status."""
+    click.echo(f"\nImporting {printable(source)}. The node already serves the files that have arrived.\n", err=True)
+    arguments = ["import", "--config", str(config_file), "--owner", owner, "--", source, "/"]
+    # -P keeps modules in the working directory, which may be the source, from being imported.
+    status = subprocess.call([sys.executable, "-P", "-m", "callfs", *arguments], stdout=sys.stderr)
+    return status if status >= 0 else FAILURE_STATUS
 
 
 def _choose_s3_address(config: Config, is_configured: bool) -> str:
@@ -101,10 +141,8 @@ def _check_empty(folder: Path) -> None:
     if set(os.listdir(folder)) - ignored and not (data / "callfs.sqlite3").exists():
         click.echo(
             f"callfs serve: {folder} is not empty and has no config.yaml. CallFS stores files in its own layout "
-            "and cannot serve existing ones. Start it in a new directory, then log in and upload your files:\n\n"
-            "    callfs serve NEW_DIR\n"
-            "    callfs login URL\n"
-            f"    callfs put {shlex.quote(str(folder))} /",
+            "and cannot serve existing ones in place. Start it in a new directory, and import a copy of them:\n\n"
+            f"    callfs serve NEW_DIR --import {shlex.quote(str(folder))}",
             err=True,
         )
         sys.exit(USAGE_STATUS)
@@ -125,10 +163,8 @@ def _is_in_use(address: str) -> bool:
     return False
 
 
-def _announce(config: Config, s3_address: str) -> None:
-    """Print the example command once it succeeds. Another daemon at this address would reject the key."""
-    user, keys = next(iter(config.auth.keys_by_user().items()))
-    key = keys[0].reveal()
+def _wait_until_ready(config: Config, key: str) -> bool:
+    """Return whether the example command succeeds in time. Another daemon at this address would reject the key."""
     url = f"{config.external_url}/v1/directories/"
     request = urllib.request.Request(url, headers={"Authorization": f"Bearer {key}"})  # noqa: S310 - our own address
     # Ignore proxies configured in the environment. They would see the key and cannot reach a local address.
@@ -137,16 +173,19 @@ def _announce(config: Config, s3_address: str) -> None:
     while time.monotonic() < deadline:
         try:
             with opener.open(request, timeout=1):
-                click.echo(
-                    f"\nCallFS is running. Try:\n\n    curl -H 'Authorization: Bearer {key}' {url}\n", err=True
-                )
-                if config.server.page:
-                    click.echo(f"Web UI: {config.external_url}/ (sign in with the key {key})\n", err=True)
-                if s3_address:
-                    click.echo(_s3_settings(config, s3_address, user, key), err=True)
-                return
+                return True
         except OSError:
             time.sleep(0.1)
+    return False
+
+
+def _announce(config: Config, s3_address: str, user: str, key: str) -> None:
+    url = f"{config.external_url}/v1/directories/"
+    click.echo(f"\nCallFS is running. Try:\n\n    curl -H 'Authorization: Bearer {key}' {url}\n", err=True)
+    if config.server.page:
+        click.echo(f"Web UI: {config.external_url}/ (sign in with the key {key})\n", err=True)
+    if s3_address:
+        click.echo(_s3_settings(config, s3_address, user, key), err=True)
 
 
 def _s3_settings(config: Config, address: str, user: str, key: str) -> str:

@@ -22,6 +22,7 @@ The operations are built on the metadata store, the blob backends and the lock s
 - ``copies/``: server-side copies
 - ``links/``: share links
 - ``uploads/``: resumable uploads
+- ``imports/``: the node's part of ``callfs import``
 - ``changes/``: the change feed
 - ``history/``: the trash, versions, rollback and purging
 - ``buckets/``: the operations that only the S3 API has

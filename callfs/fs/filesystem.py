@@ -27,6 +27,7 @@ from callfs.fs.copies import copy_file
 from callfs.fs.copies.copy_tree import Copy
 from callfs.fs.erasure.interfaces import JobRunner
 from callfs.fs.grants import Grants
+from callfs.fs.imports.service import Imports
 from callfs.fs.history.items import Item
 from callfs.fs.history.service import History
 from callfs.fs.links import links
@@ -137,6 +138,7 @@ class Filesystem:
     :ivar uploads: the resumable uploads.
     :ivar links: the service that issues, finds, lists and revokes links.
     :ivar buckets: the operations of the S3 API.
+    :ivar imports: the operations of ``callfs import``.
     :ivar grants: the access settings of directories.
     :ivar history: the deleted and overwritten content that is retained.
     :ivar replacements: the writes and moves that keep the identity of the file that they replace.
@@ -192,6 +194,7 @@ class Filesystem:
         )
         self.users = self._context.users
         self.uploads = UnfinishedUploads(self._context, upload_store, upload_expiry_seconds)
+        self.imports = Imports(self._context, upload_store)
         self.links = SharedLinks(self._context, tokens)
         self.replacements = Replacements(self._context)
         self.grants = Grants(self._context)

@@ -45,6 +45,8 @@ IMPLICIT = ":implicit"
 """Marks a directory that was created as a missing parent. It is not an S3 key, and S3 deletes prune it."""
 SETTINGS = ":settings"
 """The names of a bucket's setting records, separated by spaces."""
+IMPORTED = ":imported"
+"""The source of imported content; see :func:`callfs.fs.imports.operations.origin_mark`."""
 
 _OF_INODE = frozenset(
     {IMPLICIT, SETTINGS, VERSIONING, VERSION, RETENTION}

@@ -66,7 +66,7 @@ class AuditDetails(msgspec.Struct, omit_defaults=True):
     :param key_id: the stored key or session that authenticated the request.
     :param subject: the account that the request changes: ``user:NAME``, ``group:NAME`` or ``key:ID``.
     :param version_id: the version of an S3 object that the request changes or deletes.
-    :param objects: the number of objects that an S3 batch delete names.
+    :param objects: the number of objects in an S3 batch delete, or of operations in a batch of an import.
     :param close_code: the WebSocket close code that the server sent, which is the result of an upload.
     """
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import stat
 import threading
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -102,6 +103,16 @@ class PartialFile:
                 os.ftruncate(fd, status.st_size - len(lines[-1]))
         self.release_space()
         return True
+
+    def adopt(self) -> bool:
+        """Take a complete file without a log as the data, and return whether it can become a blob."""
+        try:
+            status = os.lstat(self.path)
+        except FileNotFoundError:
+            return False
+        self._length = self._written = self.durable_bytes = status.st_size  # link() makes it durable
+        # Another program could change a blob through a second name.
+        return stat.S_ISREG(status.st_mode) and status.st_nlink == 1
 
     def set_note(self, note: bytes) -> None:
         """Rewrite the log with a new note."""

@@ -18,6 +18,7 @@ from callfs.backends.localfs.disk import Reservation, ReservationRefused
 from callfs.backends.localfs.labels import current_file
 from callfs.backends.localfs.partial_file import PartialFile
 from callfs.backends.localfs.staged_file import Disk
+from callfs.errors import BadRequest
 from callfs.ids import is_blob_id
 from callfs.runtime.deferreds import returns_deferred, shielded
 from callfs.runtime.durable_files import make_directory, replace_durably
@@ -67,6 +68,19 @@ class LocalPartialUploadStore:
             if make_directory(directory):
                 self._disk.directory_sync.sync(os.path.dirname(directory))
         file.create(note, size, reservation)
+
+    def prepare_staging(self) -> Deferred[None]:
+        """See :meth:`IPartialUploadStore.prepare_staging`."""
+        return self._jobs.run(self._disk.layout.create)
+
+    @returns_deferred
+    async def adopt(self, blob_id: str) -> IPartialUpload:
+        """See :meth:`IPartialUploadStore.adopt`."""
+        file = PartialFile(self._disk, self._disk.layout.staging, blob_id)
+        content = LocalPartialUpload(blob_id, file, self._jobs, self._results)
+        if not (is_blob_id(blob_id) and await content.run(file.adopt)):
+            raise BadRequest("the staging directory has no such clone; check that the node uses this configuration")
+        return content
 
     @returns_deferred
     async def load_unfinished(self) -> list[IPartialUpload]:
@@ -121,7 +135,8 @@ class LocalPartialUploadStore:
         count = 0
         for name in _list_directory(self._results):
             with contextlib.suppress(OSError):
-                if os.stat(f"{self._results}/{name}").st_mtime_ns // 1000 < before_at:
+                is_ours = is_blob_id(name.removesuffix(".new"))
+                if is_ours and os.stat(f"{self._results}/{name}").st_mtime_ns // 1000 < before_at:
                     os.unlink(f"{self._results}/{name}")
                     count += 1
         return count

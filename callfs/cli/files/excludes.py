@@ -1,4 +1,4 @@
-"""The patterns of ``callfs sync --exclude``."""
+"""The patterns of ``--exclude``."""
 
 from __future__ import annotations
 
@@ -29,6 +29,10 @@ class Excludes:
 
     def __contains__(self, item: Item) -> bool:
         return _matches(self._expressions, item)
+
+    def matches(self, path: str, is_directory: bool) -> bool:
+        """Return whether the entry at a relative path is excluded."""
+        return bool(self._expressions) and Item(path, Kind.DIRECTORY if is_directory else Kind.FILE) in self
 
     def covers_in_any_case(self, item: Item) -> bool:
         """Return whether an entry or one of its ancestors matches if case is ignored."""

@@ -26,18 +26,19 @@ class ProgressMeter:
     """
 
     def __init__(self, visible: bool | None = None, seconds: Callable[[], float] = time.monotonic) -> None:
-        self._visible = sys.stderr.isatty() if visible is None else visible
+        self.is_visible = sys.stderr.isatty() if visible is None else visible
         self._seconds = seconds
         self._lock = threading.Lock()
         self._stopped = threading.Event()
         self._thread: threading.Thread | None = None
         self._samples = [(seconds(), 0)]
         self.bytes_done = self.bytes_total = self.files_done = self.files_total = 0
+        self.shows_partial_totals = True
         self.complete = False
         """Whether all files have been discovered, so that the totals are final."""
 
     def __enter__(self) -> Self:
-        if self._visible:
+        if self.is_visible:
             self._thread = threading.Thread(target=self._refresh, daemon=True)
             self._thread.start()
         return self
@@ -50,10 +51,10 @@ class ProgressMeter:
             self._thread.join()
             self._write("")
 
-    def add_file(self, size: int) -> None:
-        """Add a file of the given size to the totals."""
+    def add_file(self, size: int, count: int = 1) -> None:
+        """Add a file of the given size to the totals, or several files with that total size."""
         with self._lock:
-            self.files_total += 1
+            self.files_total += count
             self.bytes_total += size
 
     def add_bytes(self, count: int) -> None:
@@ -82,6 +83,8 @@ class ProgressMeter:
         since, before = self._samples[0]
         self._samples.append((now, self.bytes_done))
         speed = max(self.bytes_done - before, 0) / max(now - since, 0.001)
+        if not (self.complete or self.shows_partial_totals):
+            return f"{size_text(self.bytes_done)}  {size_text(int(speed))}/s  {self.files_done} files"
         parts = [f"{size_text(self.bytes_done)} of {size_text(self.bytes_total)}", f"{size_text(int(speed))}/s"]
         if self.complete and self.bytes_total:
             fraction = min(self.bytes_done / self.bytes_total, 1.0)

@@ -46,13 +46,13 @@ class Server:
         try:
             tls = None
             if self.ca_file is not None:
-                tls = _trusting(self.ca_file)
+                tls = trusting(self.ca_file)
             return Client(self.url, self.key, tls=tls)
         except (ValueError, OSError) as error:
             raise UsageFailure(str(error)) from error
 
 
-def _trusting(ca_file: str) -> ssl.SSLContext:
+def trusting(ca_file: str) -> ssl.SSLContext:
     """Return a TLS context that trusts the certificates in a file in addition to the system's."""
     tls = ssl.create_default_context()
     try:

@@ -61,6 +61,7 @@ from callfs.web.resources.files.shards import ShardResource
 from callfs.web.resources.grants import GrantResource
 from callfs.web.resources.history import HistoryResource
 from callfs.web.resources.internal.blobs import InternalBlobResource
+from callfs.web.resources.internal.imports import ImportResource
 from callfs.web.resources.links.browse import BrowseResource
 from callfs.web.resources.links.download import DownloadResource
 from callfs.web.resources.links.resource import LinkResource
@@ -93,6 +94,7 @@ _WORKER_RESOURCES = (
     OpenAPIResource,
     WebUIResource,
     InternalBlobResource,
+    ImportResource,
     WebdavResource,
     LockResource,
 )

@@ -62,6 +62,7 @@ from callfs.model import (
     BlobRef,
     Inode,
     LocalPlacement,
+    Preconditions,
     Principal,
 )
 from callfs.runtime.written_file import set_written_path
@@ -207,7 +208,7 @@ async def write_content(
     # Writes with preconditions are checked first, because they are often rejected and each would waste a blob.
     if isinstance(body, bytes) and (
         is_inline
-        or (upload.preconditions in _UNCONDITIONAL and may_guess(context, upload, await recent_root(context)))
+        or (_is_unconditional(upload.preconditions) and may_guess(context, upload, await recent_root(context)))
     ):
         command, command_built = factory(context, principal, path, upload, content_id), False
 
@@ -245,6 +246,11 @@ async def write_content(
         if failed is not None and is_final:
             raise failed
     return await write.store(plan)
+
+
+def _is_unconditional(preconditions: Preconditions) -> bool:
+    """Return whether a write has no preconditions other than those on its directory, which are rarely violated."""
+    return preconditions in _UNCONDITIONAL or preconditions == Preconditions(inside=preconditions.inside)
 
 
 def _reauthorized(

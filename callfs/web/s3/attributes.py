@@ -55,7 +55,7 @@ async def attributes_from(request: S3Request, path: str, headers: Mapping[str, s
     stored, metadata, content_type = {}, {}, None
     for name, value in headers.items():
         if name.startswith(_METADATA_PREFIX):
-            metadata[name[len(_METADATA_PREFIX) :]] = _as_ascii(value)
+            metadata[name[len(_METADATA_PREFIX) :]] = as_ascii(value)
         elif name in _STORED_NAMES:
             stored[name] = _storable(name, _without_aws_chunked(value) if name == "content-encoding" else value)
         elif name == "content-type" and (content_type := representation.storable_content_type(value)) is None:
@@ -85,7 +85,7 @@ def _without_aws_chunked(value: str) -> str:
     return ",".join(coding for coding in value.split(",") if coding.strip().lower() != "aws-chunked")
 
 
-def _as_ascii(value: str) -> str:
+def as_ascii(value: str) -> str:
     """Return a metadata value in the form in which Amazon returns it: other text is encoded as in RFC 2047."""
     if value.isascii() and value.isprintable():
         return value

@@ -4,5 +4,6 @@ Routes under ``/v1/internal``, which peers and node commands call with the inter
 - ``blobs``: raw blob access for peers
 - ``nodes``: node and replica administration
 - ``redundancy``: the redundancy status, and the checks before maintenance
+- ``imports``: the operations of ``callfs import``
 - ``cluster``: membership of the metadata cluster
 """

@@ -1,0 +1,232 @@
+"""Imports one batch: creates its directories, copies the files that differ, and removes the moved ones."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from callfs.cli.files.failures import EXPECTED_ERRORS
+from callfs.cli.files.trees import parent
+from callfs.cli.importing import plan
+from callfs.cli.importing.batches import MAX_SMALL_BYTES, Batch
+from callfs.cli.importing.directory import DirectorySource
+from callfs.cli.importing.node import sha256_of
+from callfs.cli.importing.run import ImportRun, Stopped
+from callfs.cli.importing.source import Content, SourceEntry
+from callfs.client import CallFSError, ContentChanged
+from callfs.client.bodies import content_type_of
+from callfs.fs.imports.operations import Existing, MakeDirectory, Operation, Store, Update, Verify, origin_mark
+
+_CHUNK_BYTES = 1024 * 1024
+
+
+class _Directory(NamedTuple):
+    """
+    A directory that is ready for its entries.
+
+    :param is_exposed: see :func:`callfs.cli.importing.plan.mode_for`.
+    :param inside: the ID of the nearest private directory, starting with this one.
+    """
+
+    is_exposed: bool = False
+    inside: str | None = None
+
+
+class _Copy(NamedTuple):
+    """A file of the source, and its identical copy on the node."""
+
+    entry: SourceEntry
+    stored: Existing
+
+
+class BatchJob:
+    """The import of one batch."""
+
+    def __init__(self, run: ImportRun, batch: Batch) -> None:
+        self._run = run
+        self._batch = batch
+        self._directories: dict[str, _Directory] = {}
+        self._pending: list[tuple[SourceEntry, Operation]] = []
+        self._copies: list[_Copy] = []
+
+    def __call__(self) -> None:
+        """Import the batch, and report the entries that fail."""
+        run, directories, files = self._run, self._batch.directories, self._batch.files
+        found = run.node.inspect([run.target(entry) for entry in (*directories, *files)])
+        self._prepare_directories(found[: len(directories)])
+        for entry, existing in zip(files, found[len(directories) :], strict=True):
+            # A single file as the source has no directory. Otherwise, a missing one has been reported.
+            directory = self._directories.get(parent(entry.path)) if entry.path else _Directory()
+            if run.stopped.is_set():
+                raise Stopped
+            try:
+                if directory is not None:
+                    self._import_file(entry, existing, directory)
+            except EXPECTED_ERRORS as error:
+                run.report(error, entry.path)
+            run.meter.finish_file()
+        self._send_pending()
+        if run.options.move and self._copies:
+            self._remove_sources()
+
+    def _prepare_directories(self, found: list[Existing | None]) -> None:
+        run, entries = self._run, self._batch.directories
+        exposed: dict[str, bool] = {}
+        operations: dict[str, MakeDirectory | Update] = {}
+        results: dict[str, Existing | Exception | None] = {}
+        for entry, existing in zip(entries, found, strict=True):
+            if entry.path and parent(entry.path) not in exposed:
+                continue
+            results[entry.path] = existing
+            mode = plan.mode_for(entry, bool(entry.path) and exposed[parent(entry.path)])
+            try:
+                operation, exposed[entry.path] = plan.plan_directory(
+                    run.target(entry), existing, run.owner(entry), mode, not entry.path
+                )
+            except OSError as error:
+                results[entry.path] = error
+                continue
+            if operation is not None and not run.options.dry_run:
+                operations[entry.path] = operation
+                run.owners.add(run.owner(entry))
+        results.update(zip(operations, run.node.execute(list(operations.values())), strict=True))
+        for index, entry in enumerate(entries):
+            above = self._directories.get(parent(entry.path)) if entry.path else _Directory()
+            result = results.get(entry.path)
+            if above is None or isinstance(result, Exception):
+                self._skip_directory(entry, result if above is not None else None)
+                continue
+            is_private = result is not None and plan.is_private(result.mode)
+            # Another client may have created the directory first.
+            lost_race = entry.path in operations and result is not None and not is_private
+            is_exposed = exposed[entry.path] or (lost_race and plan.is_private(operations[entry.path].mode))
+            inside = result.id if result is not None and is_private else above.inside
+            self._directories[entry.path] = _Directory(is_exposed, inside)
+            if run.options.dry_run and result is None and index >= self._batch.inherited:
+                run.announce("create", f"{run.target(entry)}/")
+
+    def _skip_directory(self, entry: SourceEntry, error: object) -> None:
+        """Record that a directory's entries are skipped. Several batches may fail on it, but one reports that."""
+        run = self._run
+        is_first = entry.path not in run.failed_directories
+        run.failed_directories.add(entry.path)
+        if isinstance(error, Exception) and is_first:
+            run.report(error, entry.path)
+
+    def _import_file(self, entry: SourceEntry, existing: Existing | None, directory: _Directory) -> None:
+        run, path, origin = self._run, self._run.target(entry), self._run.origin(entry)
+        if existing is None or plan.must_copy(
+            path, entry, existing, origin, run.options, lambda: self._hash(entry)
+        ):
+            self._copy(entry, existing, directory, None if run.options.move else origin)
+            return
+        run.count(unchanged=1)
+        run.meter.add_bytes(entry.size)
+        mode = plan.mode_for(entry, directory.is_exposed)
+        update = plan.plan_update(path, entry, existing, mode, None if run.options.move else origin)
+        if update is None or run.options.dry_run:
+            self._copies.append(_Copy(entry, existing))
+        else:
+            self._pending.append((entry, update))
+
+    def _hash(self, entry: SourceEntry) -> bytes:
+        if entry.sha256 is not None:
+            return entry.sha256
+        with self._run.source.open(entry) as content:
+            return sha256_of(self._chunks(content, is_progress=False))
+
+    def _copy(
+        self, entry: SourceEntry, existing: Existing | None, directory: _Directory, origin: bytes | None
+    ) -> None:
+        run, path = self._run, self._run.target(entry)
+        if run.options.dry_run:
+            run.source.check_readable(entry)
+            run.announce(("move to" if run.options.move else "copy to") if existing is None else "replace", path)
+            run.count(copied=1, bytes=entry.size)
+            return
+        with run.source.open(entry) as content:
+            entry = content.entry
+            run.owners.add(owner := run.owner(entry))
+            operation = Store(
+                path,
+                owner,
+                plan.mode_for(entry, directory.is_exposed),
+                entry.mtime,
+                content.content_type or content_type_of(path),
+                content.headers,
+                origin,
+                None if existing is None else existing.etag,
+                directory.inside,
+                entry.size,
+            )
+            if entry.size > MAX_SMALL_BYTES:
+                self._copies.append(_Copy(entry, run.node.store(operation, self._chunks(content), content.fd)))
+                run.count(copied=1, bytes=entry.size)
+            else:
+                data = b"".join(self._chunks(content))
+                self._pending.append((entry, replace(operation, data=data, sha256=hashlib.sha256(data).digest())))
+        if content.omitted is not None:
+            run.report(content.omitted, entry.path)
+
+    def _chunks(self, content: Content, is_progress: bool = True) -> Iterator[bytes]:
+        """Yield a file's content, and check its size."""
+        run, missing = self._run, content.entry.size
+        while chunk := content.read(min(missing + 1, _CHUNK_BYTES)):
+            if run.stopped.is_set():
+                raise Stopped
+            if (missing := missing - len(chunk)) < 0:
+                break
+            if is_progress:
+                run.meter.add_bytes(len(chunk))
+            yield chunk
+        if missing:
+            raise ContentChanged("skipped because its size changed while it was being read; run the command again")
+
+    def _send_pending(self) -> None:
+        run, copied, size = self._run, 0, 0
+        errors = []
+        results = run.node.execute([operation for _, operation in self._pending])
+        for (entry, operation), result in zip(self._pending, results, strict=True):
+            if isinstance(result, CallFSError):
+                errors.append((result, entry.path))
+                continue
+            self._copies.append(_Copy(entry, result))
+            if isinstance(operation, Store):
+                copied, size = copied + 1, size + entry.size
+        self._pending.clear()
+        run.count(copied=copied, bytes=size)
+        for error, path in errors:
+            run.report(error, path)
+
+    def _remove_sources(self) -> None:
+        """Remove each file whose copy the node can read back."""
+        run, source, copies = self._run, self._run.source, self._copies
+        assert isinstance(source, DirectorySource)
+        if run.options.dry_run:
+            for entry, _ in copies:
+                run.announce("remove", source.locate(entry.path))
+            return
+        results = run.node.execute([Verify(run.target(entry), stored.sha256) for entry, stored in copies])
+        kept: list[tuple[_Copy, Exception]] = []
+        for copy, result in zip(copies, results, strict=True):
+            try:
+                if isinstance(result, CallFSError):
+                    result.add_note("the copy could not be verified")
+                    raise result
+                source.remove(copy.entry, copy.stored.sha256)
+                run.count(removed=1)
+            except EXPECTED_ERRORS as error:
+                kept.append((copy, error))
+        # These are ordinary copies after all, which a later run may update. If this fails, it needs --overwrite.
+        run.node.execute(
+            [
+                Update(run.target(entry), stored.etag, mark=origin_mark(run.origin(entry), stored.sha256))
+                for (entry, stored), _ in kept
+            ]
+        )
+        for copy, failure in kept:
+            failure.add_note("the source file was not removed")
+            run.report(failure, copy.entry.path)

@@ -1,0 +1,95 @@
+"""``callfs import``: copies a directory, a bucket or another server into the running node."""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from typing import Any
+
+import click
+
+from callfs import paths
+from callfs.cli.files.common import jobs_option
+from callfs.cli.files.excludes import Excludes
+from callfs.cli.files.failures import STATUS_HELP, UsageFailure, report_failures
+from callfs.cli.files.servers import clean_key, read_secret, trusting
+from callfs.cli.importing import overlap
+from callfs.cli.importing.directory import DirectorySource
+from callfs.cli.importing.importer import import_tree
+from callfs.cli.importing.plan import ImportOptions
+from callfs.cli.importing.source import Source, is_local
+from callfs.cli.interrupt import exit_on_signals
+from callfs.cli.options import config_option, config_path, load_configuration
+from callfs.config.loader import LoadedConfig
+from callfs.errors import InvalidPath
+
+
+@click.command("import", epilog=STATUS_HELP)
+@config_option
+@click.option("--move", is_flag=True, help="Remove each local source file once its copy is durable and verified.")
+@click.option("-n", "--dry-run", is_flag=True, help="Show what would be done, and change nothing.")
+@click.option(
+    "--exclude", metavar="PATTERN", multiple=True, help="Skip entries that match, such as '*.tmp'. Can be repeated."
+)
+@click.option("--owner", metavar="USER", help="Owner of the new files and directories.")
+@click.option("--overwrite", is_flag=True, help="Also replace files that this source did not provide.")
+@click.option("--checksum", is_flag=True, help="Compare content even if the size and modification time match.")
+@click.option("--ca-file", metavar="FILE", help="CA certificate of the source's server.")
+@jobs_option
+@click.argument("source")
+@click.argument("destination")
+def import_command(
+    source: str, destination: str, exclude: tuple[str, ...], ca_file: str | None, **options: Any
+) -> None:
+    """
+    Copy the contents of SOURCE into the directory DESTINATION of the running node.
+
+    \b
+    SOURCE is one of:
+      a directory or file on this machine
+      s3://BUCKET/PREFIX   with the usual AWS_* variables
+      https://HOST/PATH    a CallFS server, with its key in CALLFS_IMPORT_API_KEY
+
+    Run the command again to resume an interrupted import, or to copy what has changed. Entries that cannot be
+    imported, such as symlinks, are reported and make the command fail.
+    """
+    loaded = load_configuration(config_path(), warn=False)
+    with report_failures("import") as failures:
+        chosen = ImportOptions(excludes=Excludes(exclude), **options)
+        opened = _open_source(loaded, source, destination, chosen.move, ca_file)
+        exit_on_signals("import")
+        import_tree(loaded.config, opened, destination, chosen, failures)
+
+
+def _open_source(loaded: LoadedConfig, source: str, destination: str, move: bool, ca_file: str | None) -> Source:
+    config = loaded.config
+    if not source or not is_local(destination):
+        raise UsageFailure("specify the source, followed by a path in the node's tree such as /photos")
+    if is_local(source):
+        if ca_file is not None:
+            raise UsageFailure("--ca-file applies only if the source is a URL")
+        needed = (loaded.path, config.server.cert_file, config.server.key_file) if move else ()
+        return DirectorySource(
+            source, overlap.check_directory(source, [*overlap.own_paths(config), *filter(None, needed)])
+        )
+    if move:
+        raise UsageFailure("--move applies only to a local source; delete the original once the import succeeded")
+    with suppress(InvalidPath):  # the importer reports it
+        destination = paths.canonical(destination)
+    # These modules take long to import.
+    if source.startswith("s3://"):
+        from callfs.cli.importing.bucket import BucketSource
+
+        bucket = BucketSource(source, config.backend, ca_file)
+        overlap.check_server(config, bucket.endpoint, f"/{bucket.bucket}/{bucket.key}".rstrip("/"), destination)
+        return bucket
+    if source.startswith(("http://", "https://")):
+        from callfs.cli.importing.server import KEY_VARIABLE, ServerSource, split_url
+
+        url, path = split_url(source)
+        overlap.check_server(config, url, path, destination)
+        key = clean_key(os.environ.get(KEY_VARIABLE) or read_secret(f"API key for {url}"))
+        if not key:
+            raise UsageFailure(f"set {KEY_VARIABLE} to an API key of {url}")
+        return ServerSource(url, path, key, None if ca_file is None else trusting(ca_file))
+    raise UsageFailure("the source must be a directory, s3://BUCKET/PREFIX, or an http:// or https:// URL")

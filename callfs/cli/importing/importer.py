@@ -1,0 +1,165 @@
+"""Runs an import: walks the source on this thread, and imports its batches on others."""
+
+from __future__ import annotations
+
+import resource
+import time
+from collections import deque
+from collections.abc import Iterator
+from concurrent.futures import Future, ThreadPoolExecutor, wait
+from contextlib import closing
+
+import click
+
+from callfs import paths
+from callfs.cli.connect import administrator_client
+from callfs.cli.files.common import printable
+from callfs.cli.files.failures import Failures, UsageFailure, continuing
+from callfs.cli.files.progress import ProgressMeter
+from callfs.cli.importing.batch_job import BatchJob
+from callfs.cli.importing.batches import Batch, batches
+from callfs.cli.importing.directory import DirectorySource
+from callfs.cli.importing.node import Node
+from callfs.cli.importing.plan import ImportOptions
+from callfs.cli.importing.run import ImportRun
+from callfs.cli.importing.source import Source, SourceEntry
+from callfs.cli.output import count_text, size_text
+from callfs.client import CallFSError
+from callfs.config.schema import Config
+from callfs.errors import InvalidPath
+from callfs.fs.imports.operations import MAX_OPERATIONS, Update
+from callfs.model import ROOT_USER
+
+_QUEUED_BATCHES_PER_JOB = 4
+_LINE_INTERVAL_SECONDS = 10.0
+"""The time between progress lines if there is no terminal."""
+_MAX_LISTED_OWNERS = 10
+
+
+def import_tree(
+    config: Config, source: Source, destination: str, options: ImportOptions, failures: Failures
+) -> None:
+    """
+    Import a source into the running node of a configuration, and print a summary.
+
+    :param destination: the path of the copy. A single file goes into it if it is a directory or ends with a slash.
+    :param failures: receives the errors of single entries. An error that ends the import is raised.
+    """
+    # The walk holds a descriptor for each level of a local tree.
+    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+    root = source.root()
+    with closing(Node(config)) as node, administrator_client(config) as client:
+        path, default_owner = _resolve_destination(node, source, root, destination)
+        users = {ROOT_USER, *(user.id for user in client.users())}
+        if options.owner is not None and options.owner not in users:
+            raise UsageFailure(f"there is no user {options.owner}; `callfs user list` shows the users")
+        run = ImportRun(source, node, path, default_owner, options, failures, ProgressMeter())
+        run.meter.shows_partial_totals = False  # the walk is only a few batches ahead
+        is_complete = False
+        try:
+            with run.meter:
+                _import(run, root)
+            is_complete = True
+        finally:
+            click.echo(_summary(run, is_complete))
+    if unknown := sorted(run.owners - users):
+        names = ", ".join(unknown[:_MAX_LISTED_OWNERS]) + (", ..." if unknown[_MAX_LISTED_OWNERS:] else "")
+        failures.note(f"some owners are not users of this node; add them with `callfs user add`: {names}")
+
+
+def _resolve_destination(node: Node, source: Source, root: SourceEntry, destination: str) -> tuple[str, str]:
+    """Return the path of the root's copy, and the owner of the nearest directory that exists."""
+    try:
+        path = paths.canonical(destination)
+        lineage = [*paths.ancestors(path), path]
+        found = [(each, entry) for each, entry in zip(lineage, node.inspect(lineage), strict=True) if entry]
+        deepest, entry = found[-1]
+        is_directory = paths.indicates_directory(destination) or (deepest == path and entry.etag is None)
+        if is_directory and not root.is_directory:
+            path = paths.join(path, paths.valid_name(source.locate("").rpartition("/")[2]))
+    except InvalidPath as error:
+        raise UsageFailure(f"cannot import to {destination}: {error.message}") from None
+    if entry.etag is not None and (root.is_directory or deepest != path):
+        raise UsageFailure(f"cannot import to {destination}: {deepest} is a file, not a directory")
+    return path, next(entry.owner for _, entry in reversed(found) if entry.etag is None)
+
+
+def _import(run: ImportRun, root: SourceEntry) -> None:
+    if not root.is_directory:
+        _run_batches(run, iter([Batch([], 0, [root], size=root.size)]))
+        return
+    BatchJob(run, Batch([root], 0))()
+    if not run.failed_directories:
+        _run_batches(run, batches(run.source, root, run.destination, run.options.excludes, run.report))
+
+
+def _run_batches(run: ImportRun, pending: Iterator[Batch]) -> None:
+    """Import batches concurrently, and finish each directory once all of its descendants are done."""
+    running: deque[tuple[Future[None], list[SourceEntry]]] = deque()
+    finished: list[SourceEntry] = []
+    printed_at = time.monotonic()
+
+    def wait_for_oldest() -> None:
+        nonlocal printed_at
+        job, directories = running.popleft()
+        while True:
+            is_done = bool(wait([job], 1).done)
+            if not run.meter.is_visible and time.monotonic() - printed_at >= _LINE_INTERVAL_SECONDS:
+                printed_at = time.monotonic()
+                run.meter.print_above(lambda: run.failures.note(run.meter.line()))
+            if is_done:
+                break
+        job.result()
+        finished.extend(directories)
+        if len(finished) >= run.source.batch_size or not running:
+            _finish_directories(run, finished)
+            finished.clear()
+
+    with ThreadPoolExecutor(run.options.jobs, "callfs-import") as threads:
+        try:
+            for batch in pending:
+                run.meter.add_file(batch.size, len(batch.files))
+                running.append((threads.submit(run.stoppable, BatchJob(run, batch)), batch.finished))
+                if run.stopped.is_set():
+                    break
+                if len(running) > _QUEUED_BATCHES_PER_JOB * run.options.jobs:
+                    wait_for_oldest()
+            run.meter.complete = True
+            while running:
+                wait_for_oldest()
+        finally:
+            run.stopped.set()
+
+
+def _finish_directories(run: ImportRun, directories: list[SourceEntry]) -> None:
+    """Set the mtimes of directories, which their new entries have changed, and remove the emptied sources."""
+    if run.options.dry_run or run.stopped.is_set():
+        return
+    copied = [entry for entry in directories if entry.path not in run.failed_directories]
+    dated = [entry for entry in copied if entry.mtime is not None and run.target(entry) != paths.ROOT]
+    for start in range(0, len(dated), MAX_OPERATIONS):
+        part = dated[start : start + MAX_OPERATIONS]
+        results = run.node.execute([Update(run.target(entry), mtime=entry.mtime) for entry in part])
+        for entry, result in zip(part, results, strict=True):
+            if isinstance(result, CallFSError):
+                run.failed_directories.add(entry.path)
+                run.report(result, entry.path)
+    if run.options.move and isinstance(run.source, DirectorySource):
+        for entry in copied:
+            if entry.path and entry.path not in run.failed_directories:
+                with continuing(run.report, entry.path):
+                    run.source.remove_if_empty(entry)
+
+
+def _summary(run: ImportRun, is_complete: bool) -> str:
+    totals = run.totals
+    verb = "Would import" if run.options.dry_run else "Imported"
+    parts = [f"{verb} {count_text(totals['copied'], 'file')} ({size_text(totals['bytes'])})"]
+    parts[0] += f" to {printable(run.destination)}"
+    if totals["unchanged"]:
+        parts.append(f"{totals['unchanged']} unchanged")
+    if run.options.move and not run.options.dry_run:
+        parts.append(f"{totals['removed']} removed from the source")
+    if totals["errors"]:
+        parts.append(f"{count_text(totals['errors'], 'error')} listed above")
+    return "; ".join(parts) + ("." if is_complete else ". The import stopped before it was complete.")

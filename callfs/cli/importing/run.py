@@ -1,0 +1,89 @@
+"""The state that all threads of an import share: its parameters, its totals and its errors."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import threading
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+import click
+
+from callfs import paths
+from callfs.cli.files.common import printable
+from callfs.cli.files.failures import Failures, is_fatal
+from callfs.cli.files.progress import ProgressMeter
+from callfs.cli.importing.node import Node
+from callfs.cli.importing.plan import ImportOptions
+from callfs.cli.importing.source import Source, SourceEntry
+
+
+class Stopped(Exception):
+    """Another thread has met an error that ends the import."""
+
+
+@dataclass
+class ImportRun:
+    """
+    One import.
+
+    :param destination: the canonical path of the copy of the source's root.
+    :param default_owner: the owner of entries for which neither the options nor the source name one.
+    :param totals: the numbers of ``copied``, ``unchanged`` and ``removed`` files, copied ``bytes`` and ``errors``.
+    :param failed_directories: the directories that could not be created, by path in the source.
+    :param owners: the owners of the new entries.
+    """
+
+    source: Source
+    node: Node
+    destination: str
+    default_owner: str
+    options: ImportOptions
+    failures: Failures
+    meter: ProgressMeter
+    totals: Counter[str] = field(default_factory=Counter)
+    failed_directories: set[str] = field(default_factory=set)
+    owners: set[str] = field(default_factory=set)
+    stopped: threading.Event = field(default_factory=threading.Event)
+    _lock: threading.Lock = field(default_factory=threading.Lock)
+
+    def target(self, entry: SourceEntry) -> str:
+        """Return the path of an entry's copy."""
+        return paths.join(self.destination, entry.path) if entry.path else self.destination
+
+    def owner(self, entry: SourceEntry) -> str:
+        """Return the owner of an entry's copy."""
+        return self.options.owner or entry.owner or self.default_owner
+
+    def origin(self, entry: SourceEntry) -> bytes:
+        """Return the hash that identifies a file of the source in later runs."""
+        return hashlib.sha256(os.fsencode(self.source.locate(entry.path))).digest()
+
+    def count(self, **amounts: int) -> None:
+        """Add to the totals."""
+        with self._lock:
+            self.totals.update(amounts)
+
+    def announce(self, action: str, path: str) -> None:
+        """Print what a dry run would do."""
+        self.meter.print_above(lambda: click.echo(f"would {action} {printable(path)}"))
+
+    def report(self, error: Exception, path: str) -> None:
+        """Report an error for a path of the source. Raise it instead if it would affect every other entry too."""
+        if is_fatal(error):
+            raise error
+        self.count(errors=1)
+        self.meter.print_above(lambda: self.failures.add(error, self.source.locate(path)))
+
+    def stoppable(self, function: Callable[[], object]) -> None:
+        """Call a function unless the import has stopped, and stop it if the function fails."""
+        try:
+            if not self.stopped.is_set():
+                function()
+        except Stopped:
+            pass
+        except BaseException:
+            self.stopped.set()
+            raise

@@ -1,0 +1,91 @@
+"""The interface of the trees that can be imported."""
+
+from __future__ import annotations
+
+import re
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager
+
+import msgspec
+
+_URL = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://")
+
+
+def is_local(source: str) -> bool:
+    """Return whether a source is a path rather than a URL."""
+    return _URL.match(source) is None
+
+
+class SourceEntry(msgspec.Struct, frozen=True):
+    """
+    A file or directory of a source, as it was when it was listed.
+
+    :param path: the path relative to the source's root, without a leading slash. It is empty for the root.
+    :param mtime: the modification time in microseconds since the Unix epoch, if the source has one.
+    :param mode: the mode of a new copy, or ``None`` for the default.
+    :param owner: the owner of a new copy, if the source knows CallFS users.
+    :param sha256: the digest of the content, if the listing has it.
+    :param error: the reason why the entry cannot be imported. It is then reported and skipped.
+    """
+
+    path: str
+    is_directory: bool = False
+    size: int = 0
+    mtime: int | None = None
+    mode: int | None = None
+    owner: str | None = None
+    sha256: bytes | None = None
+    error: Exception | None = None
+
+
+class Content(msgspec.Struct, frozen=True):
+    """
+    An open file of a source.
+
+    :param entry: the file as it is now, which may differ from the listing.
+    :param read: returns up to the given number of bytes. It is called until it returns none, and the copy is
+        published only after that. It must raise an error instead if the content was incomplete, damaged or changed.
+    :param content_type: the media type, or ``None`` to derive it from the extension.
+    :param headers: the headers and attributes to store, named as in :attr:`callfs.model.Inode.headers`.
+    :param omitted: the reason why some of the file's attributes cannot be stored. It is reported as an error.
+    :param fd: the descriptor of a file on this machine, which can be cloned.
+    """
+
+    entry: SourceEntry
+    read: Callable[[int], bytes]
+    content_type: str | None = None
+    headers: dict[str, str] | None = None
+    omitted: Exception | None = None
+    fd: int | None = None
+
+
+class Source(ABC):
+    """
+    A file, or a directory with its descendants. Several threads call :meth:`open` concurrently.
+
+    Methods raise the errors in :data:`callfs.cli.files.failures.EXPECTED_ERRORS`.
+
+    :ivar batch_size: the number of small files that one thread reads in sequence.
+    """
+
+    batch_size = 16
+
+    @abstractmethod
+    def locate(self, path: str) -> str:
+        """Return the full path or URL of an entry. It is the same in every run, and contains no credentials."""
+
+    @abstractmethod
+    def root(self) -> SourceEntry:
+        """Return the top entry."""
+
+    @abstractmethod
+    def children(self, directory: SourceEntry) -> Iterator[SourceEntry]:
+        """Yield the entries of a directory in any order, without holding all of them in memory."""
+
+    @abstractmethod
+    def open(self, file: SourceEntry) -> AbstractContextManager[Content]:
+        """Open a file."""
+
+    def check_readable(self, file: SourceEntry) -> None:  # noqa: B027 - optional
+        """Raise the error that :meth:`open` would raise, if that is cheap to find out."""

@@ -1,0 +1,220 @@
+"""Executes the operations of an import through the ordinary write path, with an administrator's permissions."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import AsyncIterator, Sequence
+from contextlib import closing
+from itertools import groupby
+from typing import cast
+
+from msgspec.structs import replace
+from twisted.internet.defer import Deferred
+
+from callfs import paths
+from callfs.backends.interfaces import IPartialUploadStore
+from callfs.errors import BadRequest, CallFSError, ChecksumMismatch, Conflict, InvalidPath
+from callfs.fs import namespace
+from callfs.fs.content import read, write
+from callfs.fs.context import FileContext
+from callfs.fs.imports.operations import (
+    MOVED,
+    Existing,
+    MakeDirectory,
+    Operation,
+    Store,
+    Update,
+    Verify,
+    origin_mark,
+)
+from callfs.fs.placement.copy_blob import iter_chunks
+from callfs.fs.replace import OWNER_BITS
+from callfs.fs.types import ExpectedDigest, MoveRequest, Upload
+from callfs.fs.uploads.plan import UploadPlan
+from callfs.fs.uploads.publish import publish_upload
+from callfs.ids import new_content_id
+from callfs.metadata.commands import AttributeChanges
+from callfs.metadata.features import Feature, require
+from callfs.metadata.system_attributes import IMPORTED, of_content
+from callfs.model import NO_PRECONDITIONS, ROOT_USER, Inode, Preconditions, Principal
+from callfs.permissions import OTHERS_MAY_READ
+from callfs.runtime.deferreds import gather_all
+from callfs.telemetry import tracing
+
+_ADMINISTRATOR = Principal(ROOT_USER, is_admin=True)
+_MAX_CONCURRENT = 64
+"""The number of a request's operations that run concurrently, so that they share commits."""
+
+Result = Existing | CallFSError
+
+
+class Imports:
+    """
+    The operations of ``callfs import``.
+
+    :param staged: the local disk, or ``None`` if the node has none.
+    """
+
+    def __init__(self, context: FileContext, staged: IPartialUploadStore | None) -> None:
+        self._context = context
+        self._staged = staged
+
+    async def inspect(self, targets: Sequence[str]) -> list[Existing | None]:
+        """Return the entry at each path, or ``None`` if there is none."""
+        self._check(targets)
+        found: list[Inode | None] = []
+        for start in range(0, len(targets), _MAX_CONCURRENT):
+            found += await gather_all(
+                [self._context.metadata.get(path) for path in targets[start : start + _MAX_CONCURRENT]]
+            )
+        return [None if inode is None else _describe(inode) for inode in found]
+
+    async def execute(self, operations: Sequence[Operation]) -> list[Result]:
+        """Execute operations, and return their results. Directories are created first, from the top down."""
+        self._check([operation.path for operation in operations])
+        results: dict[int, Result] = {}
+        failed: list[str] = []
+
+        async def work(pending: list[int]) -> None:
+            while pending:
+                operation = operations[index := pending.pop()]
+                try:
+                    if any(paths.is_within(operation.path, directory) for directory in failed):
+                        raise Conflict(f"a directory above {operation.path} could not be created")
+                    results[index] = _describe(await self._execute(operation))
+                except CallFSError as error:
+                    results[index] = error
+                    if isinstance(operation, MakeDirectory):
+                        failed.append(operation.path)
+
+        def stage(index: int) -> int:
+            operation = operations[index]
+            return operation.path.count("/") if isinstance(operation, MakeDirectory) else paths.MAX_PATH_BYTES
+
+        for _, group in groupby(sorted(range(len(operations)), key=stage), stage):
+            pending = list(group)[::-1]
+            workers = range(min(len(pending), _MAX_CONCURRENT))
+            await gather_all([Deferred.fromCoroutine(work(pending)) for _ in workers])
+        return [results[index] for index in range(len(operations))]
+
+    async def store_stream(self, operation: Store, body: AsyncIterator[bytes], sha256: bytearray) -> Existing:
+        """
+        Write a file from a stream.
+
+        :param sha256: the expected digest, which must be filled in by the time that ``body`` ends.
+        """
+        self._check([operation.path])
+        return _describe(await self._store(operation, body, sha256))
+
+    async def prepare_staging(self) -> None:
+        """Create the staging directory, which otherwise appears only with the first blob."""
+        await self._disk().prepare_staging()
+
+    def _disk(self) -> IPartialUploadStore:
+        if self._staged is None:
+            raise BadRequest("this node has no data directory")
+        return self._staged
+
+    def _check(self, targets: Sequence[str]) -> None:
+        require(self._context.metadata, Feature.FORMAT_3, "importing")
+        if any(paths.canonical(path) != path for path in targets):
+            raise InvalidPath("the paths of an import must be canonical")
+
+    async def _execute(self, operation: Operation) -> Inode:
+        match operation:
+            case Store():
+                return await self._store(operation, operation.data or b"", operation.sha256)
+            case MakeDirectory(path, owner, mode):
+                principal = Principal(owner, is_admin=True)
+                written = namespace.create_directory(self._context, principal, path, NO_PRECONDITIONS, mode=mode)
+                return (await written).inode
+            case Update():
+                return await self._update(operation)
+            case Verify():
+                return await self._verify(operation)
+
+    async def _update(self, operation: Update) -> Inode:
+        path, etag, mark = operation.path, operation.etag, operation.mark
+        changes = AttributeChanges(operation.mode, operation.mtime, headers={IMPORTED: mark} if mark else None)
+        if etag is None and changes == AttributeChanges(mtime=operation.mtime):
+            directory = await read.stat(self._context, _ADMINISTRATOR, path, True)
+            if directory.mtime == operation.mtime:
+                return directory
+        request = MoveRequest(
+            source=path,
+            destination=path,
+            directory_expected=etag is None,
+            attributes=changes,
+            preconditions=Preconditions(if_match=None if etag is None else (etag,)),
+        )
+        return await namespace.move(self._context, _ADMINISTRATOR, request)
+
+    async def _store(
+        self, operation: Store, body: bytes | AsyncIterator[bytes], sha256: bytes | bytearray
+    ) -> Inode:
+        context, path, replaces = self._context, operation.path, operation.replaces
+        principal = Principal(operation.owner, is_admin=True)
+        if (origin := tracing.current()) is not None:
+            tracing.enter(replace(origin, user=operation.owner))  # blobs are labeled with this user
+
+        def mark() -> dict[str, str]:
+            return {IMPORTED: MOVED if operation.origin is None else origin_mark(operation.origin, bytes(sha256))}
+
+        if replaces is not None and operation.mode is not None and not operation.mode & OTHERS_MAY_READ:
+            old = await read.stat(context, _ADMINISTRATOR, path, False)
+            if old.mode & OTHERS_MAY_READ:
+                await self._update(Update(path, replaces, mode=old.mode & OWNER_BITS))
+        is_streamed = not isinstance(body, bytes)
+        upload = Upload(
+            body=body,
+            max_size=operation.size,
+            declared_size=operation.size,
+            content_type=operation.content_type,
+            headers=(of_content(operation.headers) or {}) | mark(),
+            final_headers=mark if is_streamed else None,
+            digests=(ExpectedDigest("sha256", cast(bytes, sha256)),),  # it is compared after the body has ended
+            preconditions=Preconditions(if_match=(replaces,) if replaces else None, inside=operation.inside),
+            mode=operation.mode,
+            mtime=operation.mtime,
+        )
+        if operation.clone is not None:
+            return await context.background.run(self._publish_clone(principal, path, upload, operation.clone))
+        writing = write.put_file if replaces else write.create_file
+        return (await writing(context, principal, path, upload)).inode
+
+    async def _publish_clone(self, principal: Principal, path: str, upload: Upload, blob_id: str) -> Inode:
+        preconditions = upload.preconditions
+        plan = UploadPlan(
+            user=principal.user,
+            length=upload.max_size,
+            path=path,
+            content_id=new_content_id(self._context.token_bytes),
+            mtime=upload.mtime,
+            content_type=upload.content_type,
+            headers=upload.headers,
+            digests=upload.digests,
+            preconditions=preconditions if preconditions.if_match else replace(preconditions, if_none_match=("*",)),
+            mode=upload.mode,
+        )
+        content = await self._disk().adopt(blob_id)
+        try:
+            return (await publish_upload(self._context, principal, plan, content)).inode
+        finally:
+            await content.remove()
+
+    async def _verify(self, operation: Verify) -> Inode:
+        file = await read.open_file(self._context, _ADMINISTRATOR, operation.path, False)
+        digest = hashlib.sha256()
+        with closing(file.reader):
+            async for chunk in iter_chunks(file.reader):
+                await self._context.jobs.run(digest.update, chunk)
+        if digest.digest() != operation.sha256:
+            raise ChecksumMismatch(f"the content of {operation.path} differs from its source")
+        return file.inode
+
+
+def _describe(inode: Inode) -> Existing:
+    if inode.blob is None:
+        return Existing(inode.id, inode.mode, inode.owner, inode.mtime)
+    mark = (inode.headers or {}).get(IMPORTED)
+    return Existing(inode.id, inode.mode, inode.owner, inode.mtime, inode.etag, inode.size, inode.blob.sha256, mark)
