@@ -33,12 +33,14 @@ from callfs.cli.running_daemon import running_pid
 from callfs.cli.store_job import CommandFailed, run_with_store
 from callfs.client.daemon import DaemonFailure
 from callfs.config.schema import Config
+from callfs.daemon.foreign_files import bucket_notice, data_directory_notice
 from callfs.daemon.process import wall_clock
 from callfs.daemon.storage import build_shared_bucket
 from callfs.errors import CallFSError, StartupError
 from callfs.fs.maintenance.sidecar_census import ReadSidecar, count_without_sidecar
 from callfs.fs.usage.reader import Accuracy, UsageReader
 from callfs.metadata.features import Feature
+from callfs.metadata.go_server import GoServerDatabase
 from callfs.metadata.history.policy import rule_of
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import FIRM_ID, HISTORY_ID, Instance, LocalPlacement, Placement, S3Placement
@@ -78,7 +80,9 @@ def doctor() -> None:
     Check the configuration and everything that it refers to, and suggest fixes.
 
     Checks directories, free space and quotas, certificates, the open file limit, the metadata store, S3, the local
-    daemon, the other nodes and their clocks, and the redundancy of all files. Also shows the size of the history.
+    daemon, the other nodes and their clocks, and the redundancy of all files. Also shows the size of the history,
+    and files in the data directory or the bucket that CallFS does not serve.
+
     The command changes nothing and can run while the daemon is running. Run it as the daemon's user, so that it
     checks that user's permissions and quotas.
 
@@ -109,6 +113,7 @@ def doctor() -> None:
         nodes: list[Instance] = []
         checksums: list[Finding] = []
         history: list[Finding] = []
+        is_go_server = False
         with _capture_warnings() as warnings:
             try:
                 await store.open()
@@ -118,17 +123,22 @@ def doctor() -> None:
                 history += await describe_history(store, reactor)
             except (CallFSError, StartupError) as error:
                 warnings.append(str(error))
+                is_go_server = isinstance(error, GoServerDatabase)
+        # The files of the Go server must stay where they are.
+        notices = [] if is_go_server else [data_directory_notice(loaded)]
         show(_to_findings(f"metadata store ({config.metadata_store.type})", warnings))
         with _capture_warnings() as warnings:
             if bucket := build_shared_bucket(config, reactor, pool, Metrics(), wall_clock):
                 try:
                     await bucket.bucket.check()
+                    notices += [] if is_go_server else [await bucket_notice(loaded, bucket)]
                     if nodes:
                         checksums += await check_checksums(config, store, S3Placement(), bucket.bucket.read_sidecar)
                 except (CallFSError, StartupError) as error:
                     warnings.append(str(error))
                 await bucket.blobs.close()
                 show(_to_findings("S3", warnings))
+        show(Finding("foreign files", notice) for notice in notices if notice)
         show(checksums + history)
         node_findings = list(check_nodes(config, nodes))
         show(node_findings)

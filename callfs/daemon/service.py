@@ -22,6 +22,7 @@ from callfs.config.loader import LoadedConfig
 from callfs.config.reload import Changes, apply_reload, reloadable_changes
 from callfs.config.schema import Config
 from callfs.config.sources import ConfigurationError
+from callfs.daemon.foreign_files import bucket_notice, data_directory_notice, refuse_reserved_names
 from callfs.daemon.http3 import serve_http_3
 from callfs.daemon.listen import listen
 from callfs.daemon.node import build
@@ -101,7 +102,7 @@ class NodeService(Service):
         self.failed = False
         self.observer = observer
         self._config = loaded.config
-        self._warnings = loaded.warnings
+        self._loaded = loaded
         self._reactor = reactor
         self._reload = reload
         self._ports: list[IListeningPort] = []
@@ -159,13 +160,14 @@ class NodeService(Service):
         self._supervisor.starting()
         if config.log.audit_path is not None:
             self._audit = self._open_audit(config.log.audit_path)
-        for warning in self._warnings:
+        for warning in self._loaded.warnings:
             self._log.warn("{warning}", event="configuration_warning", warning=warning)
         if foreign := foreign_owner_warning(config.data_paths()):
             self._log.warn("{warning}", event="foreign_owner", warning=foreign)
         raise_file_limit()
         self._node.certificates.start(config)
         if self._node.disk is not None:
+            refuse_reserved_names(self._node.disk.root.path)
             self._node.disk.root.lock()
         self._node.pools.start()
         self._node.processes.prepare()
@@ -183,6 +185,7 @@ class NodeService(Service):
         await self._retry_until_available(lambda: self._identity_checks.open_store(expected_id))
         self._node.locks.start()
         await self._retry_until_available(self._identity_checks.verify_data_directory)
+        self._report_foreign_files(data_directory_notice(self._loaded))
         await self._retry_until_available(self._check_bucket)
         await self._retry_until_available(self._register)
         await self._retry_until_available(self._identity_checks.check_advertised_url)
@@ -206,6 +209,16 @@ class NodeService(Service):
             self._supervisor.ready()
             if self._node.bucket is None or self._node.bucket.gate.is_open:
                 self._report_ready()
+
+    def _report_foreign_files(self, notice: str | None) -> None:
+        if notice is not None:
+            self._log.warn("{warning}", event="foreign_files_found", warning=notice)
+
+    @returns_deferred
+    async def _verify_bucket(self) -> None:
+        await self._identity_checks.verify_bucket()
+        if self._node.bucket is not None:
+            self._report_foreign_files(await bucket_notice(self._loaded, self._node.bucket))
 
     def _report_ready(self) -> None:
         self._supervisor.status("serving")
@@ -279,7 +292,7 @@ class NodeService(Service):
         backends. The bucket is inaccessible until the check succeeds.
         """
         try:
-            await self._identity_checks.verify_bucket()
+            await self._verify_bucket()
         except PeerUnavailable as error:
             self._report_bucket_unavailable(error)
             self._awaiting_bucket = self._await_bucket()
@@ -288,7 +301,7 @@ class NodeService(Service):
     async def _await_bucket(self) -> None:
         try:
             await deferLater(self._reactor, _STORE_RETRY_SECONDS)
-            await self._retry_until_available(self._identity_checks.verify_bucket)
+            await self._retry_until_available(self._verify_bucket)
             self._log.info("S3 is available", event="bucket_recognised")
             if self._node.site.ready:
                 self._report_ready()

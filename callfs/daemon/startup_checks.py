@@ -18,6 +18,7 @@ from callfs.daemon.readiness import ReadinessChecks
 from callfs.daemon.storage import LocalDisk
 from callfs.errors import PeerUnavailable, StartupError
 from callfs.metadata.commands import RegisterInstance
+from callfs.metadata.go_server import GoServerDatabase
 from callfs.metadata.interfaces import WrongStore
 from callfs.model import S3Placement
 from callfs.runtime.deferreds import returns_deferred, with_timeout
@@ -89,6 +90,9 @@ class IdentityChecks:
         """
         try:
             await self._node.store.open(expected_id=expected_id)
+        except GoServerDatabase:
+            _log.warn("the metadata store is the database of the Go server", event="go_server_database")
+            raise
         except WrongStore as error:
             disk = self._node.disk
             location = "" if disk is None else f" (data directory {disk.root.path})"

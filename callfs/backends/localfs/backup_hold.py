@@ -7,12 +7,14 @@ there. If a backup is killed, the next blob deletion or the next backup removes 
 
 from __future__ import annotations
 
+import errno
 import fcntl
 import os
-import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
+
+from callfs.ids import is_blob_id
 
 _HOLD_DIRECTORY = "held"
 _DIRECTORY_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
@@ -35,7 +37,7 @@ def hold_for_backup(root: str, path: str) -> bool:
         # Usually the hold directory does not exist. A full disk must not prevent the deletion either.
         return False
     if not _is_locked(directory):
-        shutil.rmtree(directory, ignore_errors=True)
+        _remove(directory)
     return True
 
 
@@ -57,7 +59,9 @@ def hold_deleted_blobs(root: Path) -> Iterator[Path]:
     if _is_locked(str(directory)):
         raise BackupInProgress(f"another backup of {root} is in progress")
     for leftover in (directory, new):
-        shutil.rmtree(leftover, ignore_errors=True)
+        _remove(leftover)
+        if os.path.lexists(leftover):
+            raise OSError(errno.ENOTEMPTY, "a backup needs this name; move it away", str(leftover))
     new.mkdir(mode=0o700)
     if os.geteuid() == 0:
         # The daemon must be able to move blobs into the directory.
@@ -69,12 +73,25 @@ def hold_deleted_blobs(root: Path) -> Iterator[Path]:
         new.rename(directory)
         yield directory
     finally:
-        shutil.rmtree(directory, ignore_errors=True)
+        _remove(directory)
         os.close(lock)
 
 
+def _remove(directory: str | Path) -> None:
+    """Remove a hold directory with its blobs. Anything else with its name, or in it, is not CallFS's and stays."""
+    with suppress(OSError):
+        descriptor = os.open(directory, _DIRECTORY_FLAGS)
+        try:
+            for name in filter(is_blob_id, os.listdir(descriptor)):
+                with suppress(OSError):
+                    os.unlink(name, dir_fd=descriptor)
+        finally:
+            os.close(descriptor)
+        os.rmdir(directory)
+
+
 def _is_locked(directory: str) -> bool:
-    with suppress(FileNotFoundError):
+    with suppress(FileNotFoundError, NotADirectoryError):
         descriptor = os.open(directory, _DIRECTORY_FLAGS)
         try:
             fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)

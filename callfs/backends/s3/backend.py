@@ -42,6 +42,9 @@ from callfs.ids import is_blob_id
 from callfs.runtime.deferreds import release_if_cancelled, returns_deferred, shielded
 from callfs.runtime.threads import ThreadRunner
 
+_SAMPLE_SIZE = 100
+_MAX_SAMPLES = 6
+
 _log = Logger()
 
 
@@ -186,6 +189,29 @@ class S3Backend:
             translate_read_error(error, self._settings, "check", "")
             text = "S3 rejects requests" if is_rejected else "S3 is not responding"
             raise PeerUnavailable(f"{text}; see the log for details") from error
+
+    @returns_deferred
+    async def foreign_keys(self, limit: int) -> list[str]:
+        """
+        Return up to ``limit`` keys under the prefix that CallFS did not write. Its own ranges are only sampled.
+
+        :raises callfs.errors.PeerUnavailable: S3 did not respond, or rejected the request.
+        """
+        keys, found, after = self._keys, list[str](), ""
+        for _ in range(_MAX_SAMPLES):
+            try:
+                page = await self._objects.list(
+                    self._settings.key_prefix, after, _SAMPLE_SIZE, self.client.check_policy
+                )
+            except S3Fault as error:
+                raise PeerUnavailable(advice(error, self._settings)) from error
+            found += [each.key for each in page.objects if not keys.is_own(each.key) and not each.key.endswith("/")]
+            if len(found) >= limit or not page.truncated or not page.objects:
+                break
+            after = page.objects[-1].key
+            ranges = (keys.blobs, keys.quarantine, keys.sidecars)
+            after = max([after, *(f"{start}~" for start in ranges if after.startswith(start))])
+        return found[:limit]
 
     def stage(
         self, blob_id: str, declared_size: int | None = None, hashers: Sequence[Hasher] = ()
@@ -345,7 +371,8 @@ class S3Backend:
         removed = 0
         for prefix in (self._keys.blobs, self._keys.quarantine):
             for upload in await self._multipart.list_stale(prefix, before_at):
-                if upload.key not in own and await self._multipart.abort(upload.key, upload.upload_id):
+                is_stale = self._keys.is_own(upload.key) and upload.key not in own
+                if is_stale and await self._multipart.abort(upload.key, upload.upload_id):
                     removed += 1
         return removed
 

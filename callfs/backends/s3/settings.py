@@ -106,6 +106,13 @@ class S3Keys:
         blob_id = key.rpartition("/")[2]
         return blob_id if is_blob_id(blob_id) and key == self.blob(blob_id) else None
 
+    def is_own(self, key: str) -> bool:
+        """Return whether CallFS writes objects with this key."""
+        blob_id = key.rpartition("/")[2]
+        if is_blob_id(blob_id):
+            return key in (self.blob(blob_id), self.sidecar(blob_id))
+        return key in (self.identity, self.probe) or self.parse_quarantine_key(key) is not None
+
     def quarantine_key(self, blob_id: str, at: int) -> str:
         """Return the key of a blob that was quarantined at the timestamp ``at``."""
         # The timestamp is part of the key, so that a listing reports it by CallFS's clock and to the microsecond.

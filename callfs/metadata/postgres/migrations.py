@@ -9,6 +9,7 @@ import msgspec
 import psycopg
 
 from callfs.ids import TokenBytes, new_store_id
+from callfs.metadata.go_server import GO_TABLES, refuse_go_tables
 from callfs.metadata.interfaces import StoreUnusable, WrongStore
 from callfs.metadata.postgres.connection import Connection
 from callfs.metadata.postgres.queries import is_empty
@@ -103,6 +104,9 @@ def prepare(
     """
     _check_server(connection)
     version, latest = _version(connection), scripts[-1][0]
+    if version == 0:
+        tables = _existing_tables(connection, GO_TABLES)
+        refuse_go_tables(tables, "the database in metadata_store.dsn", "metadata_store.dsn")
     if version == latest or read_only:
         _check_identity(connection, version, latest, expected_id)
     if version < latest and read_only:
@@ -234,23 +238,23 @@ def _lock_old_tables(connection: Connection) -> None:
     connection.execute(
         "SELECT pg_advisory_xact_lock(%s, 'inodes'::regclass::oid::integer)", (_OLD_NAMESPACE_LOCK_CLASS,)
     )
-    rows = connection.execute(
-        "SELECT tablename FROM pg_tables WHERE schemaname = current_schema() AND tablename = ANY(%s)",
-        (list(_OLD_TABLES),),
-    ).fetchall()
-    existing = {row[0] for row in rows}
+    existing = _existing_tables(connection, _OLD_TABLES)
     for table in _OLD_TABLES:
         if table in existing:
             connection.execute(f"LOCK TABLE {table} IN ACCESS EXCLUSIVE MODE")
 
 
-def _check_table_names_unused(connection: Connection) -> None:
+def _existing_tables(connection: Connection, names: Sequence[str]) -> list[str]:
     rows = connection.execute(
         "SELECT tablename FROM pg_tables WHERE schemaname = current_schema() AND tablename = ANY(%s)",
-        (list(_PROBED_TABLES),),
+        (list(names),),
     ).fetchall()
-    if rows:
+    return [row[0] for row in rows]
+
+
+def _check_table_names_unused(connection: Connection) -> None:
+    if tables := _existing_tables(connection, _PROBED_TABLES):
         raise StoreUnusable(
-            f"the database has a table {rows[0][0]!r} that belongs to another program: give CallFS its own "
+            f"the database has a table {tables[0]!r} that belongs to another program: give CallFS its own "
             "database or schema"
         )

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import os
 import sqlite3
+from contextlib import closing, suppress
 from importlib import resources
 from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import quote
 
 from callfs.ids import TokenBytes, new_store_id
+from callfs.metadata.go_server import refuse_go_tables
 from callfs.metadata.interfaces import StoreUnusable, WrongStore
 from callfs.metadata.sqlite import additions
 from callfs.metadata.sqlite.activation import FORMAT_2, FORMAT_3
@@ -29,6 +31,7 @@ MIN_SQLITE_VERSION = (3, 37, 0)
 """The first version with STRICT tables. JSON functions are built in from 3.38 and optional before that."""
 
 _MAGIC = b"SQLite format 3\0"
+_APPLICATION_ID_FIELD = slice(68, 72)
 _QUICK_CHECK_MAX_BYTES = 16 * 1024 * 1024
 _WRITER_CACHE_KIBIBYTES = 16 * 1024
 """IDs are random, so a transaction with many commands touches pages throughout the ID index."""
@@ -154,13 +157,26 @@ class DatabaseFile:
         except OSError as error:
             raise StoreUnusable(f"can't open the database {self.path}: {error.strerror}") from error
         with os.fdopen(descriptor, "rb") as file:
-            start = file.read(len(_MAGIC))
+            header = file.read(_APPLICATION_ID_FIELD.stop)
+        start = header[: len(_MAGIC)]
         if start not in (_MAGIC, b""):
             raise StoreUnusable(f"{self.path} isn't an SQLite database; check metadata_store.sqlite_path")
+        if start and int.from_bytes(header[_APPLICATION_ID_FIELD]) != APPLICATION_ID:
+            refuse_go_tables(self._peek_tables(), f"the database {self.path}", "metadata_store.sqlite_path")
         if start == b"" and self.read_only:
             raise StoreUnusable(f"the database {self.path} is empty: start the daemon once")
         if not self.read_only and not os.access(directory, os.W_OK):
             raise StoreUnusable(f"the database directory {directory} isn't writable")
+
+    def _peek_tables(self) -> list[str]:
+        """Return the names of the tables. Closing a writable connection would checkpoint another program's log."""
+        option = "" if _size(self.path.with_name(self.path.name + "-wal")) else "immutable=1"
+        with suppress(sqlite3.Error), closing(self._peek(option)) as connection:
+            return [name for (name,) in connection.execute("SELECT name FROM sqlite_schema")]
+        return []
+
+    def _peek(self, option: str) -> sqlite3.Connection:
+        return sqlite3.connect(f"file:{quote(str(self.path.absolute()))}?mode=ro&{option}", uri=True)
 
     def check_write_ahead_log(self) -> None:
         """
@@ -215,7 +231,7 @@ class DatabaseFile:
 
     def _read_counters(self, option: str) -> _StateCounters:
         """Read the counters that identify the database's state, without checkpointing the log."""
-        connection = sqlite3.connect(f"file:{quote(str(self.path.absolute()))}?mode=ro&{option}", uri=True)
+        connection = self._peek(option)
         try:
             (schema,) = connection.execute("PRAGMA schema_version").fetchall()[0]
             return _StateCounters(schema, *connection.execute("SELECT settled FROM store").fetchall()[0])

@@ -219,7 +219,7 @@ class StaleTests(FaultyServer, TestCase):
         """Uploads of processes that are gone are swept when they are old enough; others' keys are left alone."""
         await self.begin()
         backend, client = self.backend(), self.server.client()
-        old, strange = S3Keys(self.prefix).blob(new_id()), f"{self.prefix}elsewhere"
+        old, strange = S3Keys(self.prefix).blob(new_id()), f"{self.prefix}blobs/foreign"
         for key in (old, strange):
             client.create_multipart_upload(Bucket=self.server.bucket, Key=key)
         assert await backend.remove_stale_staged(0) == 0

@@ -1,0 +1,153 @@
+"""
+Finds files in the data directory or under the bucket's prefix that CallFS did not write.
+
+Only samples are read, so the cost does not depend on the size of the store.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from itertools import islice
+from pathlib import Path
+
+from callfs.config.files import DEFAULT_FILE_NAMES, read_file
+from callfs.config.loader import LoadedConfig
+from callfs.config.sources import ConfigurationError
+from callfs.config.types import is_file_reference
+from callfs.daemon.storage import SharedBucket
+from callfs.errors import CallFSError, StartupError
+from callfs.ids import is_blob_id
+from callfs.metadata.export.format import FORMAT
+
+_OWN_DIRECTORIES = ("blobs", "sums", "staging", "aside", "uploads", "held", "held.new")
+_OWN_FILES = ("lock", "adopt", "scrubbed", "scrubbed.new", "identity.json.new")
+_ALSO_EXPECTED = ("identity.json", "lost+found", "raft", *DEFAULT_FILE_NAMES)
+_OWN_SUBDIRECTORY = re.compile(r"(blobs|sums)/[0-9a-z]{2}|uploads/results")
+_SAMPLE_SIZE = 1000
+_MAX_NAMED = 10
+
+
+def refuse_reserved_names(root: Path) -> None:
+    """
+    Check that the first start in a data directory would not overwrite or delete a foreign file.
+
+    :raises StartupError: it would.
+    """
+    if os.path.exists(root / "identity.json"):
+        return
+    with suppress(OSError), open(root / "lock", "rb") as lock:
+        if re.fullmatch(rb"\d*\n?", lock.read(32)):
+            return
+    for name in _OWN_FILES:
+        if os.path.isfile(root / name) and os.access(root / name, os.R_OK):
+            raise StartupError(
+                f"{root / name} was not written by CallFS, which needs that name in its data directory. Choose an "
+                "empty directory for backend.localfs_root_path, start the node, and import the existing files: "
+                f"callfs import {shlex.quote(str(root))} /"
+            )
+
+
+def data_directory_notice(loaded: LoadedConfig) -> str | None:
+    """Return a message for the operator if the data directory has foreign files. This call blocks."""
+    if (root := loaded.config.backend.localfs_root_path) is None:
+        return None
+    root = Path(os.path.abspath(root))
+    names = sorted(islice(_foreign_names(root, loaded), _MAX_NAMED + 1))
+    if not names:
+        return None
+    new = Path(f"{os.path.realpath(root)}-import")
+    command = _import_command(loaded, str(new))
+    if len(names) > _MAX_NAMED or any("/" in name or not name.isprintable() for name in names):
+        advice = f"move them to a new directory {new}, and then run: {command}"
+    else:
+        move = shlex.join(["mv", *(str(root / name) for name in names), str(new)])
+        advice = f"run: mkdir {shlex.quote(str(new))} && {move} && {command}"
+    return _notice(f"the data directory {root}", names, f"they must be outside of the data directory; {advice}")
+
+
+async def bucket_notice(loaded: LoadedConfig, bucket: SharedBucket) -> str | None:
+    """Return a message for the operator if the bucket's prefix has foreign objects. Errors are ignored."""
+    backend, keys = loaded.config.backend, []
+    with suppress(CallFSError):
+        keys = await bucket.bucket.foreign_keys(_MAX_NAMED + 1)
+    if not keys:
+        return None
+    prefix = backend.s3_key_prefix
+    url = f"s3://{backend.s3_bucket_name}/{prefix}"
+    other = "store/" if prefix.startswith("c") else "callfs/"
+    setting = f"backend.s3_key_prefix to {other}" if prefix else "backend.s3_bucket_name to an empty bucket"
+    advice = (
+        "they must be outside of this node's prefix. If the node has content in S3, move them elsewhere and import "
+        f"them from there. Otherwise set {setting}, restart the node, and run: "
+        f"{_import_command(loaded, '--exclude', 'callfs-store', url)}"
+    )
+    return _notice(url, [key.removeprefix(prefix) for key in keys], advice)
+
+
+def _notice(place: str, names: Sequence[str], advice: str) -> str:
+    listed = ", ".join(map(repr, names[:_MAX_NAMED])) + (" and more" if len(names) > _MAX_NAMED else "")
+    return (
+        f"{place} holds files that CallFS does not serve and leaves unchanged: {listed}. If another server uses "
+        f"them, import its URL instead of moving them. To import them, {advice}"
+    )
+
+
+def _import_command(loaded: LoadedConfig, *arguments: str) -> str:
+    option = [] if loaded.path is None else ["-c", os.path.abspath(loaded.path)]
+    return shlex.join(["callfs", "import", *option, *arguments, "/"])
+
+
+def _foreign_names(root: Path, loaded: LoadedConfig) -> Iterator[str]:
+    """Yield relative paths. Hidden files are ignored, because the directory may be the daemon user's home."""
+    real_root = Path(os.path.realpath(root))
+    configured = {
+        path.relative_to(real_root).parts[0]
+        for each in _configured_paths(loaded)
+        for path in (Path(os.path.realpath(each)), Path(os.path.realpath(each.parent), each.name))
+        if real_root in path.parents
+    }
+    # A database and a log have companions, such as the write-ahead log and rotated logs.
+    companions = tuple(name + separator for name in (*configured, "callfs.sqlite3") for separator in "-.")
+    expected = {*configured, *_OWN_FILES, *_ALSO_EXPECTED, "callfs.sqlite3"}
+    for name in _sample(root):
+        if name in _OWN_DIRECTORIES:
+            for entry in _sample(root / name):
+                if not is_blob_id(entry.partition(".")[0]) and not _OWN_SUBDIRECTORY.fullmatch(f"{name}/{entry}"):
+                    yield f"{name}/{entry}"
+        elif name not in expected and not name.startswith(companions) and not _is_metadata_export(root / name):
+            yield name
+
+
+def _is_metadata_export(path: Path) -> bool:
+    if os.path.isfile(path):
+        with suppress(OSError), open(path, "rb") as file:
+            return FORMAT.encode() in file.read(64)
+    return False
+
+
+def _sample(directory: Path) -> list[str]:
+    with suppress(OSError), os.scandir(directory) as entries:
+        return [each.name for each in islice(entries, _SAMPLE_SIZE) if not each.name.startswith(".")]
+    return []
+
+
+def _configured_paths(loaded: LoadedConfig) -> Iterator[Path]:
+    """Yield the paths that the configuration refers to, including the files with its secrets."""
+    yield from (value for _, value in loaded.config.items() if isinstance(value, Path))
+    yield from (Path(value) for name, value in os.environ.items() if re.fullmatch("CALLFS_.*__FILE", name))
+    if loaded.path is not None:
+        yield loaded.path
+        with suppress(ConfigurationError):
+            yield from (loaded.path.parent / name for name in _file_references(read_file(loaded.path).tree))
+
+
+def _file_references(value: object) -> Iterator[str]:
+    if is_file_reference(value):
+        yield str(value["file"])
+    elif isinstance(value, dict | list):
+        for each in value.values() if isinstance(value, dict) else value:
+            yield from _file_references(each)
