@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from itertools import islice
 from pathlib import Path
@@ -31,6 +31,8 @@ from callfs.cli.backups.inventory import Inventory, Total
 from callfs.cli.backups.stale_wal import move_stale_wal_aside
 from callfs.cli.backups.target import NOTHING_RESTORED, PAGE_SIZE, UNRELATED_METADATA, RestoreTarget
 from callfs.cli.backups.verify import check_origin
+from callfs.cli.exporting.command import data_dir_option, path_option
+from callfs.cli.exporting.from_backup import restore_path
 from callfs.cli.fsck.command import Disk, Options, Storage, check_all
 from callfs.cli.metadata.commands import import_batches
 from callfs.cli.metadata.export_file import Batches, open_input
@@ -41,6 +43,7 @@ from callfs.config.schema import Config
 from callfs.daemon.process import wall_clock
 from callfs.errors import Conflict
 from callfs.metadata.interfaces import IMetadataStore
+from callfs.paths import ROOT
 
 _CHECK_ONLY = Options(deep=False, repair=False, remove_lost=False, adopt_root=False, force=False, backend="localfs")
 
@@ -48,13 +51,31 @@ _CHECK_ONLY = Options(deep=False, repair=False, remove_lost=False, adopt_root=Fa
 @click.command()
 @config_option
 @click.option("--deep", is_flag=True, help="Also verify existing content and replace it if it is damaged.")
+@path_option
+@click.option(
+    "--to",
+    metavar="DIRECTORY",
+    type=click.Path(file_okay=False, readable=False, path_type=Path),
+    help="Write ordinary files to this directory. No node or configuration is needed.",
+)
+@click.option(
+    "--overwrite", is_flag=True, help="With --path: replace files in the node that differ from the backup."
+)
+@data_dir_option
 @click.argument("folder", metavar="DIR", type=click.Path(exists=True, file_okay=False, path_type=Path))
-def restore(folder: Path, deep: bool) -> None:
+def restore(
+    folder: Path, deep: bool, path: str | None, to: Path | None, overwrite: bool, data_dirs: Sequence[Path]
+) -> None:
     """
-    Restore this node from the backup DIR, or from the newest backup in DIR.
+    Restore this node, or some files, from the backup DIR or from the newest backup in DIR.
 
-    Stop the daemon first, and run the command as the daemon's user. The metadata is restored into an empty store of
-    any type, and the content into an empty data directory. Both are verified against their SHA-256.
+    --path restores one file or directory into the running node, with its owners, modes, times and attributes. --to
+    writes that path, or all files, to a local directory instead and overwrites nothing. It reads content that is
+    only in S3 if -c is given.
+
+    Without these options, the whole node is restored. Stop the daemon first, and run the command as the daemon's
+    user. The metadata is restored into an empty store of any type, and the content into an empty data directory.
+    Both are verified against their SHA-256.
 
     To restore a cluster, run the command on every node with the same cluster backup. Each node gets its own copies
     and shards.
@@ -64,8 +85,18 @@ def restore(folder: Path, deep: bool) -> None:
     fails without changing anything. If a restore is interrupted, run it again to resume.
 
     Exit status: 0 on success, 1 on failure, if some content is missing or damaged or if nothing was restored from
-    the backup of a single node, 2 on a usage or configuration error.
+    the backup of a single node, 2 on a usage or configuration error. With --path or --to, also 3 if the path is not
+    in the backup, 4 if access is denied, 5 if files already exist, and 6 if the node is not running.
     """
+    if overwrite and (path is None or to is not None):
+        raise click.UsageError("--overwrite requires --path, and cannot be combined with --to")
+    if path is not None or to is not None:
+        if deep:
+            raise click.UsageError("--deep cannot be combined with --path or --to, which always verify content")
+        restore_path(folder, path or ROOT, to, overwrite, data_dirs)
+        return
+    if data_dirs:
+        raise click.UsageError("--data-dir requires --path or --to")
     config: Config = load_configuration(config_path(), warn=False).config
 
     async def job(store: IMetadataStore, reactor: Any, pool: ThreadPool) -> None:

@@ -1,0 +1,117 @@
+"""Restores a path of a backup into the running node, through the importer."""
+
+from __future__ import annotations
+
+import io
+from collections import deque
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from itertools import pairwise
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from callfs import paths
+from callfs.cli.exporting.catalog import Catalog
+from callfs.cli.exporting.content import Chunks, ContentReader
+from callfs.cli.files.failures import Failures
+from callfs.cli.files.trees import join
+from callfs.cli.importing.importer import import_tree
+from callfs.cli.importing.node import Node
+from callfs.cli.importing.plan import ImportOptions
+from callfs.cli.importing.source import Content, Source, SourceEntry
+from callfs.config.schema import Config
+from callfs.metadata.export.format import InodeRecord
+from callfs.metadata.system_attributes import of_content
+from callfs.model import DEFAULT_CONTENT_TYPE
+
+_MAX_BUFFERED_BYTES = 4 << 20
+"""Larger files are read twice, because the importer cannot start over with another copy."""
+
+
+class _Entry(SourceEntry, frozen=True, kw_only=True):
+    record: InodeRecord
+
+
+class BackupSource(Source):
+    """
+    The selected path of a backup, with some of its ancestors but none of their other entries.
+
+    :param top: the position of the source's root in the catalog's chain.
+    :param is_top_restored: whether the root gets its time from the backup.
+    """
+
+    batch_size = 256
+
+    def __init__(
+        self, generation: Path, catalog: Catalog, reader: ContentReader, top: int, is_top_restored: bool
+    ) -> None:
+        self._generation = generation.absolute()
+        self._catalog = catalog
+        self._reader = reader
+        self._top = catalog.chain[top]
+        self._is_top_restored = is_top_restored
+        self._next_in_chain = {each.inode.id: child for each, child in pairwise(catalog.chain)}
+
+    def locate(self, path: str) -> str:
+        top = self._top.inode.path
+        return f"{self._generation}:{paths.join(top, path) if path else top}"
+
+    def root(self) -> SourceEntry:
+        entry = _entry("", self._top)
+        return entry if self._is_top_restored else replace(entry, mtime=None)
+
+    def children(self, directory: SourceEntry) -> Iterator[SourceEntry]:
+        assert isinstance(directory, _Entry)
+        inode = directory.record.inode
+        only = self._next_in_chain.get(inode.id)
+        for record in self._catalog.children(inode) if only is None else [only]:
+            yield _entry(join(directory.path, paths.name(record.inode.path)), record)
+
+    @contextmanager
+    def open(self, file: SourceEntry) -> Iterator[Content]:
+        assert isinstance(file, _Entry)
+        inode, buffer = file.record.inode, io.BytesIO()
+
+        def check(chunks: Chunks) -> None:
+            nonlocal buffer
+            if inode.size <= _MAX_BUFFERED_BYTES:
+                buffer = io.BytesIO(b"".join(chunks))
+            deque(chunks, 0)
+
+        def read(size: int) -> bytes:
+            nonlocal buffer
+            if not (data := buffer.read(size)) and inode.size > _MAX_BUFFERED_BYTES:
+                buffer = io.BytesIO(next(rest, b""))
+                return buffer.read(size)
+            return data
+
+        with closing(self._reader.read(file.record, check)()) as rest:
+            yield Content(file, read, inode.content_type or DEFAULT_CONTENT_TYPE, of_content(inode.headers))
+
+
+def _entry(path: str, record: InodeRecord) -> _Entry:
+    inode = record.inode
+    return _Entry(
+        path,
+        is_directory=inode.is_directory,
+        size=inode.size,
+        mtime=inode.mtime,
+        mode=inode.mode & 0o777,
+        owner=inode.owner,
+        sha256=None if inode.blob is None else inode.blob.sha256,
+        record=record,
+    )
+
+
+def restore_into_node(
+    config: Config, generation: Path, catalog: Catalog, reader: ContentReader, overwrite: bool, failures: Failures
+) -> None:
+    """Restore the selected path. Missing ancestors are restored too, because they may be what kept it private."""
+    chain = [each.inode for each in catalog.chain]
+    directories = [each.path for each in chain if each.is_directory]
+    with closing(Node(config)) as node:
+        existing = sum(each is not None for each in node.inspect(directories))
+    top = min(existing, len(directories) - 1)
+    source = BackupSource(generation, catalog, reader, top, top == existing or chain[-1].is_directory)
+    import_tree(config, source, chain[top].path, ImportOptions(overwrite=overwrite), failures)

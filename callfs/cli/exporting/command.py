@@ -1,0 +1,101 @@
+"""``callfs export``: writes the files of a node to a directory, without its daemon."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Sequence
+from pathlib import Path
+
+import click
+
+from callfs import paths
+from callfs.backends.localfs.root import DataDirectory
+from callfs.cli.exporting.catalog import Catalog, StoreCatalog
+from callfs.cli.exporting.content import ContentReader
+from callfs.cli.exporting.services import running_services
+from callfs.cli.exporting.writer import TreeWriter, refuse_overlap
+from callfs.cli.files.failures import Failures, report_failures
+from callfs.cli.interrupt import exit_on_signals
+from callfs.cli.options import config_option, config_path, load_configuration
+from callfs.cli.running_daemon import running_pid
+from callfs.config.schema import Config
+from callfs.daemon.process import raise_file_limit
+from callfs.errors import InvalidPath
+
+
+def _canonical(_context: click.Context, _parameter: click.Parameter, value: str | None) -> str | None:
+    if value == "":
+        raise click.BadParameter("it is empty; use / for all files")
+    try:
+        return None if value is None else paths.canonical(value)
+    except InvalidPath as error:
+        raise click.BadParameter(str(error)) from error
+
+
+def _with_blobs(_context: click.Context, _parameter: click.Parameter, value: Sequence[Path]) -> Sequence[Path]:
+    for each in value:
+        if not (each / "identity.json").exists() and not (each / "backup.json").exists():
+            raise click.BadParameter(f"{each} is neither a data directory nor a single backup")
+    return value
+
+
+path_option = click.option(
+    "--path", metavar="PATH", callback=_canonical, help="Select only this file or directory."
+)
+data_dir_option = click.option(
+    "--data-dir",
+    "data_dirs",
+    metavar="DIR",
+    multiple=True,
+    type=click.Path(exists=True, file_okay=False, path_type=Path),
+    callback=_with_blobs,
+    help="Also look for content in this data directory or backup, such as another node's. Can be repeated.",
+)
+
+
+@click.command()
+@config_option
+@path_option
+@data_dir_option
+@click.argument("directory", type=click.Path(file_okay=False, readable=False, path_type=Path))
+def export(directory: Path, path: str | None, data_dirs: Sequence[Path]) -> None:
+    """
+    Write the files of a stopped node to DIRECTORY as ordinary files, with their times and private modes.
+
+    Content is read from the node's disk, the bucket and the other nodes that are running, and is verified against
+    its SHA-256. A file that cannot be read or written is reported and skipped. Nothing in DIRECTORY is overwritten.
+    If the command is interrupted, run it again to resume. The parent of DIRECTORY must exist.
+
+    Exit status: 0 on success, 2 on a usage or configuration error, 3 if PATH or the parent does not exist, 4 if
+    access is denied, 5 if names are already taken in DIRECTORY, 1 on any other failure.
+    """
+    config: Config = load_configuration(config_path(), warn=False).config
+    path, root = path or paths.ROOT, config.backend.localfs_root_path
+    exit_on_signals("export")
+    with report_failures("export") as failures:
+        refuse_overlap(directory, [*config.data_paths(), *data_dirs])
+        if running_pid(config) is not None:
+            failures.note("the daemon is running, so files that change during the export may be left out")
+        with running_services(config) as services:
+            identity = None if root is None else services.call(DataDirectory(root, secrets.token_bytes).identity)
+            store = services.open_store(None if identity is None else identity.store_id)
+            catalog = StoreCatalog(services, store, path)
+            if catalog.chain[-1].inode.path != path:
+                raise FileNotFoundError(f"{path} does not exist")
+            reader = ContentReader([*filter(None, [root]), *data_dirs], services)
+            write_tree(catalog, reader, directory, failures)
+
+
+def write_tree(catalog: Catalog, reader: ContentReader, directory: Path, failures: Failures) -> None:
+    """Write a catalog to a directory, and print a summary."""
+    raise_file_limit()  # each level of the tree is open
+    writer = TreeWriter(catalog, reader, failures)
+    writer.write(directory)
+    click.echo(f"Wrote and verified {writer.written} in {directory}.")
+    if writer.unchanged.count:
+        click.echo(f"It already had {writer.unchanged}.")
+    if failures:
+        failures.note(
+            "the result is incomplete, as listed above; a directory that is listed was skipped with its entries. "
+            "Fix the cause and run the command again. For content on another disk, add --data-dir"
+        )

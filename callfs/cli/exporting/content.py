@@ -1,0 +1,194 @@
+"""Produces the verified content of a file from its inline data, copies or shards, wherever they are."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from collections.abc import Callable, Generator, Iterator, Sequence
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple
+
+from callfs.backends.localfs.system_calls import READ_FLAGS
+from callfs.cli.exporting.services import ReadAt, Services
+from callfs.fs.erasure.codec import decode
+from callfs.fs.erasure.stripes import ChunkChecksums, Stripes
+from callfs.metadata.export.format import InodeRecord
+from callfs.model import BlobRef, ErasurePlacement, InlinePlacement, LocalPlacement
+
+Chunks = Generator[bytes, None, None]
+
+_READ_BYTES = 1 << 20
+
+
+class ContentUnreadable(OSError):
+    """No intact content was found. The message names what was tried."""
+
+
+class _Piece(NamedTuple):
+    """A place that has, or may have, a copy or shard."""
+
+    place: str
+    open: Callable[[], AbstractContextManager[ReadAt]]
+
+
+class ContentReader:
+    """
+    A reader of file content. Its methods block, and several threads may call them.
+
+    :param directories: data directories and backups, which are searched before any server is asked.
+    :param services: the clients for the bucket and the other nodes.
+    """
+
+    def __init__(self, directories: Sequence[Path], services: Services | None) -> None:
+        self._directories = [str(each) for each in directories]
+        self._services = services
+
+    def may_be_remote(self, content: BlobRef) -> bool:
+        """Return whether reading content may involve a server."""
+        services = self._services
+        return services is not None and any(services.reaches(each.placement) for each in content.stored_blobs())
+
+    def read(self, file: InodeRecord, consume: Callable[[Chunks], object]) -> Callable[[], Chunks]:
+        """
+        Pass a file's content to ``consume``, which must read all of it.
+
+        If the content proves to be damaged, the chunks raise an error and ``consume`` is called with the next copy.
+
+        :return: a function that reads and verifies the intact copy again.
+        :raises ContentUnreadable: there is no intact copy.
+        """
+        content = file.inode.blob
+        assert content is not None
+        problems: list[str] = []
+        for place, produce in self._candidates(content, file.content, problems):
+            try:
+                with closing(_verified(produce, content)) as chunks:
+                    consume(chunks)
+            except ContentUnreadable as error:
+                problems.append(f"{place}: {error}")
+            else:
+                return partial(_verified, produce, content)
+        raise ContentUnreadable(f"cannot read the content ({'; '.join(dict.fromkeys(problems))})")
+
+    def _candidates(
+        self, content: BlobRef, inline_data: bytes, problems: list[str]
+    ) -> Iterator[tuple[str, Callable[[], Chunks]]]:
+        if isinstance(content.placement, InlinePlacement):
+            yield "in the metadata", lambda: (each for each in [inline_data])
+        elif isinstance(content.placement, ErasurePlacement):
+            yield "shards", partial(self._decode, content, inline_data, problems)
+        else:
+            for _, piece in self._pieces(content, problems):
+                yield piece.place, partial(_read_copy, piece, content.size)
+
+    def _pieces(self, content: BlobRef, problems: list[str]) -> Iterator[tuple[int, _Piece]]:
+        """Yield each piece with its position in ``stored_blobs``, local ones first. Add absent ones to problems."""
+        blobs, found = content.stored_blobs(), set()
+        for number, blob in enumerate(blobs):
+            digest = blob.sha256.hex()
+            for directory in self._directories:
+                # A cluster backup names blobs by digest. The orphan sweep may have quarantined a blob.
+                for name in (
+                    f"blobs/{blob.id[-2:]}/{blob.id}",
+                    f"blobs/{digest[-2:]}/{digest}",
+                    f"aside/{blob.id}",
+                ):
+                    if _may_exist(path := f"{directory}/{name}"):
+                        found.add(number)
+                        yield number, _Piece(path, partial(_open_file, path))
+        for number, blob in enumerate(blobs):
+            place = f"node {blob.placement.instance_id}" if isinstance(blob.placement, LocalPlacement) else "S3"
+            if self._services is not None and self._services.reaches(blob.placement):
+                yield number, _Piece(place, partial(self._services.open_blob, blob))
+            elif number not in found:
+                problems.append(f"{place}: blob {blob.id} not found")
+
+    def _decode(self, content: BlobRef, checksums: bytes, problems: list[str]) -> Chunks:
+        """Decode each stripe from the first chunks that match their checksums. Shards are opened only if needed."""
+        layout = content.placement
+        assert isinstance(layout, ErasurePlacement)
+        stripes, expected = Stripes(layout, content.size), ChunkChecksums(checksums, layout.total_shards)
+        pieces = self._pieces(content, problems)
+        opened: list[tuple[int, str, ReadAt]] = []
+
+        def shards() -> Iterator[tuple[int, str, ReadAt]]:
+            yield from list(opened)
+            for number, piece in pieces:
+                try:
+                    opened.append((content.shards[number].index, piece.place, stack.enter_context(piece.open())))
+                except OSError as error:
+                    problems.append(f"{piece.place}: {_reason(error)}")
+                else:
+                    yield opened[-1]
+
+        with ExitStack() as stack:
+            for stripe in range(stripes.count):
+                chunks: dict[int, bytes] = {}
+                length = stripes.chunk_length(stripe)
+                for shard in shards():
+                    index, place, read = shard
+                    if index in chunks:
+                        continue
+                    try:
+                        chunk = read(stripes.chunk_offset(stripe), length)
+                        if len(chunk) != length or not expected.is_intact(chunk, stripe, index):
+                            raise OSError("damaged")
+                    except OSError as error:
+                        if (problem := f"{place}: {_reason(error)}") not in problems:
+                            problems.append(problem)
+                        # Its other chunks may still be needed, but it is tried last from now on.
+                        opened.remove(shard)
+                        opened.append(shard)
+                        continue
+                    chunks[index] = chunk
+                    if len(chunks) == layout.data_shards:
+                        break
+                else:
+                    raise OSError(f"{len(chunks)} intact, but {layout.data_shards} are needed")
+                yield b"".join(decode(chunks, layout.data_shards, layout.total_shards))[: stripes.length(stripe)]
+
+
+def _verified(produce: Callable[[], Chunks], content: BlobRef) -> Chunks:
+    """Yield content, and raise :class:`ContentUnreadable` instead of ending if it is not intact."""
+    hasher = hashlib.sha256()
+    try:
+        with closing(produce()) as chunks:
+            for chunk in chunks:
+                hasher.update(chunk)
+                yield chunk
+    except OSError as error:
+        raise ContentUnreadable(_reason(error)) from error
+    if hasher.digest() != content.sha256:
+        raise ContentUnreadable("damaged")
+
+
+def _read_copy(piece: _Piece, size: int) -> Chunks:
+    with piece.open() as read:
+        offset = 0
+        while offset < size and (chunk := read(offset, min(_READ_BYTES, size - offset))):
+            offset += len(chunk)
+            yield chunk
+
+
+def _may_exist(path: str) -> bool:
+    """Return false only for a missing file, so that any other error is reported when the file is opened."""
+    try:
+        os.lstat(path)
+    except OSError as error:
+        return not isinstance(error, FileNotFoundError)
+    return True
+
+
+@contextmanager
+def _open_file(path: str) -> Iterator[ReadAt]:
+    descriptor = os.open(path, READ_FLAGS)
+    try:
+        yield lambda offset, length: os.pread(descriptor, length, offset)
+    finally:
+        os.close(descriptor)
+
+
+def _reason(error: OSError) -> str:
+    return "missing" if isinstance(error, FileNotFoundError) else error.strerror or str(error)

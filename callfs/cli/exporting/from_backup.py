@@ -1,0 +1,69 @@
+"""``callfs restore --path`` and ``--to``: restores files from a backup to a directory or to the running node."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+import click
+
+from callfs.cli.backups.generation import CLUSTER, NoBackup, generations, history, read_manifest, select_backup
+from callfs.cli.exporting.backup_source import restore_into_node
+from callfs.cli.exporting.catalog import open_backup
+from callfs.cli.exporting.command import write_tree
+from callfs.cli.exporting.content import ContentReader
+from callfs.cli.exporting.services import running_services
+from callfs.cli.exporting.writer import refuse_overlap
+from callfs.cli.files.failures import report_failures
+from callfs.cli.interrupt import exit_on_signals
+from callfs.cli.options import config_path, load_configuration
+from callfs.config.schema import Config
+from callfs.daemon.process import wall_clock
+
+
+def restore_path(backups: Path, path: str, to: Path | None, overwrite: bool, data_dirs: Sequence[Path]) -> None:
+    """
+    Restore a path, and exit if anything failed.
+
+    :param backups: a backup, or a directory of backups.
+    :param to: the directory to write to, or ``None`` for the running node.
+    :param data_dirs: further directories with content.
+    """
+    config: Config | None = None
+    if to is None or config_path() is not None:
+        config = load_configuration(config_path(), warn=False).config
+    exit_on_signals("restore")
+    with report_failures("restore") as failures, ExitStack() as stack:
+        if to is not None:
+            refuse_overlap(to, [backups, *data_dirs, *(config.data_paths() if config else ())])
+        try:
+            generation = _select(backups, config)
+            click.echo(f"Restoring {path} from {generation}.")
+            catalog = stack.enter_context(open_backup(generation, path))
+        except NoBackup as error:
+            raise OSError(str(error)) from error
+        if catalog.chain[-1].inode.path != path:
+            raise FileNotFoundError(f"{path} is not in {generation}; to use another backup, specify its directory")
+        # Other nodes are never asked, because their addresses would come from the backup.
+        has_bucket = config is not None and config.backend.s3_bucket_name is not None
+        services = stack.enter_context(running_services(config)) if config and has_bucket else None
+        reader = ContentReader([generation, *data_dirs], services)
+        if to is not None:
+            write_tree(catalog, reader, to, failures)
+        else:
+            assert config is not None
+            restore_into_node(config, generation, catalog, reader, overwrite, failures)
+
+
+def _select(backups: Path, config: Config | None) -> Path:
+    """Return the newest backup of the cluster or of this node, or else of the node that was backed up last."""
+    node = CLUSTER if config is None else config.instance_discovery.instance_id
+    if config is None or not history(backups, node):
+        for each in generations(backups):
+            with suppress(NoBackup):
+                if (found := read_manifest(each).instance_id) != CLUSTER:
+                    node = found
+    generation = select_backup(backups, node, wall_clock())
+    read_manifest(generation)
+    return generation

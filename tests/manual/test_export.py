@@ -1,0 +1,14 @@
+"""The page "Export files", and the restore of one path."""
+
+from tests.support.manual import block
+
+
+def test_export(node):
+    client = node.client()
+    client.stored("/projects/plan.txt", b"plan")
+    node.run("install -d -o callfs /backup; runuser -u callfs -- callfs backup -c /etc/callfs/config.yaml /backup")
+    client.delete("/projects", "recursive=true")
+    node.run(block("backup", "--path /projects"))
+    node.run(block("export", "callfs export"))
+    node.run(block("export", "callfs restore"))
+    assert node.read("/srv/export/projects/plan.txt") == node.read("/srv/projects/plan.txt") == "plan"
