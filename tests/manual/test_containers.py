@@ -75,6 +75,7 @@ def test_one_node(host):
     )
     with host.network.router.entered(), closing(s3):
         s3.create_bucket(Bucket="bucket")
+    assert "<html" in host.run("curl --location --header 'Accept: text/html' http://localhost:8443/")
     assert host.run(block("containers", "user add alice")).endswith("ready\n")
     assert not re.search(r'"level": ?"(warn|error|critical)', first.log)
     first.stop(signal.SIGKILL)
@@ -87,13 +88,13 @@ def test_one_node(host):
     assert client.content("/README.rst").decode() == README
     assert client.content("/photos/cat.jpg") == b"a cat"
     host.path("/srv/photos/cat.jpg").chmod(0o600)
-    assert second.exec("callfs", "import", "/import", "/private").returncode == 1
+    assert "Permission denied" in second.exec("callfs", "import", "/import", "/private").stderr
     assert second.exec("callfs", "import", "/import", "/private", user="0:0").returncode == 0
     assert client.content("/private/cat.jpg") == b"a cat"
     assert {each.stat().st_uid for each in host.path("data").rglob("*")} == {OWNER[0]}
 
     with client.connect() as wire:
-        headers = {**client.authorization, "Content-Length": "4", "Expect": "100-continue"}
+        headers = {**client.authorization(), "Content-Length": "4", "Expect": "100-continue"}
         wire.send_request("PUT", "/v1/files/in-flight", headers)
         assert wire.read_head().status == 100
         second.signal(signal.SIGTERM)
@@ -181,15 +182,19 @@ def download(host, port):
 
 
 def test_three_nodes(host):
-    """The cluster forms in one command, survives the loss of a node, and forms again at new addresses."""
     host.key = printed_key(host.run(block("containers", "compose.cluster.yaml up")))
     first = list(host.containers.values())
     assert host.run(block("containers", "cluster status")).endswith(README)
     token = (host.path("join") / "token").read_text().strip()
     assert not [each for each in first if token in each.log]
     assert not [each for each in first[1:] if host.key in each.log]
-    assert [each.stop() for each in first] == [0, 0, 0]
 
+
+def test_recreated_cluster(host):
+    """The cluster forms again at new addresses, and then survives the loss of a node."""
+    host.key = printed_key(host.run(block("containers", "compose.cluster.yaml up")))
+    host.run(block("containers", "cluster status"))
+    assert [each.stop() for each in host.containers.values()] == [0, 0, 0]
     second = [each.wait_healthy() for each in host.up("compose.cluster.yaml")]
     assert not [each for each in second if host.key in each.log]
     second[0].stop(signal.SIGKILL)
