@@ -66,6 +66,7 @@ COMMANDS_THAT_BUILD_A_NODE = (
     "callfs.cli.backups.restore",
     "callfs.cli.fsck.rebuild",
     "callfs.cli.doctor",
+    "callfs.cli.exporting.services",
 )
 
 IMPURE_MODULES = {

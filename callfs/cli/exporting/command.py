@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import resource
 import secrets
 from collections.abc import Sequence
 from pathlib import Path
@@ -19,7 +20,6 @@ from callfs.cli.interrupt import exit_on_signals
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.running_daemon import running_pid
 from callfs.config.schema import Config
-from callfs.daemon.process import raise_file_limit
 from callfs.errors import InvalidPath
 
 
@@ -88,7 +88,8 @@ def export(directory: Path, path: str | None, data_dirs: Sequence[Path]) -> None
 
 def write_tree(catalog: Catalog, reader: ContentReader, directory: Path, failures: Failures) -> None:
     """Write a catalog to a directory, and print a summary."""
-    raise_file_limit()  # each level of the tree is open
+    # The writer holds a descriptor for each level of the tree.
+    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     writer = TreeWriter(catalog, reader, failures)
     writer.write(directory)
     click.echo(f"Wrote and verified {writer.written} in {directory}.")

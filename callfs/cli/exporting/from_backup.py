@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -19,7 +20,6 @@ from callfs.cli.files.failures import report_failures
 from callfs.cli.interrupt import exit_on_signals
 from callfs.cli.options import config_path, load_configuration
 from callfs.config.schema import Config
-from callfs.daemon.process import wall_clock
 
 
 def restore_path(backups: Path, path: str, to: Path | None, overwrite: bool, data_dirs: Sequence[Path]) -> None:
@@ -64,6 +64,6 @@ def _select(backups: Path, config: Config | None) -> Path:
             with suppress(NoBackup):
                 if (found := read_manifest(each).instance_id) != CLUSTER:
                     node = found
-    generation = select_backup(backups, node, wall_clock())
+    generation = select_backup(backups, node, time.time_ns() // 1000)
     read_manifest(generation)
     return generation
