@@ -89,6 +89,7 @@ servers:
 	@for each in restic s3cmd; do command -v $$each >/dev/null || etc/dev/apt-install $$each; done
 	@export PATH="$$PATH:/usr/sbin"; command -v mkfs.exfat >/dev/null && command -v mount.exfat-fuse >/dev/null || etc/dev/apt-install exfatprogs exfat-fuse
 	@PATH="$$PATH:/sbin" ldconfig -p | grep -q libisal.so.2 || etc/dev/apt-install libisal2
+	@export PATH="$$PATH:/usr/sbin"; command -v mkfs.xfs >/dev/null || etc/dev/apt-install xfsprogs
 	@for each in tini man; do command -v $$each >/dev/null || etc/dev/apt-install tini man-db; done
 	@command -v systemd-analyze >/dev/null || etc/dev/apt-install systemd
 

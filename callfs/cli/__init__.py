@@ -10,6 +10,7 @@ daemon's imports.
 - ``importing/``, ``exporting/``: bring ordinary files in and out
 - ``doctor``, ``healthcheck``, ``where``: diagnose problems
 - ``files/``: ``callfs ls``, ``get``, ``put``, ``sync`` and the other file commands, for any server
+- ``certificates``: creates the keys and certificates of ``tls`` and ``cluster/``
 - ``quotas``: the quota options of ``policy`` and ``user``
 - ``completion``: shell completion
 - ``connect``, ``administrator``, ``running_daemon``, ``store_job``: reach a daemon or its metadata store
@@ -39,7 +40,7 @@ COMMANDS = {
     "cluster": (
         "callfs.cli.cluster.commands",
         "cluster",
-        "Manage the metadata cluster: join, status, remove, recover.",
+        "Create and manage a cluster: init, join, status, remove.",
     ),
     "node": ("callfs.cli.node", "node", "List, stop, drain and remove nodes."),
     "policy": ("callfs.cli.policy", "policy", "Show or set a directory's retention, quota and storage."),
@@ -76,6 +77,7 @@ _SETUP_COMMANDS = (
     "webhook",
     "tls",
     "doctor",
+    "healthcheck",
     "completion",
 )
 _SECTIONS = {

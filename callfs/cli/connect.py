@@ -76,7 +76,9 @@ def administrator_connections(config: Config) -> ConnectionPool:
     """Return keep-alive connections to this configuration's daemon, which send the internal secret."""
     url = default_base_url(config.server.listen_addr, "https" if config.tls else "http")
     headers = {"Authorization": f"Bearer {config.auth.internal_proxy_secret[0].reveal()}"}
-    return ConnectionPool(url, headers, TIMEOUT_SECONDS, _tls_context(config, True, False) if config.tls else None)
+    tls = _tls_context(config, True, False) if config.tls else None
+    # One request may hash terabytes. TCP keep-alive still detects a dead daemon.
+    return ConnectionPool(url, headers, TIMEOUT_SECONDS, tls, mutation_timeout_seconds=7 * 86_400)
 
 
 def _tls_context(config: Config, is_local: bool, own_certificate: bool) -> ssl.SSLContext:

@@ -41,7 +41,7 @@ def serve(folder: Path, listen: str | None, source: str | None) -> None:
     Start a server that keeps its configuration and data in DIR.
 
     DIR must be new, empty, or created by an earlier `callfs serve` or `callfs config init`. CallFS stores files in
-    its own layout. To try it with existing files, add --import SOURCE, which copies them as `callfs import SOURCE /`
+    its own layout. To try it with existing files, add --import SOURCE, which copies them to / as `callfs import`
     does and leaves the originals untouched. Once the node is ready, a working curl command and the settings for S3
     clients are printed. Unless s3.listen_addr is set, the S3 API listens on 127.0.0.1:9000.
 
@@ -99,14 +99,14 @@ def serve(folder: Path, listen: str | None, source: str | None) -> None:
 
     status = run_server(path, on_start=threading.Thread(target=on_started, daemon=True).start)
     if import_status and not status:
-        click.echo("callfs serve: the import was not complete; run the command again to resume it", err=True)
+        click.echo("callfs serve: the import was interrupted or reported errors; see its messages above", err=True)
     sys.exit(status or import_status)
 
 
 def _check_source(source: str, folder: Path) -> None:
-    """Exit before anything is created if a local source cannot be imported."""
-    if is_local(source):
-        with report_failures("serve"):
+    """Exit before anything is created if the source is invalid or unreadable."""
+    with report_failures("serve"):
+        if is_local(source):
             check_directory(source, [folder])
             DirectorySource(source).root()
 

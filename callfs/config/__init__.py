@@ -16,6 +16,7 @@ Loads the configuration from a file and the environment into one frozen, validat
 ``addresses.py``     Parses addresses and URLs
 ``secret.py``        Keeps secrets out of all output
 ``rules.py``         Cross-key validation, and warnings about options that have no effect
+``references.py``    Lists the files that a configuration refers to
 ``reload.py``        Determines which changed keys a running daemon can apply
 ``display.py``       Renders the effective configuration as YAML
 ``edit.py``          Edits a configuration file

@@ -14,10 +14,9 @@ from contextlib import suppress
 from itertools import islice
 from pathlib import Path
 
-from callfs.config.files import DEFAULT_FILE_NAMES, read_file
+from callfs.config.files import DEFAULT_FILE_NAMES
 from callfs.config.loader import LoadedConfig
-from callfs.config.sources import ConfigurationError
-from callfs.config.types import is_file_reference
+from callfs.config.references import configured_paths
 from callfs.daemon.storage import SharedBucket
 from callfs.errors import CallFSError, StartupError
 from callfs.ids import is_blob_id
@@ -106,7 +105,7 @@ def _foreign_names(root: Path, loaded: LoadedConfig) -> Iterator[str]:
     real_root = Path(os.path.realpath(root))
     configured = {
         path.relative_to(real_root).parts[0]
-        for each in _configured_paths(loaded)
+        for each in configured_paths(loaded)
         for path in (Path(os.path.realpath(each)), Path(os.path.realpath(each.parent), each.name))
         if real_root in path.parents
     }
@@ -133,21 +132,3 @@ def _sample(directory: Path) -> list[str]:
     with suppress(OSError), os.scandir(directory) as entries:
         return [each.name for each in islice(entries, _SAMPLE_SIZE) if not each.name.startswith(".")]
     return []
-
-
-def _configured_paths(loaded: LoadedConfig) -> Iterator[Path]:
-    """Yield the paths that the configuration refers to, including the files with its secrets."""
-    yield from (value for _, value in loaded.config.items() if isinstance(value, Path))
-    yield from (Path(value) for name, value in os.environ.items() if re.fullmatch("CALLFS_.*__FILE", name))
-    if loaded.path is not None:
-        yield loaded.path
-        with suppress(ConfigurationError):
-            yield from (loaded.path.parent / name for name in _file_references(read_file(loaded.path).tree))
-
-
-def _file_references(value: object) -> Iterator[str]:
-    if is_file_reference(value):
-        yield str(value["file"])
-    elif isinstance(value, dict | list):
-        for each in value.values() if isinstance(value, dict) else value:
-            yield from _file_references(each)

@@ -123,11 +123,11 @@ class TestConfigOption:
 
     @pytest.mark.parametrize("name", ["1.jpg", "data", "data/1.jpg"])
     def test_serve_refuses_existing_files(self, terminal: Terminal, name: str) -> None:
-        """A directory with other files is left unchanged, and the message says how to upload them."""
+        """A directory with other files is left unchanged, and the message says how to import them."""
         Path("photos", name).parent.mkdir(parents=True)
         Path("photos", name).touch()
         status, _, err = terminal.run("serve", "photos")
-        assert (status, "callfs put photos /" in err) == (2, True)
+        assert (status, "callfs serve NEW_DIR --import photos" in err) == (2, True)
         assert os.listdir("photos") == [name.partition("/")[0]]
 
     def test_not_for_files(self, terminal: Terminal) -> None:

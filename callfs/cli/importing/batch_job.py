@@ -8,17 +8,27 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from callfs.cli.files.failures import EXPECTED_ERRORS
+from callfs import paths
+from callfs.cli.files.failures import EXPECTED_ERRORS, Skipped
 from callfs.cli.files.trees import parent
 from callfs.cli.importing import plan
-from callfs.cli.importing.batches import MAX_SMALL_BYTES, Batch
+from callfs.cli.importing.batches import MAX_BATCH_BYTES, MAX_SMALL_BYTES, Batch
 from callfs.cli.importing.directory import DirectorySource
 from callfs.cli.importing.node import sha256_of
 from callfs.cli.importing.run import ImportRun, Stopped
 from callfs.cli.importing.source import Content, SourceEntry
 from callfs.client import CallFSError, ContentChanged
 from callfs.client.bodies import content_type_of
-from callfs.fs.imports.operations import Existing, MakeDirectory, Operation, Store, Update, Verify, origin_mark
+from callfs.fs.imports.operations import (
+    MOVED,
+    Existing,
+    MakeDirectory,
+    Operation,
+    Store,
+    Update,
+    Verify,
+    origin_mark,
+)
 
 _CHUNK_BYTES = 1024 * 1024
 
@@ -50,7 +60,10 @@ class BatchJob:
         self._batch = batch
         self._directories: dict[str, _Directory] = {}
         self._pending: list[tuple[SourceEntry, Operation]] = []
+        self._pending_bytes = 0
         self._copies: list[_Copy] = []
+        self._found: set[str] = set()
+        """The files whose identical copies have other origins."""
 
     def __call__(self) -> None:
         """Import the batch, and report the entries that fail."""
@@ -68,6 +81,8 @@ class BatchJob:
             except EXPECTED_ERRORS as error:
                 run.report(error, entry.path)
             run.meter.finish_file()
+            if self._pending_bytes > MAX_BATCH_BYTES:  # the files have grown since they were listed
+                self._send_pending()
         self._send_pending()
         if run.options.move and self._copies:
             self._remove_sources()
@@ -84,11 +99,13 @@ class BatchJob:
             mode = plan.mode_for(entry, bool(entry.path) and exposed[parent(entry.path)])
             try:
                 operation, exposed[entry.path] = plan.plan_directory(
-                    run.target(entry), existing, run.owner(entry), mode, not entry.path
+                    run.target(entry), existing, run.owner(entry), mode, bool(entry.path) and mode == entry.mode
                 )
             except OSError as error:
                 results[entry.path] = error
                 continue
+            if isinstance(operation, Update):
+                run.announce("would make private" if run.options.dry_run else "making private", operation.path)
             if operation is not None and not run.options.dry_run:
                 operations[entry.path] = operation
                 run.owners.add(run.owner(entry))
@@ -101,12 +118,13 @@ class BatchJob:
                 continue
             is_private = result is not None and plan.is_private(result.mode)
             # Another client may have created the directory first.
-            lost_race = entry.path in operations and result is not None and not is_private
+            is_ours = is_private and result is not None and result.owner == run.owner(entry)
+            lost_race = entry.path in operations and not is_ours
             is_exposed = exposed[entry.path] or (lost_race and plan.is_private(operations[entry.path].mode))
             inside = result.id if result is not None and is_private else above.inside
             self._directories[entry.path] = _Directory(is_exposed, inside)
             if run.options.dry_run and result is None and index >= self._batch.inherited:
-                run.announce("create", f"{run.target(entry)}/")
+                run.announce("would create", paths.subtree_start(run.target(entry)))
 
     def _skip_directory(self, entry: SourceEntry, error: object) -> None:
         """Record that a directory's entries are skipped. Several batches may fail on it, but one reports that."""
@@ -118,15 +136,20 @@ class BatchJob:
 
     def _import_file(self, entry: SourceEntry, existing: Existing | None, directory: _Directory) -> None:
         run, path, origin = self._run, self._run.target(entry), self._run.origin(entry)
-        if existing is None or plan.must_copy(
-            path, entry, existing, origin, run.options, lambda: self._hash(entry)
-        ):
-            self._copy(entry, existing, directory, None if run.options.move else origin)
+        if existing is None:
+            self._copy(entry, None, directory, origin)
             return
+        wanted = replace(entry, mode=plan.mode_for(entry, directory.is_exposed))
+        if plan.must_copy(path, wanted, existing, origin, run.owner(entry), run.options, lambda: self._hash(entry)):
+            self._copy(entry, existing, directory, origin)
+            return
+        if existing.mark != origin_mark(origin, existing.sha256):
+            self._found.add(entry.path)
+            if run.options.move and existing.mark != MOVED and run.source.may_be_destination:
+                raise Skipped(f"not removed, because this FUSE mount may show {path} itself")
         run.count(unchanged=1)
         run.meter.add_bytes(entry.size)
-        mode = plan.mode_for(entry, directory.is_exposed)
-        update = plan.plan_update(path, entry, existing, mode, None if run.options.move else origin)
+        update = plan.plan_update(path, wanted, existing, run.options.move)
         if update is None or run.options.dry_run:
             self._copies.append(_Copy(entry, existing))
         else:
@@ -138,14 +161,13 @@ class BatchJob:
         with self._run.source.open(entry) as content:
             return sha256_of(self._chunks(content, is_progress=False))
 
-    def _copy(
-        self, entry: SourceEntry, existing: Existing | None, directory: _Directory, origin: bytes | None
-    ) -> None:
+    def _copy(self, entry: SourceEntry, existing: Existing | None, directory: _Directory, origin: bytes) -> None:
         run, path = self._run, self._run.target(entry)
         if run.options.dry_run:
             run.source.check_readable(entry)
-            run.announce(("move to" if run.options.move else "copy to") if existing is None else "replace", path)
-            run.count(copied=1, bytes=entry.size)
+            action = ("move to" if run.options.move else "copy to") if existing is None else "replace"
+            run.announce(f"would {action}", path)
+            run.count(copied=1, bytes=entry.size, replaced=existing is not None)
             return
         with run.source.open(entry) as content:
             entry = content.entry
@@ -157,17 +179,17 @@ class BatchJob:
                 entry.mtime,
                 content.content_type or content_type_of(path),
                 content.headers,
-                origin,
+                None if run.options.move else origin if content.omitted is None else origin + plan.INCOMPLETE,
                 None if existing is None else existing.etag,
                 directory.inside,
                 entry.size,
             )
             if entry.size > MAX_SMALL_BYTES:
-                self._copies.append(_Copy(entry, run.node.store(operation, self._chunks(content), content.fd)))
-                run.count(copied=1, bytes=entry.size)
+                self._stored(entry, operation, run.node.store(operation, self._chunks(content), content.fd))
             else:
                 data = b"".join(self._chunks(content))
                 self._pending.append((entry, replace(operation, data=data, sha256=hashlib.sha256(data).digest())))
+                self._pending_bytes += len(data)
         if content.omitted is not None:
             run.report(content.omitted, entry.path)
 
@@ -186,20 +208,24 @@ class BatchJob:
             raise ContentChanged("skipped because its size changed while it was being read; run the command again")
 
     def _send_pending(self) -> None:
-        run, copied, size = self._run, 0, 0
+        pending, self._pending, self._pending_bytes = self._pending, [], 0
         errors = []
-        results = run.node.execute([operation for _, operation in self._pending])
-        for (entry, operation), result in zip(self._pending, results, strict=True):
+        results = self._run.node.execute([operation for _, operation in pending])
+        for (entry, operation), result in zip(pending, results, strict=True):
             if isinstance(result, CallFSError):
                 errors.append((result, entry.path))
-                continue
-            self._copies.append(_Copy(entry, result))
-            if isinstance(operation, Store):
-                copied, size = copied + 1, size + entry.size
-        self._pending.clear()
-        run.count(copied=copied, bytes=size)
+            elif isinstance(operation, Store):
+                self._stored(entry, operation, result)
+            else:
+                self._copies.append(_Copy(entry, result))
         for error, path in errors:
-            run.report(error, path)
+            self._run.report(error, path)
+
+    def _stored(self, entry: SourceEntry, operation: Store, result: Existing) -> None:
+        self._copies.append(_Copy(entry, result))
+        self._run.count(copied=1, bytes=entry.size, replaced=operation.replaces is not None)
+        if operation.replaces is not None:
+            self._run.announce("replaced", operation.path)
 
     def _remove_sources(self) -> None:
         """Remove each file whose copy the node can read back."""
@@ -207,7 +233,7 @@ class BatchJob:
         assert isinstance(source, DirectorySource)
         if run.options.dry_run:
             for entry, _ in copies:
-                run.announce("remove", source.locate(entry.path))
+                run.announce("would remove", source.locate(entry.path))
             return
         results = run.node.execute([Verify(run.target(entry), stored.sha256) for entry, stored in copies])
         kept: list[tuple[_Copy, Exception]] = []
@@ -218,6 +244,8 @@ class BatchJob:
                     raise result
                 source.remove(copy.entry, copy.stored.sha256)
                 run.count(removed=1)
+            except FileNotFoundError:
+                pass  # another program has removed the source, so the copy may be the only one
             except EXPECTED_ERRORS as error:
                 kept.append((copy, error))
         # These are ordinary copies after all, which a later run may update. If this fails, it needs --overwrite.
@@ -225,6 +253,7 @@ class BatchJob:
             [
                 Update(run.target(entry), stored.etag, mark=origin_mark(run.origin(entry), stored.sha256))
                 for (entry, stored), _ in kept
+                if entry.path not in self._found
             ]
         )
         for copy, failure in kept:

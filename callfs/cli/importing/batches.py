@@ -14,7 +14,7 @@ from callfs.web.semantics.dates import is_representable
 
 MAX_SMALL_BYTES = 256 * 1024
 """The maximum size of a file that shares a request with others. Larger files are streamed or cloned."""
-_MAX_BATCH_BYTES = 2 * 1024 * 1024
+MAX_BATCH_BYTES = 2 * 1024 * 1024
 
 Report = Callable[[Exception, str], object]
 """A function that reports an error for a path of the source."""
@@ -71,7 +71,7 @@ def batches(
         else:
             batch.files.append(entry)
             batch.size += entry.size
-        if len(batch) >= source.batch_size or batch.size >= _MAX_BATCH_BYTES or not listings:
+        if len(batch) >= source.batch_size or batch.size >= MAX_BATCH_BYTES or not listings:
             yield batch
             batch = Batch(list(ancestors), len(ancestors))
 

@@ -55,6 +55,9 @@ class BucketSource(Source):
     def locate(self, path: str) -> str:
         return f"s3://{self.bucket}/{self._key(path)}"
 
+    def identify(self, path: str) -> str:
+        return f"{self.endpoint} {self.locate(path)}"
+
     def _key(self, path: str) -> str:
         return join(self.key, path) if path else self.key
 
@@ -120,7 +123,7 @@ class BucketSource(Source):
                     with _translated():
                         tags = self._client.get_object_tagging(**arguments)["TagSet"]
                     headers = _stored_headers(response, {tag["Key"]: tag["Value"] for tag in tags})
-            except (BadRequest, CallFSError, OSError) as error:
+            except (BadRequest, PermissionError) as error:
                 omitted = Skipped(f"imported without its {'metadata' if headers is None else 'tags'}: {error}")
             yield Content(file, read, None if content_type in _GENERIC_TYPES else content_type, headers, omitted)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 import click
@@ -21,6 +22,7 @@ from callfs.cli.importing.source import Source, is_local
 from callfs.cli.interrupt import exit_on_signals
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.config.loader import LoadedConfig
+from callfs.config.references import configured_paths
 from callfs.errors import InvalidPath
 
 
@@ -63,17 +65,17 @@ def import_command(
 
 def _open_source(loaded: LoadedConfig, source: str, destination: str, move: bool, ca_file: str | None) -> Source:
     config = loaded.config
-    if not source or not is_local(destination):
-        raise UsageFailure("specify the source, followed by a path in the node's tree such as /photos")
+    if "://" in destination:
+        raise UsageFailure("the destination must be a path in the node's tree such as /photos")
     if is_local(source):
         if ca_file is not None:
             raise UsageFailure("--ca-file applies only if the source is a URL")
-        needed = (loaded.path, config.server.cert_file, config.server.key_file) if move else ()
-        return DirectorySource(
-            source, overlap.check_directory(source, [*overlap.own_paths(config), *filter(None, needed)])
-        )
+        own = overlap.own_paths(config)
+        if move:
+            own += filter(Path.is_file, configured_paths(loaded))
+        return DirectorySource(source, overlap.check_directory(source, own))
     if move:
-        raise UsageFailure("--move applies only to a local source; delete the original once the import succeeded")
+        raise UsageFailure("--move applies only to a local source")
     with suppress(InvalidPath):  # the importer reports it
         destination = paths.canonical(destination)
     # These modules take long to import.
@@ -83,13 +85,11 @@ def _open_source(loaded: LoadedConfig, source: str, destination: str, move: bool
         bucket = BucketSource(source, config.backend, ca_file)
         overlap.check_server(config, bucket.endpoint, f"/{bucket.bucket}/{bucket.key}".rstrip("/"), destination)
         return bucket
-    if source.startswith(("http://", "https://")):
-        from callfs.cli.importing.server import KEY_VARIABLE, ServerSource, split_url
+    from callfs.cli.importing.server import KEY_VARIABLE, ServerSource, split_url
 
-        url, path = split_url(source)
-        overlap.check_server(config, url, path, destination)
-        key = clean_key(os.environ.get(KEY_VARIABLE) or read_secret(f"API key for {url}"))
-        if not key:
-            raise UsageFailure(f"set {KEY_VARIABLE} to an API key of {url}")
-        return ServerSource(url, path, key, None if ca_file is None else trusting(ca_file))
-    raise UsageFailure("the source must be a directory, s3://BUCKET/PREFIX, or an http:// or https:// URL")
+    url, path = split_url(source)
+    overlap.check_server(config, url, path, destination)
+    key = clean_key(os.environ.get(KEY_VARIABLE) or read_secret(f"API key for {url}"))
+    if not key:
+        raise UsageFailure(f"set {KEY_VARIABLE} to an API key of {url}")
+    return ServerSource(url, path, key, None if ca_file is None else trusting(ca_file))

@@ -8,6 +8,7 @@ import hashlib
 import os
 import signal
 import stat
+import time
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
 
@@ -19,6 +20,8 @@ from callfs.client import ContentChanged
 from callfs.runtime.mounts import file_system_type
 
 _CHUNK_BYTES = 1024 * 1024
+_QUIET_SECONDS = 300
+"""The minimum age of a file that is removed although its writers cannot be detected."""
 _OTHERS_MAY_LIST = stat.S_IROTH | stat.S_IXOTH
 _NETWORK_FILE_SYSTEMS = ("nfs", "cifs", "smb")
 """These refuse a lease unless the server has delegated the file, so a refusal says nothing about writers."""
@@ -40,6 +43,7 @@ class DirectorySource(Source):
         self._root = os.path.realpath(root)
         self._tree = LocalTree(self._root)
         self._protected = protected
+        self.may_be_destination = file_system_type(self._root).partition(".")[0] == "fuse"
 
     def locate(self, path: str) -> str:
         return self._tree.locate(path)
@@ -95,6 +99,8 @@ class DirectorySource(Source):
             before, digest = os.fstat(fd), hashlib.sha256()
             if not stat.S_ISREG(before.st_mode) or before.st_mtime_ns // 1000 != file.mtime:
                 raise _changed()
+            if not is_leased and abs(time.time() - before.st_mtime) < _QUIET_SECONDS:
+                raise ContentChanged("it was modified just now and may still be open; run the command again later")
             while not (is_leased and _is_contested(fd)) and (chunk := os.read(fd, _CHUNK_BYTES)):
                 digest.update(chunk)
             if digest.digest() != sha256:
@@ -113,6 +119,10 @@ class DirectorySource(Source):
             except OSError as error:
                 if error.errno not in (errno.ENOTEMPTY, errno.EBUSY, errno.ENOENT):
                     raise
+                # The removals have changed its mtime, which a later run would copy.
+                with suppress(OSError):
+                    mtime_ns = (directory.mtime or 0) * 1000
+                    os.utime(name, ns=(mtime_ns, mtime_ns), dir_fd=parent, follow_symlinks=False)
 
     def _lease(self, fd: int) -> bool:
         """Take a read lease, which reveals writers, and return whether the file system has granted one."""

@@ -24,11 +24,12 @@ from callfs.cli.importing.plan import ImportOptions
 from callfs.cli.importing.run import ImportRun
 from callfs.cli.importing.source import Source, SourceEntry
 from callfs.cli.output import count_text, size_text
-from callfs.client import CallFSError
+from callfs.client import CallFSError, ContentChanged
 from callfs.config.schema import Config
 from callfs.errors import InvalidPath
 from callfs.fs.imports.operations import MAX_OPERATIONS, Update
 from callfs.model import ROOT_USER
+from callfs.web.semantics.dates import is_representable
 
 _QUEUED_BATCHES_PER_JOB = 4
 _LINE_INTERVAL_SECONDS = 10.0
@@ -48,6 +49,8 @@ def import_tree(
     # The walk holds a descriptor for each level of a local tree.
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     root = source.root()
+    if root.mtime is not None and not is_representable(root.mtime):
+        raise UsageFailure(f"the modification time of {source.locate('')} is outside the years 1 to 9999")
     with closing(Node(config)) as node, administrator_client(config) as client:
         path, default_owner = _resolve_destination(node, source, root, destination)
         users = {ROOT_USER, *(user.id for user in client.users())}
@@ -91,6 +94,22 @@ def _import(run: ImportRun, root: SourceEntry) -> None:
     BatchJob(run, Batch([root], 0))()
     if not run.failed_directories:
         _run_batches(run, batches(run.source, root, run.destination, run.options.excludes, run.report))
+        if run.options.move and not run.options.dry_run:
+            _report_leftovers(run, root)
+
+
+def _report_leftovers(run: ImportRun, root: SourceEntry) -> None:
+    """Report the entries that are still in the source after a move, unless they were excluded or reported."""
+
+    def report(error: Exception, path: str) -> None:
+        if path not in run.reported and not any(path.startswith(f"{each}/") for each in run.failed_directories):
+            run.report(error, path)
+
+    for batch in batches(run.source, root, run.destination, run.options.excludes, report):
+        for entry in batch.files:
+            report(
+                ContentChanged("appeared during the import and was not moved; run the command again"), entry.path
+            )
 
 
 def _run_batches(run: ImportRun, pending: Iterator[Batch]) -> None:
@@ -153,13 +172,14 @@ def _finish_directories(run: ImportRun, directories: list[SourceEntry]) -> None:
 
 def _summary(run: ImportRun, is_complete: bool) -> str:
     totals = run.totals
-    verb = "Would import" if run.options.dry_run else "Imported"
+    verb = "Would import" if run.options.dry_run else run.source.verb
     parts = [f"{verb} {count_text(totals['copied'], 'file')} ({size_text(totals['bytes'])})"]
     parts[0] += f" to {printable(run.destination)}"
-    if totals["unchanged"]:
-        parts.append(f"{totals['unchanged']} unchanged")
+    parts += [f"{totals[kind]} {kind}" for kind in ("replaced", "unchanged") if totals[kind]]
     if run.options.move and not run.options.dry_run:
         parts.append(f"{totals['removed']} removed from the source")
     if totals["errors"]:
         parts.append(f"{count_text(totals['errors'], 'error')} listed above")
-    return "; ".join(parts) + ("." if is_complete else ". The import stopped before it was complete.")
+    return "; ".join(parts) + (
+        "." if is_complete else ". It stopped before it was complete; repeat the command to resume."
+    )

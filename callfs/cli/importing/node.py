@@ -113,10 +113,7 @@ class Node:
             response = self._connections.send(request)
             data = response.read()
         except ConnectionFailed as error:
-            if self._connections.has_responded:
-                error.add_note("once the node is running, run the command again to resume")
-            else:
-                error.add_note("the node must be running")
+            error.add_note("the node must be running")
             raise
         if response.status != HTTPStatus.OK:
             rejection = parse_error_response(response.status, response.reason, response.headers, data)

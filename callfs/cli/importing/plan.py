@@ -12,6 +12,8 @@ from callfs.model import DIRECTORY_MODE, FILE_MODE
 from callfs.permissions import OTHERS_MAY_READ
 
 _OWNER_BITS = 0o700
+INCOMPLETE = b"incomplete"
+"""Is added to the origin of a copy that lacks some attributes, so that every later run tries again."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -49,13 +51,12 @@ def mode_for(entry: SourceEntry, is_exposed: bool) -> int | None:
 
 
 def plan_directory(
-    path: str, existing: Existing | None, owner: str, mode: int | None, is_top: bool
+    path: str, existing: Existing | None, owner: str, mode: int | None, may_restrict: bool
 ) -> tuple[MakeDirectory | Update | None, bool]:
     """
     Return the operation that a directory needs, and whether its entries must be private by themselves.
 
-    The mode of an existing directory changes only if it is below the destination and has the expected owner.
-
+    :param may_restrict: whether an existing directory with the expected owner may be made private.
     :raises NotADirectoryError: the destination is a file.
     """
     if existing is None:
@@ -66,7 +67,7 @@ def plan_directory(
         return None, False
     if is_private(existing.mode):
         return None, existing.owner != owner
-    if is_top or existing.owner != owner:
+    if not may_restrict or existing.owner != owner:
         return None, True
     return Update(path, mode=existing.mode & _OWNER_BITS), False
 
@@ -76,6 +77,7 @@ def must_copy(
     entry: SourceEntry,
     existing: Existing,
     origin: bytes,
+    owner: str,
     options: ImportOptions,
     sha256: Callable[[], bytes],
 ) -> bool:
@@ -87,12 +89,18 @@ def must_copy(
     """
     if existing.etag is None:
         raise IsADirectoryError(f"skipped because {path} is a directory")
+    if existing.mark == origin_mark(origin + INCOMPLETE, existing.sha256):
+        return True
     is_earlier_copy = existing.mark == origin_mark(origin, existing.sha256)
     if existing.size == entry.size:
         trusts_mtime = is_earlier_copy and not (options.checksum or options.move or entry.sha256)
         if (trusts_mtime and existing.mtime == entry.mtime) or sha256() == existing.sha256:
             return False
-    if is_earlier_copy or options.overwrite:
+    if is_earlier_copy:
+        return True
+    if is_private(entry.mode) and existing.owner != owner:  # a replaced file keeps its owner
+        raise FileExistsError(f"skipped because it is private and {path} belongs to {existing.owner}; remove that")
+    if options.overwrite:
         return True
     raise FileExistsError(
         f"skipped because {path} has different content, which is not a replaceable copy of this file; "
@@ -100,20 +108,13 @@ def must_copy(
     )
 
 
-def plan_update(
-    path: str, entry: SourceEntry, existing: Existing, mode: int | None, origin: bytes | None
-) -> Update | None:
-    """
-    Return the operation that brings the attributes of an identical file up to date, if it needs one.
-
-    :param origin: ``None`` if the source will be removed.
-    """
-    mark = MOVED if origin is None or existing.mark == MOVED else origin_mark(origin, existing.sha256)
+def plan_update(path: str, entry: SourceEntry, existing: Existing, is_move: bool) -> Update | None:
+    """Return the operation that brings the attributes of an identical file up to date, if it needs one."""
     update = Update(
         path,
         existing.etag,
-        mode=existing.mode & _OWNER_BITS if is_private(mode) and not is_private(existing.mode) else None,
+        mode=existing.mode & _OWNER_BITS if is_private(entry.mode) and not is_private(existing.mode) else None,
         mtime=None if entry.mtime == existing.mtime else entry.mtime,
-        mark=None if mark == existing.mark else mark,
+        mark=MOVED if is_move and existing.mark != MOVED else None,
     )
     return None if update == Update(path, existing.etag) else update

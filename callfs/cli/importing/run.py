@@ -31,8 +31,9 @@ class ImportRun:
 
     :param destination: the canonical path of the copy of the source's root.
     :param default_owner: the owner of entries for which neither the options nor the source name one.
-    :param totals: the numbers of ``copied``, ``unchanged`` and ``removed`` files, copied ``bytes`` and ``errors``.
+    :param totals: the ``copied``, ``replaced``, ``unchanged`` and ``removed`` files, ``bytes`` and ``errors``.
     :param failed_directories: the directories that could not be created, by path in the source.
+    :param reported: the paths in the source that errors were reported for.
     :param owners: the owners of the new entries.
     """
 
@@ -45,6 +46,7 @@ class ImportRun:
     meter: ProgressMeter
     totals: Counter[str] = field(default_factory=Counter)
     failed_directories: set[str] = field(default_factory=set)
+    reported: set[str] = field(default_factory=set)
     owners: set[str] = field(default_factory=set)
     stopped: threading.Event = field(default_factory=threading.Event)
     _lock: threading.Lock = field(default_factory=threading.Lock)
@@ -59,7 +61,7 @@ class ImportRun:
 
     def origin(self, entry: SourceEntry) -> bytes:
         """Return the hash that identifies a file of the source in later runs."""
-        return hashlib.sha256(os.fsencode(self.source.locate(entry.path))).digest()
+        return hashlib.sha256(os.fsencode(self.source.identify(entry.path))).digest()
 
     def count(self, **amounts: int) -> None:
         """Add to the totals."""
@@ -67,14 +69,15 @@ class ImportRun:
             self.totals.update(amounts)
 
     def announce(self, action: str, path: str) -> None:
-        """Print what a dry run would do."""
-        self.meter.print_above(lambda: click.echo(f"would {action} {printable(path)}"))
+        """Print an action of a dry run, or a change to an entry that existed before."""
+        self.meter.print_above(lambda: click.echo(f"{action} {printable(path)}"))
 
     def report(self, error: Exception, path: str) -> None:
         """Report an error for a path of the source. Raise it instead if it would affect every other entry too."""
         if is_fatal(error):
             raise error
         self.count(errors=1)
+        self.reported.add(path)
         self.meter.print_above(lambda: self.failures.add(error, self.source.locate(path)))
 
     def stoppable(self, function: Callable[[], object]) -> None:

@@ -122,6 +122,8 @@ class ServerSource(Source):
             yield from entries
             if not page.next_cursor:
                 return
+            if page.next_cursor == query.get("cursor"):
+                raise NotCallFS("the server repeats a page of the listing")
             query["cursor"] = page.next_cursor
 
     @contextmanager
@@ -130,8 +132,10 @@ class ServerSource(Source):
             headers, digest, expected = response.headers, hashlib.sha256(), None
             if "Repr-Digest" in headers:  # the response describes exactly the version that it carries
                 now = from_headers(file.path, headers)
-                mode = now.mode if file.path else file.mode
-                file = replace(file, size=now.size, mtime=to_microseconds(now.mtime), mode=mode, owner=now.owner)
+                if now.mtime.tzinfo is None:
+                    raise NotCallFS("skipped because the server sent an invalid modification time")
+                mode = now.mode & 0o777 if file.path else file.mode
+                file = replace(file, size=now.size, mtime=to_microseconds(now.mtime), mode=mode)
                 expected = now.sha256
 
             def read(size: int) -> bytes:
@@ -192,6 +196,7 @@ def _with_attributes(content: Content, headers: Mapping[str, str]) -> Content:
     if "Repr-Digest" not in headers:
         return content  # the Go server stores no headers, so any that it sends are generated
     try:
-        return replace(content, headers=representation.stored_headers(headers))
+        default = ("cache-control", representation.REVALIDATE)
+        return replace(content, headers=representation.stored_headers(dict(headers.items() - {default})))
     except BadRequest as error:
         return replace(content, omitted=Skipped(f"imported without its headers and tags: {error.message}"))

@@ -9,12 +9,22 @@ from contextlib import AbstractContextManager
 
 import msgspec
 
+from callfs.cli.files.failures import UsageFailure
+
 _URL = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://")
 
 
 def is_local(source: str) -> bool:
-    """Return whether a source is a path rather than a URL."""
-    return _URL.match(source) is None
+    """
+    Return whether a source is a path rather than a URL.
+
+    :raises UsageFailure: it is neither a path nor a supported URL.
+    """
+    if source.startswith(("s3://", "http://", "https://")):
+        return False
+    if not source or _URL.match(source):
+        raise UsageFailure("the source must be a directory, s3://BUCKET/PREFIX, or an http:// or https:// URL")
+    return True
 
 
 class SourceEntry(msgspec.Struct, frozen=True):
@@ -66,14 +76,22 @@ class Source(ABC):
 
     Methods raise the errors in :data:`callfs.cli.files.failures.EXPECTED_ERRORS`.
 
+    :ivar verb: the first word of the summary.
     :ivar batch_size: the number of small files that one thread reads in sequence.
+    :ivar may_be_destination: whether the source could be a mount of the node's own tree.
     """
 
+    verb = "Imported"
     batch_size = 16
+    may_be_destination = False
 
     @abstractmethod
     def locate(self, path: str) -> str:
         """Return the full path or URL of an entry. It is the same in every run, and contains no credentials."""
+
+    def identify(self, path: str) -> str:
+        """Return text that distinguishes an entry from those of all other sources."""
+        return self.locate(path)
 
     @abstractmethod
     def root(self) -> SourceEntry:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import hashlib
 from collections.abc import AsyncIterator, Sequence
 from contextlib import closing
@@ -32,6 +33,7 @@ from callfs.fs.replace import OWNER_BITS
 from callfs.fs.types import ExpectedDigest, MoveRequest, Upload
 from callfs.fs.uploads.plan import UploadPlan
 from callfs.fs.uploads.publish import publish_upload
+from callfs.fs.users import Users
 from callfs.ids import new_content_id
 from callfs.metadata.commands import AttributeChanges
 from callfs.metadata.features import Feature, require
@@ -56,7 +58,8 @@ class Imports:
     """
 
     def __init__(self, context: FileContext, staged: IPartialUploadStore | None) -> None:
-        self._context = context
+        # Writes act for a file's owner. Without accounts, a long one is not reduced to that user's own permissions.
+        self._context = dataclasses.replace(context, users=Users())
         self._staged = staged
 
     async def inspect(self, targets: Sequence[str]) -> list[Existing | None]:

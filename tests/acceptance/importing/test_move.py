@@ -1,0 +1,231 @@
+"""``callfs import --move``, crashes and reflinks."""
+
+import os
+import shutil
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.acceptance.importing.conftest import (
+    LARGE,
+    MTIME_NS,
+    client_of,
+    hooked,
+    importing,
+    local_files,
+    remote_files,
+    write_tree,
+)
+from tests.support.daemon import callfs
+from tests.support.damage import flip
+
+FILES = {f"{number % 4}/{number}": os.urandom(LARGE if number % 10 == 0 else 100) for number in range(40)}
+KILLED_AT_REMOVAL = """
+import itertools
+removals = itertools.count(1)
+def hook(event, arguments):
+    if event == "os.remove" and len(arguments[0]) < 20 and next(removals) == {number}:
+        os.kill(os.getpid(), signal.SIGKILL)
+sys.addaudithook(hook)"""
+BEFORE_REMOVAL = """
+from callfs.cli.importing.directory import DirectorySource
+remove = DirectorySource.remove
+def interfere_and_remove(self, file, sha256):
+    path = self.locate(file.path)
+    {code}
+    remove(self, file, sha256)
+DirectorySource.remove = interfere_and_remove"""
+
+
+def test_move(node, admin, source, top):
+    write_tree(source, FILES)
+    os.link(source / "0/0", source / "1/second name")
+    (source / "hollow").mkdir()
+    assert "41 removed from the source" in importing(node, "--move", source, top).stdout
+    assert remote_files(admin, top) == FILES | {"1/second name": FILES["0/0"]}
+    assert admin.stat(f"{top}/hollow").is_directory
+    assert list(source.iterdir()) == []
+
+
+@pytest.mark.parametrize("was_copied_first", [False, True])
+def test_a_new_file_under_a_moved_name_does_not_replace_it(node, admin, source, top, was_copied_first):
+    write_tree(source, {"IMG_1": b"first"})
+    if was_copied_first:
+        importing(node, source, top)
+    importing(node, "--move", source, top)
+    write_tree(source, {"IMG_1": b"other"})
+    for options in (["--move"], []):
+        importing(node, *options, source, top, status=5)
+    assert (remote_files(admin, top), local_files(source)) == ({"IMG_1": b"first"}, {"IMG_1": b"other"})
+
+
+def test_a_change_that_keeps_size_and_mtime_is_moved(node, admin, source, top):
+    write_tree(source, {"f": b"old"})
+    importing(node, source, top)
+    write_tree(source, {"f": b"new"})
+    importing(node, "--move", source, top)
+    assert (remote_files(admin, top), local_files(source)) == ({"f": b"new"}, {})
+
+
+def test_a_source_that_changed_after_its_copy_is_kept(node, admin, source, top):
+    write_tree(source, {"f": b"old"})
+    code = f"os.write(fd := os.open(path, os.O_WRONLY), b'new'); os.close(fd); os.utime(path, ns=(0, {MTIME_NS}))"
+    done = importing(node, "--move", source, top, status=5, program=hooked(BEFORE_REMOVAL.format(code=code)))
+    assert "the source file was not removed" in done.stderr
+    assert local_files(source) == {"f": b"new"}
+    importing(node, "--move", source, top)
+    assert (remote_files(admin, top), local_files(source)) == ({"f": b"new"}, {})
+
+
+def test_a_source_that_is_replaced_during_the_last_check_is_kept(node, source, tmp_path, top):
+    write_tree(source, {"f": b"old"})
+    write_tree(tmp_path, {"saved": b"new"})
+    code = (
+        "read = os.read; os.read = lambda *given: "
+        f"(os.path.exists('{tmp_path}/saved') and os.rename('{tmp_path}/saved', path)) or read(*given)"
+    )
+    importing(node, "--move", source, top, status=5, program=hooked(BEFORE_REMOVAL.format(code=code)))
+    assert local_files(source) == {"f": b"new"}
+
+
+def test_a_source_that_is_open_for_writing_is_kept(node, source, top):
+    write_tree(source, {"log": b"line"})
+    with (source / "log").open("ab"):
+        assert "open for writing" in importing(node, "--move", source, top, status=5).stderr
+    assert local_files(source) == {"log": b"line"}
+
+
+def test_a_failed_removal_does_not_expose_an_earlier_move(node, admin, source, top):
+    write_tree(source, {"f": b"first"})
+    importing(node, "--move", source, top)
+    write_tree(source, {"f": b"first"})
+    with (source / "f").open("ab") as file:
+        importing(node, "--move", source, top, status=5)
+        file.write(b" and more")
+    importing(node, source, top, status=5)
+    assert remote_files(admin, top) == {"f": b"first"}
+
+
+def test_a_fresh_file_is_kept_if_its_writers_cannot_be_detected(node, source, top):
+    write_tree(source, {"old": b"1", "fresh": b"2"})
+    os.utime(source / "fresh")
+    for name in ("old", "fresh"):
+        os.chown(source / name, 1234, 1234)
+    importing(node, "--move", source, top, status=5, before=("setpriv", "--bounding-set", "-lease"))
+    assert local_files(source) == {"fresh": b"2"}
+
+
+def test_a_file_that_appears_during_a_move_is_reported(node, source, top):
+    write_tree(source, {"f": b"1"})
+    appearing = hooked(BEFORE_REMOVAL.format(code="open(path + '2', 'x').close()"))
+    assert "f2: appeared during" in importing(node, "--move", source, top, status=5, program=appearing).stderr
+
+
+def test_a_fuse_mount_may_be_the_destination_itself(node, admin, source, top):
+    write_tree(source, {"f": b"1"})
+    admin.write(f"{top}/f", b"1")
+    fuse = hooked("import callfs.cli.importing.directory as d; d.file_system_type = lambda _: 'fuse.rclone'")
+    importing(node, "--move", source, top, status=1, program=fuse)
+    assert local_files(source) == {"f": b"1"}
+
+
+def test_a_source_is_kept_if_its_copy_is_damaged(start_daemon, source):
+    daemon, content = start_daemon({"integrity": {"verify_reads": False}}), os.urandom(100_000)
+    write_tree(source, {"f": content})
+    importing(daemon, source, "/d")
+    flip(daemon.blob_of(content), 5)
+    assert "could not be verified" in importing(daemon, "--move", source, "/d", status=1).stderr
+    assert local_files(source) == {"f": content}
+
+
+def test_killing_the_command(node, admin, source, top):
+    write_tree(source, FILES)
+    killed = hooked(KILLED_AT_REMOVAL.format(number=7))
+    importing(node, "--move", source, top, status=-signal.SIGKILL, program=killed)
+    assert 0 < len(local_files(source)) < len(FILES)
+    assert remote_files(admin, top) | local_files(source) == FILES
+    importing(node, "--move", source, top)
+    assert (remote_files(admin, top), local_files(source)) == (FILES, {})
+
+
+@pytest.mark.parametrize("step", ["blob.written", "write.before_command", "write.after_command"])
+def test_killing_the_node(start_daemon, source, step):
+    write_tree(source, FILES)
+    daemon = start_daemon(start=False)
+    daemon.start(launcher=[sys.executable, "-m", "tests.support.failing_daemon", step, "20"])
+    done = importing(daemon, "--move", source, "/d", status=None)
+    assert done.returncode != 0
+    assert "stopped before it was complete" in done.stdout
+    daemon.wait_ended()
+    with client_of(daemon.start()) as client:
+        assert remote_files(client, "/d") | local_files(source) == FILES
+        importing(daemon, "--move", source, "/d")
+        assert (remote_files(client, "/d"), local_files(source)) == (FILES, {})
+
+
+@pytest.fixture
+def xfs(tmp_path):
+    """Yield a command prefix under which ``disk`` is an XFS file system, and the path at which the test sees it."""
+    path = f"{os.environ['PATH']}:/usr/sbin"
+    assert shutil.which("mkfs.xfs", path=path), "install xfsprogs with 'make servers'"
+    (tmp_path / "disk").mkdir()
+    script = "truncate -s 320M image && mkfs.xfs -q image && mount -o loop image disk && echo ready && read -r _"
+    with subprocess.Popen(
+        ["unshare", "--mount", "sh", "-c", script],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        cwd=tmp_path,
+        env={"PATH": path},
+    ) as holder:
+        assert holder.stdout.readline() == b"ready\n", "this test mounts XFS on a loop device: run it as root"
+        yield (
+            ("nsenter", f"--mount=/proc/{holder.pid}/ns/mnt", f"--wd={Path.cwd()}"),
+            Path(f"/proc/{holder.pid}/cwd/disk"),
+        )
+    (tmp_path / "image").unlink()
+
+
+def test_reflinks(xfs, start_daemon, tmp_path):
+    (inside, disk), content = xfs, os.urandom(20_000_000)
+    backend = {"localfs_root_path": str(tmp_path / "disk/data")}
+    daemon = start_daemon({"backend": backend, "server": {"min_free_bytes": 0}}, wrapper=inside)
+    write_tree(disk / "source", {"video": content})
+    os.sync()
+    free = shutil.disk_usage(disk).free
+    importing(daemon, tmp_path / "disk/source", "/d", before=inside)
+    assert free - shutil.disk_usage(disk).free < len(content) / 10
+    with (disk / "source/video").open("r+b") as file:
+        file.write(b"changed in place")
+    with client_of(daemon) as client:
+        assert client.read("/d/video") == content
+        importing(daemon, "--move", tmp_path / "disk/source", "/d", before=inside)
+        assert client.read("/d/video") == b"changed in place" + content[16:]
+    assert local_files(disk / "source") == local_files(disk / "data/staging") == {}
+    assert daemon.fsck("--deep").returncode == 0
+
+
+def test_a_real_tree_survives_a_killed_move_and_an_export(start_daemon, tmp_path):
+    """Run with CALLFS_TEST_TREE=/usr/share for a larger tree."""
+    original, copy = Path(os.environ.get("CALLFS_TEST_TREE", "/usr/share/perl")), tmp_path / "copy"
+    subprocess.run(["cp", "-a", original, copy], check=True)
+    daemon, expected = start_daemon(), _described(copy)
+    killed = hooked(KILLED_AT_REMOVAL.format(number=len(expected) // 2))
+    importing(daemon, "--move", copy, "/tree", status=-signal.SIGKILL, program=killed)
+    errors = importing(daemon, "--move", copy, "/tree", status=None).stderr.splitlines()
+    assert all(line.endswith(("because it is a symlink", " files")) for line in errors)
+    assert local_files(copy) == {}
+    assert daemon.terminate() == 0
+    exported = callfs(
+        "export", "-c", str(daemon.config_path), "--path", "/tree", str(tmp_path / "out"), timeout_seconds=600
+    )
+    assert exported.returncode == 0, exported.stderr
+    assert _described(tmp_path / "out") == expected
+
+
+def _described(root):
+    return {
+        name: (hash(data), (root / name).stat().st_mtime_ns // 1000) for name, data in local_files(root).items()
+    }
