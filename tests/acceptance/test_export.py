@@ -325,7 +325,7 @@ def test_restore_into_a_running_node(start_daemon, tmp_path):
     before = state()
     succeeds(node, "backup", backups)
     assert alice.delete("/home", "recursive=true").status == 204
-    succeeds(node, "restore", backups, "--path", "/home/docs")
+    assert "Restored 2 files" in succeeds(node, "restore", backups, "--path", "/home/docs").stdout
     assert state() == before
     assert {path: alice.content(path) for path in files} == files
     assert alice.names("/home") == ["docs"]

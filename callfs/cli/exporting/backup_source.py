@@ -42,6 +42,7 @@ class BackupSource(Source):
     """
 
     batch_size = 256
+    verb = "Restored"
 
     def __init__(
         self, generation: Path, catalog: Catalog, reader: ContentReader, top: int, is_top_restored: bool
