@@ -55,7 +55,7 @@ PURE = (
     "web/openapi",
 )
 """Folders whose own files do no I/O, read no clock, and draw no random numbers."""
-READS_FILES = "callfs.config.files"
+READS_FILES = ("callfs.config.files", "callfs.config.references")
 
 COMMANDS_THAT_BUILD_A_NODE = (
     "callfs.cli.server",
@@ -159,7 +159,7 @@ def test_adapters_are_known_by_their_interfaces(module: str) -> None:
 @pytest.mark.parametrize("module", [name for name in MODULES if folder(name) in PURE or name in VALUES])
 def test_pure_modules_do_no_io(module: str) -> None:
     """A pure module imports nothing that does I/O, reads a clock or makes chance, and opens no file."""
-    if module != READS_FILES:
+    if module not in READS_FILES:
         assert not impurities(module)
 
 
@@ -177,7 +177,7 @@ def test_rules_name_folders_that_exist() -> None:
     """Every name in the tables above is a folder or a module."""
     named = {name for row in LEVELS for name in row if "." not in name and name != "callfs"} | set(PURE)
     assert not {name for name in named if not (PACKAGE / name).is_dir()}
-    assert {*VALUES, READS_FILES, *COMMANDS_THAT_BUILD_A_NODE} <= MODULES.keys()
+    assert {*VALUES, *READS_FILES, *COMMANDS_THAT_BUILD_A_NODE} <= MODULES.keys()
 
 
 @pytest.mark.parametrize("module", [name for name in MODULES if package(name) != "cli"])

@@ -167,7 +167,7 @@ class BatchJob:
             run.source.check_readable(entry)
             action = ("move to" if run.options.move else "copy to") if existing is None else "replace"
             run.announce(f"would {action}", path)
-            run.count(copied=1, bytes=entry.size, replaced=existing is not None)
+            run.count(copied=1, bytes=entry.size, replaced=int(existing is not None))
             return
         with run.source.open(entry) as content:
             entry = content.entry
@@ -223,7 +223,7 @@ class BatchJob:
 
     def _stored(self, entry: SourceEntry, operation: Store, result: Existing) -> None:
         self._copies.append(_Copy(entry, result))
-        self._run.count(copied=1, bytes=entry.size, replaced=operation.replaces is not None)
+        self._run.count(copied=1, bytes=entry.size, replaced=int(operation.replaces is not None))
         if operation.replaces is not None:
             self._run.announce("replaced", operation.path)
 
