@@ -5,12 +5,17 @@ from __future__ import annotations
 import fcntl
 import os
 import signal
+from pathlib import Path
 
 from callfs.config.schema import Config
 
 
 def running_pid(config: Config) -> int | None:
-    """Return the ID of the process that holds the data directory's lock, or ``None`` if it is not locked."""
+    """
+    Return the ID of the process that holds the data directory's lock, or ``None`` if it is not locked.
+
+    The ID is the content of the lock file, so the directory's owner can choose it.
+    """
     root = config.backend.localfs_root_path
     if root is None:
         return None
@@ -33,7 +38,19 @@ def reload_daemon(config: Config) -> str:
     if pid is None:
         return "No daemon is running here with this configuration. The change takes effect at the next start."
     try:
+        if not _may_signal(pid, config.backend.localfs_root_path):
+            return f"Process {pid} from the lock file is not the daemon. Reload it with systemctl reload callfs"
         os.kill(pid, signal.SIGHUP)
     except OSError as error:
         return f"Cannot signal the daemon (process {pid}): {error.strerror}. Reload it with systemctl reload callfs"
     return f"The daemon (process {pid}) is reloading its configuration."
+
+
+def _may_signal(pid: int, root: Path) -> bool:
+    """Return whether ``pid`` is a single process of the directory's owner, or of this user unless that is root."""
+    try:
+        user = int(Path(f"/proc/{pid}/status").read_bytes().partition(b"\nUid:")[2].split()[0])
+    except FileNotFoundError:
+        return False
+    # In a container, the daemon may be process 1. Root's process 1 is taken to be the init system.
+    return user == (os.geteuid() or root.stat().st_uid) and (pid, user) != (1, 0)
