@@ -58,6 +58,15 @@ def system(tmp_path: Path) -> System:
 def test_purge(system: System) -> None:
     """The files stay, and their user, however often the package is purged; the configuration goes."""
     (system.data / "file").write_text("the only copy")
+    certificates = (
+        "cluster-ca.crt",
+        "cluster-ca.key",
+        "cluster-ca.key.old-1",
+        "cluster-node.crt",
+        "cluster-node.key",
+    )
+    for name in (*certificates, "config.yaml.single-node", "config.yaml.old-1", "config.yaml.pending"):
+        system.configuration.with_name(name).touch()
     for _ in range(2):
         assert system.run("postrm", "purge") == []
         assert (system.data / "file").read_text() == "the only copy"
