@@ -120,6 +120,7 @@ FULL_ONLY = (
     "acceptance/test_worker_faults.py::test_killed_under_mixed_load[1]",
     "backends/s3/test_servers.py::B2Tests",
     "backends/s3/test_servers.py::GoogleTests",
+    "cli/test_cluster_setup.py::test_the_token_leaves",
     "client/test_interruptions.py::test_pipe[tls-",
     "client/test_large_uploads.py::test_other_content_of_the_same_time[tls-",
     "cluster/test_node.py::InMemoryTests",

@@ -19,6 +19,10 @@ _PREFIXES = (
     "integrity.",
     "limits.",
     "webhooks.",
+    "s3.region",
+    "s3.signature_v2",
+    "s3.managers_may_lock",
+    "s3.lifecycle_day",
 )
 SHARED_KEYS = tuple(key for key in VALUE_TYPES if key.startswith(_PREFIXES) and key != "erasure.shard_path")
 

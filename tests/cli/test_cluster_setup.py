@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import errno
+import fcntl
 import os
 import shutil
 import signal
 import sqlite3
 import ssl
+import subprocess
 import sys
+import tempfile
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from json import dumps
+from pathlib import Path
 from threading import Thread
 
 import pytest
@@ -19,8 +24,13 @@ import yaml
 from click.testing import CliRunner
 
 from callfs.cli import main
+from callfs.cli.cluster import node_files, unused_store
+from callfs.cli.cluster.enrollment import KnownNodes
+from callfs.cli.cluster.failure import SetupFailed
 from callfs.cli.cluster.node_files import read_certificate
+from callfs.cli.cluster.startup import Daemon
 from callfs.cli.connect import administrator_client
+from callfs.cli.running_daemon import reload_daemon
 from callfs.cluster.join_token import JoinToken
 from callfs.config.loader import load
 from callfs.config.schema import VALUE_TYPES
@@ -35,7 +45,10 @@ SHARED = {
     "limits": {"max_link_expiry": "90m", "download_rate": 0.5},
     "webhooks": {"allowed_networks": ["127.0.0.0/8"]},
     "backend": {"inline_max_size": "4KiB"},
+    "s3": {"region": "eu-west-1", "managers_may_lock": True},
 }
+NOBODY = 65534
+needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 
 
 def callfs(*arguments, **options):
@@ -73,11 +86,11 @@ class Node:
         )
 
     @contextmanager
-    def running(self, *arguments, until="is ready. The cluster", **variables):
+    def running(self, *arguments, until="is ready. The cluster", fresh=False, **variables):
         command = [sys.executable, "-m", "callfs", *map(str, arguments)]
         environment = child_environment({"CALLFS_SERVER__WORKERS": "1", **variables})
         with self.log.open("wb") as log:
-            process = begin(command, stdout=log.fileno(), stderr=log.fileno(), environment=environment)
+            process = begin(command, stdout=log.fileno(), stderr=log.fileno(), environment=environment, fresh=fresh)
         try:
             eventually(lambda: until in self.log.read_text() or process.poll() is not None, within_seconds=60)
             assert until in self.log.read_text()
@@ -127,6 +140,7 @@ def test_a_new_node_gets_the_shared_settings(member, node):
     assert [key for key in SHARED_KEYS if ours[key] != theirs[key]] == []
     assert (ours["auth.stored_users"], ours["metadata_store.initial_keep"]) == (True, 7 * 86400)
     assert ours["auth.key_secret"]
+    assert (ours["s3.region"], ours["s3.managers_may_lock"]) == ("eu-west-1", True)
     assert {key for key in VALUE_TYPES if key.startswith("auth.")} <= set(SHARED_KEYS)
 
 
@@ -141,7 +155,14 @@ def test_files_are_private_and_durable(node, tmp_path):
     assert "callfs1." not in result.output
     files = [path for path in (tmp_path / "token", *node.directory.iterdir()) if path.is_file()]
     assert [path.stat().st_mode & 0o777 for path in files] == [0o600] * 6
-    assert {f"{path.relative_to(tmp_path)}.new" for path in files} <= {call.path for call in calls.of("fsync")}
+    synced = {call.path.replace(".pending", "") for call in calls.of("fsync")}
+    assert {f"{path.relative_to(tmp_path)}.new" for path in files} <= synced
+    assert [call for call in calls.lost_names() if call.kind == "rename"] == []
+
+
+def test_the_configuration_is_replaced_durably(node):
+    with DiskCalls(node.directory) as calls:
+        callfs("cluster", "init", *node.options, "--no-start")
     assert [call for call in calls.lost_names() if call.kind == "rename"] == []
 
 
@@ -216,6 +237,8 @@ def test_usage_errors(member, node):
         ["init", *node.options, "--address", "127.0.0.1:7001", "--raft-port", "7001"],
         ["init", *node.options, "--node-id", "a b"],
         ["init", *node.options, "--expires", "never"],
+        ["init", *node.options, "--token-file", "-"],
+        ["join", member.url, "--token", token, "--force"],
         ["renew", "-c", member.file, "--name", "a b"],
     ):
         result = callfs("cluster", *arguments)
@@ -241,11 +264,149 @@ def test_a_member_is_never_set_up_again(member, node):
     before = member.file.read_text(), read_certificate(member.config.raft.tls_ca_file)
     callfs("cluster", "init", *node.options, "--no-start")
     assert "belongs to another cluster" in member.configure(node.url, node.token()).stderr
+    token_file = node.directory / "token"
+    token_file.write_text(node.token())
+    result = callfs("cluster", "join", node.url, *member.options, "--token-file", token_file)
+    assert (result.exit_code, "belongs to another cluster" in result.stderr) == (1, True)
     assert "options differ" in callfs("cluster", "init", *member.options, "--node-id", "other").stderr
     result = callfs("cluster", "init", *member.options)
     assert "is ready" in result.stdout
     assert "callfs1." not in result.output
     assert (member.file.read_text(), read_certificate(member.config.raft.tls_ca_file)) == before
+
+
+def test_the_ca_is_compared_without_a_token(member, node):
+    callfs("cluster", "init", *node.options, "--no-start")
+    assert "token is required" in callfs("cluster", "join", member.url, *node.options, "--no-start").stderr
+    result = callfs("cluster", "join", node.url, *member.options)
+    assert (result.exit_code, "stays in its current cluster" in result.stderr) == (0, True)
+    assert callfs("cluster", "join", node.url, *node.options, "--no-start").exit_code == 1
+    with node.running("cluster", "init", *node.options, CALLFS_RAFT__ELECTION_TIMEOUT="300ms"):
+        result = callfs("cluster", "join", member.url, *node.options)
+    assert (result.exit_code, "belongs to another cluster" in result.stderr) == (1, True)
+
+
+def test_a_member_rewrites_its_token_file_if_it_can(member, tmp_path):
+    result = callfs("cluster", "init", *member.options, "--token-file", tmp_path / "missing" / "token")
+    assert (result.exit_code, "Warning: no token was written" in result.stdout) == (0, True)
+    callfs("cluster", "init", *member.options, "--token-file", tmp_path / "token")
+    assert JoinToken.parse((tmp_path / "token").read_text())
+
+
+def test_other_options_keep_the_keys(node):
+    callfs("cluster", "init", *node.options, "--no-start")
+    auth = node.config.auth
+    for number in (1, 2):
+        before = {name: (node.directory / name).read_text() for name in ("config.yaml", "cluster-ca.key")}
+        assert callfs("cluster", "init", *node.options, "--no-start", "--node-id", number).exit_code == 0
+        assert (node.config.raft_node_id, node.config.auth) == (str(number), auth)
+        assert {name: (node.directory / f"{name}.old-{number}").read_text() for name in before} == before
+
+
+def test_a_member_without_its_disk_starts_no_other_cluster(member, node, tmp_path):
+    shutil.copytree(member.directory, node.directory, ignore=shutil.ignore_patterns("data"))
+    other = Node(tmp_path / "other")
+    before = files_in(node.directory)
+    result = callfs("cluster", "init", *node.options, "--no-start")
+    assert (result.exit_code, "of an existing cluster" in result.stderr) == (1, True)
+    assert "has been a member" in node.configure(member.url, member.token(), "--node-id", "new").stderr
+    assert files_in(node.directory) == before
+
+    callfs("cluster", "init", *other.options, "--no-start")
+    shutil.rmtree(other.directory / "data")
+    assert "of an existing cluster" in other.configure(member.url, member.token()).stderr
+
+
+def test_an_unmounted_disk_is_refused(member, node, tmp_path, monkeypatch):
+    configured = Node(tmp_path / "configured")
+    configured.configure(member.url, member.token(), "--node-id", "new")
+    monkeypatch.setattr(unused_store, "missing_mount", lambda paths: paths[-1])
+    for result in (
+        callfs("cluster", "init", *node.options, "--no-start"),
+        node.configure(member.url, member.token()),
+        configured.configure(member.url, member.token(), "--replace"),
+    ):
+        assert (result.exit_code, "is not mounted" in result.stderr) == (1, True), result.output
+    assert not node.directory.exists()
+
+
+def test_a_failure_after_the_certificates_can_be_repaired(member, node, monkeypatch):
+    callfs("cluster", "init", *node.options, "--no-start")
+    write = node_files.write_like
+
+    def write_until_full(path, *arguments):
+        write(path, *arguments)
+        if path.name == "cluster-node.crt":
+            raise OSError(errno.ENOSPC, "No space left on device")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(node_files, "write_like", write_until_full)
+        assert "No space" in node.configure(member.url, member.token()).stderr
+    assert node.configure(member.url, member.token()).exit_code == 0
+    assert node.config.auth == member.config.auth
+
+
+@pytest.mark.parametrize("suffix", ["", "__FILE"])
+def test_a_supplied_key_is_not_printed(node, tmp_path, suffix):
+    key = "supplied-0123456789"
+    (tmp_path / "key").write_text(key)
+    variables = {f"CALLFS_AUTH__API_KEY_USERS__ADMIN{suffix}": str(tmp_path / "key") if suffix else key}
+    result = callfs("cluster", "init", *node.options, "--no-start", env=variables)
+    assert (result.exit_code, "API key" in result.output) == (0, False)
+
+
+def test_the_token_leaves_the_process_list(tmp_path, node):
+    first = Node(tmp_path / "first")
+    with first.running("cluster", "init", *first.options):
+        token = first.token()
+        with node.running("cluster", "join", first.url, *node.options, "--token", token, fresh=True) as process:
+            arguments = Path(f"/proc/{process.pid}/cmdline").read_text()
+    assert (first.url in arguments, token in arguments) == (True, False)
+
+
+@pytest.fixture
+def shared():
+    """A directory of root that other users can enter, with a directory ``data`` of another user."""
+    with tempfile.TemporaryDirectory() as name:
+        Path(name).chmod(0o755)
+        Path(name, "data").mkdir()
+        os.chown(Path(name, "data"), NOBODY, NOBODY)
+        yield Path(name)
+
+
+@needs_root
+def test_root_gives_new_files_to_the_owner_of_the_data(shared):
+    node = Node(shared / "node")
+    assert callfs("cluster", "init", *node.options, "--no-start", "--data", shared / "data").exit_code == 0
+    assert {path.stat().st_uid for path in shared.rglob("*")} == {NOBODY}
+    assert (os.geteuid(), os.getegid()) == (0, 0)
+
+
+@needs_root
+@pytest.mark.parametrize("link", ["data/raft", "data/inner"])
+def test_root_does_not_write_through_symlinks(shared, link):
+    private = shared / "private"
+    (private / "state").mkdir(parents=True)
+    (private / "state" / "file").write_text("content")
+    (shared / link).symlink_to(private)
+    os.lchown(shared / link, NOBODY, NOBODY)
+    data = shared / link.removesuffix("/raft")
+    assert callfs("cluster", "init", *Node(shared / "node").options, "--no-start", "--data", data).exit_code == 1
+    assert {path.name: path.stat().st_uid for path in private.rglob("*")} == {"state": 0, "file": 0}
+
+
+@needs_root
+def test_only_a_process_of_the_owner_is_reloaded(shared, monkeypatch):
+    callfs("config", "init", "--directory", shared)
+    config, signalled = Node(shared).config, []
+    with ExitStack() as stack, (shared / "data" / "lock").open("w") as lock:
+        daemon = stack.enter_context(subprocess.Popen(["cat"], stdin=subprocess.PIPE, user=NOBODY))
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        monkeypatch.setattr(os, "kill", lambda pid, _: signalled.append(pid))
+        for pid in (-1, 0, 1, 10**30, os.getpid(), daemon.pid):
+            (shared / "data" / "lock").write_text(str(pid))
+            assert ("is reloading" in reload_daemon(config)) == (pid == daemon.pid)
+        assert signalled == [daemon.pid]
 
 
 def test_an_empty_store_is_replaced(empty_node, node):
@@ -331,10 +492,37 @@ def test_a_lost_node_is_replaced_only_on_request(tmp_path):
         second.running(*join, *second.options, "--node-id", "second"),
     ):
         with lost.running(*join, *lost.options, "--node-id", "third"):
-            pass
-        assert "pass --replace" in new.configure(first.url, first.token(), "--node-id", "third").stderr
-        with DiskCalls(new.directory) as calls:
-            assert new.configure(second.url, second.token(), "--node-id", "third", "--replace").exit_code == 0
+            (tmp_path / "token").unlink()
+            assert "cluster is complete" in callfs("cluster", "init", *first.options, *join[3:]).stdout
+            assert not (tmp_path / "token").exists()
+            assert callfs("policy", "set", "/", "--survive", "0", "-c", lost.file).exit_code == 0
+            with administrator_client(lost.config) as client:
+                client.write("/only-copy", b"x" * 100_000)
+        (tmp_path / "token").write_text(token := first.token())
+        assert "pass --replace" in new.configure(first.url, token, "--node-id", "third").stderr
+        replacing = ["--node-id", "third", "--replace"]
+        assert "1 file cannot be read" in new.configure(second.url, token, *replacing).stderr
+        assert new.configure(second.url, token, *replacing, "--force").exit_code == 0
+        assert "1 file cannot be read" in callfs(*join, *new.options, *replacing).stderr
+        assert "third" in callfs("cluster", "status", "-c", first.file).stdout
+        with new.running(*join, *new.options, *replacing, "--force"):
+            assert "has 3 voters" in new.log.read_text()
+            assert "nothing is replaced" in callfs(*join, *new.options, *replacing).stderr
+
+        # The node is a member, but its data directory is not the registered one.
+        (new.directory / "data" / "identity.json").unlink()
+        with DiskCalls(new.directory) as calls, pytest.MonkeyPatch.context() as patch:
+            patch.setattr(Daemon, "start", lambda *_: None)
+            assert callfs(*join, *new.options, *replacing, "--force").exit_code == 0
         assert ("fsync", "data/adopt.new") in calls.seen
         with new.running(*join, *new.options):
             assert "has 3 voters" in new.log.read_text()
+
+
+def test_a_node_that_responds_is_not_replaced(member):
+    config = member.config
+    secret = config.auth.internal_proxy_secret[0].reveal()
+    known = KnownNodes(member.url, read_certificate(config.raft.tls_ca_file), secret)
+    known.running.clear()
+    with pytest.raises(SetupFailed, match="already running"):
+        known.check("first", replace=True)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import textwrap
 
 import pytest
 import yaml
@@ -102,12 +103,13 @@ def test_replacing_a_node(new_machine):
     join = printed(second.run(block("raft", "cluster token")), "cluster join")
     assert new.attempt(f"{join} --node-id node-3")
     assert "pass --replace" in new.output
-    assert "has 3 voters" in new.run(f"{join} {block('raft', '--replace')}")
+    assert "has 3 voters" in new.run(f"{join} {block('raft', 'node-3 --replace')}")
     new.wait_for("callfs redundancy status", 60)
 
     # The node loses its disk again, but keeps its configuration.
     new.run("systemctl stop callfs; rm -r /var/lib/callfs/*; systemctl start --no-block callfs")
     assert new.attempt("callfs cluster join https://10.0.0.3:8443")
+    assert "pass --replace" in new.output
     assert "has 3 voters" in new.run("callfs cluster join https://10.0.0.3:8443 --replace")
     new.wait_for("callfs redundancy status", 60)
 
@@ -137,3 +139,23 @@ def test_root_without_systemd(new_machine):
     machine.run("callfs cluster init > output 2>&1 &")
     machine.wait_for("grep 'is ready. The cluster' output")
     assert machine.run("stat -c %U /proc/$!/task; find /var/lib/callfs ! -user callfs") == "callfs\n"
+
+
+def test_root_with_another_data_directory(new_machine):
+    machine = with_package(new_machine, "10.0.0.1")
+    machine.run("systemctl start callfs")
+    init = "callfs cluster init --data /srv/files"
+    assert machine.attempt(init)
+    install, drop_in = printed(machine.output, "install"), machine.output.rpartition("again:")[2]
+    machine.run(f"call $BASE/health/ready; {install}")
+    assert machine.attempt(init)
+    machine.write("/etc/systemd/system/callfs.service.d/override.conf", textwrap.dedent(drop_in))
+    machine.run("chown root /srv/files")
+    assert machine.attempt(init)
+    assert "cannot write to /srv/files" in machine.output
+
+    machine.run(f"{install}; chmod 500 /srv/files")
+    assert machine.attempt(init)
+    assert "The service has been stopped" in machine.output
+    assert "is ready" in machine.run(f"{install}; {init}")
+    assert "stopped" not in machine.output

@@ -195,7 +195,9 @@ def test_recreated_cluster(host):
     host.key = printed_key(host.run(block("containers", "compose.cluster.yaml up")))
     host.run(block("containers", "cluster status"))
     assert [each.stop() for each in host.containers.values()] == [0, 0, 0]
+    (host.path("join") / "token").unlink()
     second = [each.wait_healthy() for each in host.up("compose.cluster.yaml")]
+    assert os.listdir(host.path("join")) == ["cluster-exists"]
     assert not [each for each in second if host.key in each.log]
     second[0].stop(signal.SIGKILL)
     eventually(lambda: download(host, 8445) == README, within_seconds=30, what="a new leader")
@@ -208,6 +210,8 @@ def test_lost_volume(host, name, port):
     lost = host.containers[f"callfs-{name}"]
     lost.stop(signal.SIGKILL)
     shutil.rmtree(host.path(name))
+    if name == "node-1":
+        (host.path("join") / "token").unlink()
     refused = host.create(lost.service, name)
     assert refused.wait() == 1
     assert "--replace" in refused.log

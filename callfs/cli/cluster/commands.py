@@ -61,6 +61,7 @@ for _command in (init_command, token_command, renew_command, recover):
     "input.",
 )
 @click.option("--replace", is_flag=True, help="Take the place of the node with this ID, whose disk is lost.")
+@click.option("--force", is_flag=True, help="With --replace: give up the files that have no other copy.")
 @node_options
 @click.option("--leader", metavar="URL", help="Add a manually configured node through the member at this URL.")
 @click.option(
@@ -80,6 +81,7 @@ def join_command(
     token: str | None,
     token_file: str | None,
     replace: bool,
+    force: bool,
     address: HostPort | None,
     raft_port: int | None,
     node_id: str | None,
@@ -106,6 +108,8 @@ def join_command(
     Exit status: 0 if the node is a member, 1 if the join was rejected or failed, 2 on a usage or configuration
     error.
     """
+    if force and not replace:
+        raise click.UsageError("--force requires --replace.")
     if url is not None:
         if any((leader, raft_addr, api_endpoint, internal_secret)):
             raise click.UsageError("--leader, --raft-addr, --api-endpoint and --internal-secret do not take URL.")
@@ -117,6 +121,7 @@ def join_command(
             token=token,
             token_file=token_file,
             replaces=replace,
+            force=force,
             no_start=no_start,
         )
     elif leader is None or any((token, token_file, replace, address, raft_port, directory, data, no_start)):

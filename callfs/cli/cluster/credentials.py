@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 import sys
 import time
@@ -50,7 +51,8 @@ def token_options(function: F) -> F:
     token_file = click.option(
         "--token-file",
         metavar="PATH",
-        help="Write the token to this private file instead of printing it. With -, print only the token.",
+        help="Write the token to this private file instead of printing it. With -, `cluster token` prints only "
+        "the token.",
     )
     return expires(token_file(function))
 
@@ -73,6 +75,15 @@ def issue_token(config: Config, lifetime_seconds: int, token_file: str | None) -
         f"To add a node, run this on it within {text_from_seconds(lifetime_seconds)}. Keep the token secret: it "
         f"gives full access to the cluster.\n\n    {command}"
     )
+
+
+def hide_token(token: str) -> None:
+    """Restart this process with the value of ``--token`` in its environment, where other users cannot see it."""
+    arguments = [
+        each.removesuffix(token) if each in (token, f"--token={token}") else each for each in sys.orig_argv
+    ]
+    if arguments != sys.orig_argv and JoinToken.parse(token) is not None:
+        os.execve(sys.executable, [sys.executable, *arguments[1:]], {**os.environ, TOKEN_VARIABLE: token})  # noqa: S606
 
 
 def read_token(given: str | None, token_file: str | None) -> JoinToken | None:

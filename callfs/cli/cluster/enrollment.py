@@ -7,6 +7,7 @@ import ssl
 import time
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from http import HTTPStatus
 from http.client import HTTPException, HTTPSConnection
 from pathlib import Path
@@ -20,12 +21,15 @@ from cryptography import x509
 from callfs.cli.certificates import CertificateAuthority, certificate_pem, parse_key
 from callfs.cli.cluster.failure import SetupFailed
 from callfs.cli.cluster.status import parse_node_view
-from callfs.client.daemon import DaemonClient
+from callfs.cli.output import count_text
+from callfs.cli.redundancy.report import fetch_status, gaps, poll
+from callfs.client.daemon import DaemonClient, DaemonFailure
 from callfs.cluster.join_token import JoinToken, fingerprint
 
 ROUTES = "/v1/internal/raft"
 
 _CONNECT_TIMEOUT_SECONDS = 10.0
+_PROBE_TIMEOUT_SECONDS = 3.0
 _REQUEST_TIMEOUT_SECONDS = 60.0
 _MEMBER_WAIT_SECONDS = 60
 _POLL_SECONDS = 0.25
@@ -79,7 +83,7 @@ def enroll(url: str, token: JoinToken) -> Enrollment:
     :raises SetupFailed: the server is unreachable, or is not a member of the token's cluster.
     :raises callfs.client.daemon.DaemonFailure: the server's certificate or the token was rejected.
     """
-    ca, local_host = _fetch_ca(url)
+    ca, local_host = fetch_ca(url)
     if fingerprint(ca) != token.ca_fingerprint:
         raise SetupFailed(
             f"the server at {url} does not belong to the token's cluster, so the token was not sent. Check the URL "
@@ -89,14 +93,20 @@ def enroll(url: str, token: JoinToken) -> Enrollment:
     return Enrollment(CertificateAuthority(ca, parse_key(grant["ca_key"])), grant["settings"], local_host)
 
 
-def _fetch_ca(url: str) -> tuple[x509.Certificate, str]:
-    """Return the CA certificate that a server claims to have, and this machine's address on the connection."""
+def fetch_ca(url: str, *, is_optional: bool = False) -> tuple[x509.Certificate, str]:
+    """
+    Return the CA certificate that a server claims to have, and this machine's address on the connection.
+
+    :param is_optional: whether to give up early.
+    :raises SetupFailed: the server is unreachable, or has no CA.
+    """
+    timeout = _PROBE_TIMEOUT_SECONDS if is_optional else _CONNECT_TIMEOUT_SECONDS
     unverified = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     unverified.check_hostname = False
     unverified.verify_mode = ssl.CERT_NONE
     parts = urlsplit(url)
     try:
-        with closing(HTTPSConnection(parts.netloc, timeout=_CONNECT_TIMEOUT_SECONDS, context=unverified)) as server:
+        with closing(HTTPSConnection(parts.netloc, timeout=timeout, context=unverified)) as server:
             server.request("GET", f"{parts.path}{ROUTES}/ca")
             local_host = server.sock.getsockname()[0]
             with server.getresponse() as response:
@@ -117,26 +127,31 @@ def _fetch_ca(url: str) -> tuple[x509.Certificate, str]:
     )
 
 
-def member_client(url: str, ca: x509.Certificate, secret: str) -> DaemonClient:
+def member_client(
+    url: str, ca: x509.Certificate, secret: str, timeout: float = _REQUEST_TIMEOUT_SECONDS
+) -> DaemonClient:
     """Return a client that trusts only the cluster's CA."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     # Only members have certificates from this CA, and any member will do under any of its names.
     context.check_hostname = False
     context.load_verify_locations(cadata=certificate_pem(ca))
-    return DaemonClient(url, secret, _REQUEST_TIMEOUT_SECONDS, context)
+    return DaemonClient(url, secret, timeout, context)
 
 
 class KnownNodes:
     """
     The node IDs that a cluster already uses.
 
-    :ivar running: the IDs of the members that are running.
+    :param url: the URL of a member.
+    :ivar running: the IDs of the members that are connected to that one.
+    :ivar registered: the API URLs of the nodes that have served requests, by ID.
     """
 
-    def __init__(self, member: DaemonClient) -> None:
-        self._member = member
+    def __init__(self, url: str, ca: x509.Certificate, secret: str) -> None:
+        self._connect = partial(member_client, ca=ca, secret=secret)
+        self._member = member = self._connect(url)
         # This request waits until the member is ready, so it must be the first.
-        self._registered = {each["instance_id"] for each in member.get("/v1/internal/nodes")["nodes"]}
+        self.registered = {each["instance_id"]: each["url"] for each in member.get("/v1/internal/nodes")["nodes"]}
         status = member.get(f"{ROUTES}/status")
         view = parse_node_view(status)
         self._members = {each.node_id for each in view.members}
@@ -149,8 +164,8 @@ class KnownNodes:
         :param replace: whether the node replaces a lost node with that ID.
         :raises SetupFailed: it cannot.
         """
-        is_known = node_id in self._members | self._registered
-        if node_id in self.running:
+        is_known = node_id in {*self._members, *self.registered}
+        if node_id in self.running or (replace and self._responds(node_id)):
             raise SetupFailed(f"a node {node_id} is already running in the cluster; choose another --node-id")
         if is_known and not replace:
             raise SetupFailed(
@@ -158,8 +173,30 @@ class KnownNodes:
                 "machine replaces it, pass --replace. Otherwise choose another --node-id"
             )
         if replace and not is_known:
-            known = ", ".join(sorted(self._members | self._registered))
+            known = ", ".join(sorted({*self._members, *self.registered}))
             raise SetupFailed(f"the cluster has no node {node_id} to replace; pass --node-id with one of {known}")
+
+    def _responds(self, node_id: str) -> bool:
+        """Return whether a node answers at its own URL, although the member may be cut off from it."""
+        with suppress(KeyError, DaemonFailure):
+            status = self._connect(self.registered[node_id], timeout=_PROBE_TIMEOUT_SECONDS).get(f"{ROUTES}/status")
+            return bool(status["node_id"] == node_id)
+        return False
+
+    def require_other_copies(self, node_id: str) -> None:
+        """
+        Check that all files can be read without a node that is not running.
+
+        :raises SetupFailed: some cannot, or the cluster does not know.
+        """
+        status = poll(partial(fetch_status, self._member), lambda each: not gaps(each), _MEMBER_WAIT_SECONDS)
+        if (count := status["files"]["unreadable"]) or gaps(status):
+            found = "; ".join([f"{count_text(count, 'file')} cannot be read without it", *gaps(status)])
+            raise SetupFailed(
+                f"{node_id} was not replaced: {found}. 'callfs redundancy list' on a member shows the paths. If "
+                f"other nodes are down, start them. To give up the files whose only copy is on {node_id}, pass "
+                "--force"
+            )
 
     def remove(self, node_id: str) -> None:
         """Remove a lost node from the Raft membership."""

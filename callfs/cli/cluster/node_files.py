@@ -10,7 +10,7 @@ import secrets
 import socket
 import stat
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from itertools import count
 from pathlib import Path
 from typing import Any
@@ -26,6 +26,7 @@ from callfs.cli.certificates import (
     generate_key,
     key_pem,
 )
+from callfs.cli.cluster.data_owner import acting_as_owner, create_directory
 from callfs.cli.cluster.failure import SetupFailed
 from callfs.cli.cluster.identity import NodeIdentity
 from callfs.cli.cluster.unused_store import remove_unused, require_unused
@@ -33,15 +34,14 @@ from callfs.cli.config import initial_configuration, new_key, target_file
 from callfs.cli.options import load_configuration
 from callfs.config.addresses import is_host
 from callfs.config.environment import read_environment
-from callfs.config.files import SYSTEM_FILE, find_file, read_file, read_text, read_value
+from callfs.config.files import SYSTEM_FILE, find_file, read_file, read_value
 from callfs.config.merge import assemble, flatten_tree
 from callfs.config.parsers import parse_yaml
 from callfs.config.rules import rule_problems
 from callfs.config.schema import Config
 from callfs.config.shared import SHARED_KEYS
 from callfs.config.sources import ConfigurationError, Origin
-from callfs.runtime.durable_files import make_directories, replace_durably
-from callfs.runtime.file_owner import copy_owner, preserve_ownership
+from callfs.runtime.durable_files import replace_durably, sync_path
 
 Tree = dict[str, Any]
 
@@ -56,11 +56,13 @@ class NodeFiles:
     :param config_file: the value of ``--config``.
     :param directory: the value of ``--directory``.
     :ivar existing: the configuration in the file, or ``None`` if there is no file.
+    :ivar pending: the new configuration while the other files are written. If it exists, a setup was interrupted.
     """
 
     def __init__(self, config_file: Path | None, directory: Path | None) -> None:
         found = config_file if directory is not None else find_file(config_file, Path.cwd())
         self.path = target_file(found, directory).absolute()
+        self.pending = self.path.with_name(f"{self.path.name}.pending")
         self.existing: Config | None = None
         if self.path.exists():
             self.existing = load_configuration(self.path, warn=False).config
@@ -124,16 +126,12 @@ class NodeFiles:
         """Merge the existing settings into ``tree``."""
         require_unused(existing)
         old = copy.deepcopy(dict(read_file(self.path).tree))
-        if self.cluster_config is not None:
-            # An unfinished setup starts over. Its secrets may be those of another cluster.
-            old.pop("auth", None)
-        elif existing.raft_metadata or existing.server.cert_file is not None:
+        if self.cluster_config is None and (existing.raft_metadata or existing.server.cert_file is not None):
             raise SetupFailed(
                 f"{self.path} already has Raft settings or a certificate, so nothing was changed. Remove them, or "
                 "follow 'Setting up a cluster manually' in the manual's page on Raft"
             )
-        else:
-            del tree["auth"]["api_key_users"], tree["auth"]["admins"]
+        del tree["auth"]["api_key_users"], tree["auth"]["admins"]
         for section, values in old.items():
             tree.setdefault(section, {}).update(values or {})
 
@@ -174,26 +172,38 @@ class NodePlan:
     @contextmanager
     def applying(self, ca: CertificateAuthority) -> Iterator[None]:
         """
-        Write the node's files. The block prepares the data directory.
+        Write the node's files. The block prepares the data directory, as its owner.
 
-        The configuration is written last, so an interrupted command can be repeated.
+        The configuration is replaced last, so an interrupted command can be repeated.
 
         :raises callfs.errors.StartupError: a daemon is using the data directory.
         """
-        path = self._files.path
-        make_directories(path.parent)
+        path, pending, root = self._files.path, self._files.pending, self.config.backend.localfs_root_path
+        create_directory(path.parent, root)
         with locked_data_directory(self.config, self._files.existing):
-            remove_unused(*self._stores)
+            require_unused(*self._stores)
             like = path if path.exists() else path.parent
             if like.stat().st_uid == 0 and not _is_shared_by_root(like.stat()):
                 # The daemon runs as the owner of the data directory.
-                like = self.config.backend.localfs_root_path or like
+                like = root or like
+            self._keep_old_files()
+            write_like(pending, _HEADER + "".join(_yaml_lines(self._tree)), like)
+            remove_unused(*self._stores)
             self._write_certificates(ca, like)
-            yield
-            if self._files.existing is not None and self._files.cluster_config is None:
-                names = (path.with_name(f"{path.name}.single-node" + f".{n}" * bool(n)) for n in count())
-                write_like(next(name for name in names if not name.exists()), read_text(path), like)
-            write_like(path, _HEADER + "".join(_yaml_lines(self._tree)), like)
+            with acting_as_owner(*self.config.data_paths()):
+                yield
+            pending.rename(path)
+            sync_path(path.parent)
+
+    def _keep_old_files(self) -> None:
+        """Give the existing configuration and CA a second name."""
+        files, raft = self._files, self.config.raft
+        old = [each for each in (files.path, raft.tls_ca_file, raft.tls_ca_key_file) if each and each.exists()]
+        is_single_node = files.existing is not None and files.cluster_config is None
+        suffixes = (".single-node" + f".{n}" * bool(n) if is_single_node else f".old-{n + 1}" for n in count())
+        suffix = next(each for each in suffixes if not any(os.path.lexists(f"{path}{each}") for path in old))
+        for path in old:
+            os.link(path, f"{path}{suffix}", follow_symlinks=False)
 
     def _write_certificates(self, ca: CertificateAuthority, like: Path) -> None:
         key, raft = generate_key(), self.config.raft
@@ -212,28 +222,22 @@ class NodePlan:
 @contextmanager
 def locked_data_directory(config: Config, previous: Config | None = None) -> Iterator[None]:
     """
-    Create and lock the data directory. Files that root creates in the block go to the directory's owner.
+    Create and lock the data directory.
 
     :param previous: the configuration that is being replaced. A new directory gets the owner of its directory.
     """
     root = config.backend.localfs_root_path
     assert root is not None
     previous_root = None if previous is None else previous.backend.localfs_root_path
-    if not root.exists():
-        with preserve_ownership([root]):
-            make_directories(root)
-        if previous_root is not None and previous_root.exists():
-            copy_owner(root, previous_root)
-    roots = {each.resolve() for each in (root, previous_root) if each is not None and each.exists()}
-    directories = [DataDirectory(each, secrets.token_bytes) for each in roots]
-    with preserve_ownership([*roots, config.raft.data_dir]):
-        try:
-            for directory in directories:
+    create_directory(root, previous_root)
+    roots = {each.resolve(): each for each in (root, previous_root) if each is not None and each.exists()}
+    with ExitStack() as locks:
+        for path in roots.values():
+            directory = DataDirectory(path, secrets.token_bytes)
+            with acting_as_owner(path):
                 directory.lock()
-            yield
-        finally:
-            for directory in directories:
-                directory.unlock()
+            locks.callback(directory.unlock)
+        yield
 
 
 def write_like(path: Path, text: str, like: Path) -> None:

@@ -7,18 +7,20 @@ import re
 import secrets
 import shlex
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
 import click
+from cryptography import x509
 
 from callfs.backends.localfs.root import DataDirectory
 from callfs.cli.certificates import CertificateAuthority
-from callfs.cli.cluster.credentials import TOKEN_VARIABLE, issue_token, read_token, token_options
-from callfs.cli.cluster.enrollment import ROUTES, KnownNodes, enroll, member_client, wait_for_member
+from callfs.cli.cluster.credentials import TOKEN_VARIABLE, hide_token, issue_token, read_token, token_options
+from callfs.cli.cluster.data_owner import acting_as_owner
+from callfs.cli.cluster.enrollment import ROUTES, KnownNodes, enroll, fetch_ca, member_client, wait_for_member
 from callfs.cli.cluster.failure import SetupFailed, reporting
 from callfs.cli.cluster.identity import (
     API_PORT,
@@ -31,9 +33,16 @@ from callfs.cli.cluster.identity import (
 from callfs.cli.cluster.node_files import NodeFiles, locked_data_directory, read_certificate
 from callfs.cli.cluster.startup import Daemon
 from callfs.cli.cluster.status import NodeView
-from callfs.cli.cluster.unused_store import has_joined, remove_unjoined_log
+from callfs.cli.cluster.unused_store import (
+    has_joined,
+    is_unadopted,
+    is_unstarted_cluster,
+    remove_unjoined_log,
+    require_mounted,
+)
 from callfs.cli.options import config_option, config_path
-from callfs.client.daemon import DaemonClient, DaemonFailure
+from callfs.cli.output import os_error_text
+from callfs.client.daemon import DaemonFailure
 from callfs.cluster.join_token import JoinToken, fingerprint
 from callfs.cluster.log.file import LogFile
 from callfs.config.addresses import HostPort, base_url, is_host, parse_host_port
@@ -47,6 +56,7 @@ from callfs.runtime.durable_files import replace_durably
 F = TypeVar("F", bound=Callable[..., Any])
 
 _MIN_FAULT_TOLERANT_VOTERS = 3
+_ADDING_HINT = "To add a node, run 'callfs cluster token'."
 
 
 def _parse_address(_ctx: click.Context, _parameter: click.Parameter, text: str | None) -> HostPort | None:
@@ -111,6 +121,8 @@ def init_command(
 
     Exit status: 0 on success, 1 on failure, 2 on a usage or configuration error.
     """
+    if token_file == "-":  # noqa: S105 - a file name
+        raise click.UsageError("To print only a token, run 'callfs cluster token --token-file -' afterwards.")
     with reporting("init"):
         files, options = NodeFiles(config_path(), directory), NodeOptions(address, raft_port, node_id, data)
         daemon = Daemon(files.path)
@@ -118,26 +130,45 @@ def init_command(
         is_new = config is None
         if config is None:
             config = _create_cluster(files, options, daemon)
-        # A restart prints no token unless asked, because the output may be a log.
-        invitation = "To add a node, run 'callfs cluster token'."
-        if is_new or token_file is not None:
+        # A restart prints no token, because the output may be a log.
+        invitation = _ADDING_HINT
+        renews_token = token_file is not None and not no_start and has_joined(config)
+        if is_new or (token_file is not None and not renews_token):
             invitation = issue_token(config, expires, token_file)
+
+        def summary(view: NodeView) -> str:
+            text = _renew_token(config, view, expires, token_file) if renews_token else invitation
+            return f"{_summary(config, view)}\n\n{text}"
+
         if no_start:
             click.echo(f"The node was not started.\n{invitation}")
         else:
-            daemon.start("init", config, None, lambda view: f"{_summary(config, view)}\n\n{invitation}")
+            daemon.start("init", config, None, summary)
+
+
+def _renew_token(config: Config, view: NodeView, expires: int, token_file: str | None) -> str:
+    """Rewrite the token file of a restarted member, but only for the nodes that have yet to join."""
+    if len(view.members) >= _MIN_FAULT_TOLERANT_VOTERS:
+        return f"No token was written, because the cluster is complete. {_ADDING_HINT}"
+    try:
+        return issue_token(config, expires, token_file)
+    except OSError as error:
+        return f"Warning: no token was written: {os_error_text(error)}. {_ADDING_HINT}"
 
 
 def _create_cluster(files: NodeFiles, options: NodeOptions, daemon: Daemon) -> Config:
+    _require_never_member(files)
     identity = _identity(options, options.address or only_address())
     plan = files.plan(identity, options.data)
     config = plan.config
+    daemon.require_access(config, files.existing)
     daemon.stop()
     with plan.applying(CertificateAuthority.create()):
         _write_first_log_entry(config)
     click.echo(f"Wrote {files.path}.")
     for user, keys in config.auth.keys_by_user().items():
-        if user in config.auth.admins:
+        # A key from the environment or from another file is kept out of the output, which may be a log.
+        if user in config.auth.admins and f'"{keys[0].reveal()}"' in files.path.read_text():
             click.echo(f"The API key of the user {user} is:\n{keys[0].reveal()}")
             break
     return config
@@ -163,6 +194,7 @@ def join_with_token(
     token: str | None,
     token_file: str | None,
     replaces: bool,
+    force: bool,
     no_start: bool,
 ) -> None:
     """Configure this node for the cluster of the member at ``url``, start it, and add it to the cluster."""
@@ -172,6 +204,8 @@ def join_with_token(
         raise click.UsageError("URL must be the HTTPS URL of a member, such as https://10.0.0.1:8443.")
     if token is not None and token_file is not None:
         raise click.UsageError("Specify either --token or --token-file, not both.")
+    if token:
+        hide_token(token)
     # The daemon's processes must not inherit the token.
     token = token or os.environ.pop(TOKEN_VARIABLE, None) or None
     with reporting("join"):
@@ -179,13 +213,16 @@ def join_with_token(
         daemon = Daemon(files.path)
         config = _reusable_config(files, options)
         is_member = config is not None and has_joined(config)
+        given = None
         if is_member:
-            # The token file may be gone or outdated.
-            token_file = None
-        elif token_file is not None and token_file != "-":  # noqa: S105 - a file name
-            wait_for_member(member_url, Path(token_file))
-        given = read_token(token, token_file)
-        if config is not None and given is not None and given.ca_fingerprint != _ca_fingerprint(config):
+            # The token file may be gone or damaged.
+            with suppress(OSError, SetupFailed):
+                given = read_token(token, token_file)
+        else:
+            if token_file is not None and token_file != "-":  # noqa: S105 - a file name
+                wait_for_member(member_url, Path(token_file))
+            given = read_token(token, token_file)
+        if config is not None and _is_of_another_cluster(config, member_url, given, is_member):
             if is_member:
                 raise SetupFailed(
                     f"this node belongs to another cluster, so nothing was changed. If you do not need its data, "
@@ -193,18 +230,40 @@ def join_with_token(
                 )
             config = None
         if config is None:
-            config = _configure_joiner(files, options, daemon, member_url, given, replaces)
-        elif replaces and not is_member:
-            _reuse_for_replacement(config, daemon, member_url)
+            config = _configure_joiner(files, options, daemon, member_url, given, replaces, force)
+        elif not (is_member or replaces or no_start) and is_unadopted(config):
+            _require_disk_not_lost(config, _known_nodes(config, member_url))
         if no_start:
             click.echo("The node was not started. To finish, run this command again without --no-start.")
-        else:
-            join = None if is_member else partial(_request_join, config, member_url)
-            daemon.start("join", config, join, partial(_summary, config))
+            return
+        if replaces and is_member and not is_unadopted(config):
+            click.echo("This node is a member and has its data directory, so nothing is replaced.", err=True)
+        elif replaces:
+            _replace_lost_node(config, daemon, member_url, force)
+        join = None if is_member else partial(_request_join, config, member_url)
+        daemon.start("join", config, join, partial(_summary, config))
+
+
+def _is_of_another_cluster(config: Config, url: str, token: JoinToken | None, is_member: bool) -> bool:
+    """Compare the node's CA with the token's, or else with the one at ``url``. A member starts without either."""
+    try:
+        theirs = token.ca_fingerprint if token else fingerprint(fetch_ca(url, is_optional=is_member)[0])
+    except SetupFailed:
+        if not is_member:
+            raise
+        click.echo(f"Warning: no member responds at {url}. The node stays in its current cluster.", err=True)
+        return False
+    return theirs != _ca_fingerprint(config)
 
 
 def _configure_joiner(
-    files: NodeFiles, options: NodeOptions, daemon: Daemon, url: str, token: JoinToken | None, replaces: bool
+    files: NodeFiles,
+    options: NodeOptions,
+    daemon: Daemon,
+    url: str,
+    token: JoinToken | None,
+    replaces: bool,
+    force: bool,
 ) -> Config:
     if token is None:
         raise click.UsageError(
@@ -212,38 +271,63 @@ def _configure_joiner(
             "with --token-file."
         )
     enrollment = enroll(url, token)
-    known = KnownNodes(member_client(url, enrollment.ca.certificate, enrollment.internal_secret))
+    known = KnownNodes(url, enrollment.ca.certificate, enrollment.internal_secret)
+    if (old := files.cluster_config) is None or _ca_fingerprint(old) != token.ca_fingerprint:
+        _require_never_member(files)
+    elif not replaces:
+        _require_disk_not_lost(old, known)
     identity = _identity(options, options.address or HostPort(enrollment.local_host, API_PORT))
     if options.node_id is None and identity.node_id in known.running:
         identity = replace(identity, node_id=default_node_id(identity.address))
     plan = files.plan(identity, options.data, enrollment.settings)
     config = plan.config
     known.check(config.raft_node_id, replaces)
+    if replaces and not force:
+        known.require_other_copies(config.raft_node_id)
+    daemon.require_access(config, files.existing)
     daemon.stop()
     with plan.applying(enrollment.ca):
-        if replaces:
-            _replace_lost_node(config, known)
+        pass
     click.echo(f"Wrote {files.path}.")
     return config
 
 
-def _reuse_for_replacement(config: Config, daemon: Daemon, url: str) -> None:
-    """Prepare a node that has lost its disk, but not its configuration, to join again."""
-    daemon.stop()
-    with locked_data_directory(config):
-        known = KnownNodes(_member(config, url))
-        known.check(config.raft_node_id, replace=True)
-        remove_unjoined_log(config)
-        _replace_lost_node(config, known)
+def _require_never_member(files: NodeFiles) -> None:
+    """Refuse to give another cluster a node that may be a member whose disk is lost or unavailable."""
+    config = files.cluster_config
+    if config is not None and not files.pending.exists() and not is_unstarted_cluster(config):
+        raise SetupFailed(
+            f"{files.path} is for node {config.raft_node_id} of an existing cluster, so nothing was changed. If "
+            "its disk was lost, run 'callfs cluster join URL --replace' for that cluster. To leave the cluster "
+            f"instead, move {files.path} elsewhere, and run this command again"
+        )
 
 
-def _replace_lost_node(config: Config, known: KnownNodes) -> None:
+def _require_disk_not_lost(config: Config, known: KnownNodes) -> None:
+    """Refuse a configured node that has no metadata although it has served requests in the cluster."""
+    if known.registered.get(config.raft_node_id) == config.advertise_url:
+        raise SetupFailed(
+            f"node {config.raft_node_id} has been a member, but its metadata is missing, so nothing was changed. "
+            "Mount its disk or, if the disk is lost, pass --replace"
+        )
+
+
+def _replace_lost_node(config: Config, daemon: Daemon, url: str, force: bool) -> None:
     """Remove the lost node from the membership, and let a new data directory take the place of its own."""
-    known.remove(config.raft_node_id)
     assert config.backend.localfs_root_path is not None
-    root = DataDirectory(config.backend.localfs_root_path.resolve(), secrets.token_bytes)
-    if root.identity() is None:
-        replace_durably(root.adoption_marker, b"")
+    require_mounted(config)
+    daemon.stop()
+    known, is_new = _known_nodes(config, url), is_unadopted(config)
+    with locked_data_directory(config), acting_as_owner(*config.data_paths()):
+        known.check(config.raft_node_id, replace=True)
+        if is_new and not force:
+            known.require_other_copies(config.raft_node_id)
+        if not has_joined(config):
+            remove_unjoined_log(config)
+            known.remove(config.raft_node_id)
+        if is_new:
+            root = DataDirectory(config.backend.localfs_root_path.resolve(), secrets.token_bytes)
+            replace_durably(root.adoption_marker, b"")
 
 
 def _request_join(config: Config, url: str) -> None:
@@ -253,7 +337,7 @@ def _request_join(config: Config, url: str) -> None:
         "api_endpoint": config.advertise_url,
     }
     try:
-        _member(config, url).post(f"{ROUTES}/join", node)
+        member_client(url, *_credentials(config)).post(f"{ROUTES}/join", node)
     except DaemonFailure as failure:
         raise SetupFailed(
             f"{failure}\nThe node has not joined. Check that the other nodes can reach "
@@ -262,9 +346,12 @@ def _request_join(config: Config, url: str) -> None:
         ) from failure
 
 
-def _member(config: Config, url: str) -> DaemonClient:
-    ca = read_certificate(config.raft.tls_ca_file)
-    return member_client(url, ca, config.auth.internal_proxy_secret[0].reveal())
+def _known_nodes(config: Config, url: str) -> KnownNodes:
+    return KnownNodes(url, *_credentials(config))
+
+
+def _credentials(config: Config) -> tuple[x509.Certificate, str]:
+    return read_certificate(config.raft.tls_ca_file), config.auth.internal_proxy_secret[0].reveal()
 
 
 def _ca_fingerprint(config: Config) -> str:
@@ -286,14 +373,17 @@ def _reusable_config(files: NodeFiles, options: NodeOptions) -> Config | None:
     :raises SetupFailed: the node is a member, and the options differ from its configuration.
     """
     config = files.cluster_config
-    if config is None or options.match(config):
-        return config
-    if has_joined(config):
+    if config is None:
+        return None
+    if not has_joined(config):
+        require_mounted(config)
+        return config if options.match(config) and not files.pending.exists() else None
+    if not options.match(config):
         raise SetupFailed(
             f"this machine is already node {config.raft_node_id} at {config.advertise_url}, and the options differ "
             f"from {files.path}, so nothing was changed. If you do not need its data, {_start_over(files, config)}"
         )
-    return None
+    return config
 
 
 def _start_over(files: NodeFiles, config: Config) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import os
-import pwd
+import shlex
 import signal
 import subprocess
 import sys
@@ -16,6 +16,7 @@ from threading import Event, Thread
 
 import click
 
+from callfs.cli.cluster.data_owner import become_owner
 from callfs.cli.cluster.enrollment import ROUTES
 from callfs.cli.cluster.failure import SetupFailed, reporting
 from callfs.cli.cluster.status import NodeView, parse_node_view
@@ -26,6 +27,7 @@ from callfs.config.files import SYSTEM_FILE
 from callfs.config.schema import Config
 
 _UNIT_DIRECTORIES = ("/etc/systemd/system", "/lib/systemd/system", "/usr/lib/systemd/system")
+_STATE_DIRECTORY = Path("/var/lib/callfs")
 _READY_TIMEOUT_SECONDS = 120.0
 _PROBE_TIMEOUT_SECONDS = 5.0
 _MIN_POLL_SECONDS, _MAX_POLL_SECONDS = 0.1, 5.0
@@ -40,16 +42,47 @@ class Daemon:
 
     def __init__(self, path: Path) -> None:
         self._path = path
+        self._is_stopped = False
         self.is_service = (
             path == SYSTEM_FILE
             and Path("/run/systemd/system").is_dir()
             and any(Path(directory, "callfs.service").exists() for directory in _UNIT_DIRECTORIES)
         )
 
+    def require_access(self, config: Config, previous: Config | None) -> None:
+        """
+        Check that the service, if there is one, can write to a new data directory.
+
+        :raises SetupFailed: it cannot. The message has the commands that allow it.
+        """
+        root = config.backend.localfs_root_path
+        is_unchanged = previous is not None and previous.backend.localfs_root_path == root
+        if not self.is_service or root is None or is_unchanged or root.is_relative_to(_STATE_DIRECTORY):
+            return
+        user, paths = (_systemctl("show", "--value", f"--property={name}") for name in ("User", "ReadWritePaths"))
+        user = user or "root"
+        with suppress(FileNotFoundError, KeyError):
+            is_listed = any(root.is_relative_to(each.lstrip("-+")) for each in shlex.split(paths))
+            if is_listed and root.owner() == user:
+                return
+        quoted = shlex.quote(str(root))
+        raise SetupFailed(
+            f"the service cannot write to {root}, so nothing was changed. The directory must be outside /home, "
+            f"/root and /tmp. Create it:\n\n    install -d -o {user} -g {user} -m 750 {quoted}\n\n"
+            "Add these lines with 'systemctl edit callfs', and run this command again:\n\n"
+            f"    [Unit]\n    RequiresMountsFor={quoted}\n    [Service]\n    ReadWritePaths={quoted}"
+        )
+
     def stop(self) -> None:
-        """Stop the service, if there is one."""
-        if self.is_service:
+        """Stop the service, if there is one. If the command ends without starting it again, report that."""
+        if self.is_service and not self._is_stopped:
             _systemctl("stop")
+            self._is_stopped = True
+            click.get_current_context().call_on_close(self._report_if_stopped)
+
+    def _report_if_stopped(self) -> None:
+        if self._is_stopped:
+            click.echo("The service has been stopped. To start it, run 'systemctl start callfs'.", err=True)
 
     def start(self, command: str, config: Config, join: Callable[[], object] | None, summary: Summary) -> None:
         """
@@ -62,6 +95,7 @@ class Daemon:
         """
         if self.is_service:
             _systemctl("start", "--no-block")
+            self._is_stopped = False
         elif running_pid(config) is None:
             sys.exit(self._run_in_foreground(command, config, join, summary))
         click.echo(summary(_wait_until_ready(config, join, _READY_TIMEOUT_SECONDS)))
@@ -87,7 +121,7 @@ class Daemon:
         )
         if sys.stdout.isatty():
             os.environ.setdefault("CALLFS_LOG__FORMAT", "console")
-        _become_owner(config.backend.localfs_root_path)
+        become_owner(config.backend.localfs_root_path)
         status = run_server(self._path, on_start=Thread(target=finish, daemon=True).start)
         return FAILURE_STATUS if failed.is_set() else status
 
@@ -95,24 +129,13 @@ class Daemon:
 Summary = Callable[[NodeView], str]
 
 
-def _systemctl(*arguments: str) -> None:
+def _systemctl(*arguments: str) -> str:
     command = ["systemctl", *arguments, "callfs"]
-    if subprocess.run(command, check=False).returncode != 0:
+    stdout = subprocess.PIPE if arguments[0] == "show" else None
+    result = subprocess.run(command, check=False, stdout=stdout, text=True)
+    if result.returncode != 0:
         raise SetupFailed(f"'{' '.join(command)}' failed; fix the cause, and run this command again")
-
-
-def _become_owner(directory: Path | None) -> None:
-    """If running as root, switch to the user who owns the data directory."""
-    if os.geteuid() != 0 or directory is None or not directory.exists() or (owner := directory.stat()).st_uid == 0:
-        return
-    groups = [owner.st_gid]
-    with suppress(KeyError):
-        user = pwd.getpwuid(owner.st_uid)
-        groups = os.getgrouplist(user.pw_name, user.pw_gid)
-    os.chdir(directory)
-    os.setgroups(groups)
-    os.setgid(owner.st_gid)
-    os.setuid(owner.st_uid)
+    return (result.stdout or "").strip()
 
 
 def _wait_until_ready(config: Config, join: Callable[[], object] | None, timeout_seconds: float) -> NodeView:
@@ -137,11 +160,14 @@ def _wait_until_ready(config: Config, join: Callable[[], object] | None, timeout
             join()
             has_asked = True
         if view is not None and join is None and not view.cluster_id:
-            raise SetupFailed(f"node {view.node_id} has no cluster metadata; run 'callfs cluster join URL'")
+            raise SetupFailed(
+                f"node {view.node_id} has no cluster metadata; run 'callfs cluster join URL', with --replace if "
+                "its disk was lost"
+            )
         if (waited := time.monotonic() - started) > timeout_seconds:
             raise SetupFailed(
                 f"the node is not ready yet: {obstacle}\nCheck its log (journalctl -u callfs), and run this "
-                "command again"
+                "command again. If its disk was lost, run 'callfs cluster join URL --replace'"
             )
         # The daemon logs every request, and may wait hours for a quorum.
         time.sleep(min(_MIN_POLL_SECONDS + waited / 20, _MAX_POLL_SECONDS))

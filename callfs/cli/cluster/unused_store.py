@@ -9,13 +9,16 @@ from contextlib import closing
 from pathlib import Path
 
 from callfs.backends.localfs.root import DataDirectory
+from callfs.cli.cluster.data_owner import acting_as_owner
 from callfs.cli.cluster.failure import SetupFailed
 from callfs.cli.store_job import is_member
+from callfs.cluster.log.file import LogFile
 from callfs.config.schema import Config
 from callfs.metadata.interfaces import StoreUnusable
 from callfs.metadata.raft.state_files import current_state
 from callfs.metadata.sqlite.database_file import DatabaseFile
 from callfs.runtime.durable_files import sync_path
+from callfs.runtime.mounts import missing_mount
 
 _BUSY_SECONDS = 10.0
 _HAS_DATA = """
@@ -30,9 +33,38 @@ _HAS_DATA = """
 def has_joined(config: Config) -> bool:
     """Return whether ``raft.data_dir`` has a cluster's metadata. An unreadable copy counts as one."""
     try:
-        return is_member(config.raft.data_dir)
+        with acting_as_owner(*config.data_paths()):
+            return is_member(config.raft.data_dir)
     except StoreUnusable:
         return True
+
+
+def is_unstarted_cluster(config: Config) -> bool:
+    """Return whether the Raft log has the cluster that ``init`` created, and the node has not run with it."""
+    log = LogFile(config.raft.data_dir, config.raft_node_id)
+    with acting_as_owner(*config.data_paths()):
+        return not has_joined(config) and _has_rows(log.path, "SELECT 1 FROM facts WHERE name = 'cluster'", False)
+
+
+def is_unadopted(config: Config) -> bool:
+    """Return whether the data directory is new, and has not been accepted in place of a lost one."""
+    assert config.backend.localfs_root_path is not None
+    root = DataDirectory(config.backend.localfs_root_path, secrets.token_bytes)
+    with acting_as_owner(root.path):
+        return root.identity() is None and not root.adoption_marker.exists()
+
+
+def require_mounted(config: Config) -> None:
+    """
+    Check that the node's disk is mounted. The daemon cannot detect this once the setup has created files.
+
+    :raises SetupFailed: it is not.
+    """
+    if (mount_point := missing_mount(config.data_paths())) is not None:
+        raise SetupFailed(
+            f"{mount_point} is not mounted, although /etc/fstab lists it, so nothing was changed. Mount it, or "
+            "remove its line from /etc/fstab if it is not needed"
+        )
 
 
 def require_unused(*configs: Config) -> None:
@@ -43,7 +75,10 @@ def require_unused(*configs: Config) -> None:
     """
     roots_with_database = {config.backend.localfs_root_path for config in configs if _has_database(config)}
     for config in configs:
-        if location := _find_metadata(config) or _find_content(config, roots_with_database):
+        require_mounted(config)
+        with acting_as_owner(*config.data_paths()):
+            location = _find_metadata(config) or _find_content(config, roots_with_database)
+        if location:
             raise SetupFailed(
                 f"{location} holds data, so nothing was changed. To keep the data in a new cluster, follow "
                 "'Converting a node that has data' in the manual's page on Raft. To discard it, stop the node and "
@@ -63,7 +98,7 @@ def _find_metadata(config: Config) -> Path | str | None:
         return config.raft.data_dir
     if _has_database(config) and config.backend.s3_bucket_name is not None:
         return f"the bucket {config.backend.s3_bucket_name} probably"
-    return store.sqlite_path if _has_database(config) and _database_has_data(store.sqlite_path) else None
+    return store.sqlite_path if _has_database(config) and _has_rows(store.sqlite_path, _HAS_DATA, True) else None
 
 
 def _find_content(config: Config, roots_with_database: set[Path | None]) -> Path | None:
@@ -74,14 +109,14 @@ def _find_content(config: Config, roots_with_database: set[Path | None]) -> Path
     return root if directory.has_blobs() or has_unknown_store else None
 
 
-def _database_has_data(path: Path) -> bool:
+def _has_rows(path: Path, query: str, if_unreadable: bool) -> bool:
     try:
         with closing(
             DatabaseFile(path, read_only=True, busy_seconds=_BUSY_SECONDS).reader(may_wait=True)
         ) as reader:
-            return bool(reader.execute(_HAS_DATA).fetchall())
+            return bool(reader.execute(query).fetchall())
     except (sqlite3.Error, StoreUnusable):
-        return True
+        return if_unreadable
 
 
 def remove_unused(*configs: Config) -> None:
@@ -92,7 +127,8 @@ def remove_unused(*configs: Config) -> None:
     """
     require_unused(*configs)
     for config in configs:
-        _remove_store(config)
+        with acting_as_owner(*config.data_paths()):
+            _remove_store(config)
 
 
 def _remove_store(config: Config) -> None:
