@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import re
 import shlex
+import stat
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from itertools import islice
@@ -26,6 +27,8 @@ _OWN_DIRECTORIES = ("blobs", "sums", "staging", "aside", "uploads", "held", "hel
 _OWN_FILES = ("lock", "adopt", "scrubbed", "scrubbed.new", "identity.json.new")
 _ALSO_EXPECTED = ("identity.json", "lost+found", "raft", *DEFAULT_FILE_NAMES)
 _OWN_SUBDIRECTORY = re.compile(r"(blobs|sums)/[0-9a-z]{2}|uploads/results")
+_OWN_DATA_MARKERS = (("identity.json", "lock"), ("backup.json", "metadata.jsonl"), ("callfs.sqlite3",))
+"""The files by which a data directory, a backup and a database are recognized."""
 _SAMPLE_SIZE = 1000
 _MAX_NAMED = 10
 
@@ -38,16 +41,25 @@ def refuse_reserved_names(root: Path) -> None:
     """
     if os.path.exists(root / "identity.json"):
         return
-    with suppress(OSError), open(root / "lock", "rb") as lock:
-        if re.fullmatch(rb"\d*\n?", lock.read(32)):
-            return
-    for name in _OWN_FILES:
-        if os.path.isfile(root / name) and os.access(root / name, os.R_OK):
+    names = [name for name in _OWN_DIRECTORIES if not os.path.isdir(root / name)]
+    for name in names if _is_own_lock(root / "lock") else (*names, *_OWN_FILES):
+        if os.access(root / name, os.R_OK):
             raise StartupError(
                 f"{root / name} was not written by CallFS, which needs that name in its data directory. Choose an "
                 "empty directory for backend.localfs_root_path, start the node, and import the existing files: "
                 f"callfs import {shlex.quote(str(root))} /"
             )
+
+
+def _is_own_lock(path: Path) -> bool:
+    """Return whether a file looks like the lock of an interrupted first start: private, and with at most a PID."""
+    with suppress(OSError):
+        mode = path.lstat().st_mode
+        # File systems without modes show every file as executable.
+        if stat.S_ISREG(mode) and (mode & stat.S_IXUSR or not mode & stat.S_IROTH):
+            with open(path, "rb") as lock:
+                return bool(re.fullmatch(rb"\d*\n?", lock.read(32)))
+    return False
 
 
 def data_directory_notice(loaded: LoadedConfig) -> str | None:
@@ -60,11 +72,18 @@ def data_directory_notice(loaded: LoadedConfig) -> str | None:
         return None
     new = Path(f"{os.path.realpath(root)}-import")
     command = _import_command(loaded, str(new))
-    if len(names) > _MAX_NAMED or any("/" in name or not name.isprintable() for name in names):
-        advice = f"move them to a new directory {new}, and then run: {command}"
+    as_user = f"as a user who can write to {new.parent}, such as root"
+    if os.path.ismount(os.path.realpath(root)):
+        advice = (
+            "it is a mount point, and moving them would copy them to another file system. Give the node another "
+            "data directory instead, such as an empty subdirectory, and then run for each of them: "
+            + _import_command(loaded, str(root / "NAME"), destination="/NAME")
+        )
+    elif len(names) > _MAX_NAMED or any("/" in name or not name.isprintable() for name in names):
+        advice = f"{as_user}, move them to a new directory {new} with mode 0700, and then run: {command}"
     else:
         move = shlex.join(["mv", *(str(root / name) for name in names), str(new)])
-        advice = f"run: mkdir {shlex.quote(str(new))} && {move} && {command}"
+        advice = f"{as_user}, run: mkdir -m 700 {shlex.quote(str(new))} && {move} && {command}"
     return _notice(f"the data directory {root}", names, f"they must be outside of the data directory; {advice}")
 
 
@@ -95,9 +114,9 @@ def _notice(place: str, names: Sequence[str], advice: str) -> str:
     )
 
 
-def _import_command(loaded: LoadedConfig, *arguments: str) -> str:
+def _import_command(loaded: LoadedConfig, *arguments: str, destination: str = "/") -> str:
     option = [] if loaded.path is None else ["-c", os.path.abspath(loaded.path)]
-    return shlex.join(["callfs", "import", *option, *arguments, "/"])
+    return shlex.join(["callfs", "import", *option, *arguments, destination])
 
 
 def _foreign_names(root: Path, loaded: LoadedConfig) -> Iterator[str]:
@@ -113,19 +132,27 @@ def _foreign_names(root: Path, loaded: LoadedConfig) -> Iterator[str]:
     companions = tuple(name + separator for name in (*configured, "callfs.sqlite3") for separator in "-.")
     expected = {*configured, *_OWN_FILES, *_ALSO_EXPECTED, "callfs.sqlite3"}
     for name in _sample(root):
-        if name in _OWN_DIRECTORIES:
+        if name in _OWN_DIRECTORIES and os.path.isdir(root / name):
             for entry in _sample(root / name):
                 if not is_blob_id(entry.partition(".")[0]) and not _OWN_SUBDIRECTORY.fullmatch(f"{name}/{entry}"):
                     yield f"{name}/{entry}"
-        elif name not in expected and not name.startswith(companions) and not _is_metadata_export(root / name):
+        elif name not in expected and not name.startswith(companions) and _is_importable(root / name):
             yield name
 
 
-def _is_metadata_export(path: Path) -> bool:
+def _is_importable(path: Path) -> bool:
+    """Return whether an entry is a regular file or a directory, and is not data of CallFS."""
+    if os.path.islink(path):
+        return False
     if os.path.isfile(path):
         with suppress(OSError), open(path, "rb") as file:
-            return FORMAT.encode() in file.read(64)
-    return False
+            return FORMAT.encode() not in file.read(64)  # a metadata export
+        return True
+    return os.path.isdir(path) and not any(
+        all(os.path.isfile(directory / name) for name in markers)
+        for directory in (path, *(path / name for name in _sample(path)))
+        for markers in _OWN_DATA_MARKERS
+    )
 
 
 def _sample(directory: Path) -> list[str]:

@@ -1,5 +1,6 @@
 """``callfs export`` and ``callfs restore --path``, with real nodes and their backups."""
 
+import hashlib
 import json
 import os
 import shutil
@@ -118,6 +119,10 @@ def test_one_path(write, tmp_path):
     (tmp_path / "shared").mkdir(0o755)
     assert write(tmp_path / "shared", "--path", "/private/secret").returncode == 0
     assert mode(tmp_path / "shared/secret") == 0o600
+    (tmp_path / "theirs").mkdir(0o700)
+    os.chown(tmp_path / "theirs", 1234, 1234)
+    assert write(tmp_path / "theirs", "--path", "/private").returncode == 0
+    assert mode(tmp_path / "theirs/secret") == 0o600
     for path, status in (("/deleted", 3), ("/a b/below", 3), ("/..", 2), ("", 2)):
         assert write(tmp_path / "nothing", "--path", path).returncode == status
     assert not (tmp_path / "nothing").exists()
@@ -175,6 +180,7 @@ def test_damaged_content_is_reported_and_found_elsewhere(stopped, backup, tmp_pa
     done = callfs(*arguments)
     assert done.returncode == 1
     assert all(f": /a/b/{name}: cannot read the content" in done.stderr for name in ("large", "medium"))
+    assert "of that node with --data-dir" in done.stderr
     assert files_in(tmp_path / "out") == without("/a/b/large", "/a/b/medium")
     assert callfs(*arguments, "--data-dir", str(stopped.root)).returncode == 0
     assert files_in(tmp_path / "out") == FILES
@@ -271,8 +277,21 @@ def test_a_cluster(tmp_path):
             if blob.stat().st_size > 50_000:
                 flip(blob, 40_000)
         succeeds(first, "export", str(tmp_path / "disks"), f"--data-dir={second.root}", f"--data-dir={third.root}")
+    for blob in Path(site.backups).glob("*/blobs/*/*"):
+        blob.unlink()
+    digest = hashlib.sha256(CODED["/coded/0"]).hexdigest()
+    (whole := next(Path(site.backups).glob("*/blobs")) / digest[-2:] / digest).parent.mkdir(exist_ok=True)
+    whole.write_bytes(CODED["/coded/0"])
+    callfs("restore", site.backups, "--to", str(tmp_path / "whole"), "--path", "/coded/0")
+    assert files_in(tmp_path / "whole") == {"/0": CODED["/coded/0"]}
     assert files_in(tmp_path / "restored") == files_in(tmp_path / "disks") == CODED | PLAIN
     assert list(files_in(tmp_path / "peers").values()).count(CODED["/coded/0"]) == 1
+
+
+def test_a_store_that_other_nodes_share(tmp_path):
+    with running(tmp_path, "redis") as site:
+        site.nodes[0].kill()
+        assert "other nodes share the metadata" in succeeds(site.nodes[0], "export", str(tmp_path / "out")).stderr
 
 
 def test_content_in_s3(start_daemon, tmp_path, request):
@@ -284,7 +303,7 @@ def test_content_in_s3(start_daemon, tmp_path, request):
     node.terminate()
     succeeds(node, "export", str(tmp_path / "0"))
     restore = ["restore", str(tmp_path / "backups"), "--to", str(tmp_path / "1")]
-    assert "/file: cannot read the content (S3: " in callfs(*restore).stderr
+    assert "/file: cannot read the content (S3: not searched" in callfs(*restore).stderr
     succeeds(node, *restore)
     assert files_in(tmp_path / "0") == files_in(tmp_path / "1") == {"/file": content}
     node.write_config(bucket.settings(s3_endpoint=f"http://127.0.0.1:{free_port()}"))
@@ -346,6 +365,67 @@ def test_restore_into_a_running_node(start_daemon, tmp_path):
     assert (done.returncode, "damaged" in done.stderr, alice.exists("/home/docs/deep/large")) == (1, True, False)
     node.terminate()
     assert "the node must be running" in command(node, "restore", backups, "--path", "/home").stderr
+
+
+def test_restore_repairs_lost_and_damaged_files(start_daemon, tmp_path):
+    node, backups = start_daemon(INLINE), str(tmp_path / "backups")
+    alice, files = node.client(), {"/d/lost": FILES["/a/b/medium"], "/d/damaged": FILES["/a/b/large"]}
+    for path, content in (files | {"/d/intact": b"intact"}).items():
+        alice.stored(path, content)
+    succeeds(node, "backup", backups)
+    node.blob_of(files["/d/lost"]).unlink()
+    (damaged := node.blob_of(files["/d/damaged"])).unlink()  # the backup has a hard link to it
+    damaged.write_bytes(files["/d/damaged"])
+    flip(damaged, 4_400_000)
+    output = succeeds(node, "restore", backups, "--path", "/d").stdout
+    assert all(text in output for text in ("repaired /d/lost", "repaired /d/damaged", "1 unchanged")), output
+    assert {path: alice.content(path) for path in files} == files
+
+
+def test_restore_keeps_private_files_private(start_daemon, tmp_path):
+    node, backups = start_daemon(), str(tmp_path / "backups")
+    alice, bob = node.client(), node.client("bob")
+    for path in ("/public/docs/f", "/public/kept/f", "/taken/docs/f"):
+        alice.stored(path)
+    for path in ("/public", "/taken"):
+        assert alice.patch(path, mode="0700").status == 200
+    succeeds(node, "backup", backups)
+    for path in ("/public/docs", "/taken"):
+        assert alice.delete(path, "recursive=true").status == 204
+    assert alice.patch("/public", mode="0755").status == 200
+    bob.made("/taken")
+    assert bob.patch("/taken", mode="0700").status == 200
+    for path in ("/public/docs", "/taken/docs"):
+        succeeds(node, "restore", backups, "--path", path)
+        assert node.client("carol").get(f"{path}/f").status == 200
+    assert bob.get("/public/docs/f").status in (403, 404)
+    assert [each["mode"] for each in node.client("carol").directory("/taken").json()["items"]] == ["0700"]
+    assert "making private /public/kept/f" in succeeds(node, "restore", backups, "--path", "/public/kept").stdout
+    assert bob.get("/public/kept/f").status in (403, 404)
+
+
+def test_the_choice_of_a_backup(start_daemon, stopped, tmp_path):
+    node, backups, latest = start_daemon(), tmp_path / "backups", tmp_path / "latest"
+    alice = node.client()
+    for content in (b"old", b"new"):
+        alice.put("/f", content)
+        succeeds(node, "backup", str(backups))
+    old, new = sorted(backups.iterdir())
+    shutil.copytree(next((stopped.folder / "backups").iterdir()), backups / "2999-01-01T000000Z")
+    manifest = backups / "2999-01-01T000000Z/backup.json"
+    manifest.write_text(json.dumps(json.loads(manifest.read_text()) | {"sequence": 9}))
+    alice.delete("/f")
+    done = succeeds(node, "restore", str(backups), "--path", "/f")
+    assert (alice.content("/f"), "dated in the future" in done.stderr) == (b"new", True)
+    assert "several metadata stores" in callfs("restore", str(backups), "--to", str(tmp_path / "out")).stderr
+    assert "another metadata store" in command(node, "restore", str(stopped.folder / "backups"), "--path=/").stderr
+
+    alice.delete("/f")
+    for target, status in ((old, 0), (new, 5)):
+        latest.unlink(missing_ok=True)
+        latest.symlink_to(target)
+        assert command(node, "restore", str(latest), "--path", "/f").returncode == status
+    assert alice.content("/f") == b"old"
 
 
 @pytest.mark.parametrize("options", ["--overwrite", "--to x --overwrite --path /", "--path / --deep"])

@@ -3,6 +3,7 @@
 import os
 import shlex
 import sqlite3
+import stat
 import subprocess
 import sys
 from contextlib import closing
@@ -10,6 +11,9 @@ from contextlib import closing
 import pytest
 
 from callfs.backends.localfs.backup_hold import hold_for_backup
+from callfs.cli.options import load_configuration
+from callfs.daemon.foreign_files import data_directory_notice, refuse_reserved_names
+from callfs.errors import StartupError
 from tests.acceptance.test_backup import command
 from tests.cli.test_fsck_bucket import Bucket
 from tests.support.daemon import callfs
@@ -44,7 +48,11 @@ def test_own_files_are_not_reported(start_daemon):
     )
     node.start().client().stored("/large", os.urandom(2_000_000))
     assert command(node, "metadata", "export", str(node.root / "before.jsonl")).returncode == 0
+    assert command(node, "backup", str(node.folder / "backups")).returncode == 0
     node.kill()
+    (node.folder / "backups").rename(node.root / "backups")
+    create(node.root, "newer/callfs.sqlite3", "second/identity.json", "second/lock")
+    os.mknod(node.root / "api.sock", stat.S_IFSOCK)
     assert notices(node.start()) == []
 
 
@@ -59,7 +67,16 @@ def test_the_advice_for_a_data_directory(start_daemon):
         b"photos/a.jpg",
         b"it's here.txt",
     ]
+    assert stat.S_IMODE(os.stat(f"{node.root}-import").st_mode) == 0o700
     assert "foreign" not in command(node, "doctor").stdout
+
+
+def test_the_advice_for_a_mount_point(start_daemon, monkeypatch):
+    node = start_daemon(start=False)
+    create(node.root, "sums")
+    monkeypatch.setattr(os.path, "ismount", lambda path: path == str(node.root))
+    notice = data_directory_notice(load_configuration(node.config_path, warn=False))
+    assert ("'sums'" in notice, "another data directory" in notice, " mv " in notice) == (True, True, False)
 
 
 def test_foreign_files_are_never_removed(start_daemon, tmp_path):
@@ -80,12 +97,29 @@ def test_foreign_files_are_never_removed(start_daemon, tmp_path):
     assert [(node.root / name).read_text() for name in names] == names
 
 
-@pytest.mark.parametrize("name", ["lock", "adopt"])
+@pytest.mark.parametrize("name", ["lock", "adopt", "staging"])
 def test_a_reserved_name(start_daemon, name):
     node = start_daemon(start=False)
     create(node.root, name)
     assert f"callfs import {node.root} /" in node.refuses_to_start()[1]
     assert {each.name: each.read_text() for each in node.root.iterdir()} == {name: name}
+
+
+@pytest.mark.parametrize("content", ["", "123\n"])
+def test_only_the_lock_of_an_interrupted_start_is_reused(tmp_path, content):
+    (tmp_path / "lock").write_text(content)
+    (tmp_path / "lock").chmod(0o600)
+    create(tmp_path, "identity.json.new")
+    refuse_reserved_names(tmp_path)
+    (tmp_path / "lock").chmod(0o644)
+    with pytest.raises(StartupError, match="lock was not written by CallFS"):
+        refuse_reserved_names(tmp_path)
+
+
+def test_a_pipe_with_the_name_of_the_lock(tmp_path):
+    os.mkfifo(tmp_path / "lock", 0o600)
+    with pytest.raises(StartupError, match="lock was not written by CallFS"):
+        refuse_reserved_names(tmp_path)
 
 
 def test_a_bucket(start_daemon, request):

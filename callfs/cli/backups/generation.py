@@ -79,12 +79,17 @@ def generations(directory: Path) -> list[Path]:
     return [directory / name for name in sorted(names) if _NAME.fullmatch(name)]
 
 
-def history(directory: Path, instance_id: str) -> dict[Path, About]:
-    """Return a node's backups with their manifests, in order of creation. Unreadable manifests are skipped."""
+def history(directory: Path, instance_id: str, store_id: str | None = None) -> dict[Path, About]:
+    """
+    Return a node's backups with their manifests, in order of creation. Unreadable manifests are skipped.
+
+    :param store_id: if given, backups of other metadata stores are skipped too.
+    """
     found: dict[Path, About] = {}
     for generation in generations(directory):
         with suppress(NoBackup):
-            if (manifest := read_manifest(generation)).instance_id == instance_id:
+            manifest = read_manifest(generation)
+            if manifest.instance_id == instance_id and store_id in (None, manifest.store_id):
                 found[generation] = manifest
     return dict(sorted(found.items(), key=lambda item: _position(item[1], found.values())))
 
@@ -105,18 +110,19 @@ def future_date_warnings(directory: Path, now: int) -> list[str]:
     ]
 
 
-def select_backup(directory: Path, instance_id: str, now: int) -> Path:
+def select_backup(directory: Path, instance_id: str, now: int, store_id: str | None = None) -> Path:
     """
     Return the backup to restore: the directory itself if it is a backup, or else the newest one in it.
 
     :param instance_id: the node to restore. Its own backups and those of the cluster qualify. If there are none,
         another node's backup is returned.
     :param now: the current timestamp.
+    :param store_id: see :func:`history`.
     :raises NoBackup: there is no backup, or one that may be the newest cannot be read.
     """
     if (directory / MANIFEST).is_file():
         return directory
-    kinds = [history(directory, instance_id), history(directory, CLUSTER)]
+    kinds = [history(directory, instance_id, store_id), history(directory, CLUSTER, store_id)]
     # The two kinds are numbered separately, so only the clock tells which was created last.
     newest_kind = max(kinds, key=lambda kind: [each.at for each in kind.values()][-1:])
     found, own = generations(directory), list(newest_kind)

@@ -12,13 +12,14 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from callfs import paths
+from callfs.cli.backups.generation import read_manifest
 from callfs.cli.exporting.catalog import Catalog
 from callfs.cli.exporting.content import Chunks, ContentReader
 from callfs.cli.files.failures import Failures
 from callfs.cli.files.trees import join
 from callfs.cli.importing.importer import import_tree
 from callfs.cli.importing.node import Node
-from callfs.cli.importing.plan import ImportOptions
+from callfs.cli.importing.plan import ImportOptions, is_private, mode_for
 from callfs.cli.importing.source import Content, Source, SourceEntry
 from callfs.config.schema import Config
 from callfs.metadata.export.format import InodeRecord
@@ -39,28 +40,44 @@ class BackupSource(Source):
 
     :param top: the position of the source's root in the catalog's chain.
     :param is_top_restored: whether the root gets its time from the backup.
+    :param is_exposed: whether a private directory above the root no longer protects it.
     """
 
     batch_size = 256
     verb = "Restored"
 
     def __init__(
-        self, generation: Path, catalog: Catalog, reader: ContentReader, top: int, is_top_restored: bool
+        self,
+        generation: Path,
+        catalog: Catalog,
+        reader: ContentReader,
+        top: int,
+        is_top_restored: bool,
+        is_exposed: bool,
     ) -> None:
         self._generation = generation.absolute()
+        self._manifest = read_manifest(generation)
         self._catalog = catalog
         self._reader = reader
         self._top = catalog.chain[top]
         self._is_top_restored = is_top_restored
+        self._is_exposed = is_exposed
         self._next_in_chain = {each.inode.id: child for each, child in pairwise(catalog.chain)}
 
     def locate(self, path: str) -> str:
-        top = self._top.inode.path
-        return f"{self._generation}:{paths.join(top, path) if path else top}"
+        return f"{self._generation}:{self._path(path)}"
+
+    def identify(self, path: str) -> str:
+        # The same directory name may refer to another backup later.
+        return f"{self._manifest.store_id}@{self._manifest.at}:{self._path(path)}"
+
+    def _path(self, path: str) -> str:
+        return paths.join(self._top.inode.path, path) if path else self._top.inode.path
 
     def root(self) -> SourceEntry:
         entry = _entry("", self._top)
-        return entry if self._is_top_restored else replace(entry, mtime=None)
+        mtime = entry.mtime if self._is_top_restored else None
+        return replace(entry, mode=mode_for(entry, self._is_exposed), mtime=mtime)
 
     def children(self, directory: SourceEntry) -> Iterator[SourceEntry]:
         assert isinstance(directory, _Entry)
@@ -112,7 +129,12 @@ def restore_into_node(
     chain = [each.inode for each in catalog.chain]
     directories = [each.path for each in chain if each.is_directory]
     with closing(Node(config)) as node:
-        existing = sum(each is not None for each in node.inspect(directories))
+        found = node.inspect(directories)
+    existing = sum(each is not None for each in found)
     top = min(existing, len(directories) - 1)
-    source = BackupSource(generation, catalog, reader, top, top == existing or chain[-1].is_directory)
-    import_tree(config, source, chain[top].path, ImportOptions(overwrite=overwrite), failures)
+    is_exposed = any(
+        is_private(then.mode) and not (now is not None and is_private(now.mode) and now.owner == then.owner)
+        for then, now in zip(chain[:top], found, strict=False)
+    )
+    source = BackupSource(generation, catalog, reader, top, top == existing or chain[-1].is_directory, is_exposed)
+    import_tree(config, source, chain[top].path, ImportOptions(overwrite=overwrite, checksum=True), failures)

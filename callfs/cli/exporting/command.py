@@ -79,6 +79,8 @@ def export(directory: Path, path: str | None, data_dirs: Sequence[Path]) -> None
         with running_services(config) as services:
             identity = None if root is None else services.call(DataDirectory(root, secrets.token_bytes).identity)
             store = services.open_store(None if identity is None else identity.store_id)
+            if not config.raft_metadata and len(services.call(store.instances)) > 1:
+                failures.note("other nodes share the metadata; files that they change meanwhile may be left out")
             catalog = StoreCatalog(services, store, path)
             if catalog.chain[-1].inode.path != path:
                 raise FileNotFoundError(f"{path} does not exist")
@@ -98,5 +100,5 @@ def write_tree(catalog: Catalog, reader: ContentReader, directory: Path, failure
     if failures:
         failures.note(
             "the result is incomplete, as listed above; a directory that is listed was skipped with its entries. "
-            "Fix the cause and run the command again. For content on another disk, add --data-dir"
+            "Fix the cause and run the command again"
         )

@@ -79,6 +79,9 @@ class ContentReader:
             yield "in the metadata", lambda: (each for each in [inline_data])
         elif isinstance(content.placement, ErasurePlacement):
             yield "shards", partial(self._decode, content, inline_data, problems)
+            # A cluster backup stores equal content only once, which may be as the copy of another file.
+            for piece in self._files(_digest_name(content)):
+                yield piece.place, partial(_read_copy, piece, content.size)
         else:
             for _, piece in self._pieces(content, problems):
                 yield piece.place, partial(_read_copy, piece, content.size)
@@ -87,23 +90,28 @@ class ContentReader:
         """Yield each piece with its position in ``stored_blobs``, local ones first. Add absent ones to problems."""
         blobs, found = content.stored_blobs(), set()
         for number, blob in enumerate(blobs):
-            digest = blob.sha256.hex()
-            for directory in self._directories:
-                # A cluster backup names blobs by digest. The orphan sweep may have quarantined a blob.
-                for name in (
-                    f"blobs/{blob.id[-2:]}/{blob.id}",
-                    f"blobs/{digest[-2:]}/{digest}",
-                    f"aside/{blob.id}",
-                ):
-                    if _may_exist(path := f"{directory}/{name}"):
-                        found.add(number)
-                        yield number, _Piece(path, partial(_open_file, path))
+            # The orphan sweep may have quarantined a blob.
+            for piece in self._files(f"blobs/{blob.id[-2:]}/{blob.id}", _digest_name(blob), f"aside/{blob.id}"):
+                found.add(number)
+                yield number, piece
         for number, blob in enumerate(blobs):
             place = f"node {blob.placement.instance_id}" if isinstance(blob.placement, LocalPlacement) else "S3"
             if self._services is not None and self._services.reaches(blob.placement):
                 yield number, _Piece(place, partial(self._services.open_blob, blob))
+            elif number not in found and isinstance(blob.placement, LocalPlacement):
+                problems.append(
+                    f"{place}: blob {blob.id} is in none of the given directories, so add a data directory or "
+                    "backup of that node with --data-dir"
+                )
             elif number not in found:
-                problems.append(f"{place}: blob {blob.id} not found")
+                problems.append(f"{place}: not searched, so select a configuration that has the bucket with -c")
+
+    def _files(self, *names: str) -> Iterator[_Piece]:
+        """Yield the files that have one of these names in one of the directories."""
+        for directory in self._directories:
+            for name in names:
+                if _may_exist(path := f"{directory}/{name}"):
+                    yield _Piece(path, partial(_open_file, path))
 
     def _decode(self, content: BlobRef, checksums: bytes, problems: list[str]) -> Chunks:
         """Decode each stripe from the first chunks that match their checksums. Shards are opened only if needed."""
@@ -148,6 +156,12 @@ class ContentReader:
                 else:
                     raise OSError(f"{len(chunks)} intact, but {layout.data_shards} are needed")
                 yield b"".join(decode(chunks, layout.data_shards, layout.total_shards))[: stripes.length(stripe)]
+
+
+def _digest_name(blob: BlobRef) -> str:
+    """Return the name of a blob in a cluster backup."""
+    digest = blob.sha256.hex()
+    return f"blobs/{digest[-2:]}/{digest}"
 
 
 def _verified(produce: Callable[[], Chunks], content: BlobRef) -> Chunks:

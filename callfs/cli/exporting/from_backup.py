@@ -9,7 +9,15 @@ from pathlib import Path
 
 import click
 
-from callfs.cli.backups.generation import CLUSTER, NoBackup, generations, history, read_manifest, select_backup
+from callfs.cli.backups.generation import (
+    CLUSTER,
+    NoBackup,
+    future_date_warnings,
+    generations,
+    read_identity,
+    read_manifest,
+    select_backup,
+)
 from callfs.cli.exporting.backup_source import restore_into_node
 from callfs.cli.exporting.catalog import open_backup
 from callfs.cli.exporting.command import write_tree
@@ -38,7 +46,7 @@ def restore_path(backups: Path, path: str, to: Path | None, overwrite: bool, dat
         if to is not None:
             refuse_overlap(to, [backups, *data_dirs, *(config.data_paths() if config else ())])
         try:
-            generation = _select(backups, config)
+            generation = _select(backups, config, to is None)
             click.echo(f"Restoring {path} from {generation}.")
             catalog = stack.enter_context(open_backup(generation, path))
         except NoBackup as error:
@@ -56,14 +64,28 @@ def restore_path(backups: Path, path: str, to: Path | None, overwrite: bool, dat
             restore_into_node(config, generation, catalog, reader, overwrite, failures)
 
 
-def _select(backups: Path, config: Config | None) -> Path:
-    """Return the newest backup of the cluster or of this node, or else of the node that was backed up last."""
-    node = CLUSTER if config is None else config.instance_discovery.instance_id
-    if config is None or not history(backups, node):
-        for each in generations(backups):
-            with suppress(NoBackup):
-                if (found := read_manifest(each).instance_id) != CLUSTER:
-                    node = found
-    generation = select_backup(backups, node, time.time_ns() // 1000)
+def _select(backups: Path, config: Config | None, is_for_node: bool) -> Path:
+    """
+    Return the newest backup of the cluster or of this node, or else of the node that was backed up last.
+
+    :raises NoBackup: there is none, or it could be that of an unrelated server.
+    """
+    manifests, own_store, now = [], None, time.time_ns() // 1000
+    for generation in generations(backups):
+        with suppress(NoBackup):
+            manifests.append(read_manifest(generation))
+    if config is not None and config.backend.localfs_root_path is not None:
+        with suppress(NoBackup):
+            own_store = read_identity(config.backend.localfs_root_path).store_id
+    manifests = [each for each in manifests if each.store_id == own_store] or manifests
+    stores = {each.store_id for each in manifests}
+    if len(stores) > 1 or (is_for_node and own_store is not None and stores - {own_store}):
+        kind = "several metadata stores" if len(stores) > 1 else "another metadata store than this node's"
+        raise NoBackup(f"the backups in {backups} are of {kind}; specify the directory of one backup")
+    nodes = [CLUSTER, *(each.instance_id for each in manifests if each.instance_id != CLUSTER)]
+    own = None if config is None else config.instance_discovery.instance_id
+    generation = select_backup(backups, own if own and own in nodes else nodes[-1], now, next(iter(stores), None))
+    for warning in future_date_warnings(backups, now):
+        click.echo(warning, err=True)
     read_manifest(generation)
     return generation

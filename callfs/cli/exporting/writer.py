@@ -56,7 +56,7 @@ class _Directory:
 
     :param path: its path in CallFS.
     :param number: identifies the names that it had before this run, or 0 if it had none.
-    :param is_exposed: whether it should be private but is not, so that its entries must be.
+    :param is_exposed: whether it should be private but another user can enter it, so that its entries must be.
     :param is_batched: whether a sync of the target's file system covers it.
     """
 
@@ -208,7 +208,7 @@ class TreeWriter:
                     else:
                         self._existing.execute("INSERT OR IGNORE INTO names VALUES (?, ?)", (self._listed, name))
         status = os.fstat(descriptor)
-        is_exposed = is_private and bool(status.st_mode & 0o077)
+        is_exposed = is_private and (bool(status.st_mode & 0o077) or status.st_uid != os.geteuid())
         number = 0 if is_new else self._listed
         return _Directory(descriptor, path, mtime, number, is_exposed, status.st_dev == self._batched_device)
 

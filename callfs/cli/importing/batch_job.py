@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from callfs import paths
-from callfs.cli.files.failures import EXPECTED_ERRORS, Skipped
+from callfs.cli.files.failures import EXPECTED_ERRORS, Skipped, continuing
 from callfs.cli.files.trees import parent
 from callfs.cli.importing import plan
 from callfs.cli.importing.batches import MAX_BATCH_BYTES, MAX_SMALL_BYTES, Batch
@@ -17,7 +17,7 @@ from callfs.cli.importing.directory import DirectorySource
 from callfs.cli.importing.node import sha256_of
 from callfs.cli.importing.run import ImportRun, Stopped
 from callfs.cli.importing.source import Content, SourceEntry
-from callfs.client import CallFSError, ContentChanged
+from callfs.client import CallFSError, ChecksumMismatch, ContentChanged, ContentLost
 from callfs.client.bodies import content_type_of
 from callfs.fs.imports.operations import (
     MOVED,
@@ -62,8 +62,12 @@ class BatchJob:
         self._pending: list[tuple[SourceEntry, Operation]] = []
         self._pending_bytes = 0
         self._copies: list[_Copy] = []
+        self._identical: list[tuple[SourceEntry, Existing, _Directory]] = []
+        """The files that have the same content in the destination, according to its metadata."""
         self._found: set[str] = set()
         """The files whose identical copies have other origins."""
+        self._damaged: set[str] = set()
+        """The files whose identical copies turned out to be lost or damaged."""
 
     def __call__(self) -> None:
         """Import the batch, and report the entries that fail."""
@@ -73,19 +77,30 @@ class BatchJob:
         for entry, existing in zip(files, found[len(directories) :], strict=True):
             # A single file as the source has no directory. Otherwise, a missing one has been reported.
             directory = self._directories.get(parent(entry.path)) if entry.path else _Directory()
-            if run.stopped.is_set():
-                raise Stopped
-            try:
-                if directory is not None:
-                    self._import_file(entry, existing, directory)
-            except EXPECTED_ERRORS as error:
-                run.report(error, entry.path)
+            if directory is not None:
+                self._attempt(self._import_file, entry, existing, directory)
             run.meter.finish_file()
-            if self._pending_bytes > MAX_BATCH_BYTES:  # the files have grown since they were listed
-                self._send_pending()
+        results: list[Existing | CallFSError] = [existing for _, existing, _ in self._identical]
+        if run.options.checksum or run.options.move:
+            results = self._verify([_Copy(entry, existing) for entry, existing, _ in self._identical])
+        for identical, result in zip(self._identical, results, strict=True):
+            self._attempt(self._keep_or_repair, *identical, result)
         self._send_pending()
         if run.options.move and self._copies:
             self._remove_sources()
+
+    def _attempt(self, step: Callable[..., None], entry: SourceEntry, *arguments: object) -> None:
+        """Run a step for one file, and report its failure."""
+        if self._run.stopped.is_set():
+            raise Stopped
+        with continuing(self._run.report, entry.path):
+            step(entry, *arguments)
+        if self._pending_bytes > MAX_BATCH_BYTES:  # the files have grown since they were listed
+            self._send_pending()
+
+    def _verify(self, copies: list[_Copy]) -> list[Existing | CallFSError]:
+        """Have the node read copies back."""
+        return self._run.node.execute([Verify(self._run.target(entry), stored.sha256) for entry, stored in copies])
 
     def _prepare_directories(self, found: list[Existing | None]) -> None:
         run, entries = self._run, self._batch.directories
@@ -105,7 +120,7 @@ class BatchJob:
                 results[entry.path] = error
                 continue
             if isinstance(operation, Update):
-                run.announce("would make private" if run.options.dry_run else "making private", operation.path)
+                self._announce_restriction(operation.path, operation.mode, existing)
             if operation is not None and not run.options.dry_run:
                 operations[entry.path] = operation
                 run.owners.add(run.owner(entry))
@@ -147,13 +162,33 @@ class BatchJob:
             self._found.add(entry.path)
             if run.options.move and existing.mark != MOVED and run.source.may_be_destination:
                 raise Skipped(f"not removed, because this FUSE mount may show {path} itself")
+        self._identical.append((entry, existing, directory))
+
+    def _keep_or_repair(
+        self, entry: SourceEntry, existing: Existing, directory: _Directory, verified: Existing | CallFSError
+    ) -> None:
+        run, path = self._run, self._run.target(entry)
+        if isinstance(verified, ContentLost | ChecksumMismatch):
+            self._damaged.add(entry.path)
+            # A repair must not let later runs replace a file that they could not replace before.
+            self._copy(entry, existing, directory, None if entry.path in self._found else run.origin(entry))
+            return
+        if isinstance(verified, CallFSError):
+            verified.add_note("the existing copy could not be verified")
+            raise verified
         run.count(unchanged=1)
         run.meter.add_bytes(entry.size)
+        wanted = replace(entry, mode=plan.mode_for(entry, directory.is_exposed))
+        self._announce_restriction(path, wanted.mode, existing)
         update = plan.plan_update(path, wanted, existing, run.options.move)
         if update is None or run.options.dry_run:
             self._copies.append(_Copy(entry, existing))
         else:
             self._pending.append((entry, update))
+
+    def _announce_restriction(self, path: str, mode: int | None, existing: Existing | None) -> None:
+        if existing is not None and plan.is_private(mode) and not plan.is_private(existing.mode):
+            self._run.announce("would make private" if self._run.options.dry_run else "making private", path)
 
     def _hash(self, entry: SourceEntry) -> bytes:
         if entry.sha256 is not None:
@@ -161,17 +196,22 @@ class BatchJob:
         with self._run.source.open(entry) as content:
             return sha256_of(self._chunks(content, is_progress=False))
 
-    def _copy(self, entry: SourceEntry, existing: Existing | None, directory: _Directory, origin: bytes) -> None:
+    def _copy(
+        self, entry: SourceEntry, existing: Existing | None, directory: _Directory, origin: bytes | None
+    ) -> None:
         run, path = self._run, self._run.target(entry)
+        self._announce_restriction(path, plan.mode_for(entry, directory.is_exposed), existing)
         if run.options.dry_run:
             run.source.check_readable(entry)
             action = ("move to" if run.options.move else "copy to") if existing is None else "replace"
-            run.announce(f"would {action}", path)
+            run.announce("would repair" if entry.path in self._damaged else f"would {action}", path)
             run.count(copied=1, bytes=entry.size, replaced=int(existing is not None))
             return
         with run.source.open(entry) as content:
             entry = content.entry
             run.owners.add(owner := run.owner(entry))
+            if origin is not None and content.omitted is not None:
+                origin += plan.INCOMPLETE
             operation = Store(
                 path,
                 owner,
@@ -179,7 +219,7 @@ class BatchJob:
                 entry.mtime,
                 content.content_type or content_type_of(path),
                 content.headers,
-                None if run.options.move else origin if content.omitted is None else origin + plan.INCOMPLETE,
+                None if run.options.move else origin,
                 None if existing is None else existing.etag,
                 directory.inside,
                 entry.size,
@@ -225,7 +265,7 @@ class BatchJob:
         self._copies.append(_Copy(entry, result))
         self._run.count(copied=1, bytes=entry.size, replaced=int(operation.replaces is not None))
         if operation.replaces is not None:
-            self._run.announce("replaced", operation.path)
+            self._run.announce("repaired" if entry.path in self._damaged else "replaced", operation.path)
 
     def _remove_sources(self) -> None:
         """Remove each file whose copy the node can read back."""
@@ -235,9 +275,8 @@ class BatchJob:
             for entry, _ in copies:
                 run.announce("would remove", source.locate(entry.path))
             return
-        results = run.node.execute([Verify(run.target(entry), stored.sha256) for entry, stored in copies])
         kept: list[tuple[_Copy, Exception]] = []
-        for copy, result in zip(copies, results, strict=True):
+        for copy, result in zip(copies, self._verify(copies), strict=True):
             try:
                 if isinstance(result, CallFSError):
                     result.add_note("the copy could not be verified")

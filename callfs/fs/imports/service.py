@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 import hashlib
 from collections.abc import AsyncIterator, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from itertools import groupby
 from typing import cast
 
@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from callfs import paths
-from callfs.backends.interfaces import IPartialUploadStore
+from callfs.backends.interfaces import BlobDamaged, IPartialUploadStore
 from callfs.errors import BadRequest, CallFSError, ChecksumMismatch, Conflict, InvalidPath
 from callfs.fs import namespace
 from callfs.fs.content import read, write
@@ -208,7 +208,7 @@ class Imports:
     async def _verify(self, operation: Verify) -> Inode:
         file = await read.open_file(self._context, _ADMINISTRATOR, operation.path, False)
         digest = hashlib.sha256()
-        with closing(file.reader):
+        with closing(file.reader), suppress(BlobDamaged):  # the digest then differs
             async for chunk in iter_chunks(file.reader):
                 await self._context.jobs.run(digest.update, chunk)
         if digest.digest() != operation.sha256:

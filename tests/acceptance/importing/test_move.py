@@ -38,6 +38,19 @@ def interfere_and_remove(self, file, sha256):
     {code}
     remove(self, file, sha256)
 DirectorySource.remove = interfere_and_remove"""
+BEFORE_VERIFICATION = """
+import pathlib
+from callfs.cli.importing.batch_job import BatchJob
+remove = BatchJob._remove_sources
+def damage_and_remove(self):
+    for blob in pathlib.Path("{root}").glob("blobs/*/*"):
+        blob.write_bytes(bytes(blob.stat().st_size))
+    remove(self)
+BatchJob._remove_sources = damage_and_remove"""
+UNAVAILABLE = """
+from callfs.cli.importing.batch_job import BatchJob
+from callfs.client import PeerUnavailable
+BatchJob._verify = lambda _, copies: [PeerUnavailable("unavailable") for _ in copies]"""
 
 
 def test_move(node, admin, source, top):
@@ -135,10 +148,32 @@ def test_a_fuse_mount_may_be_the_destination_itself(node, admin, source, top):
 def test_a_source_is_kept_if_its_copy_is_damaged(start_daemon, source):
     daemon, content = start_daemon({"integrity": {"verify_reads": False}}), os.urandom(100_000)
     write_tree(source, {"f": content})
-    importing(daemon, source, "/d")
-    flip(daemon.blob_of(content), 5)
-    assert "could not be verified" in importing(daemon, "--move", source, "/d", status=1).stderr
+    damaging = hooked(BEFORE_VERIFICATION.format(root=daemon.root))
+    done = importing(daemon, "--move", source, "/d", status=1, program=damaging)
+    assert "could not be verified" in done.stderr
     assert local_files(source) == {"f": content}
+    assert "repaired /d/f" in importing(daemon, "--move", source, "/d").stdout
+    assert (daemon.client("carol").content("/d/f"), local_files(source)) == (content, {})
+
+
+def test_a_repair_does_not_make_a_file_replaceable(node, admin, source, top):
+    content = os.urandom(LARGE)
+    admin.write(f"{top}/f", content)
+    write_tree(source, {"f": content})
+    flip(node.blob_of(content), LARGE - 5)
+    assert f"would repair {top}/f" in importing(node, "--checksum", "--dry-run", source, top).stdout
+    assert f"repaired {top}/f" in importing(node, "--checksum", source, top).stdout
+    write_tree(source, {"f": b"other"})
+    importing(node, source, top, status=5)
+    assert remote_files(admin, top) == {"f": content}
+
+
+def test_an_unavailable_copy_is_not_verified(node, source, top):
+    content = os.urandom(100_000)
+    write_tree(source, {"f": content})
+    importing(node, source, top)
+    done = importing(node, "--checksum", source, top, status=6, program=hooked(UNAVAILABLE))
+    assert ("could not be verified" in done.stderr, "unchanged" in done.stdout) == (True, False)
 
 
 def test_killing_the_command(node, admin, source, top):
