@@ -34,7 +34,7 @@ def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
     large.mkdir()
     for number in range(_LARGE_FILES):
         (large / str(number)).write_bytes(os.urandom(scale.large_bytes // _LARGE_FILES))
-    with daemon(directory / "node") as node:
+    with daemon(directory / "node", {"server": {"workers": "auto"}}) as (node, _):
         rates = interleave_pair(
             scale.rounds,
             lambda: count / _import(node, small)[0],
@@ -56,7 +56,7 @@ def measure_memory(directory: Path, scale: Scale) -> Iterator[Figure]:
     counts = (2 * scale.directory_entries, scale.directory_entries // 5)
     for count in counts:
         _write_small_files(directory / "source", count, count)
-        with daemon(directory / str(count), {"server": {"workers": 1}}) as node:
+        with daemon(directory / str(count), {"server": {"workers": 1}}) as (node, _):
             command_peaks.append(_import(node, directory / "source")[1] / MIB)
             node_peaks.append(node.resident_bytes(peak=True) / MIB)
         shutil.rmtree(directory / "source")

@@ -243,11 +243,12 @@ def test_reflinks(xfs, start_daemon, tmp_path):
 
 
 def test_a_real_tree_survives_a_killed_move_and_an_export(start_daemon, tmp_path):
-    """Run with CALLFS_TEST_TREE=/usr/share for a larger tree."""
+    """For a larger tree, run with CALLFS_TEST_TREE=/usr/share and --timeout=900."""
     original, copy = Path(os.environ.get("CALLFS_TEST_TREE", "/usr/share/perl")), tmp_path / "copy"
     subprocess.run(["cp", "-a", original, copy], check=True)
     daemon, expected = start_daemon(), _described(copy)
-    killed = hooked(KILLED_AT_REMOVAL.format(number=len(expected) // 2))
+    counted = sum(len(Path(name).name) < 20 for name in expected)  # the hook ignores long names, such as blob IDs
+    killed = hooked(KILLED_AT_REMOVAL.format(number=counted // 2))
     importing(daemon, "--move", copy, "/tree", status=-signal.SIGKILL, program=killed)
     errors = importing(daemon, "--move", copy, "/tree", status=None).stderr.splitlines()
     assert all(line.endswith(("because it is a symlink", " files")) for line in errors)
