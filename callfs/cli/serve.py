@@ -6,7 +6,7 @@ import errno
 import os
 import shlex
 import socket
-import subprocess
+import subprocess  # nosec B404
 import sys
 import threading
 import time
@@ -116,7 +116,8 @@ def _import(source: str, config_file: Path, owner: str) -> int:
     click.echo(f"\nImporting {printable(source)}. The node already serves the files that have arrived.\n", err=True)
     arguments = ["import", "--config", str(config_file), "--owner", owner, "--", source, "/"]
     # -P keeps modules in the working directory, which may be the source, from being imported.
-    status = subprocess.call([sys.executable, "-P", "-m", "callfs", *arguments], stdout=sys.stderr)
+    command = [sys.executable, "-P", "-m", "callfs", *arguments]
+    status = subprocess.call(command, stdout=sys.stderr)  # nosec B603  # this program, without a shell
     return status if status >= 0 else FAILURE_STATUS
 
 

@@ -27,9 +27,9 @@ from callfs.fs.copies import copy_file
 from callfs.fs.copies.copy_tree import Copy
 from callfs.fs.erasure.interfaces import JobRunner
 from callfs.fs.grants import Grants
-from callfs.fs.imports.service import Imports
 from callfs.fs.history.items import Item
 from callfs.fs.history.service import History
+from callfs.fs.imports.service import Imports
 from callfs.fs.links import links
 from callfs.fs.links.shared import SharedLinks
 from callfs.fs.links.tokens import LinkTokens

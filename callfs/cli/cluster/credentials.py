@@ -83,7 +83,8 @@ def hide_token(token: str) -> None:
         each.removesuffix(token) if each in (token, f"--token={token}") else each for each in sys.orig_argv
     ]
     if arguments != sys.orig_argv and JoinToken.parse(token) is not None:
-        os.execve(sys.executable, [sys.executable, *arguments[1:]], {**os.environ, TOKEN_VARIABLE: token})  # noqa: S606
+        environment = {**os.environ, TOKEN_VARIABLE: token}
+        os.execve(sys.executable, [sys.executable, *arguments[1:]], environment)  # noqa: S606 # nosec B606
 
 
 def read_token(given: str | None, token_file: str | None) -> JoinToken | None:

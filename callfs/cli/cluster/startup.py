@@ -6,7 +6,7 @@ import math
 import os
 import shlex
 import signal
-import subprocess
+import subprocess  # nosec B404
 import sys
 import time
 from collections.abc import Callable
@@ -132,7 +132,7 @@ Summary = Callable[[NodeView], str]
 def _systemctl(*arguments: str) -> str:
     command = ["systemctl", *arguments, "callfs"]
     stdout = subprocess.PIPE if arguments[0] == "show" else None
-    result = subprocess.run(command, check=False, stdout=stdout, text=True)
+    result = subprocess.run(command, check=False, stdout=stdout, text=True)  # nosec B603  # constant arguments
     if result.returncode != 0:
         raise SetupFailed(f"'{' '.join(command)}' failed; fix the cause, and run this command again")
     return (result.stdout or "").strip()
