@@ -73,8 +73,16 @@ def test_every_route(table: tuple[RouteEntry, ...], callers: dict[str, Client]) 
 
 
 def test_public_routes(table: tuple[RouteEntry, ...]) -> None:
-    """Below /v1, only signing in is public. The routes for nodes are exactly those below /v1/internal."""
+    """
+    Below /v1, only signing in and enrolling a node need no key. Enrollment requires a join token instead.
+
+    The routes for nodes are exactly those below /v1/internal.
+    """
+    enrollment = [entry for entry in table if entry.pattern in ("/v1/internal/raft/ca", "/v1/internal/raft/enroll")]
+    assert [entry.access for entry in enrollment] == [Access.PUBLIC, Access.PUBLIC]
     for entry in table:
+        if entry in enrollment:
+            continue
         is_sign_in = entry.pattern.startswith(("/v1/login", "/v1/oidc")) and "DELETE" not in entry.methods
         if entry.pattern.startswith("/v1/") and not is_sign_in:
             assert entry.access is not Access.PUBLIC or entry.methods == ("OPTIONS",), entry

@@ -103,15 +103,18 @@ def options(command: click.Command, name: str = "callfs") -> Iterator[tuple[str,
 
 
 def test_no_command_needs_a_secret_as_an_argument() -> None:
-    """Every user of a machine can read arguments. The one option for a secret says so, and can be left out."""
+    """Every user of a machine can read arguments. Each option for a secret says so, and can be left out."""
     found = [
         (command, parameter)
         for command, parameter in options(main)
-        if is_secret_field(parameter.name or "") and not getattr(parameter, "is_flag", False)
+        if is_secret_field(parameter.name or "")
+        and not getattr(parameter, "is_flag", False)
+        and parameter.metavar != "PATH"
     ]
     assert [(command, parameter.name) for command, parameter in found] == [
-        ("callfs cluster join", "internal_secret")
+        ("callfs cluster join", "token"),
+        ("callfs cluster join", "internal_secret"),
     ]
-    (_, option), *_ = found
-    assert not option.required
-    assert "keeps it out of the process list" in str(getattr(option, "help", ""))
+    for _, option in found:
+        assert not option.required
+        assert "keeps it out of the process list" in str(getattr(option, "help", ""))

@@ -45,10 +45,15 @@ rm -rf root/etc/callfs root/opt/callfs root/var/lib/callfs root/usr/local/bin/ca
 install -D "$source/etc/container/entrypoint" root/opt/callfs/bin/entrypoint
 ln -s "$venv/bin/callfs" root/usr/local/bin/
 for directory in "$python" "$source" "$venv"; do
-    [ "$(stat -c %d "$directory")" = "$(stat -c %d /)" ] || bind "$directory" "$directory" ro
+    # The directory is missing if it is on another file system, or below one of the container's tmpfs mounts.
+    if [ -z "$(ls -A "root$directory" 2>/dev/null)" ]; then
+        layer=$(mktemp -d layer.XXXX)
+        mkdir -p "root$directory" "$layer/upper" "$layer/work"
+        mount -t overlay source -o "lowerdir=$directory,upperdir=$layer/upper,workdir=$layer/work" "root$directory"
+    fi
     # The image's user must reach the interpreter and the source, even below /root.
     while [ "$directory" != / ]; do
-        chmod -f o+x "root$directory" || :
+        chmod -f o+rx "root$directory" || :
         directory=$(dirname "$directory")
     done
 done
@@ -109,8 +114,9 @@ class Container:
         """Start the entry point as PID 1."""
         command = self.service.get("command") or IMAGE.cmd
         command = [*IMAGE.entrypoint, *(shlex.split(command) if isinstance(command, str) else command)]
-        script = [_BOOT, "" if BUILT else _INSTALL, f"hostname {self._hostname}"]
+        script = [_BOOT, f"hostname {self._hostname}"]
         script += [f"mkdir -p root{each}; mount -t tmpfs tmp root{each}" for each in self.service.get("tmpfs", ())]
+        script.append("" if BUILT else _INSTALL)
         for source, *rest in (each.split(":") for each in ["/etc/hosts:/etc/hosts", *self.service["volumes"]]):
             script.append(shlex.join(["bind", str(self._host.path(source)), *rest]))
         if self.service.get("read_only"):
