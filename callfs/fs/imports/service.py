@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 import hashlib
 from collections.abc import AsyncIterator, Sequence
-from contextlib import closing, suppress
+from contextlib import closing
 from itertools import groupby
 from typing import cast
 
@@ -208,9 +208,12 @@ class Imports:
     async def _verify(self, operation: Verify) -> Inode:
         file = await read.open_file(self._context, _ADMINISTRATOR, operation.path, False)
         digest = hashlib.sha256()
-        with closing(file.reader), suppress(BlobDamaged):  # the digest then differs
-            async for chunk in iter_chunks(file.reader):
-                await self._context.jobs.run(digest.update, chunk)
+        try:
+            with closing(file.reader):
+                async for chunk in iter_chunks(file.reader):
+                    await self._context.jobs.run(digest.update, chunk)
+        except BlobDamaged as error:
+            raise ChecksumMismatch(f"the content of {operation.path} is damaged") from error
         if digest.digest() != operation.sha256:
             raise ChecksumMismatch(f"the content of {operation.path} differs from its source")
         return file.inode
