@@ -15,6 +15,7 @@ import click
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.config.display import render_config
 from callfs.config.rules import worker_count
+from callfs.config.scalars import text_from_bytes
 from callfs.config.schema import AUTO
 from callfs.config.sources import DEFAULT
 from callfs.runtime.cores import usable_cores
@@ -37,6 +38,8 @@ auth:
 
 backend:
   localfs_root_path: {root}
+  # Small files are stored in the metadata store, so include it in every backup.
+  inline_max_size: auto
 
 metadata_store:
   sqlite_path: {database}
@@ -168,4 +171,6 @@ def show() -> None:
     if loaded.config.server.workers == AUTO:
         count = worker_count(loaded.config, usable_cores())
         sources["server.workers"] = f"{sources.get('server.workers', DEFAULT)}; {count} on this machine"
+    if loaded.config.backend.inline_max_size == AUTO:
+        sources["backend.inline_max_size"] += f"; {text_from_bytes(loaded.config.inline_max_bytes)} in effect"
     click.echo(render_config(loaded.config, sources), nl=False)

@@ -52,7 +52,7 @@ def _with_units(kind: ValueType, value: Any) -> Any:
         kind = kind.kind
     if isinstance(kind, Duration) and value is not None:
         return text_from_seconds(value)
-    return text_from_bytes(value) if isinstance(kind, Size) and value is not None else value
+    return text_from_bytes(value) if isinstance(kind, Size) and isinstance(value, int) else value
 
 
 def _text(value: Any) -> str:

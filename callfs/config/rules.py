@@ -259,7 +259,7 @@ def _backends(config: Config) -> Iterator[Problem]:
 
 
 def _inline_size(config: Config) -> Iterator[Problem]:
-    if config.backend.inline_max_size > MAX_INLINE_BYTES:
+    if config.inline_max_bytes > MAX_INLINE_BYTES:
         yield Problem(
             "backend.inline_max_size", "exceeds the maximum of 64KiB: larger files must be stored on a backend"
         )

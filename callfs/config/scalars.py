@@ -209,6 +209,18 @@ class Size(ValueType):
         return size
 
 
+class SizeOr(Size):
+    """A number of bytes or a keyword."""
+
+    def __init__(self, word: str) -> None:
+        super().__init__()
+        self._word = word
+        self.allowed += f"; or {word}"
+
+    def check(self, key: str, value: object, origin: Origin) -> int | str:  # type: ignore[override]
+        return self._word if value == self._word else super().check(key, value, origin)
+
+
 class Text(ValueType):
     """Text without control characters."""
 

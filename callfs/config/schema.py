@@ -31,6 +31,7 @@ from callfs.config.scalars import (
     Rate,
     SecretText,
     Size,
+    SizeOr,
     Text,
 )
 from callfs.config.secret import Secret
@@ -160,7 +161,7 @@ class BackendConfig:
 
     default_backend: BackendName = "localfs"
     localfs_root_path: Annotated[Path | None, Optional(FilePath())] = Path("/var/lib/callfs")
-    inline_max_size: Annotated[int, Size()] = 0
+    inline_max_size: Annotated[int | str, SizeOr(AUTO)] = 0
     garbage_delay: Annotated[float, Duration(allow_zero=True)] = 3600.0
     s3_bucket_name: OptionalText = None
     s3_key_prefix: Annotated[str, Text(empty=True)] = ""
@@ -381,6 +382,16 @@ class Config:
         if self.raft_metadata:
             return self.raft.data_dir
         return self.metadata_store.sqlite_path if self.metadata_store.type == "sqlite" else None
+
+    @property
+    def inline_max_bytes(self) -> int:
+        """The value of ``backend.inline_max_size``, with ``auto`` resolved."""
+        if self.backend.inline_max_size != AUTO:
+            return int(self.backend.inline_max_size)
+        # Inline content gets no replica on a backend, and a node cannot see the free space of a database server.
+        if self.ha.replication_enabled or self.metadata_path is None:
+            return 0
+        return 4 * KIB if self.raft_metadata else 16 * KIB
 
     def data_paths(self) -> tuple[Path, ...]:
         """Return the local files and directories that hold data."""

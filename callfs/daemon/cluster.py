@@ -156,7 +156,7 @@ def _settings(config: Config) -> ClusterSettings:
         heartbeat_interval_seconds=raft.heartbeat_interval,
         snapshot_interval_seconds=raft.snapshot_interval,
         snapshot_threshold=raft.snapshot_threshold,
-        max_log_bytes=_MAX_LOG_BYTES_WITH_INLINE_CONTENT if config.backend.inline_max_size else MAX_LOG_BYTES,
+        max_log_bytes=_MAX_LOG_BYTES_WITH_INLINE_CONTENT if config.inline_max_bytes else MAX_LOG_BYTES,
     )
 
 

@@ -16,7 +16,7 @@ def engine_settings(config: Config) -> EngineSettings:
     return EngineSettings(
         instance_id=config.instance_discovery.instance_id,
         default_backend=config.backend.default_backend,
-        inline_max_size=config.backend.inline_max_size,
+        inline_max_size=config.inline_max_bytes,
         file_op_timeout_seconds=config.server.file_op_timeout,
         garbage_delay_seconds=config.backend.garbage_delay,
         replica_backend=ha.replica_backend if ha.replication_enabled else None,

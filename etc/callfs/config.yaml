@@ -106,8 +106,9 @@ backend:
   #default_backend: localfs
   # The data directory; created if missing
   #localfs_root_path: /var/lib/callfs
-  # New files up to this size are stored inline in the metadata store; at most 64KiB, 0 to disable
-  #inline_max_size: 0
+  # New files up to this size are stored inline in the metadata store; at most 64KiB. The default, 0, disables it.
+  # auto is 16KiB with SQLite, 4KiB with Raft, and 0 with PostgreSQL, Redis or ha.replication_enabled.
+  inline_max_size: auto
   # Delay before the S3 objects and shards of a deleted or replaced file are removed
   #garbage_delay: 1h
   # S3
