@@ -1,4 +1,4 @@
-"""TCP helpers: flush a transport immediately, and track how much data the peer has acknowledged."""
+"""TCP helpers: send without waiting for the reactor, and track how much data the peer has acknowledged."""
 
 from __future__ import annotations
 
@@ -22,6 +22,48 @@ def send_now(transport: object) -> None:
     """
     if isinstance(transport, Connection) and transport.connected and not transport.disconnecting:
         transport.doWrite()
+
+
+def buffered_bytes(transport: object) -> int:
+    """Return the number of bytes that a socket's transport has not yet passed to the kernel."""
+    if not isinstance(transport, Connection):
+        return 0
+    buffered: int = len(transport.dataBuffer) - transport.offset + transport._tempDataLen
+    return buffered
+
+
+_MAX_DIRECT_BYTES = 4 * 1024 * 1024
+
+
+class DirectWriter:
+    """
+    A writer that sends data to a transport's socket immediately, unless the transport has buffered earlier data.
+
+    The transport would first wait for the socket to become writable. That costs two changes to the reactor's watch
+    set and one iteration, or a fifth of the time of a small request. Data that the kernel does not accept goes
+    through the transport, which also reports any error.
+    """
+
+    def __init__(self, transport: Any) -> None:
+        self._transport = transport
+        self._has_socket = isinstance(transport, Connection)
+        self._budget = _MAX_DIRECT_BYTES
+
+    def write(self, data: bytes) -> None:
+        """Send data, or buffer it in the transport."""
+        transport = self._transport
+        if self._has_socket and transport.connected and not transport.dataBuffer and not transport._tempDataLen:
+            self._budget -= len(data)
+            if self._budget < 0:
+                # Buffering pauses the producer, so that a fast client cannot keep the reactor from serving others.
+                self._budget = _MAX_DIRECT_BYTES
+            else:
+                try:  # noqa: SIM105 (contextlib.suppress is slow)
+                    data = data[transport.socket.send(data) :]
+                except OSError:
+                    pass
+        if data:
+            transport.write(data)
 
 
 def underlying_transport(transport: Any) -> Any:
@@ -55,8 +97,7 @@ def unacked_bytes(transport: Any) -> int | None:
     if not isinstance(lowest, Connection) or not lowest.connected:
         return None
     queued = _send_queue_bytes(lowest.socket)
-    buffered: int = len(lowest.dataBuffer) - lowest.offset + lowest._tempDataLen
-    return None if queued is None else queued + buffered
+    return None if queued is None else queued + buffered_bytes(lowest)
 
 
 _INITIAL_POLL_SECONDS = 0.001
@@ -67,7 +108,6 @@ async def wait_until_acked(transport: Any, clock: IReactorTime) -> bool:
     """Wait until the peer has acknowledged all written data. Return false if the connection ends first."""
     pause_seconds = _INITIAL_POLL_SECONDS
     while True:
-        # The TLS layer passes its output to the transport in the next reactor iteration.
         await deferLater(clock, pause_seconds)
         queued = unacked_bytes(transport)
         if not queued:

@@ -23,6 +23,9 @@ from callfs.web.http.tls_negotiator import HTTP_1
 _CIPHERS = AcceptableCiphers.fromOpenSSLCipherString("ECDHE+AESGCM:ECDHE+CHACHA20")
 """Only ciphers with forward secrecy and authenticated encryption, as HTTP/2 requires (RFC 9113, section 9.2.2)."""
 
+_PARTIAL_WRITE = 1
+"""``SSL_MODE_ENABLE_PARTIAL_WRITE``, which pyOpenSSL does not export."""
+
 _PEM_CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", re.DOTALL)
 
 
@@ -50,12 +53,18 @@ class Credentials:
             extraCertChain=[crypto.X509.from_cryptography(each) for each in chain[1:]],
             acceptableCiphers=_CIPHERS,
         )
-        self.options = with_protocols(acceptableProtocols=list(protocols))
-        self.http_1_options = with_protocols(acceptableProtocols=[HTTP_1])
         try:
-            self.options.getContext().check_privatekey()
+            self.context = _context(with_protocols(acceptableProtocols=list(protocols)))
+            self.http_1_context = _context(with_protocols(acceptableProtocols=[HTTP_1]))
         except SSL.Error as error:
             raise UnusableCertificate(f"OpenSSL rejected the certificate in {cert_file}: {error}") from error
+
+
+def _context(options: CertificateOptions) -> SSL.Context:
+    context: SSL.Context = options.getContext()
+    # In this mode, which is pyOpenSSL's default, each call encrypts only one record.
+    context.clear_mode(_PARTIAL_WRITE)
+    return context
 
 
 def _read(path: Path, setting: str) -> bytes:
@@ -144,7 +153,7 @@ class ServerTLS:
 
     def serverConnectionForTLS(self, _protocol: object) -> SSL.Connection:
         """Create the TLS state for a connection."""
-        return SSL.Connection(self._credentials.options.getContext(), None)
+        return SSL.Connection(self._credentials.context, None)
 
 
 @implementer(IOpenSSLServerConnectionCreator)
@@ -156,4 +165,4 @@ class HTTP1TLS:
 
     def serverConnectionForTLS(self, _protocol: object) -> SSL.Connection:
         """Create the TLS state for a connection."""
-        return SSL.Connection(self._server.credentials.http_1_options.getContext(), None)
+        return SSL.Connection(self._server.credentials.http_1_context, None)

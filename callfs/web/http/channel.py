@@ -223,7 +223,7 @@ class Channel(ResponseWriter):
                 self._feed(rest)
             if self._read_closed and not body.complete:
                 exchange.body_truncated()
-        if body.complete and self._plain_socket is not None:
+        if body.complete and self._has_socket:
             self._context.batcher.start(exchange.start)
         else:
             exchange.start()

@@ -22,7 +22,7 @@ from callfs.web.http.channel import Channel
 from callfs.web.http.context import Context, SiteSettings
 from callfs.web.http.front_end import Authenticate, FrontEnd, FrontEnds
 from callfs.web.http.refusal import RefusedConnection, too_many_connections, wrong_scheme
-from callfs.web.http.tls_negotiator import HTTP_2, ApplicationProtocol, SiteConnection, TLSLayer, TLSNegotiator
+from callfs.web.http.tls_negotiator import HTTP_2, ApplicationProtocol, SiteConnection, TLSNegotiator
 from callfs.web.http2.connection import HTTP2Connection
 from callfs.web.rest import RestFrontEnd
 
@@ -53,10 +53,10 @@ def _ignore_close(_connection: object) -> None:
 
 @dataclass(frozen=True)
 class _Listener:
-    """The front ends and the TLS layer of one port."""
+    """The front ends and the certificate of one port."""
 
     context: Context
-    tls: TLSLayer | None
+    tls: IOpenSSLServerConnectionCreator | None
 
 
 class _ListenerFactory(Factory):
@@ -121,7 +121,7 @@ class CallFSSite(Factory):
             token_bytes=token_bytes,
             log=log or Logger(namespace="callfs.access"),
         )
-        self._listeners = [_Listener(self._context, None if tls is None else TLSLayer(tls, reactor))]
+        self._listeners = [_Listener(self._context, tls)]
         self._open: dict[SiteConnection, str] = {}
         self._by_client: Counter[str] = Counter()
         self._refused: set[SiteConnection] = set()
@@ -138,7 +138,7 @@ class CallFSSite(Factory):
         listeners in the same order.
         """
         context = replace(self._context, front_ends=FrontEnds((), front_end))
-        self._listeners.append(_Listener(context, None if tls is None else TLSLayer(tls, context.clock)))
+        self._listeners.append(_Listener(context, tls))
         self.settings = self._context.settings
         return _ListenerFactory(self, len(self._listeners) - 1)
 

@@ -18,14 +18,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Protocol
 
-from twisted.internet.interfaces import IHandshakeListener, IOpenSSLServerConnectionCreator, IReactorTime
-from twisted.internet.protocol import Factory
+from twisted.internet.interfaces import IHalfCloseableProtocol, IOpenSSLServerConnectionCreator, IReactorTime
 from twisted.internet.protocol import Protocol as TwistedProtocol
-from twisted.protocols.tls import TLSMemoryBIOFactory
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from callfs.web.http.idle_timer import IdleTimer
+from callfs.web.http.tls_transport import TLSTransport
 
 HANDSHAKE_TIMEOUT_SECONDS = 10.0
 
@@ -65,37 +64,12 @@ class ApplicationProtocol(SiteConnection, Protocol):
         """Handle the loss of the connection."""
 
 
-class TLSLayer:
-    """
-    A factory that wraps protocols in TLS.
-
-    :param creator: creates the TLS state for each connection, using the current certificate.
-    """
-
-    def __init__(self, creator: IOpenSSLServerConnectionCreator, clock: IReactorTime) -> None:
-        self._factory = TLSMemoryBIOFactory(creator, False, Factory(), clock)
-
-    def wrap(self, protocol: TwistedProtocol) -> Any:
-        """Return a protocol that terminates TLS and passes the plaintext to ``protocol``."""
-        return self._factory.protocol(self._factory, protocol)
-
-
-@implementer(IHandshakeListener)
-class _HandshakeListener(TwistedProtocol):
-    """A placeholder protocol that waits for the TLS handshake to complete."""
-
-    def __init__(self, on_completed: Callable[[], None]) -> None:
-        self._on_completed = on_completed
-
-    def handshakeCompleted(self) -> None:
-        """Report that Twisted has completed the handshake."""
-        self._on_completed()
-
-
+@implementer(IHalfCloseableProtocol)
 class TLSNegotiator(TwistedProtocol):
     """
     One connection to a TLS port.
 
+    :param tls: creates the TLS state for the connection, using the current certificate.
     :param build_protocol: creates the application protocol after the handshake. It receives the ALPN result, or
         ``None`` if the client offered no protocol.
     :param build_plaintext_rejection: creates the protocol that responds to a client that sends plain HTTP.
@@ -107,7 +81,7 @@ class TLSNegotiator(TwistedProtocol):
 
     def __init__(
         self,
-        tls: TLSLayer,
+        tls: IOpenSSLServerConnectionCreator,
         clock: IReactorTime,
         *,
         build_protocol: Callable[[bytes | None], ApplicationProtocol],
@@ -132,19 +106,29 @@ class TLSNegotiator(TwistedProtocol):
 
     def _open(self, first: bytes) -> None:
         if first.startswith(TLS_RECORD):
-            self._layer = self._tls.wrap(_HandshakeListener(self._handshake_completed))
+            tls = self._tls.serverConnectionForTLS(None)  # type: ignore[arg-type]
+            self._layer = TLSTransport(self.transport, tls, self._handshake_completed)
         else:
             self._timer.stop()
             self._layer = self._protocol = self._build_plaintext_rejection(
                 getattr(self.transport.getPeer(), "host", "")
             )
-        self._layer.makeConnection(self.transport)
+            self._layer.makeConnection(self.transport)
 
-    def _handshake_completed(self) -> None:
+    def _handshake_completed(self, negotiated: bytes | None) -> ApplicationProtocol:
         self._timer.stop()
-        protocol = self._protocol = self._build_protocol(self._layer.negotiatedProtocol)
-        self._layer.wrappedProtocol = protocol
-        protocol.makeConnection(self._layer)
+        self._protocol = self._build_protocol(negotiated)
+        return self._protocol
+
+    def readConnectionLost(self) -> None:
+        """Handle the end of the client's TCP stream."""
+        if isinstance(self._layer, TLSTransport):
+            self._layer.readConnectionLost()
+        else:
+            self.transport.loseConnection()
+
+    def writeConnectionLost(self) -> None:
+        """Ignore Twisted's notification that our own half-close took effect."""
 
     def connectionLost(self, reason: Failure) -> None:  # type: ignore[override]
         self._timer.close()
@@ -158,8 +142,7 @@ class TLSNegotiator(TwistedProtocol):
             is_idle = self._protocol.is_idle
             self._protocol.close_gracefully()
             if is_idle:
-                # The TLS layer waits for the client's close_notify, although it need not (RFC 8446, section 6.1).
-                # Clients that keep the connection pooled never send one.
+                # The TLS layer waits for the client to close, which a client with a connection pool may never do.
                 self.transport.loseConnection()
         else:
             self.abort()

@@ -15,7 +15,7 @@ from zope.interface import implementer
 from callfs.backends.interfaces import DetachedSocket
 from callfs.backends.sidecars import Checksums
 from callfs.runtime.deferreds import returns_deferred
-from callfs.runtime.tcp import bytes_acked, underlying_socket, wait_until_acked
+from callfs.runtime.tcp import DirectWriter, buffered_bytes, bytes_acked, underlying_socket, wait_until_acked
 from callfs.web.http import splice
 from callfs.web.http.context import Context
 from callfs.web.http.forwarded import normalize_address
@@ -61,11 +61,6 @@ def serialize_head(head: ResponseHead, date_line: bytes, static: bytes, *, chunk
     return b"".join(parts)
 
 
-def chunk(data: bytes) -> list[bytes]:
-    """Frame ``data``, which must not be empty, as one chunk."""
-    return [b"%x\r\n" % len(data), data, b"\r\n"]
-
-
 _DirectSend = Callable[[Sender, int], Coroutine[Deferred[Any], Any, int]]
 """A function that uses a :class:`Sender` to write to a socket descriptor."""
 
@@ -81,6 +76,9 @@ class ResponseWriter(Protocol):
 
     # Reactor transports provide more methods than any single interface declares.
     transport: Any
+
+    write_raw: Callable[[bytes], None]
+    """Sends data that is already framed."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -99,8 +97,8 @@ class ResponseWriter(Protocol):
         # Bypassing the transport requires a plain TCP socket, but progress can also be measured underneath TLS.
         self._plain_socket: socket.socket | None = None
         self._socket: socket.socket | None = None
+        self._has_socket = False
         self._is_producer = False
-        self._buffer_empty = True
         self._pending_response = b""
         self._written = 0
         self._flushed = 0
@@ -112,6 +110,9 @@ class ResponseWriter(Protocol):
         self.peer_host = normalize_address(getattr(self.transport.getPeer(), "host", ""))
         self._plain_socket = plain_tcp_socket(self.transport)
         self._socket = underlying_socket(self.transport)
+        self._has_socket = self._plain_socket is not None or self._socket is not None
+        # A TLS transport has a direct writer of its own.
+        self.write_raw = self.transport.write if self._plain_socket is None else DirectWriter(self.transport).write
         if self._socket is not None:
             self.transport.setTcpNoDelay(True)
         self._register_producer()
@@ -170,13 +171,10 @@ class ResponseWriter(Protocol):
             self.write(first)
             return
         self._count_sent(len(first))
-        if self._remaining != 0 or not self._buffer_empty or self._plain_socket is None:
-            self.write_raw(data, first)
-            return
-        self._pending_response = data + first
-        if len(first) > _MAX_BATCHED_BODY_BYTES:
-            self._flush_pending_response()
+        if self._remaining != 0 or not self._has_socket or len(first) > _MAX_BATCHED_BODY_BYTES:
+            self.write_raw(data + first)
         else:
+            self._pending_response = data + first
             self._context.batcher.respond(self._flush_pending_response)
 
     def _flush_pending_response(self) -> None:
@@ -184,43 +182,14 @@ class ResponseWriter(Protocol):
         if self._pending_response:
             self._context.batcher.flush_reports()
             response, self._pending_response = self._pending_response, b""
-            if not self._try_direct_write(response):
-                self.write_raw(response)
+            self.write_raw(response)
 
     def write(self, data: bytes) -> None:
         """Send more body data."""
         if not data:
             return
         self._count_sent(len(data))
-        if self._chunked:
-            self.write_raw(*chunk(data))
-        elif not self._buffer_empty or not self._try_direct_write(data):
-            self.write_raw(data)
-
-    def _try_direct_write(self, data: bytes) -> bool:
-        """
-        Write data directly to the socket. The caller must ensure that the transport's buffer is empty.
-
-        The transport would first wait for the socket to become writable. That costs two changes to the reactor's
-        watch set and one iteration, or a fifth of the time of a small request. Data that the kernel does not accept
-        goes through the transport, which also reports any error.
-
-        :return: whether the data was handled. If not, nothing was sent.
-        """
-        if self._plain_socket is None:
-            return False
-        try:
-            count = self._plain_socket.send(data)
-        except OSError:
-            return False
-        if count < len(data):
-            self.write_raw(data[count:])
-        return True
-
-    def write_raw(self, *data: bytes) -> None:
-        """Write data to the transport."""
-        self._buffer_empty = False
-        self.transport.writeSequence(data)
+        self.write_raw(b"%x\r\n%b\r\n" % (len(data), data) if self._chunked else data)
 
     def _count_sent(self, count: int) -> None:
         self.bytes_sent += count
@@ -274,7 +243,7 @@ class ResponseWriter(Protocol):
         )
 
     async def _send_bypassing_transport(self, send: _DirectSend) -> int:
-        if not self._buffer_empty and self._plain_socket is not None:
+        if buffered_bytes(self.transport) and self._plain_socket is not None:
             await self._wait_for_flush()
         if self._plain_socket is None or self._context.pool is None:
             raise ClientDisconnected
@@ -290,7 +259,6 @@ class ResponseWriter(Protocol):
         self._write_timer.start(self._context.settings.write_timeout_seconds)
         try:
             await _FlushWaiter(self.transport).fired
-            self._buffer_empty = True
         finally:
             self._write_timer.stop()
             if self._plain_socket is not None:
@@ -317,7 +285,6 @@ class ResponseWriter(Protocol):
     def resumeProducing(self) -> None:
         """Resume writing. Twisted calls this when the transport's buffer is empty."""
         self.blocked = False
-        self._buffer_empty = True
         self._flushed = self._written
         self._write_timer.stop()
         waiter, self._drain_waiter = self._drain_waiter, None
@@ -360,7 +327,7 @@ class ResponseWriter(Protocol):
     def half_close(self) -> None:
         """Close the sending side, if the transport supports that, and continue reading."""
         self.unregister_producer()
-        if self._plain_socket is not None:
+        if self._has_socket:
             self.transport.loseWriteConnection()
 
     def close_when_sent(self) -> None:
