@@ -5,22 +5,21 @@ from __future__ import annotations
 import re
 import stat
 from collections.abc import Sequence
-from functools import partial
 from pathlib import Path
+from typing import Any
 
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
-from OpenSSL import SSL, crypto
+from OpenSSL import SSL
 from twisted.internet.interfaces import IOpenSSLServerConnectionCreator
-from twisted.internet.ssl import AcceptableCiphers, CertificateOptions
 from zope.interface import implementer
 
 from callfs.config.encodings import UnknownEncoding, to_utf8
 from callfs.errors import StartupError
 from callfs.web.http.tls_negotiator import HTTP_1
 
-_CIPHERS = AcceptableCiphers.fromOpenSSLCipherString("ECDHE+AESGCM:ECDHE+CHACHA20")
+_CIPHERS = b"ECDHE+AESGCM:ECDHE+CHACHA20"
 """Only ciphers with forward secrecy and authenticated encryption, as HTTP/2 requires (RFC 9113, section 9.2.2)."""
 
 _PARTIAL_WRITE = 1
@@ -46,24 +45,33 @@ class Credentials:
                 f"({cert_file}); the server's own certificate must come first in that file"
             )
         self.expires_at = min(each.not_valid_after_utc for each in chain).timestamp()
-        with_protocols = partial(
-            CertificateOptions,
-            privateKey=crypto.PKey.from_cryptography_key(key),  # type: ignore[arg-type]
-            certificate=crypto.X509.from_cryptography(certificate),
-            extraCertChain=[crypto.X509.from_cryptography(each) for each in chain[1:]],
-            acceptableCiphers=_CIPHERS,
-        )
         try:
-            self.context = _context(with_protocols(acceptableProtocols=list(protocols)))
-            self.http_1_context = _context(with_protocols(acceptableProtocols=[HTTP_1]))
-        except SSL.Error as error:
+            self.context = _context(chain, key, protocols)
+            self.http_1_context = _context(chain, key, [HTTP_1])
+        except (SSL.Error, TypeError) as error:
             raise UnusableCertificate(f"OpenSSL rejected the certificate in {cert_file}: {error}") from error
 
 
-def _context(options: CertificateOptions) -> SSL.Context:
-    context: SSL.Context = options.getContext()
+def _context(chain: Sequence[x509.Certificate], key: PrivateKeyTypes, protocols: Sequence[bytes]) -> SSL.Context:
+    def select_protocol(_connection: SSL.Connection, offered: list[bytes]) -> Any:
+        return next((each for each in protocols if each in offered), SSL.NO_OVERLAPPING_PROTOCOLS)
+
+    context = SSL.Context(SSL.TLS_SERVER_METHOD)
+    context.set_min_proto_version(SSL.TLS1_2_VERSION)
+    context.set_cipher_list(_CIPHERS)
+    context.set_options(
+        SSL.OP_CIPHER_SERVER_PREFERENCE | SSL.OP_NO_COMPRESSION | SSL.OP_NO_RENEGOTIATION | SSL.OP_NO_TICKET
+    )
+    context.set_session_cache_mode(SSL.SESS_CACHE_OFF)
+    context.set_mode(SSL.MODE_RELEASE_BUFFERS)
     # In this mode, which is pyOpenSSL's default, each call encrypts only one record.
     context.clear_mode(_PARTIAL_WRITE)
+    context.set_alpn_select_callback(select_protocol)
+    context.use_certificate(chain[0])
+    for intermediate in chain[1:]:
+        context.add_extra_chain_cert(intermediate)
+    context.use_privatekey(key)  # type: ignore[arg-type]
+    context.check_privatekey()
     return context
 
 
