@@ -98,6 +98,8 @@ bench: $(VENV)/.test-installed ## run the benchmarks, which print ratios; instal
 	@command -v gtlsclient >/dev/null || etc/dev/apt-install ngtcp2-client
 	@PATH="$$PATH:/sbin" ldconfig -p | grep -q libisal.so.2 || etc/dev/apt-install libisal2
 	@command -v wrk >/dev/null || etc/dev/apt-install wrk
+	@command -v h2load >/dev/null || etc/dev/apt-install nghttp2-client
+	@command -v rclone >/dev/null || etc/dev/apt-install rclone
 	$(BIN)/python -m benchmarks
 
 SEEDS ?= 1000

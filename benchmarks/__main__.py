@@ -23,7 +23,6 @@ from benchmarks import (
     pages,
     redundancy,
     redundancy_status,
-    regression,
     s3,
     s3_api,
     small,
@@ -34,18 +33,18 @@ from benchmarks import (
     workers,
 )
 from benchmarks.figures import FULL, QUICK, Figure, Scale, format_table
-from benchmarks.servers import require_nginx
-from benchmarks.wrk import require_wrk
 
 _NEEDED_BYTES_PER_LARGE_FILE = 12
-_NEED_WRK = {"workers", "speculation", "feed", "bystanders", "before-raft", "replicas", "keys", "versions", "purge"}
+_PACKAGES = {"nginx": "nginx-light libnginx-mod-http-dav-ext", "wrk": "wrk", "h2load": "nghttp2-client"}
+"""The Debian packages of the programs that many benchmarks need."""
 
 _BENCHMARKS: Mapping[str, Callable[[Path, Scale], Iterator[Figure]]] = {
     "large": large.measure,
     "integrity": integrity.measure,
     "tls": tls.measure,
     "http3": http3.measure,
-    "small": small.measure,
+    "get": small.measure_gets,
+    "put": small.measure_puts,
     "pages": pages.measure,
     "du": usage.measure,
     "keys": accounts.measure,
@@ -70,20 +69,18 @@ _BENCHMARKS: Mapping[str, Callable[[Path, Scale], Iterator[Figure]]] = {
     "feed": changes.measure_feed,
     "bystanders": changes.measure_bystanders,
     "feed-latency": changes.measure_latency,
-    "before-large": regression.measure_large,
-    "before-raft": regression.measure_raft,
 }
 
 
 def main(arguments: Sequence[str]) -> int:
     """Run the benchmarks and print the results. Return 1 if a target is missed, otherwise 0."""
     options = _options(arguments)
-    if {"large", "tls", "webdav"} & set(options.only):
-        require_nginx()
+    if missing := [package for program, package in _PACKAGES.items() if shutil.which(program) is None]:
+        raise SystemExit(
+            f"the benchmarks need programs that are not installed: apt-get install -y {' '.join(missing)}"
+        )
     if "http3" in options.only:
         http3.require_client()
-    if _NEED_WRK & set(options.only):
-        require_wrk()
     scale = QUICK if options.quick else FULL
     figures: list[Figure] = []
     with tempfile.TemporaryDirectory(prefix="callfs-benchmark-", dir=options.directory) as name:
@@ -92,7 +89,9 @@ def main(arguments: Sequence[str]) -> int:
             print(f"{benchmark} ...", file=sys.stderr, flush=True)
             directory = Path(name) / benchmark
             directory.mkdir()
-            figures += _BENCHMARKS[benchmark](directory, scale)
+            for figure in _BENCHMARKS[benchmark](directory, scale):
+                print(f"  {figure.name}: {figure.value:.2f}", file=sys.stderr, flush=True)
+                figures.append(figure)
             shutil.rmtree(directory)
     print(format_table(figures))
     return 0 if all(figure.met for figure in figures) else 1

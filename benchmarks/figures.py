@@ -26,7 +26,8 @@ class Scale:
     :param load_rounds: the number of alternating rounds for loads of many small requests. These rounds are numerous
         and short, so that background activity on the machine affects both sides equally.
     :param load_seconds: the duration of one such load.
-    :param warm_files: the number of files written before writes are measured.
+    :param seconds: the duration of a load that runs for ``rounds`` rounds.
+    :param small_files: the number of files among which small reads choose.
     :param large_bytes: the size of a large file.
     :param directory_entries: the number of entries in the large directory.
     """
@@ -34,16 +35,29 @@ class Scale:
     rounds: int
     load_rounds: int
     load_seconds: float
-    warm_files: int
+    seconds: int
+    small_files: int
     large_bytes: int
     directory_entries: int
 
 
 FULL = Scale(
-    rounds=7, load_rounds=21, load_seconds=1.0, warm_files=5_000, large_bytes=GIB, directory_entries=100_000
+    rounds=7,
+    load_rounds=21,
+    load_seconds=1.0,
+    seconds=2,
+    small_files=20_000,
+    large_bytes=GIB,
+    directory_entries=100_000,
 )
 QUICK = Scale(
-    rounds=3, load_rounds=5, load_seconds=0.5, warm_files=1_000, large_bytes=128 * MIB, directory_entries=10_000
+    rounds=3,
+    load_rounds=5,
+    load_seconds=0.5,
+    seconds=1,
+    small_files=10_000,
+    large_bytes=128 * MIB,
+    directory_entries=10_000,
 )
 
 

@@ -30,10 +30,10 @@ from benchmarks.clients import UnexpectedResponse, download, request_rate, send_
 from benchmarks.figures import GIB, MIB, NO_TARGET, Figure, Scale, compare, interleave
 from benchmarks.large import make_source
 from benchmarks.pages import PAGE, fill
-from benchmarks.servers import USER, Server, daemon, process
+from benchmarks.servers import USER, Server, daemon
+from benchmarks.subjects import MINIO_KEY, minio
 from benchmarks.wrk import cpu_seconds
 from tests.support.daemon import Daemon
-from tests.support.ports import free_port
 from tests.support.s3_api import s3_address, s3_settings
 from tests.support.waiting import eventually
 
@@ -43,7 +43,6 @@ _PART_BYTES = 8 * MIB
 _PARALLEL_PARTS = 10
 """The defaults of boto3 and the AWS CLI."""
 _MAX_PUT_RATE = 8000
-_MINIO_KEY = "a secret for the benchmark"
 
 
 class S3Server(Server):
@@ -99,25 +98,12 @@ def _subjects(directory: Path) -> Iterator[tuple[Daemon, dict[str, _Subject]]]:
         }
         if shutil.which("minio"):
             version = subprocess.run(["minio", "--version"], check=True, capture_output=True, text=True).stdout
-            subjects[f"MinIO {version.split()[2]}"] = stack.enter_context(_minio(directory / "minio"))
+            pid, server = stack.enter_context(minio(directory / "minio"))
+            subjects[f"MinIO {version.split()[2]}"] = _Subject(S3Server(server.port, MINIO_KEY), "/bucket", pid)
         for subject in subjects.values():
             if subject.is_s3:
                 eventually(partial(_creates_bucket, subject), what="the bucket")
         yield node, subjects
-
-
-@contextlib.contextmanager
-def _minio(directory: Path) -> Iterator[_Subject]:
-    port = free_port()
-    own = {
-        "MINIO_ROOT_USER": USER,
-        "MINIO_ROOT_PASSWORD": _MINIO_KEY,
-        "MINIO_UPDATE": "off",
-        "MINIO_BROWSER": "off",
-    }
-    command = ("minio", "server", "--quiet", "--address", f"127.0.0.1:{port}", str(directory))
-    with process(*command, port=port, environment=os.environ | own | {"HOME": str(directory.parent)}) as (pid, _):
-        yield _Subject(S3Server(port, _MINIO_KEY), "/bucket", pid)
 
 
 def _creates_bucket(subject: _Subject) -> bool:

@@ -1,15 +1,11 @@
-"""
-The servers under comparison: the daemon, nginx and a bare Klein route. Each is a separate process on loopback.
-"""
+"""Starts the daemon, nginx and other servers, each as a separate process on loopback."""
 
 from __future__ import annotations
 
 import contextlib
 import os
-import shutil
 import socket
 import subprocess
-import sys
 import time
 from collections.abc import Iterator, Mapping
 from pathlib import Path
@@ -22,35 +18,21 @@ from tests.support.ports import free_port
 
 USER = "alice"
 _START_TIMEOUT_SECONDS = 10
+_STOP_TIMEOUT_SECONDS = 2
 
 _NGINX = """\
 {module}
-daemon off; master_process off; worker_processes 1; pid {folder}/nginx.pid; error_log {folder}/nginx.log;
+daemon off; worker_processes auto; pid {folder}/nginx.pid; error_log {folder}/nginx.log;
 {user}
 events {{ worker_connections 512; }}
 http {{
-  access_log off; sendfile on; tcp_nopush on; client_max_body_size 0;
+  access_log off; sendfile on; tcp_nopush on; client_max_body_size 0; keepalive_requests 100000000;
+  ssl_protocols TLSv1.2 TLSv1.3;
   client_body_temp_path {folder}/nginx-body; proxy_temp_path {folder}/nginx-proxy;
   fastcgi_temp_path {folder}/nginx-fastcgi; uwsgi_temp_path {folder}/nginx-uwsgi;
   scgi_temp_path {folder}/nginx-scgi;
   server {{ listen 127.0.0.1:{port}{tls}; root {folder}/nginx-files; dav_methods PUT DELETE; {more} }}
 }}
-"""
-
-_KLEIN = """\
-import sys
-from klein import Klein
-from twisted.internet import reactor
-from twisted.web.server import Site
-
-app = Klein()
-
-@app.route("/small")
-def small(request):
-    return b"x" * 1024
-
-reactor.listenTCP(int(sys.argv[1]), Site(app.resource()), interface="127.0.0.1", backlog=500)
-reactor.run()
 """
 
 
@@ -119,7 +101,7 @@ def nginx(
     directory: Path, certificate: tuple[Path, Path] | None = None, *, propfind: bool = False
 ) -> Iterator[Server]:
     """
-    Run a single-process nginx that serves its own directory with WebDAV enabled.
+    Run nginx with one worker per core. It serves its own directory with WebDAV enabled.
 
     :param certificate: the certificate and its key. Without them nginx serves plain HTTP.
     :param propfind: whether to also handle PROPFIND, using the dav-ext module.
@@ -128,7 +110,9 @@ def nginx(
     port = free_port()
     user = "user root;" if os.geteuid() == 0 else ""
     configuration = directory / "nginx.conf"
-    tls = "" if certificate is None else " ssl; ssl_certificate {}; ssl_certificate_key {}".format(*certificate)
+    tls = (
+        "" if certificate is None else " ssl http2; ssl_certificate {}; ssl_certificate_key {}".format(*certificate)
+    )
     module = "load_module modules/ngx_http_dav_ext_module.so;" if propfind else ""
     more = "dav_ext_methods PROPFIND OPTIONS;" if propfind else ""
     configuration.write_text(
@@ -138,34 +122,11 @@ def nginx(
         yield server
 
 
-def require_nginx() -> None:
-    """
-    Check that nginx is installed.
-
-    :raises SystemExit: nginx is missing. The message explains how to install it.
-    """
-    if shutil.which("nginx") is None:
-        raise SystemExit(
-            "the benchmarks need nginx, which is not installed: apt-get install -y nginx-light "
-            "libnginx-mod-http-dav-ext"
-        )
-
-
-@contextlib.contextmanager
-def bare_klein(directory: Path) -> Iterator[Server]:
-    """Run a Klein application whose only route, ``/small``, returns 1 KiB."""
-    directory.mkdir()
-    script = directory / "bare_klein.py"
-    script.write_text(_KLEIN)
-    port = free_port()
-    with process(sys.executable, str(script), str(port), port=port) as (_, server):
-        yield server
-
-
 @contextlib.contextmanager
 def process(*command: str, port: int, environment: Mapping[str, str] | None = None) -> Iterator[tuple[int, Server]]:
     """Run a server process for the duration of the ``with`` block, and yield its ID and address."""
-    child = subprocess.Popen(command, preexec_fn=die_with_parent, stderr=subprocess.DEVNULL, env=environment)
+    quiet = subprocess.DEVNULL
+    child = subprocess.Popen(command, preexec_fn=die_with_parent, stdout=quiet, stderr=quiet, env=environment)
     server = Server(port)
     try:
         deadline = time.monotonic() + _START_TIMEOUT_SECONDS
@@ -176,6 +137,9 @@ def process(*command: str, port: int, environment: Mapping[str, str] | None = No
         yield child.pid, server
     finally:
         child.terminate()
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            child.wait(_STOP_TIMEOUT_SECONDS)
+        child.kill()
         child.wait()
 
 

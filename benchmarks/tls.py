@@ -1,50 +1,59 @@
-"""Measures one large download over TLS: against nginx with the same cipher, and HTTP/2 against HTTP/1.1."""
+"""Compares transfers of large files over TLS, with HTTP/1.1 and HTTP/2, with nginx and MinIO."""
 
 from __future__ import annotations
 
+import os
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 from pathlib import Path
 
-from benchmarks.figures import GIB, Figure, Scale, compare, interleave_pair
+from benchmarks.clients import UnexpectedResponse
+from benchmarks.figures import GIB, MIB, Figure, Scale
 from benchmarks.large import make_source
-from benchmarks.servers import USER, nginx
-from tests.support.daemon import Daemon
+from benchmarks.subjects import MINIO, NGINX, Subject, side_by_side, subjects
+from benchmarks.wrk import get_rate
 
 _CIPHER = "TLS_AES_256_GCM_SHA384"
+"""The only cipher that curl offers, so that all servers use the same."""
+
+_MEDIUM_FILES = 200
 
 
 def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
-    """Measure the downloads with curl, which supports both HTTP versions and costs the same for every server."""
+    """Measure one large download or upload at a time with curl, and 1 MiB downloads with wrk."""
     source = make_source(directory / "source", scale.large_bytes)
-    (directory / "daemon").mkdir()
-    node = Daemon(directory / "daemon", fresh=True, secure=True)
-    node.start()
-    try:
-        url, key = f"{node.origin}/v1/files/big", f"Authorization: Bearer {node.keys[USER]}"
-        _curl(node.cert_path, url, "-H", key, "-T", str(source))
+    names = [f"medium-{number}" for number in range(_MEDIUM_FILES)]
+    with subjects(directory / "servers", (MINIO,), secure=True) as servers:
 
-        def ours(version: str) -> float:
-            return _curl(node.cert_path, url, "-H", key, version) / GIB
+        def compare(name: str, rate: Callable[[Subject], float], targets: Mapping[str, float]) -> Iterator[Figure]:
+            measures = {name: partial(rate, server) for name, server in servers.items()}
+            return side_by_side(name, "GiB/s", scale.rounds, measures, targets)
 
-        with nginx(directory / "nginx", (node.cert_path, node.key_path)) as theirs:
-            (directory / "nginx/nginx-files/big").hardlink_to(source)
+        def medium(server: Subject) -> float:
+            return get_rate(server, names, scale.seconds, connections=8) * MIB / GIB
 
-            def nginx_rate() -> float:
-                return _curl(node.cert_path, f"https://127.0.0.1:{theirs.port}/big", "--http1.1") / GIB
-
-            rates = interleave_pair(scale.rounds, lambda: ours("--http1.1"), nginx_rate)
-            yield compare("one large download over TLS, vs. nginx", 0.6, rates, "GiB/s", "nginx")
-        rates = interleave_pair(scale.rounds, lambda: ours("--http2"), lambda: ours("--http1.1"))
-        yield compare("the same over HTTP/2, vs. HTTP/1.1", 0.4, rates, "GiB/s", "HTTP/1.1")
-    finally:
-        node.close()
+        for server in servers.values():
+            _curl(server, "1.1", source)
+            server.store(names, os.urandom(MIB))
+        yield from compare("large GET over TLS", partial(_curl, version="1.1"), {NGINX: 0.85, MINIO: 1.0})
+        yield from compare("1 MiB GETs over TLS, 8 connections", medium, {NGINX: 0.8})
+        yield from compare("large PUT over TLS", partial(_curl, version="1.1", source=source), {})
+        servers.pop(MINIO, None)  # It prefers HTTP/1.1.
+        yield from compare("large GET over HTTP/2", partial(_curl, version="2"), {NGINX: 0.8})
+        yield from compare("large PUT over HTTP/2", partial(_curl, version="2", source=source), {NGINX: 0.6})
 
 
-def _curl(ca_file: Path, url: str, *options: str) -> float:
-    """Run one transfer and return the throughput in bytes per second."""
-    command = ("curl", "-sSf", "--cacert", str(ca_file), "--tls13-ciphers", _CIPHER, "-o", "/dev/null")
-    result = subprocess.run(
-        [*command, "-w", "%{speed_download} %{speed_upload}", *options, url], capture_output=True, check=True
-    )
-    return max(map(float, result.stdout.split()))
+def _curl(server: Subject, version: str, source: Path | None = None) -> float:
+    """Download the large file, or upload ``source`` in its place. Return the throughput in GiB/s."""
+    command = ["curl", "-sSf", "--cacert", str(server.ca_file), "--tls13-ciphers", _CIPHER, "-o", os.devnull]
+    command += [f"--http{version}", *server.header_options, f"{server.url}/big"]
+    if source is not None:
+        subprocess.run([*command, "--no-fail", "-X", "DELETE"], check=True)
+        os.sync()
+        command += ["-T", str(source)]
+    report = ["-w", "%{http_version} %{speed_download} %{speed_upload}"]
+    used, *speeds = subprocess.run([*command, *report], capture_output=True, check=True, text=True).stdout.split()
+    if used != version:
+        raise UnexpectedResponse(f"{server.url} responded with HTTP/{used}")
+    return max(map(float, speeds)) / GIB

@@ -7,9 +7,8 @@ It runs with one thread and, by default, 32 connections.
 from __future__ import annotations
 
 import os
-import resource
-import shutil
 import subprocess
+import tempfile
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
@@ -17,6 +16,7 @@ from pathlib import Path
 
 from benchmarks.clients import CONNECTIONS, UnexpectedResponse, send_request
 from benchmarks.servers import USER, server_of
+from benchmarks.subjects import Subject
 from tests.support.daemon import Daemon
 
 _CONTENT = b"x" * 1024
@@ -37,10 +37,21 @@ function request()
   return requests[number]
 end
 """
+_RANDOM_GET = """
+local requests = {}
+function init()
+  for path in string.gmatch("PATHS", "%S+") do
+    requests[#requests + 1] = wrk.format("GET", path)
+  end
+end
+function request()
+  return requests[math.random(#requests)]
+end
+"""
 _PUT = """
 local form, number = nil, 0
 function init()
-  form = wrk.format("PUT", "/v1/files/written/ROUND/%08d", nil, string.rep("x", 1024))
+  form = wrk.format("PUT", "STEM%08d", nil, string.rep("x", SIZE))
 end
 function request()
   number = number + 1
@@ -76,13 +87,11 @@ class Run:
     :param rate: responses per second.
     :param p99_ms: the 99th percentile latency.
     :param server_microseconds: the CPU time of the server's processes per request.
-    :param client_cores: the fraction of a core that ``wrk`` used.
     """
 
     rate: float
     p99_ms: float
     server_microseconds: float
-    client_cores: float
 
 
 class LoadGenerator:
@@ -108,7 +117,8 @@ class LoadGenerator:
     def put(self, seconds: int, connections: int = CONNECTIONS) -> Run:
         """Send PUT requests that create new files."""
         self._rounds += 1
-        return self._run(_PUT.replace("ROUND", f"{self.node.port}-{self._rounds}"), seconds, connections)
+        stem = f"/v1/files/written/{self.node.port}-{self._rounds}/"
+        return self._run(_PUT.replace("STEM", stem).replace("SIZE", str(len(_CONTENT))), seconds, connections)
 
     def overwrite(self, directory: str, seconds: int) -> Run:
         """Send PUT requests that cycle through 1,000 files in a top-level directory."""
@@ -117,32 +127,36 @@ class LoadGenerator:
         )
 
     def _run(self, script: str, seconds: int, connections: int) -> Run:
-        file = self.node.folder / "load.lua"
-        file.write_text(script + _DONE)
-        options = ["-t1", f"-c{connections}", f"-d{seconds}", "-s", str(file)]
         headers = ["-H", f"Authorization: Bearer {self.node.keys[USER]}"]
-        server_cpu_before, client_cpu_before = cpu_seconds(self.node.pid), _client_seconds()
-        output = subprocess.run(
-            ["wrk", *options, *headers, self.node.origin], check=True, stdout=subprocess.PIPE, text=True
-        ).stdout
-        client_cpu, server_cpu = (
-            _client_seconds() - client_cpu_before,
-            cpu_seconds(self.node.pid) - server_cpu_before,
-        )
-        responses, failed, duration, p99 = map(float, output.rpartition("answers")[2].split())
-        if failed or not responses:
-            raise UnexpectedResponse(output)
-        return Run(1e6 * responses / duration, p99 / 1e3, 1e6 * server_cpu / responses, 1e6 * client_cpu / duration)
+        cpu_before = cpu_seconds(self.node.pid)
+        responses, rate, p99_ms = _wrk(self.node.origin, headers, script, seconds, connections)
+        return Run(rate, p99_ms, 1e6 * (cpu_seconds(self.node.pid) - cpu_before) / responses)
 
 
-def require_wrk() -> None:
-    """
-    Check that ``wrk`` is installed.
+def get_rate(subject: Subject, names: Sequence[str], seconds: int, connections: int = CONNECTIONS) -> float:
+    """Return the rate of GETs for files that are chosen at random."""
+    script = _RANDOM_GET.replace("PATHS", " ".join(f"{subject.prefix}/{name}" for name in names))
+    return _wrk(subject.url, subject.header_options, script, seconds, connections)[1]
 
-    :raises SystemExit: ``wrk`` is missing. The message explains how to install it.
-    """
-    if shutil.which("wrk") is None:
-        raise SystemExit("this benchmark needs wrk, which is not installed: apt-get install -y wrk")
+
+def put_rate(subject: Subject, stem: str, size: int, seconds: int, connections: int) -> float:
+    """Return the rate of PUTs that create files whose names start with ``stem``."""
+    script = _PUT.replace("STEM", f"{subject.prefix}/{stem}-").replace("SIZE", str(size))
+    return _wrk(subject.url, subject.header_options, script, seconds, connections)[1]
+
+
+def _wrk(
+    url: str, headers: Sequence[str], script: str, seconds: int, connections: int
+) -> tuple[float, float, float]:
+    """Run a script. Return the number of responses, their rate, and the 99th percentile latency in milliseconds."""
+    with tempfile.NamedTemporaryFile("w", suffix=".lua") as file:
+        print(script + _DONE, file=file, flush=True)
+        options = ["-t1", f"-c{connections}", f"-d{seconds}", "-s", file.name, *headers]
+        output = subprocess.run(["wrk", *options, url], check=True, stdout=subprocess.PIPE, text=True).stdout
+    responses, failed, duration, p99 = map(float, output.rpartition("answers")[2].split())
+    if failed or not responses:
+        raise UnexpectedResponse(output)
+    return responses, 1e6 * responses / duration, p99 / 1e3
 
 
 def process_tree(pid: int) -> Iterator[int]:
@@ -158,9 +172,3 @@ def cpu_seconds(pid: int) -> float:
     stats = [Path(f"/proc/{each}/stat").read_text() for each in process_tree(pid)]
     fields = [stat.rpartition(")")[2].split() for stat in stats]
     return sum(int(each[11]) + int(each[12]) for each in fields) / _TICKS
-
-
-def _client_seconds() -> float:
-    """Return the CPU time of the reaped child processes. While the servers are running, only ``wrk`` adds to it."""
-    used = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return used.ru_utime + used.ru_stime
