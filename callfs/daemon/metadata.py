@@ -24,7 +24,6 @@ from callfs.locks.interfaces import ILockService
 from callfs.locks.local import LocalLocks
 from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.metadata.sqlite.activity import WriterActivity
 from callfs.metadata.sqlite.store import SqliteStore
 from callfs.runtime.disk_space import FreeSpaceGauge
 from callfs.runtime.failpoints import Failpoint, no_failpoint
@@ -73,7 +72,6 @@ def build_store(
     failpoint: Failpoint = no_failpoint,
     read_only: bool = False,
     opened: Any = None,
-    activity: WriterActivity | None = None,
 ) -> IMetadataStore:
     """
     Build the configured metadata store, without opening it. Raft stores are built elsewhere.
@@ -82,7 +80,6 @@ def build_store(
     :param read_only: for a command that runs alongside a daemon. The store is neither created nor upgraded.
     :param opened: for a store on a database server, the state that another process of this node found on opening
         it.
-    :param activity: see :class:`callfs.metadata.sqlite.store.SqliteStore`.
     """
     kind = config.metadata_store
     timeout_seconds = config.server.metadata_op_timeout
@@ -125,7 +122,6 @@ def build_store(
         read_only=read_only,
         observer=observer,
         failpoint=failpoint,
-        activity=activity,
     )
 
 

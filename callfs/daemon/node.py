@@ -248,8 +248,7 @@ def build(
             failed=failed,
         )
     if raw_store is None:
-        activity = processes.writer_activity
-        raw_store = membership.store() if membership else build_store(*store_args, failpoint, activity=activity)
+        raw_store = membership.store() if membership else build_store(*store_args, failpoint)
     store = instrumented_store(raw_store, metrics.metadata_query, reactor.seconds)
     space_requests = connect_writes(config, reactor, processes, store, disk, lambda: early_purge)
     peer_clients = build_peer_clients(config, reactor, pools.disk, metrics, store.instances, processes.suspected)

@@ -63,8 +63,11 @@ async def find_readable(context: FileContext, principal: Principal, path: str, w
             found = None if inode is None else StoredFile(inode)
         if found is not None and may_read_entry(principal, found.inode):
             return found
-    access = Access.along(principal, await metadata.get_likely_chain(path), metadata.enforces_mode)
-    return StoredFile(access.inode if access.level_at(path) else await readable_or_waypoint(metadata, access, path))
+    chain, content = await metadata.get_likely_chain(path, with_content)
+    access = Access.along(principal, chain, metadata.enforces_mode)
+    if access.level_at(path):
+        return StoredFile(access.inode, content)
+    return StoredFile(await readable_or_waypoint(metadata, access, path))
 
 
 async def readable_or_waypoint(metadata: IMetadataStore, access: Access, path: str) -> Inode:

@@ -66,6 +66,10 @@ class StoredFile(msgspec.Struct, frozen=True):
     content: bytes | None = None
 
 
+StoredChain = tuple[Sequence[Inode], bytes | None]
+"""The existing inodes along a path, root first, and the inline content of the last one if it was fetched."""
+
+
 class IMetadataStore(Interface):
     """
     A store of inodes, links, queues and records.
@@ -146,8 +150,12 @@ class IMetadataStore(Interface):
         The last element is the inode at ``path`` if it exists, and otherwise the deepest existing ancestor.
         """
 
-    def get_likely_chain(path: str) -> Deferred[Sequence[Inode]]:
-        """Like :meth:`get_chain`, but optimized for reads of a path that exists."""
+    def get_likely_chain(path: str, with_content: bool) -> Deferred[StoredChain]:
+        """
+        Like :meth:`get_chain`, but optimized for reads of a path that exists.
+
+        :param with_content: whether to fetch inline content too, if that takes no further query.
+        """
 
     def list_children(directory_id: str, after_name: str = "", limit: int = 1000) -> Deferred[Sequence[Inode]]:
         """

@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred, fail, succeed
 
 from callfs.metadata.features import COMMAND_VERSION, Feature, rules_of
 from callfs.metadata.history.items import HIDDEN_DIRECTORIES, HISTORY_PATH
-from callfs.metadata.interfaces import ReplicationBacklog, StoredFile, StoreStatistics
+from callfs.metadata.interfaces import ReplicationBacklog, StoredChain, StoredFile, StoreStatistics
 from callfs.metadata.records import Row, prefix_range
 from callfs.model import ROOT_INODE_ID, BlobRef, Garbage, Inode, Instance, Link, Principal, Replication
 from callfs.paths import AFTER_HIDDEN, ELLIPSIS, ROOT
@@ -80,11 +80,7 @@ class StoreReads(ABC):
     def get_with_content(self, path: str, seen_by: Principal | None = None) -> Deferred[StoredFile | None]:
         """Return the inode at a canonical path if it is visible, with its inline content if it has any."""
         is_restricted = seen_by is not None and not seen_by.is_admin and self.enforces_mode
-        return self._look_up_file(path, seen_by if is_restricted else None)
-
-    def _look_up_file(self, path: str, principal: Principal | None) -> Deferred[StoredFile | None]:
-        """Run the query for :meth:`get_with_content`. Stores that can cache the result safely override this."""
-        return self._inline(self.queries.get_with_content, path, principal)
+        return self._inline(self.queries.get_with_content, path, seen_by if is_restricted else None)
 
     def get_content(self, blob_id: str) -> Deferred[bytes | None]:
         """Return a blob's inline data."""
@@ -102,9 +98,9 @@ class StoreReads(ABC):
         """Return the existing inodes along ``path``, root first."""
         return self._inline(self.queries.get_chain, path)
 
-    def get_likely_chain(self, path: str) -> Deferred[Sequence[Inode]]:
+    def get_likely_chain(self, path: str, with_content: bool) -> Deferred[StoredChain]:
         """Return the existing inodes along a path that probably exists. Some stores have a faster query."""
-        return self.get_chain(path)
+        return self.get_chain(path).addCallback(lambda chain: (chain, None))
 
     def list_children(
         self, directory_id: str, after_name: str = "", limit: int = 1000

@@ -6,7 +6,6 @@ The HTTP API and the server that hosts it.
 - ``rest``: the default front end, which authenticates requests and calls routes
 - ``query``: declaration and validation of query parameters
 - ``errors``: maps errors to status codes and JSON responses
-- ``header_cache``: the cached response headers of files
 - ``access/``: authentication, browser sessions, CORS and rate limits
 - ``semantics/``: HTTP semantics as pure functions
 - ``http/``, ``http2/``, ``http3/``: the servers

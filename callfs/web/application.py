@@ -22,9 +22,6 @@ from callfs.web.routing import PATH, Access, RouteEntry, entries_of, route_table
 _NO_METHOD = "-"
 _NO_CAPTURES: Mapping[str, str] = MappingProxyType({})
 
-_MATCH_CACHE_SIZE = 2048
-_MAX_CACHED_PATH_LENGTH = 256
-
 
 class _MountedResource:
     """A resource with its bound Klein app and its routes, keyed by endpoint name."""
@@ -50,7 +47,7 @@ class Target(msgspec.Struct, frozen=True):
     captured: Mapping[str, str]
 
 
-class Match:
+class Match(msgspec.Struct, frozen=True):
     """
     The route that matches a request target.
 
@@ -59,13 +56,9 @@ class Match:
     :param raw: the pattern's captures by name, still percent-encoded.
     """
 
-    def __init__(
-        self, entry: RouteEntry, call: Callable[[Request], Awaitable[Response]], raw: Mapping[str, str]
-    ) -> None:
-        self.entry = entry
-        self.call = call
-        self.raw = raw
-        self._target: Target | None = None
+    entry: RouteEntry
+    call: Callable[[Request], Awaitable[Response]]
+    raw: Mapping[str, str]
 
     def target(self) -> Target:
         """
@@ -73,13 +66,11 @@ class Match:
 
         :raises callfs.errors.InvalidPath: see :func:`callfs.paths.from_url`.
         """
-        if self._target is None:
-            path, directory_expected = ROOT, False
-            if PATH in self.entry.captures:
-                path, directory_expected = from_url(self.raw.get(PATH, "").encode("latin-1"))
-            captured = _NO_CAPTURES if len(self.raw) == 1 and PATH in self.raw else _non_path_captures(self.raw)
-            self._target = Target(path, directory_expected, captured)
-        return self._target
+        path, directory_expected = ROOT, False
+        if PATH in self.entry.captures:
+            path, directory_expected = from_url(self.raw.get(PATH, "").encode("latin-1"))
+        captured = _NO_CAPTURES if len(self.raw) == 1 and PATH in self.raw else _non_path_captures(self.raw)
+        return Target(path, directory_expected, captured)
 
 
 def _non_path_captures(raw: Mapping[str, str]) -> Mapping[str, str]:
@@ -112,7 +103,6 @@ class Application:
         self._fast_routes = {
             prefix: found for prefix in self._by_prefix if (found := self._path_only_routes(prefix))
         }
-        self._match_cache: dict[tuple[str, str], Match] = {}
         self._protected_patterns = tuple(entry.pattern for entry in self.table if entry.access is not Access.PUBLIC)
         self._not_found_message = _build_not_found_message(self.table)
         self._check = ParameterCheck(_parameter_owners((*self.table, *extra_routes)))
@@ -132,34 +122,7 @@ class Application:
         :raises callfs.errors.NotFound: no route matches the path.
         :raises callfs.errors.MethodNotAllowed: no route for the path allows the method.
         """
-        match = self._match_cache.get((method, raw_path))
-        if match is None:
-            match = self._match(method, raw_path)
-            # Clients often reread a path but seldom rewrite it, so PUT is not cached. Public routes are not cached
-            # because their paths can contain link tokens.
-            is_cacheable = method != "PUT" and match.entry.access is not Access.PUBLIC
-            if is_cacheable and len(raw_path) <= _MAX_CACHED_PATH_LENGTH:
-                if len(self._match_cache) >= _MATCH_CACHE_SIZE:
-                    self._match_cache.clear()
-                self._match_cache[method, raw_path] = match
-        return match
-
-    def _path_only_routes(self, prefix: str) -> dict[str, tuple[RouteEntry, Any]]:
-        """
-        Return the routes under a prefix by method if they all have the form ``<prefix>/{path}``, else nothing.
-        """
-        entries = [
-            (entry, mounted.functions[name])
-            for mounted in self._by_prefix[prefix]
-            for name, entry in mounted.entries.items()
-            if _prefix_of(entry.pattern) == prefix
-        ]
-        if any(entry.pattern != f"{prefix}/{{{PATH}}}" for entry, _ in entries):
-            return {}
-        return {method: (entry, function) for entry, function in entries for method in entry.methods}
-
-    def _match(self, method: str, raw_path: str) -> Match:
-        # Fast path: most requests are for distinct files, where only the method selects the route.
+        # Fast path: most requests are for files, where only the method selects the route.
         prefix = _prefix_of(raw_path)
         if (found := self._fast_routes.get(prefix, {}).get(method)) and raw_path.startswith(prefix + "/"):
             return Match(*found, {PATH: raw_path[len(prefix) + 1 :]})
@@ -167,7 +130,7 @@ class Application:
         hint = ""
         # Werkzeug would treat "get" as GET.
         match_method = method if method == method.upper() else _NO_METHOD
-        for mounted in self._by_prefix.get(_prefix_of(raw_path), ()):
+        for mounted in self._by_prefix.get(prefix, ()):
             try:
                 name, raw = mounted.adapter.match(raw_path, method=match_method)
             except WerkzeugNotFound:
@@ -182,6 +145,20 @@ class Application:
             message = f"this URL does not support {_display_method(method)}"
             raise MethodNotAllowed(f"{message}: {hint}" if hint else message, tuple(sorted(allowed)))
         raise NotFound(self._not_found_message)
+
+    def _path_only_routes(self, prefix: str) -> dict[str, tuple[RouteEntry, Any]]:
+        """
+        Return the routes under a prefix by method if they all have the form ``<prefix>/{path}``, else nothing.
+        """
+        entries = [
+            (entry, mounted.functions[name])
+            for mounted in self._by_prefix[prefix]
+            for name, entry in mounted.entries.items()
+            if _prefix_of(entry.pattern) == prefix
+        ]
+        if any(entry.pattern != f"{prefix}/{{{PATH}}}" for entry, _ in entries):
+            return {}
+        return {method: (entry, function) for entry, function in entries for method in entry.methods}
 
     def check_parameters(self, entry: RouteEntry, method: str, given: Iterable[str], mutates: bool = False) -> None:
         """

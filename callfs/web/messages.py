@@ -163,16 +163,6 @@ class Transfer(Protocol):
         """Abort the response, so that the client cannot mistake a partial body for a complete one."""
 
 
-class SharedHeaders(dict[str, str]):
-    """
-    Headers shared by many responses. Copy them before making changes.
-
-    :ivar lines: the cached HTTP/1 serialization, set when the headers are first written.
-    """
-
-    lines: bytes = b""
-
-
 ResponseBody = bytes | BlobBody | AsyncIterator[bytes]
 
 

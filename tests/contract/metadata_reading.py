@@ -79,7 +79,9 @@ class ReadingContract(StoreTests):
         for command in (self.make.create(deep), self.make.change("/a", mode=0o700), self.make.create("/a/f")):
             await self.apply(command)
             for path in (*paths.ancestors(deep), deep, "/a/f", "/a/f/x", "/x"):
-                assert list(await self.store.get_likely_chain(path)) == list(await self.store.get_chain(path))
+                for with_content in (False, True):
+                    chain, _ = await self.store.get_likely_chain(path, with_content)
+                    assert list(chain) == list(await self.store.get_chain(path))
 
     async def test_a_read_after_an_answer_sees_the_change(self) -> None:
         """Whoever asks after a change was answered sees it, on another connection too."""

@@ -11,7 +11,6 @@ The backend that stores blobs on the local disk.
 ``partial_uploads.py``  Storage for resumable uploads
 ``partial_file.py``     The data file and log of one resumable upload
 ``reader.py``           Reads open blobs
-``cache.py``            A cache of small, recently read blobs
 ``layout.py``           The layout of the data directory, and blob listings
 ``labels.py``           Extended attributes that record which file a blob belongs to
 ``sidecar_files.py``    The files that hold the checksums of blobs

@@ -29,7 +29,6 @@ from callfs.backends.interfaces import (
 )
 from callfs.backends.labels import ILabelingBackend, ShardLabel
 from callfs.backends.localfs.backup_hold import hold_for_backup
-from callfs.backends.localfs.cache import MAX_CACHED_BLOB_BYTES, BlobCache
 from callfs.backends.localfs.commits import GroupCommitter
 from callfs.backends.localfs.disk import FreeSpace, ReservationRefused, translate_read_error
 from callfs.backends.localfs.fsync import DirectoryFsync
@@ -52,6 +51,8 @@ _REMOVE_BATCH_SIZE = 1000
 
 _TOTAL_BUFFER_BYTES = 8 * 1024 * 1024
 """Approximate limit on buffered data across all staged blobs. The threads can hold the same amount again."""
+_MAX_PRELOADED_BYTES = 16 * 1024
+"""The maximum size of a blob that is read when it is opened, if it is in the page cache."""
 _MIN_FLUSH_BYTES = 128 * 1024
 
 T = TypeVar("T")
@@ -97,7 +98,6 @@ class LocalBackend:
         self._commits = GroupCommitter(reactor, self._jobs, SyncfsFlusher(str(root), linux_calls))
         self._opener = CachedOpener(linux_calls)
         self._linux_calls = linux_calls
-        self._cache = BlobCache()
         self._staged: dict[str, LocalStagedBlob] = {}
         self.partial_uploads = LocalPartialUploadStore(self._disk, self._jobs)
         self.staged_elsewhere: Callable[[], Deferred[Collection[str]]] = lambda: succeed(())
@@ -135,9 +135,6 @@ class LocalBackend:
             raise file.translate_error(error, "store") from error
 
     def open(self, blob_id: str) -> Deferred[IBlobReader]:
-        content = self._cache.get(blob_id)
-        if content is not None:
-            return succeed(ContentReader(content))
         if not is_blob_id(blob_id):
             return fail(BlobMissing(blob_id))
         path = self._layout.blob_path(blob_id)
@@ -244,10 +241,9 @@ class LocalBackend:
             os.close(fd)
             raise translate_read_error(OSError("not a regular file"), "open", path)
         reader = LocalBlobReader(path, fd, status.st_size, self._jobs, self._linux_calls)
-        if status.st_size > MAX_CACHED_BLOB_BYTES or (content := reader.cached()) is None:
+        if status.st_size > _MAX_PRELOADED_BYTES or (content := reader.cached()) is None:
             return reader
         reader.close()
-        self._cache.put(path, status, content)
         return ContentReader(content)
 
     @returns_deferred

@@ -23,6 +23,7 @@ from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import (
     IMetadataStore,
     ReplicationBacklog,
+    StoredChain,
     StoredFile,
     UnfinishedImport,
     WrongStore,
@@ -175,9 +176,9 @@ class ReplicatedStore(StoreReads):
             return found
         return found.addCallback(lambda response: read(path, seen_by) if self.enforces_mode else response)
 
-    def get_likely_chain(self, path: str) -> Deferred[Sequence[Inode]]:
+    def get_likely_chain(self, path: str, with_content: bool) -> Deferred[StoredChain]:
         """Return the existing inodes along a path that probably exists."""
-        return self._inline(queries.get_likely_chain, path)
+        return self._inline(queries.get_likely_chain, path, with_content)
 
     def _get_visible(self, path: str, principal: Principal) -> Deferred[Inode | None]:
         return self._inline(queries.get_visible, path, principal)

@@ -10,14 +10,14 @@ from __future__ import annotations
 import json
 import sqlite3
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, nullcontext
 from functools import lru_cache
 from itertools import islice
 from typing import Any
 
 from callfs import paths
 from callfs.metadata.export.format import InodeRecord, Record, batch_records, inline_data_blob_ids, with_contents
-from callfs.metadata.interfaces import ReplicationBacklog, StoredFile, StoreStatistics
+from callfs.metadata.interfaces import ReplicationBacklog, StoredChain, StoredFile, StoreStatistics
 from callfs.metadata.records import Row
 from callfs.metadata.sql import pages as sql_export
 from callfs.metadata.sql import statements as sql
@@ -35,7 +35,7 @@ from callfs.metadata.sql.walk import walk as walk_tree
 from callfs.metadata.sqlite import statements
 from callfs.metadata.sqlite.rows import REMOVED, ROOT, pack_id, with_inode_id
 from callfs.metadata.sqlite.statements import MAX_JOINED_SEGMENTS
-from callfs.model import INLINE, BlobRef, Garbage, Inode, Instance, Link, Principal, Replication
+from callfs.model import BlobRef, Garbage, Inode, Instance, Link, Principal, Replication
 from callfs.permissions import OTHERS_MAY_READ
 
 LINK = sql.LINK
@@ -45,35 +45,51 @@ NAMED_BLOBS = statements.NAMED_BLOBS
 CONDEMNED = sql.CONDEMNED
 REPLICATIONS = sql.REPLICATIONS
 
-_VISIBLE = ("", "", *(statements.visible_by_names(count) for count in range(2, MAX_JOINED_SEGMENTS + 1)))
-_BY_NAMES = ("", *(statements.by_names(count) for count in range(1, MAX_JOINED_SEGMENTS + 1)))
-_WITH_ANCESTORS = ("", *(statements.with_ancestors(count) for count in range(1, MAX_JOINED_SEGMENTS + 1)))
+
+def _by_depth(query: Callable[[int], str]) -> dict[tuple[int, bool], str]:
+    """Return the statements of a lookup, by the number of segments and by whether they select inline content."""
+    return {
+        (count, with_content): statements.including_content(query(count)) if with_content else query(count)
+        for count in range(1, MAX_JOINED_SEGMENTS + 1)
+        for with_content in (False, True)
+    }
+
+
+_VISIBLE = _by_depth(statements.visible_by_names)
+_BY_NAMES = _by_depth(statements.by_names)
+_WITH_ANCESTORS = _by_depth(statements.with_ancestors)
 _INODE_COLUMN_COUNT = 20
 
 
-def _rows_at(connection: sqlite3.Connection, path: str, user: str | None = None) -> list[Any]:
+def _rows_at(
+    connection: sqlite3.Connection, path: str, user: str | None = None, with_content: bool = False
+) -> list[Any]:
     """
     Return the row at ``path``, if any, resolving up to :data:`MAX_JOINED_SEGMENTS` segments per statement.
 
     :param user: if set, return the row only if this user can access every ancestor. The root is always accessible.
+    :param with_content: whether the last column of a file's row is its inline content.
     """
     if path == paths.ROOT:
         return connection.execute(statements.BY_ID, (ROOT,)).fetchall()
     parent_id, names = ROOT, path.split("/")[1:]
-    while len(names) > MAX_JOINED_SEGMENTS:
-        rows = _rows_below(connection, parent_id, names[:MAX_JOINED_SEGMENTS], user)
-        if not rows or (user is not None and not _is_accessible(rows[0], user)):
-            return []
-        parent_id, names = rows[0][0], names[MAX_JOINED_SEGMENTS:]
-    return _rows_below(connection, parent_id, names, user)
+    if len(names) <= MAX_JOINED_SEGMENTS:
+        return _rows_below(connection, parent_id, names, user, with_content)
+    with nullcontext() if connection.in_transaction else snapshot(connection):
+        while len(names) > MAX_JOINED_SEGMENTS:
+            rows = _rows_below(connection, parent_id, names[:MAX_JOINED_SEGMENTS], user, False)
+            if not rows or (user is not None and not _is_accessible(rows[0], user)):
+                return []
+            parent_id, names = rows[0][0], names[MAX_JOINED_SEGMENTS:]
+        return _rows_below(connection, parent_id, names, user, with_content)
 
 
 def _rows_below(
-    connection: sqlite3.Connection, parent_id: bytes | str, names: Sequence[str], user: str | None
+    connection: sqlite3.Connection, parent_id: bytes | str, names: list[str], user: str | None, with_content: bool
 ) -> list[Any]:
     if user is None or len(names) == 1:
-        return connection.execute(_BY_NAMES[len(names)], (parent_id, *names)).fetchall()
-    return connection.execute(_VISIBLE[len(names)], (parent_id, *names, user)).fetchall()
+        return connection.execute(_BY_NAMES[len(names), with_content], (parent_id, *names)).fetchall()
+    return connection.execute(_VISIBLE[len(names), with_content], (parent_id, *names, user)).fetchall()
 
 
 def _is_accessible(row: Sequence[Any], user: str) -> bool:
@@ -82,16 +98,8 @@ def _is_accessible(row: Sequence[Any], user: str) -> bool:
 
 def get(connection: sqlite3.Connection, path: str, user: str | None = None) -> Inode | None:
     """Return the inode at ``path``. See :func:`_rows_at` for ``user``."""
-    if paths.depth(path) > MAX_JOINED_SEGMENTS:
-        with snapshot(connection):
-            rows = _rows_at(connection, path, user)
-    else:
-        rows = _rows_at(connection, path, user)
-    return _cached_inode(rows[0], path) if rows else None
-
-
-# An unchanged row yields the same inode object, so values derived from the inode can be cached with it.
-_cached_inode = lru_cache(2048)(inode_from_row)
+    rows = _rows_at(connection, path, user)
+    return inode_from_row(rows[0], path) if rows else None
 
 
 def get_visible(connection: sqlite3.Connection, path: str, principal: Principal) -> Inode | None:
@@ -101,11 +109,10 @@ def get_visible(connection: sqlite3.Connection, path: str, principal: Principal)
 
 def get_with_content(connection: sqlite3.Connection, path: str, principal: Principal | None) -> StoredFile | None:
     """Return the inode at ``path`` with its inline content, checking visibility if a principal is given."""
-    inode = get(connection, path) if principal is None else get_visible(connection, path, principal)
-    if inode is None:
-        return None
-    blob = inode.blob
-    return StoredFile(inode, get_content(connection, blob.id) if blob and blob.placement == INLINE else None)
+    for row in _rows_at(connection, path, None if principal is None else principal.user, True):
+        inode = inode_from_row(row, path)
+        return StoredFile(inode, None if inode.blob is None else row[-1])
+    return None
 
 
 def get_content(connection: sqlite3.Connection, blob_id: str) -> bytes | None:
@@ -170,14 +177,15 @@ def get_chain(connection: sqlite3.Connection, path: str) -> Sequence[Inode]:
         return chain
 
 
-def get_likely_chain(connection: sqlite3.Connection, path: str) -> Sequence[Inode]:
+def get_likely_chain(connection: sqlite3.Connection, path: str, with_content: bool) -> StoredChain:
     """Like :func:`get_chain`, but with one statement if the path exists, and with one more if it does not."""
     names = path.split("/")[1:]
     if path != paths.ROOT and len(names) <= MAX_JOINED_SEGMENTS:
-        for row in connection.execute(_WITH_ANCESTORS[len(names)], (ROOT, *names)).fetchall():
-            ancestors = _cached_directories(row[_INODE_COLUMN_COUNT:], paths.parent(path))
-            return (*ancestors, _cached_inode(row[:_INODE_COLUMN_COUNT], path))
-    return get_chain(connection, path)
+        for row in connection.execute(_WITH_ANCESTORS[len(names), with_content], (ROOT, *names)).fetchall():
+            columns = row[_INODE_COLUMN_COUNT : -1 if with_content else None]
+            ancestors = _cached_directories(columns, paths.parent(path))
+            return (*ancestors, inode_from_row(row, path)), row[-1] if with_content else None
+    return get_chain(connection, path), None
 
 
 @lru_cache(256)

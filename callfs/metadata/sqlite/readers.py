@@ -15,13 +15,10 @@ from twisted.python.failure import Failure
 from twisted.python.threadpool import ThreadPool
 
 from callfs.errors import MetadataUnavailable
-from callfs.metadata.sqlite.activity import WriterActivity
 from callfs.metadata.sqlite.errors import is_contended, is_damaged, to_client_error
 from callfs.metadata.sqlite.writer import report_fault
-from callfs.runtime.deferreds import is_settled, shielded, with_timeout
+from callfs.runtime.deferreds import shielded, with_timeout
 from callfs.telemetry.metrics import Metrics
-
-_MISSING: Any = object()
 
 T = TypeVar("T")
 Query = Callable[..., T]
@@ -29,17 +26,6 @@ Query = Callable[..., T]
 
 _INLINE_ROWS = 64
 """The largest page that is read on the reactor thread, where it costs less than a thread handoff."""
-
-_MAX_CACHED_RESULTS = 2048
-_DATA_VERSION = "PRAGMA data_version"
-"""Returns a number that changes whenever another connection commits."""
-_ACTIVITY_TRUST_SECONDS = 0.2
-"""
-How long the writer's activity counter is trusted after the last ``data_version`` query.
-
-A process that was suspended for longer may have outlived its writer. A new daemon takes longer than this to start,
-and its writer uses a different counter.
-"""
 
 
 class Readers:
@@ -51,7 +37,6 @@ class Readers:
     :param clock: the clock used for timeouts.
     :param op_timeout_seconds: the timeout for reads in the pool.
     :param on_corruption: called when a query finds that the database is corrupt.
-    :param activity: the writer's activity counter, or ``None`` if the writing process does not share one.
     """
 
     _log = Logger()
@@ -66,7 +51,6 @@ class Readers:
         op_timeout_seconds: float,
         observer: Metrics,
         on_corruption: Callable[[], None] = lambda: None,
-        activity: WriterActivity | None = None,
     ) -> None:
         self._connect = connect
         self._reactor = reactor
@@ -76,11 +60,6 @@ class Readers:
         self._observer = observer
         self._on_corruption = on_corruption
         self._inline = connect(False)
-        self._activity = activity
-        self._idle_sequence: int | None = None
-        self._checked_at = 0.0
-        self._version = -1
-        self._results: dict[tuple[Any, ...], Any] = {}
         self._lock = threading.Lock()
         self._idle: list[sqlite3.Connection] = []
         self._busy: list[sqlite3.Connection] = []
@@ -108,47 +87,6 @@ class Readers:
             if is_contended(error):
                 return self.threaded(query, *args)
             return fail(self._handle_error(error))
-
-    def cached(self, is_small: Callable[[T], bool], query: Query[T], *args: Any) -> Deferred[T]:
-        """
-        Like :meth:`inline`, but reuse the previous result if nothing has been committed since.
-
-        :param is_small: returns whether a result is small enough to cache.
-        """
-        if self._closed:
-            return fail(_closed_error())
-        try:
-            self._invalidate_if_changed()
-        except sqlite3.Error:
-            return self.inline(query, *args)
-        key = (query, *args)
-        cached_result = self._results.get(key, _MISSING)
-        if cached_result is not _MISSING:
-            return succeed(cached_result)
-        deferred = self.inline(query, *args)
-        if is_settled(deferred):
-            found: Any = deferred.result
-            if not isinstance(found, Failure) and is_small(found):
-                if len(self._results) >= _MAX_CACHED_RESULTS:
-                    self._results.clear()
-                self._results[key] = found
-        return deferred
-
-    def _invalidate_if_changed(self) -> None:
-        """Clear the cache after a commit. Query the database only if the activity counter cannot rule one out."""
-        idle_sequence = None if self._activity is None else self._activity.idle_sequence()
-        now = self._clock.seconds()
-        if (
-            idle_sequence is not None
-            and idle_sequence == self._idle_sequence
-            and now < self._checked_at + _ACTIVITY_TRUST_SECONDS
-        ):
-            return
-        version = self._inline.execute(_DATA_VERSION).fetchone()[0]
-        if version != self._version:
-            self._results.clear()
-            self._version = version
-        self._idle_sequence, self._checked_at = idle_sequence, now
 
     def page(self, limit: int, query: Query[Sequence[T]], *args: Any) -> Deferred[Sequence[T]]:
         """

@@ -8,7 +8,6 @@ from typing import Any, TypeVar
 from twisted.internet.defer import Deferred
 
 from callfs.metadata.commands import Command
-from callfs.metadata.sqlite.activity import WriterActivity
 from callfs.metadata.sqlite.store import SqliteStore
 from callfs.runtime.deferreds import returns_deferred
 
@@ -21,7 +20,6 @@ class SharedSqliteStore(SqliteStore):
 
     :param submit: sends a command to the process that owns the store, and behaves like :meth:`SqliteStore.apply`.
     :param on_corruption: called when a query finds that the database is corrupt.
-    :param activity: the writer's activity counter. Without it, every read checks the database for changes.
     """
 
     def __init__(
@@ -29,11 +27,9 @@ class SharedSqliteStore(SqliteStore):
         *args: Any,
         submit: Callable[[Command[Any]], Deferred[Any]],
         on_corruption: Callable[[], None],
-        activity: WriterActivity | None = None,
         **kwargs: Any,
     ) -> None:
         super().__init__(*args, **kwargs)
-        self._activity = activity
         self._submit = submit
         self._on_corruption = on_corruption
 

@@ -35,10 +35,16 @@ _INLINE_DATA_PLACES = f"({_INLINE_PLACE}, {ERASURE_PLACE})"
 """The placements of blobs that have a row in ``contents`` instead of data on a backend."""
 _MAX_ROWID = (1 << 63) - 1
 _BLOB = "LEFT JOIN blobs b ON b.inode_id = i.id AND b.role = 0 LEFT JOIN places p ON p.number = b.place"
+_CONTENT = f"CASE WHEN b.place = {_INLINE_PLACE} THEN (SELECT data FROM contents WHERE blob_id = b.blob_id) END"
 
 
 def _inodes(rest: str, source: str = "inodes i") -> str:
     return f"SELECT {INODE_COLUMNS} FROM {source} {_BLOB} {rest}"
+
+
+def including_content(query: str) -> str:
+    """Return a query for inodes whose last column is the inline content, or ``NULL`` if there is none."""
+    return query.replace(" FROM inodes ", f", {_CONTENT} FROM inodes ", 1)
 
 
 def by_names(count: int) -> str:

@@ -19,16 +19,14 @@ from callfs.errors import InsufficientStorage, MetadataUnavailable
 from callfs.ids import TokenBytes
 from callfs.metadata.commands import Command
 from callfs.metadata.export.format import Record
-from callfs.metadata.interfaces import IMetadataStore, StoredFile, StoreUnusable, UnfinishedImport
+from callfs.metadata.interfaces import IMetadataStore, StoredChain, StoreUnusable, UnfinishedImport
 from callfs.metadata.reads import StoreReads
 from callfs.metadata.sqlite import queries
 from callfs.metadata.sqlite.activation import activate, is_activated
-from callfs.metadata.sqlite.activity import WriterActivity
 from callfs.metadata.sqlite.database_file import DatabaseFile
 from callfs.metadata.sqlite.disk import READ_ONLY_MESSAGE, DatabaseDisk, free_page_bytes, has_free_pages
 from callfs.metadata.sqlite.file_lock import FileLock
 from callfs.metadata.sqlite.readers import Readers
-from callfs.metadata.sqlite.statements import MAX_JOINED_SEGMENTS
 from callfs.metadata.sqlite.writer import CommandWriter
 from callfs.model import Inode, Principal
 from callfs.runtime.deferreds import returns_deferred
@@ -40,8 +38,6 @@ R = TypeVar("R")
 
 _WRITER_BUSY_SECONDS = 0.1
 """How long each attempt to begin a transaction waits for another process before it is retried."""
-_MAX_CACHED_CONTENT_BYTES = 4096
-"""The maximum size of inline content in the read cache."""
 
 
 @implementer(IMetadataStore)
@@ -60,7 +56,6 @@ class SqliteStore(StoreReads):
     :param log_may_be_torn: whether the write-ahead log was written without an fsync per commit, because another log
         can replay the commits lost in a power failure.
     :param observer: receives metrics on commits and errors.
-    :param activity: the writer's shared activity counter, if other processes of the node also read the database.
     :param failpoint: called on the writer thread with the name of each commit step: ``metadata.before_commit`` and
         ``metadata.after_commit``. An upgrade also calls it with ``metadata.activating``.
     """
@@ -80,7 +75,6 @@ class SqliteStore(StoreReads):
         log_may_be_torn: bool = False,
         observer: Metrics | None = None,
         failpoint: Failpoint = no_failpoint,
-        activity: WriterActivity | None = None,
     ) -> None:
         self.store_id = ""
         self.was_empty = False
@@ -97,7 +91,6 @@ class SqliteStore(StoreReads):
         self._file = DatabaseFile(real_path, read_only, op_timeout_seconds)
         self._disk = DatabaseDisk(real_path)
         self._lock = FileLock(real_path)
-        self._activity = None if read_only else activity or WriterActivity()
         self._readers: Readers | None = None
         self._writer: CommandWriter | None = None
 
@@ -132,8 +125,12 @@ class SqliteStore(StoreReads):
             op_timeout_seconds=self._op_timeout_seconds,
             observer=self._observer,
             on_corruption=self.stop_changes,
-            activity=self._activity,
         )
+
+    @property
+    def writer(self) -> CommandWriter | None:
+        """The writer, or ``None`` if the store is closed or read-only."""
+        return self._writer
 
     def stop_changes(self) -> None:
         """Reject all further changes because the database is corrupt."""
@@ -149,7 +146,6 @@ class SqliteStore(StoreReads):
             op_timeout_seconds=self._op_timeout_seconds,
             observer=self._observer,
             failpoint=self._failpoint,
-            activity=self._activity,
         )
 
     def _prepare(self, importing: bool, expected_id: str | None) -> sqlite3.Connection | None:
@@ -258,16 +254,9 @@ class SqliteStore(StoreReads):
         """Export one consistent view, even while a daemon is running. ``consume`` is called on a pool thread."""
         return self._threaded(queries.export, consume, limited=False)
 
-    def _look_up_file(self, path: str, principal: Principal | None) -> Deferred[StoredFile | None]:
-        if self._readers is None:
-            return _not_open()
-        return self._readers.cached(_is_small, queries.get_with_content, path, principal)
-
-    def get_likely_chain(self, path: str) -> Deferred[Sequence[Inode]]:
+    def get_likely_chain(self, path: str, with_content: bool) -> Deferred[StoredChain]:
         """Return the existing inodes along a path that probably exists."""
-        if self._readers is None:
-            return _not_open()
-        return self._readers.cached(lambda chain: len(chain) <= MAX_JOINED_SEGMENTS, queries.get_likely_chain, path)
+        return self._inline(queries.get_likely_chain, path, with_content)
 
     def _get_visible(self, path: str, principal: Principal) -> Deferred[Inode | None]:
         return self._inline(queries.get_visible, path, principal)
@@ -280,10 +269,6 @@ class SqliteStore(StoreReads):
 
     def _page(self, limit: int, query: Callable[..., Sequence[R]], *args: Any) -> Deferred[Sequence[R]]:
         return _not_open() if self._readers is None else self._readers.page(limit, query, *args)
-
-
-def _is_small(file: StoredFile | None) -> bool:
-    return file is None or file.content is None or len(file.content) <= _MAX_CACHED_CONTENT_BYTES
 
 
 def _probe(connection: sqlite3.Connection) -> None:

@@ -65,6 +65,7 @@ class Context:
         except those that their front end exempts.
     :param starting: fired when ``ready`` becomes true or the site stops.
     :param closing: whether the site is stopping. If so, a connection accepts no request after its current one.
+    :param window_growth_bytes: the total growth of all HTTP/2 receive windows; see :mod:`callfs.web.http2.windows`.
     """
 
     front_ends: FrontEnds
@@ -80,6 +81,7 @@ class Context:
     ready: bool = False
     starting: Signal = field(default_factory=Signal)
     closing: bool = False
+    window_growth_bytes: int = 0
     _date_second: int = -1
     _date: str = ""
     _date_line: bytes = b""

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 from functools import cache
 from http import HTTPStatus
 
-from callfs.web.messages import Policy, SharedHeaders
+from callfs.web.messages import Policy
 
 Field = tuple[str, str]
 
@@ -36,7 +35,7 @@ _POLICIES = {
 
 _STATUS_LINES = {status.value: f"HTTP/1.1 {status.value} {status.phrase}\r\n".encode() for status in HTTPStatus}
 
-_UNSAFE = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
+_CONTROL_CHARACTERS = bytes([*range(0x09), *range(0x0A, 0x20), 0x7F])
 
 
 @cache
@@ -81,18 +80,11 @@ def header_lines(headers: Mapping[str, str]) -> bytes:
     :raises ValueError: a value contains a control character, which would allow header injection, or a character
         outside Latin-1.
     """
-    if type(headers) is SharedHeaders:
-        headers.lines = headers.lines or _serialize(headers)
-        return headers.lines
-    return _serialize(headers)
-
-
-def _serialize(headers: Mapping[str, str]) -> bytes:
-    lines = [f"{name}: {value}" for name, value in headers.items()]
-    if _UNSAFE.search("".join(lines)) is not None:
+    data = "\r\n".join([*map(": ".join, headers.items()), ""]).encode("latin-1")
+    # The only control characters must be the CR LF after each field.
+    if len(data) - len(data.translate(None, _CONTROL_CHARACTERS)) != 2 * len(headers):
         raise ValueError("a response header has a control character")
-    lines.append("")
-    return "\r\n".join(lines).encode("latin-1")
+    return data
 
 
 def header_fields(headers: Mapping[str, str]) -> list[Field]:

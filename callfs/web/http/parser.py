@@ -14,7 +14,6 @@ smuggling through a proxy:
 from __future__ import annotations
 
 import re
-from functools import lru_cache
 
 from callfs.errors import BadRequest, HeadersTooLarge, UriTooLong
 from callfs.web.http.framing import (
@@ -42,10 +41,9 @@ from callfs.web.http.request_head import (
 HEAD_END = b"\r\n\r\n"
 _MAX_REQUEST_LINE_BYTES = MAX_TARGET_BYTES + 64
 
-_REQUEST_LINE = re.compile(rb"(" + TOKEN + rb") (" + TARGET + rb") HTTP/1\.([01])")
-# The possessive quantifier prevents backtracking, which takes seconds on long whitespace before an invalid byte.
-_HEADER_LINE = re.compile(rb"(" + TOKEN + rb"):[ \t]*+(" + VALUE + rb")")
-_HEADER_LINES = re.compile(TOKEN + rb"+:" + VALUE + rb"+(?:\r\n" + TOKEN + rb"+:" + VALUE + rb"+)*+")
+_REQUEST_LINE = re.compile(TOKEN + rb" " + TARGET + rb" HTTP/1\.[01]\r\n")
+# The possessive quantifiers prevent backtracking, which takes seconds on a long line that ends in an invalid byte.
+_HEADER_LINES = re.compile(rb"(?:" + TOKEN + rb"+:" + VALUE + rb"+\r\n)*+\r\n")
 _ABSOLUTE = re.compile(r"https?://([^/?]+)(.*)", re.IGNORECASE)
 
 
@@ -106,75 +104,41 @@ def _check_sizes(data: bytes, head_size: int) -> None:
 
 def parse_head(raw: bytes) -> HTTP1Head:
     """
-    Parse a complete request head. Recent short heads are cached, because clients often repeat reads.
+    Parse a complete request head.
 
     :raises callfs.errors.BadRequest: the head is malformed or ambiguous.
     :raises callfs.errors.UriTooLong: the request target is too long.
     :raises callfs.errors.HeadersTooLarge: a header is too long, or there are too many.
     """
-    is_cacheable = len(raw) <= _MAX_CACHED_HEAD_BYTES and not raw.startswith(b"PUT")
-    return _parse_head_cached(raw) if is_cacheable else _parse_head(raw)
-
-
-def _parse_head(raw: bytes) -> HTTP1Head:
-    request_line, _, fields = raw[: -len(HEAD_END)].partition(b"\r\n")
-    match = _REQUEST_LINE.fullmatch(request_line)
+    request_line, *lines, _, _ = raw.decode("latin-1").split("\r\n")
+    match = _REQUEST_LINE.match(raw)
     if match is None:
         raise BadRequest("the request line is not valid HTTP/1.1 or HTTP/1.0")
-    method, target, minor = match.groups()
+    method, target, version = request_line.split(" ")
     check_target_length(len(target))
-    http_1_1 = minor == b"1"
-    # Consecutive requests from a client usually have the same headers.
-    parse = _parse_fields_cached if len(fields) <= _MAX_CACHED_HEAD_BYTES else _parse_fields
-    headers, host, body_length, keep_alive = parse(fields, http_1_1)
-    authority, path, query = _split_target(target.decode("latin-1"))
+    check_header_count(len(lines))
+    if _HEADER_LINES.fullmatch(raw, match.end()) is None:
+        raise BadRequest("a request header is malformed")
+    if len(raw) > MAX_HEADER_LINE_BYTES:
+        check_header_length(max(map(len, lines), default=0))
+    headers: dict[str, str] = {}
+    for line in lines:
+        name, _, value = line.partition(":")
+        add_header(headers, name.lower(), value.strip(" \t"))
+    http_1_1 = version == "HTTP/1.1"
+    host, body_length = _host(headers, http_1_1), _body_length(headers, http_1_1)
+    authority, path, query = _split_target(target)
     return HTTP1Head(
-        method=method.decode("ascii"),
+        method=method,
         path=path,
         query=query,
         host=host if authority is None else authority,
         headers=headers,
         body_length=body_length,
         http_1_1=http_1_1,
-        keep_alive=keep_alive,
+        keep_alive=http_1_1 and "close" not in tokens(headers.get("connection")),
         raw=raw,
     )
-
-
-def _parse_fields(fields: bytes, http_1_1: bool) -> tuple[dict[str, str], str, int | None, bool]:
-    """Return the parsed headers, the host, the body length, and whether the connection is persistent."""
-    headers = _parse_usual_headers(fields) or _parse_headers(fields.split(b"\r\n") if fields else [])
-    keep_alive = http_1_1 and "close" not in tokens(headers.get("connection"))
-    return headers, _host(headers, http_1_1), _body_length(headers, http_1_1), keep_alive
-
-
-_MAX_CACHED_HEAD_BYTES = 1024
-_parse_head_cached = lru_cache(2048)(_parse_head)
-_parse_fields_cached = lru_cache(256)(_parse_fields)
-
-
-def _parse_usual_headers(fields: bytes) -> dict[str, str] | None:
-    """Parse short, valid headers without a repeated name in one step. Signed requests never hit the caches."""
-    if len(fields) > MAX_HEADER_LINE_BYTES or _HEADER_LINES.fullmatch(fields) is None:
-        return None
-    lines = [line.partition(":") for line in fields.decode("latin-1").split("\r\n")]
-    check_header_count(len(lines))
-    headers = {name.lower(): value.strip(" \t") for name, _, value in lines}
-    return headers if len(headers) == len(lines) else None
-
-
-def _parse_headers(lines: list[bytes]) -> dict[str, str]:
-    check_header_count(len(lines))
-    headers: dict[str, str] = {}
-    for line in lines:
-        match = _HEADER_LINE.fullmatch(line)
-        if match is None:
-            raise BadRequest("a request header is malformed")
-        check_header_length(len(line))
-        name = match[1].decode("ascii").lower()
-        value = match[2].decode("latin-1").rstrip(" \t")
-        add_header(headers, name, value)
-    return headers
 
 
 def _split_target(target: str) -> tuple[str | None, str, str]:

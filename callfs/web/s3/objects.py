@@ -10,7 +10,6 @@ from callfs.metadata.buckets.objects import etag_of
 from callfs.metadata.buckets.parts import part_sizes
 from callfs.metadata.system_attributes import RETENTION
 from callfs.model import ByteRange, Inode
-from callfs.web.header_cache import HeaderCache
 from callfs.web.messages import BlobBody, Policy, Response
 from callfs.web.s3 import attributes, content, keys, lifecycle, versioning
 from callfs.web.s3.checksums import checksum_of
@@ -93,9 +92,6 @@ def _whole_headers(inode: Inode, with_checksum: bool) -> dict[str, str]:
     return headers if checksum is None else headers | checksum.headers()
 
 
-_header_cache = HeaderCache(_whole_headers)
-
-
 def _describe(request: S3Request, inode: Inode, extra: dict[str, str]) -> tuple[int, Mapping[str, str], ByteRange]:
     """Return the status and the headers of a read, and the bytes to send. The headers include ``extra``."""
     given, size, part = request.headers, inode.size, None
@@ -110,9 +106,9 @@ def _describe(request: S3Request, inode: Inode, extra: dict[str, str]) -> tuple[
         part = _requested_range(given, inode)
     # Clients compare the checksum with the bytes that they receive.
     wants_checksum = given.get("x-amz-checksum-mode", "").upper() == "ENABLED"
-    headers = _header_cache.get(inode, wants_checksum and (part is None or part.length == size))
+    headers = _whole_headers(inode, wants_checksum and (part is None or part.length == size))
     if part is None or not part.length:
-        return 200, headers | extra if extra else headers, part or ByteRange(0, size)
+        return 200, headers | extra, part or ByteRange(0, size)
     return 206, headers | extra | {"Content-Range": ranges.content_range(part, size)}, part
 
 

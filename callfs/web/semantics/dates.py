@@ -59,18 +59,13 @@ def parse_rfc3339(text: str) -> int | None:
 
 def http_date(timestamp: int) -> str:
     """Format a timestamp, truncated to the second, as an IMF-fixdate (RFC 9110, section 5.6.7)."""
-    return _http_date(timestamp // SECOND)
-
-
-@lru_cache(1024)
-def _http_date(second: int) -> str:
-    day, second = divmod(second, _DAY_SECONDS)
+    day, second = divmod(timestamp // SECOND, _DAY_SECONDS)
     return f"{_day(day)[1]} {_time(second)} GMT"
 
 
 @lru_cache(1024)
 def _day(day: int) -> tuple[str, str]:
-    """Format a day since 1970 in both formats. It is cached because a listing's timestamps span few days."""
+    """Format a day since 1970 in both formats. It is cached because many files share a day."""
     moment = _EPOCH + timedelta(days=day)
     return moment.isoformat()[:10], format_datetime(moment, usegmt=True)[:16]
 

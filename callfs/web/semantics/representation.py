@@ -41,6 +41,7 @@ _MEDIA_TYPE = re.compile(rf"{_NAME}/{_NAME}(?:[ \t]*;(?:[ \t]*{_NAME}=(?:{_NAME}
 _ATTR_CHARS = "!#$&+-.^_`|~"  # RFC 8187 attr-char, apart from letters and digits
 _PATH_CHARS = "/-._~!$&'()*+,;=:@"  # the characters that RFC 3986 allows in a path
 _NEEDS_QUOTING = re.compile(f"[^A-Za-z0-9{re.escape(_PATH_CHARS)}]")
+_OWNER_NEEDS_QUOTING = re.compile(r"[^A-Za-z0-9_.~@-]")
 
 
 # Some clients decode anything that looks like percent-encoding, and clients disagree about backslashes.
@@ -189,7 +190,7 @@ def common_headers(inode: Inode) -> dict[str, str]:
         "X-CallFS-Type": inode.type.value,
         "X-CallFS-Size": str(inode.size),
         "X-CallFS-Mode": mode_text(inode.mode),
-        "X-CallFS-Owner": quote(inode.owner, safe="@"),
+        "X-CallFS-Owner": quote(inode.owner, safe="@") if _OWNER_NEEDS_QUOTING.search(inode.owner) else inode.owner,
         "X-CallFS-MTime": rfc3339(inode.mtime),
     }
 
@@ -201,17 +202,23 @@ def validators(inode: Inode) -> dict[str, str]:
 
 def file_headers(inode: Inode, instance_id: str) -> dict[str, str]:
     """Return all of a file's representation headers except ``Content-Length``, which the transport sets."""
-    headers = {"Content-Type": content_type_of(inode), "Accept-Ranges": "bytes", "Cache-Control": REVALIDATE}
-    stored = inode.headers or {}
-    headers |= {name: stored[name.lower()] for name in STORED_HEADERS if name.lower() in stored}
-    headers |= validators(inode) | common_headers(inode)
-    if stored:
+    headers = {
+        "Content-Type": content_type_of(inode),
+        "Accept-Ranges": "bytes",
+        "Cache-Control": REVALIDATE,
+        **validators(inode),
+        **common_headers(inode),
+    }
+    if stored := inode.headers:
+        headers |= {name: stored[name.lower()] for name in STORED_HEADERS if name.lower() in stored}
         headers |= user_headers.for_response(stored)
     if (storage := backend_and_instance(inode, instance_id)) is not None:
-        headers |= {"X-CallFS-Backend": storage[0], "X-CallFS-Instance-ID": storage[1]}
+        headers["X-CallFS-Backend"], headers["X-CallFS-Instance-ID"] = storage
     if inode.blob is not None:
         headers["Repr-Digest"] = repr_digest(inode.blob.sha256)
-    return headers | tolerance_header(inode)
+        if inode.blob.shards:
+            headers |= tolerance_header(inode)
+    return headers
 
 
 def erasure_tolerance(inode: Inode) -> int | None:

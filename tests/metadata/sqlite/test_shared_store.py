@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import os
 from typing import Any
 
 from twisted.internet import reactor
 from twisted.trial.unittest import TestCase
 
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.metadata.sqlite.activity import COUNTER_BYTES, WriterActivity
 from callfs.metadata.sqlite.shared_store import SharedSqliteStore
-from callfs.runtime.shared_memory import shared_memory
 from tests.contract.metadata import MetadataContract
 from tests.contract.metadata_contents import ContentContract
 from tests.contract.metadata_links import LinkTermsContract
@@ -39,9 +36,7 @@ class SharedStoreTests(
         path = self.folder() / "callfs.sqlite3"
         if self.database is None:
             self.database = path
-        memory = shared_memory("activity", COUNTER_BYTES)
-        self.addCleanup(os.close, memory)
-        writing = await self.opened(path, activity=WriterActivity(memory))
+        writing = await self.opened(path)
         given: dict[str, Any] = {"token_bytes": Commands().token_bytes, "op_timeout_seconds": 20.0}
         store = SharedSqliteStore(
             path,
@@ -49,7 +44,6 @@ class SharedStoreTests(
             pool=self.pool(),
             submit=writing.apply,
             on_corruption=writing.stop_changes,
-            activity=WriterActivity(memory),
             **given,
         )
         await store.open()

@@ -8,7 +8,6 @@ from callfs import paths
 from callfs.backends.interfaces import ContentReader, IBlobReader
 from callfs.fs.filesystem import OpenFile
 from callfs.model import ByteRange, Inode
-from callfs.web.header_cache import HeaderCache
 from callfs.web.messages import BlobBody, Policy, Request, Response
 from callfs.web.semantics import conditional, ranges, representation, user_headers
 
@@ -119,14 +118,10 @@ def _not_modified(inode: Inode, headers: dict[str, str]) -> Response:
     return Response(status=304, headers=representation.validators(inode) | headers, policy=Policy.STORED)
 
 
-_header_cache = HeaderCache(representation.file_headers)
-
-
 def _headers(request: Request, inode: Inode, instance_id: str, as_attachment: bool) -> Mapping[str, str]:
-    shared = _header_cache.get(inode, instance_id)
-    if not _uses_cookie_auth(request) and not as_attachment:
-        return shared
-    headers = {**shared, **_cache_control(request, inode)}
+    headers = representation.file_headers(inode, instance_id)
+    if _uses_cookie_auth(request):
+        headers |= _cache_control(request, inode)
     if as_attachment:
         headers["Content-Disposition"] = representation.attachment(paths.name(inode.path))
     return headers
