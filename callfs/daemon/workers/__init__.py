@@ -8,6 +8,7 @@ Worker processes that serve a node's clients (``server.workers``).
 - ``fork_server``: the process from which workers are forked
 - ``worker``: the worker process
 - ``channel``: the RPC channel between the main process and a worker
+- ``command_link``: carries a worker's commands to the SQLite writer thread
 - ``stores``: shares a PostgreSQL or Redis metadata store among the processes
 - ``cluster``: gives workers access to the Raft metadata and the distributed locks
 - ``connections``: passes an accepted connection to a worker

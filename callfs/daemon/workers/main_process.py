@@ -8,8 +8,6 @@ from functools import partial
 from typing import Any
 
 from twisted.internet.defer import Deferred, DeferredList, DeferredSemaphore
-from twisted.logger import Logger
-from twisted.python.failure import Failure
 
 from callfs.backends.localfs.reservations import SLOT_BYTES, ReservationTable
 from callfs.backends.peer.suspicion import TABLE_BYTES, SuspicionTable
@@ -20,10 +18,7 @@ from callfs.daemon.workers.processes import ProcessModel, ServedNode
 from callfs.daemon.workers.rate_limits import SharedRateLimiter, shared_tables
 from callfs.daemon.workers.requests import ForwardedRequestHandler
 from callfs.daemon.workers.semaphore import WorkerPermits
-from callfs.errors import CallFSError, InternalError
 from callfs.fs.context import Semaphore
-from callfs.metadata.raft.codec import decode_command, encode_error, encode_result
-from callfs.metadata.sqlite.activity import COUNTER_BYTES, WriterActivity
 from callfs.metadata.sqlite.store import SqliteStore
 from callfs.runtime.deferreds import returns_deferred, with_timeout
 from callfs.runtime.ipc import IpcHandlers, Procedure
@@ -36,8 +31,6 @@ from callfs.web.resources.system import Render
 
 _RATE_LIMIT_COUNT = 5
 _SAMPLES_TIMEOUT_SECONDS = 1.0
-
-_log = Logger()
 
 
 class MainProcessModel(ProcessModel):
@@ -54,13 +47,11 @@ class MainProcessModel(ProcessModel):
     def __init__(self, reactor: Any, children: int) -> None:
         self._reactor = reactor
         self._tables = shared_tables(_RATE_LIMIT_COUNT)
-        activity = shared_memory("callfs-activity", COUNTER_BYTES)
         reservations = shared_memory("callfs-reservations", (children + 1) * SLOT_BYTES)
         self.reservations = ReservationTable(reservations)
-        self.writer_activity = WriterActivity(activity)
         suspected = shared_memory("callfs-suspected", TABLE_BYTES)
         self.suspected = SuspicionTable(suspected)
-        self.memory = (self._tables, activity, reservations, suspected)
+        self.memory = (self._tables, reservations, suspected)
         self.serving: list[Channel] = []
         self._next_table = iter(range(_RATE_LIMIT_COUNT))
         self._listeners: dict[str, Callable[[], None]] = {}
@@ -159,9 +150,6 @@ class MainProcessModel(ProcessModel):
 def _storage_handlers(node: ServedNode) -> IpcHandlers:
     """Return the handlers for a worker's messages about the metadata store and the disk."""
 
-    def apply(data: bytes) -> Deferred[bytes]:
-        return node.raw_store.apply(decode_command(data)).addCallbacks(encode_result, _encode_failure)
-
     def stop_changes(_body: bytes) -> None:
         if isinstance(node.raw_store, SqliteStore):
             node.raw_store.stop_changes()
@@ -170,15 +158,8 @@ def _storage_handlers(node: ServedNode) -> IpcHandlers:
         if node.disk is not None:
             node.disk.raw_backend.space.refused = True
 
-    return {"apply": apply, "damaged": stop_changes, "disk_refuses": mark_disk_unwritable}
+    return {"damaged": stop_changes, "disk_refuses": mark_disk_unwritable}
 
 
 def _call_listener(listener: Callable[[], None], _body: bytes) -> None:
     listener()
-
-
-def _encode_failure(failure: Failure) -> bytes:
-    if isinstance(failure.value, CallFSError):
-        return encode_error(failure.value)
-    _log.failure("a metadata command from a worker failed", failure)
-    return encode_error(InternalError("the metadata store couldn't apply this change"))

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
-from contextlib import suppress
+import socket
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any
 
@@ -17,6 +18,7 @@ from callfs.config.schema import AUTO, Config
 from callfs.daemon.process import wall_clock
 from callfs.daemon.workers.bucket import initial_bucket_events, publish_bucket_events
 from callfs.daemon.workers.channel import Channel, connect, pack
+from callfs.daemon.workers.command_link import CommandReceiver
 from callfs.daemon.workers.connections import HandoffConnection
 from callfs.daemon.workers.datagrams import DelegatedPort
 from callfs.daemon.workers.distribution import ConnectionBalancer, WorkerConnections
@@ -26,6 +28,7 @@ from callfs.daemon.workers.processes import ProcessModel, ServedNode
 from callfs.daemon.workers.staged_cleanup import collect_staged_blobs, schedule_cleanup
 from callfs.daemon.workers.stores import ConnectionBudget, StoreShare, with_connections
 from callfs.errors import MetadataUnavailable, StartupError
+from callfs.metadata.sqlite.store import SqliteStore
 from callfs.runtime.cores import usable_cores
 from callfs.runtime.deferreds import Signal, returns_deferred, with_timeout
 from callfs.telemetry.log import LogObserver
@@ -147,7 +150,8 @@ class WorkerPool(MainProcessModel):
         worker = _Worker(port, min(set(range(1, self._size + 2)) - {each.slot for each in self._workers}))
         clients = worker.connections.source if port is None else port.socket
         log = self._observer.descriptor if self._log_relay is None else self._log_relay.sink.fileno()
-        channel = self._fork_server.fork_worker(clients, log, self.memory)
+        with self._command_link() as link:
+            channel = self._fork_server.fork_worker(clients, log, (*self.memory, *link))
         lost = partial(self._worker_exited, worker)
         worker.channel = self.channel_to_worker(self._node, worker.connections.handlers, lost)
         worker.store = self._store_connections.allocate(self._node.raw_store)
@@ -164,6 +168,18 @@ class WorkerPool(MainProcessModel):
         self.serving.append(worker.channel)
         if port is None:
             self._distribution.add_worker(worker.connections)
+
+    @contextmanager
+    def _command_link(self) -> Iterator[tuple[int, ...]]:
+        """Yield the descriptor on which a new worker sends its commands, if the node has an SQLite writer."""
+        store = self._node.raw_store
+        if not isinstance(store, SqliteStore) or store.writer is None:
+            yield ()
+            return
+        main_end, worker_end = socket.socketpair()
+        with worker_end:
+            store.writer.serve(CommandReceiver(main_end))
+            yield (worker_end.fileno(),)
 
     def _broadcast_bucket_event(self, event: bytes) -> None:
         for worker in self._workers:

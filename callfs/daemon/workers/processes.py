@@ -16,7 +16,6 @@ from callfs.daemon.storage import LocalDisk, SharedBucket
 from callfs.fs.context import Semaphore
 from callfs.locks.interfaces import ILockService
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.metadata.sqlite.activity import WriterActivity
 from callfs.runtime.ipc import Procedure
 from callfs.telemetry.metrics import Metrics
 from callfs.web.access.rate_limit import RateLimiter
@@ -59,12 +58,10 @@ class ProcessModel:
     """
     The process model of a single-process node. The main process and the workers each override it in a subclass.
 
-    :ivar writer_activity: see :class:`callfs.metadata.sqlite.store.SqliteStore`.
     :ivar suspected: the nodes that any process suspects of being unavailable.
     """
 
     is_worker = False
-    writer_activity: WriterActivity | None = None
     suspected: SuspicionTable | None = None
 
     def process_config(self, config: Config) -> Config:

@@ -28,6 +28,7 @@ from callfs.daemon.workers.body_writer import CANCEL_WRITE, WRITE, BodyWriter
 from callfs.daemon.workers.bucket import apply_bucket_event
 from callfs.daemon.workers.channel import Channel, connect, unpack
 from callfs.daemon.workers.cluster import replicated_store, shared_locks
+from callfs.daemon.workers.command_link import CommandSender
 from callfs.daemon.workers.connections import ConnectionReceiver
 from callfs.daemon.workers.datagrams import serve_port
 from callfs.daemon.workers.processes import ProcessModel
@@ -35,13 +36,12 @@ from callfs.daemon.workers.rate_limits import SharedRateLimiter
 from callfs.daemon.workers.requests import RequestForwarder
 from callfs.daemon.workers.semaphore import RemoteSemaphore
 from callfs.daemon.workers.stores import StoreShare, uses_database_server, with_connections
-from callfs.errors import MetadataUnavailable
+from callfs.errors import InsufficientStorage, MetadataUnavailable
 from callfs.fs.context import Semaphore
 from callfs.locks.interfaces import ILockService
 from callfs.metadata.commands import Command
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.metadata.raft.codec import decode_outcome, encode_command
-from callfs.metadata.sqlite.activity import WriterActivity
+from callfs.metadata.sqlite.disk import READ_ONLY_MESSAGE
 from callfs.metadata.sqlite.shared_store import SharedSqliteStore
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.failpoints import no_failpoint
@@ -111,27 +111,30 @@ def _readiness_unavailable() -> Deferred[Any]:
     return fail(MetadataUnavailable("readiness is only checked in the main process"))
 
 
+def _reject_command(_command: Command[Any]) -> Deferred[Any]:
+    return fail(InsufficientStorage(READ_ONLY_MESSAGE))
+
+
 class WorkerProcessModel(ProcessModel):
     """
     The process model of a worker, which delegates node-wide state to the main process.
 
     :param limits: the descriptor of the tables for :class:`callfs.daemon.workers.rate_limits.SharedRateLimiter`.
-    :param activity: the descriptor of the memory for :class:`callfs.metadata.sqlite.activity.WriterActivity`.
     :param shared: the worker's share of the metadata store, if that is on a database server.
+    :ivar commands: the link to the SQLite writer. A database on a read-only file system has none.
     """
 
     is_worker = True
+    commands: CommandSender | None = None
 
     def __init__(
         self,
         channel: Channel,
         requests: RequestForwarder,
         limits: int,
-        activity: int,
         workers: int,
         shared: StoreShare,
     ) -> None:
-        self.writer_activity = WriterActivity(activity)
         self._channel = channel
         self._requests = requests
         self._limits = limits
@@ -156,18 +159,13 @@ class WorkerProcessModel(ProcessModel):
             token_bytes=secrets.token_bytes,
             op_timeout_seconds=config.server.metadata_op_timeout,
             observer=metrics,
-            submit=self._submit,
+            submit=_reject_command if self.commands is None else self.commands.submit,
             on_corruption=lambda: self._channel.notify("damaged"),
-            activity=self.writer_activity,
         )
 
     def locks(self, config: Config) -> ILockService | None:
         """See :class:`ProcessModel`."""
         return shared_locks(self._channel, config)
-
-    def _submit(self, command: Command[Any]) -> Deferred[Any]:
-        reply = self._channel.call("apply", encode_command(command))
-        return reply.addCallback(lambda data: decode_outcome(command, data))
 
     def limiter(self, rate: float, burst: int) -> RateLimiter:
         """See :class:`ProcessModel`."""
@@ -230,21 +228,24 @@ class Worker:
     @returns_deferred
     async def _start(self, startup_args: bytes) -> bytes:
         workers, config, bucket_events, store, slot = unpack(startup_args)
-        limits, activity, reservations, suspected = self._shared
+        limits, reservations, suspected, *link = self._shared
         self._config = config
         self._observer = standard_output()
         self._apply_log_settings(config)
         globalLogBeginner.beginLoggingTo([self._observer], redirectStandardIO=False)
         raise_file_limit()
-        process_model = WorkerProcessModel(self.channel, self._requests, limits, activity, workers, store)
+        process_model = WorkerProcessModel(self.channel, self._requests, limits, workers, store)
         process_model.suspected = SuspicionTable(suspected)
+        if link:
+            process_model.commands = CommandSender(
+                socket.socket(fileno=link[0]), self._reactor, lambda: os._exit(1)
+            )
         node = build(
             config, self._reactor, _readiness_unavailable, no_failpoint, self._exit_with_error, process_model
         )
         if node.disk is not None:
             node.disk.raw_backend.space.share(ReservationTable(reservations, slot))
         os.close(reservations)
-        os.close(activity)
         os.close(suspected)
         node.metrics.lost_log_events(self._observer.lost_events)
         if config.log.audit_path is not None:
@@ -330,8 +331,8 @@ def run_worker(channel_descriptor: int, clients_descriptor: int, shared: Sequenc
     """
     Run a worker until the main process stops it or exits.
 
-    :param shared: the descriptors that all processes of the node share: the rate limit tables, the metadata
-        writer's activity counter, the disk space reservations and the suspected nodes.
+    :param shared: the descriptors that all processes of the node share: the rate limit tables, the disk
+        space reservations and the suspected nodes. With an SQLite writer, this worker's command link follows.
     """
     from twisted.internet import reactor
 

@@ -8,7 +8,6 @@ The SQLite metadata store (``metadata_store.type: sqlite``).
 - ``readers``, ``queries``: the read connections and their queries
 - ``statements``, ``rows``: SQLite-specific statements, and conversion between rows and frozen values
 - ``foreign_entries``: recomputes the foreign entry counts after an upgrade or an import
-- ``activity``: a shared counter that shows whether a commit may have happened
 - ``database_file``: opening, validating and upgrading the database file
 - ``file_lock``: the lock file that gives one process write access
 - ``upgrade``, ``additions``, ``activation``: conversion from format 1, later additions, and the switch to format 3

@@ -29,6 +29,8 @@ _CHECKPOINT_AFTER_CHANGES = 2000
 _RESTART_AFTER_FRAMES = 16_384
 _OVERWRITE_ATTEMPTS = 3
 _INCREMENT_COMMIT_COUNTER = "UPDATE store SET settled = settled + 1"
+_DATA_VERSION = "PRAGMA data_version"
+"""Returns a value that changes whenever another connection has committed."""
 _FREEING_NOTHING = (Move, LockPath)
 """These are rejected while the disk is full, like the commands that need space, to preserve the reserve."""
 
@@ -80,6 +82,10 @@ class GroupCommit:
         self._changes_at_checkpoint = 0
         self._log_is_new = True
         self._version = int(connection.execute("PRAGMA user_version").fetchall()[0][0])
+        self._current: Transaction | None = None
+        # Only a successful commit sets this, so that no rolled back change stays in a cache.
+        self._previous: Transaction | None = None
+        self._data_version: object = None
         self.is_full = False
 
     def begin(self) -> bool:
@@ -194,6 +200,7 @@ class GroupCommit:
             unknown = OutcomeUnknown("the metadata store failed while saving this change")
             raise _NotCommitted(unknown, error) from error
         self._log_is_new = False
+        self._previous = self._current
         self._failpoint("metadata.after_commit")
         return outcomes
 
@@ -214,13 +221,14 @@ class GroupCommit:
             return self._apply_batched(commands)
         except Exception as error:
             _raise_environmental(error)
+            self._current = None
             # One command failed. Rerun each under a savepoint so that the others still take effect.
             self._connection.execute("ROLLBACK")
             self._connection.execute("BEGIN IMMEDIATE")
             return [self._apply_with_savepoint(command) for command in commands]
 
     def _apply_batched(self, commands: Sequence[Command[Any]]) -> list[Outcome]:
-        transaction = Transaction(self._connection, LATEST_RULES)
+        transaction = self._current = self._resume() or Transaction(self._connection, LATEST_RULES)
         transaction.prefetch(commands)
         outcomes: list[Outcome] = []
         for command in commands:
@@ -230,6 +238,12 @@ class GroupCommit:
                 outcomes.append(Failure())
         transaction.flush()
         return outcomes
+
+    def _resume(self) -> Transaction | None:
+        """Return the executor of the previous commit, if its cache is small and still matches the database."""
+        previous, self._previous = self._previous, None
+        version, self._data_version = self._data_version, self._connection.execute(_DATA_VERSION).fetchall()
+        return previous if previous and version == self._data_version and previous.is_small else None
 
     def _apply_with_savepoint(self, command: Command[Any]) -> Outcome:
         """Apply one command under its own savepoint."""

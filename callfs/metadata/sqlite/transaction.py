@@ -39,6 +39,7 @@ from callfs.metadata.sqlite.transaction_cache import MAX_CACHED_PATHS, Transacti
 PURGE_LINKS = f"DELETE FROM links WHERE token_hash IN ({sql.OLD_LINKS})"
 
 _MAX_PREFETCH_SEGMENTS = 4096
+_MAX_KEPT_ENTRIES = 512
 _CLEAR_INODE = (
     sql.delete_links(sql.OF_INODE),
     sql.delete_replications(sql.OF_INODE),
@@ -56,6 +57,8 @@ class Transaction:
     the caller must roll back and discard this object. It can then rerun each command with its own savepoint and
     :class:`Transaction`, so that only the failing command has no effect.
 
+    After a commit, the object can serve the next transaction, provided that nothing else has changed the database.
+
     :param connection: a connection with an open transaction.
     :param rules: the rules version; see :class:`callfs.metadata.decisions.facts.Facts`.
     """
@@ -65,6 +68,12 @@ class Transaction:
         self._facts = SqliteFacts(self._cache, rules)
         self._decisions = DECISIONS if rules >= 3 else LEGACY_DECISIONS
         self._handlers = _MAINTENANCE_HANDLERS if rules >= 3 else _LEGACY_HANDLERS
+        self._applied = 0
+
+    @property
+    def is_small(self) -> bool:
+        """Whether the caches are small enough to keep for another transaction."""
+        return self._applied + len(self._cache.inodes) < _MAX_KEPT_ENTRIES
 
     def prefetch(self, commands: Iterable[Command[Any]]) -> None:
         """Load the paths that upcoming commands will need, in batches. The commands do not have to be applied."""
@@ -84,6 +93,7 @@ class Transaction:
         """
         if len(self._cache.inodes) > MAX_CACHED_PATHS:
             self._cache.invalidate()
+        self._applied += 1
         kind = type(command)
         handler = self._handlers.get(kind)
         if handler is not None:

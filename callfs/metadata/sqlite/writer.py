@@ -15,23 +15,28 @@ A command is in one of three states, and one lock guards the transitions:
 
 The transaction begins before commands are taken, so they remain waiting while another process holds the database
 lock.
+
+Commands come from the reactor thread, or from the node's other processes through a :class:`CommandSource`. The
+writer thread reads from those sources and replies to them itself.
 """
 
 from __future__ import annotations
 
+import os
+import select
 import sqlite3
 import threading
 from collections import deque
-from typing import Any
+from collections.abc import Iterable, Sequence, Sized
+from typing import Any, Protocol
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall, IReactorFromThreads, IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from callfs.errors import MetadataUnavailable, OutcomeUnknown
+from callfs.errors import CallFSError, MetadataUnavailable, OutcomeUnknown
 from callfs.metadata.commands import Command
-from callfs.metadata.sqlite.activity import WriterActivity
 from callfs.metadata.sqlite.disk import DatabaseDisk
 from callfs.metadata.sqlite.errors import is_damaged
 from callfs.metadata.sqlite.group_commit import GroupCommit, Outcome
@@ -44,14 +49,43 @@ MAX_BATCH = 512
 """The maximum number of commands per transaction, which bounds the latency of the first command in a long queue."""
 
 
+class CommandSource(Protocol):
+    """A connection on which another process sends numbered commands. No method blocks."""
+
+    is_open: bool
+
+    @property
+    def backlog(self) -> Sized:
+        """The replies that are waiting for the descriptor to become writable."""
+
+    def fileno(self) -> int:
+        """Return the descriptor to poll."""
+
+    def receive(self) -> Iterable[tuple[int, float, Command[Any]]]:
+        """Yield the number and submission time of each command that has arrived, and the command."""
+
+    def reply(self, outcomes: Sequence[tuple[int, Outcome]]) -> None:
+        """Send the backlog, followed by the outcomes of the commands with these numbers. This is thread-safe."""
+
+    def close(self) -> None:
+        """Close the connection."""
+
+
 class _QueuedCommand:
-    """A queued command."""
+    """
+    A queued command.
 
-    __slots__ = ("command", "deferred", "expires_at", "taken")
+    :param receiver: gets the outcome. A source also needs the command's ``number``.
+    """
 
-    def __init__(self, command: Command[Any], deferred: Deferred[Any], expires_at: float) -> None:
+    __slots__ = ("command", "expires_at", "number", "receiver", "taken")
+
+    def __init__(
+        self, command: Command[Any], receiver: Deferred[Any] | CommandSource, expires_at: float, number: int = 0
+    ) -> None:
         self.command = command
-        self.deferred = deferred
+        self.receiver = receiver
+        self.number = number
         self.taken = False
         self.expires_at = expires_at
 
@@ -67,7 +101,6 @@ class CommandWriter:
     :param clock: the clock used for timeouts.
     :param op_timeout_seconds: how long a command may wait in the queue.
     :param failpoint: called on the writer thread at the named steps of a commit.
-    :param activity: the activity counter to update around each commit.
     """
 
     _log = Logger()
@@ -82,22 +115,21 @@ class CommandWriter:
         op_timeout_seconds: float,
         observer: Metrics,
         failpoint: Failpoint,
-        activity: WriterActivity | None = None,
     ) -> None:
         self._connection = connection
         self._disk = disk
-        self._activity = activity or WriterActivity()
         self._reactor = reactor
         self._clock = clock
         self._op_timeout_seconds = op_timeout_seconds
         self._observer = observer
         self._queue: deque[_QueuedCommand] = deque()
-        self._changed = threading.Condition()
+        self._sources: list[CommandSource] = []
+        self._lock = threading.Lock()
+        self._wake_up = -1
         self._stopping = False
         self._batcher = Batcher(reactor, self._queue, self._wake)
         self._batch_ready = False
         self._expiry: IDelayedCall | None = None
-        self._failed = False
         self._batch: list[_QueuedCommand] = []
         self._stopped: Deferred[None] = Deferred()
         self._rejection: MetadataUnavailable | None = None
@@ -107,7 +139,18 @@ class CommandWriter:
 
     def start(self) -> None:
         """Start the writer thread."""
+        self._wake_up = os.eventfd(0)
         start_thread("callfs-metadata-writer", self._run)
+
+    def serve(self, source: CommandSource) -> None:
+        """Apply the commands from a source until either end is closed."""
+        with self._lock:
+            if self._stopping:
+                source.close()
+                return
+            self._sources = [*self._sources, source]
+        self._wake()
+        self._schedule_expiry(self._op_timeout_seconds)
 
     def submit(self, command: Command[Any]) -> Deferred[Any]:
         """
@@ -115,23 +158,23 @@ class CommandWriter:
 
         :return: a Deferred that fires with the result once it is durable. Canceling it withdraws a waiting command.
         """
-        deferred: Deferred[Any] = Deferred(lambda _: self._on_cancel(waiting))
+        deferred: Deferred[Any] = Deferred(lambda _: self._withdraw(waiting))
         waiting = _QueuedCommand(command, deferred, self._clock.seconds() + self._op_timeout_seconds)
-        with self._changed:
+        with self._lock:
             if self._stopping:
                 deferred.errback(MetadataUnavailable("the metadata store is closed"))
                 return deferred
             self._queue.append(waiting)
         # Do not wake the thread in the middle of a reactor iteration, where it would contend for the GIL.
         self._batcher.schedule()
-        if self._expiry is None:
-            self._expiry = self._clock.callLater(self._op_timeout_seconds, self._expire)
+        self._schedule_expiry(self._op_timeout_seconds)
         return deferred
 
     def _wake(self) -> None:
-        with self._changed:
+        with self._lock:
             self._batch_ready = bool(self._queue)
-            self._changed.notify()
+        if self._wake_up >= 0:
+            os.eventfd_write(self._wake_up, 1)
 
     def stop_changes(self) -> None:
         """Reject all further changes because the database is corrupt. Safe to call from any thread."""
@@ -145,42 +188,57 @@ class CommandWriter:
         """
         if self._rejection is not None:
             raise self._rejection
-        if self._failed:
-            raise MetadataUnavailable("the metadata store isn't accepting changes; restart the daemon", 60)
 
     def stop(self) -> Deferred[None]:
         """Stop accepting commands, finish the queued ones, and close the connection."""
-        with self._changed:
+        with self._lock:
             self._stopping = True
-            self._changed.notify()
+        self._wake()
         return self._stopped
 
-    def _on_cancel(self, waiting: _QueuedCommand) -> None:
-        self._withdraw(waiting)
+    def _withdraw(self, waiting: _QueuedCommand) -> None:
+        """Withdraw a command, unless the writer has already taken it."""
+        with self._lock:
+            if not waiting.taken:
+                waiting.taken = True
+                self._queue.remove(waiting)
 
-    def _withdraw(self, waiting: _QueuedCommand) -> bool:
-        """Withdraw a command. Return false if the writer has already taken it."""
-        with self._changed:
-            if waiting.taken:
-                return False
-            self._queue.remove(waiting)
-        return True
+    def _schedule_expiry(self, seconds: float) -> None:
+        if self._expiry is None:
+            self._expiry = self._clock.callLater(seconds, self._expire)
 
     def _expire(self) -> None:
-        """Withdraw the commands that have timed out. One timer is enough, because the queue is in arrival order."""
+        """
+        Withdraw the commands that have timed out.
+
+        The writer thread may be stuck on the disk, so this also reads the sources. It does so at least once per
+        timeout, and therefore sees each of their commands before it expires.
+        """
         self._expiry = None
+        self._receive(self._sources)
         now = self._clock.seconds()
-        with self._changed:
-            waiting = list(self._queue)
-        expired = [each for each in waiting if each.expires_at <= now]
-        if len(expired) < len(waiting):
-            self._expiry = self._clock.callLater(waiting[len(expired)].expires_at - now, self._expire)
-        for each in expired:
-            if self._withdraw(each):
-                self._observer.error("metadata", "timeout")
-                each.deferred.errback(
-                    MetadataUnavailable("the change timed out waiting for the metadata store; nothing was changed")
-                )
+        with self._lock:
+            expired = [each for each in self._queue if each.expires_at <= now]
+            for each in expired:
+                each.taken = True
+                self._queue.remove(each)
+            if self._queue or self._sources:
+                deadlines = [each.expires_at - now for each in self._queue]
+                self._schedule_expiry(min(deadlines, default=self._op_timeout_seconds))
+        for _ in expired:
+            self._observer.error("metadata", "timeout")
+        error = MetadataUnavailable("the change timed out waiting for the metadata store; nothing was changed")
+        self._deliver(_reply(expired, [Failure(error) for _ in expired]))
+        self._wake()
+
+    def _receive(self, sources: Iterable[CommandSource]) -> None:
+        """Queue the commands that have arrived from sources. Safe to call from any thread."""
+        with self._lock:
+            for source in sources:
+                for number, submitted_at, command in source.receive():
+                    expires_at = submitted_at + self._op_timeout_seconds
+                    self._queue.append(_QueuedCommand(command, source, expires_at, number))
+                    self._batch_ready = True
 
     def _cancel_expiry(self) -> None:
         if self._expiry is not None:
@@ -189,55 +247,87 @@ class CommandWriter:
 
     def _on_stopped(self) -> None:
         self._cancel_expiry()
+        os.close(self._wake_up)
+        self._wake_up = -1
         self._stopped.callback(None)
 
-    def _deliver(self, batch: list[_QueuedCommand], outcomes: list[Outcome], committed: bool) -> None:
-        """Deliver the outcomes of a batch. Called on the reactor thread."""
-        if not self._queue:
+    def _deliver(self, results: Sequence[tuple[Deferred[Any], Outcome]]) -> None:
+        if not self._queue and not self._sources:
             self._cancel_expiry()
-        if committed:
-            self._observer.metadata_group_commit()
-        for waiting, outcome in zip(batch, outcomes, strict=True):
-            if not waiting.deferred.called:
-                waiting.deferred.callback(outcome)
+        for deferred, outcome in results:
+            if not deferred.called:
+                deferred.callback(outcome)
 
     # The methods below run on the writer thread.
 
     def _run(self) -> None:
         try:
+            self._commit_until_stopped()
+            while self._wait():
+                self._commit_waiting()  # the writer has failed, so this only rejects them
+        finally:
+            with self._lock:
+                self._stopping = True
+                sources, self._sources = self._sources, []
+                for source in sources:
+                    source.close()
+            self._reactor.callFromThread(self._on_stopped)
+
+    def _commit_until_stopped(self) -> None:
+        try:
             while self._wait():
                 self._commit_waiting()
         except BaseException:
             self._log_failure("the metadata writer failed; changes are rejected until the daemon is restarted")
-            self._fail_all()
+            self._rejection = MetadataUnavailable(
+                "the metadata store isn't accepting changes; restart the daemon", 60
+            )
+            self._fail(self._batch, OutcomeUnknown("the metadata store failed while saving this change"))
         finally:
             self._disk.close(self._connection)
-            self._reactor.callFromThread(self._on_stopped)
 
-    def _fail_all(self) -> None:
-        """Fail all taken and waiting commands, because the thread is exiting."""
-        with self._changed:
-            self._stopping = self._failed = True
-        taken, waiting = self._batch, []
-        while batch := self._take():
-            waiting += batch
-        lost = Failure(OutcomeUnknown("the metadata store failed while saving this change"))
-        rejected = Failure(MetadataUnavailable("the metadata store isn't accepting changes", 60))
-        self._reactor.callFromThread(self._deliver, taken, [lost for _ in taken], False)
-        self._reactor.callFromThread(self._deliver, waiting, [rejected for _ in waiting], False)
+    def _complete(self, batch: Sequence[_QueuedCommand], outcomes: Sequence[Outcome]) -> None:
+        if results := _reply(batch, outcomes):
+            self._reactor.callFromThread(self._deliver, results)
+        self._batch = []
+
+    def _fail(self, batch: Sequence[_QueuedCommand], error: CallFSError) -> None:
+        self._complete(batch, [Failure(error) for _ in batch])
 
     def _log_failure(self, message: str, **fields: str) -> None:
         self._reactor.callFromThread(self._log.failure, message, Failure(), **fields)
 
     def _wait(self) -> bool:
         """Block until a batch is ready. Return false if the writer is stopping and the queue is empty."""
-        with self._changed:
-            while not (self._batch_ready and self._queue) and not self._stopping:
-                self._changed.wait()
-            return bool(self._queue)
+        while True:
+            self._poll(0 if self._batch_ready or self._stopping else None)
+            with self._lock:
+                self._batch_ready = self._batch_ready and bool(self._queue)
+                if self._batch_ready or self._stopping:
+                    return bool(self._queue)
+
+    def _poll(self, timeout: int | None) -> None:
+        """Wait to be woken or for a source, and handle the sources that are ready."""
+        poller, sources = select.poll(), {}
+        poller.register(self._wake_up, select.POLLIN)
+        for source in self._sources:
+            sources[descriptor := source.fileno()] = source
+            poller.register(descriptor, select.POLLIN | select.POLLOUT if source.backlog else select.POLLIN)
+        for descriptor, events in poller.poll(timeout):
+            if descriptor == self._wake_up:
+                os.eventfd_read(descriptor)
+                continue
+            source = sources[descriptor]
+            if events & select.POLLOUT:
+                source.reply(())
+            self._receive((source,))
+            if not source.is_open:
+                with self._lock:
+                    self._sources = [each for each in self._sources if each is not source]
+                    source.close()
 
     def _take(self) -> list[_QueuedCommand]:
-        with self._changed:
+        with self._lock:
             batch = [self._queue.popleft() for _ in range(min(MAX_BATCH, len(self._queue)))]
             for waiting in batch:
                 waiting.taken = True
@@ -247,22 +337,21 @@ class CommandWriter:
 
     def _commit_waiting(self) -> None:
         if self._rejection is not None:
-            batch = self._take()
-            self._reactor.callFromThread(self._deliver, batch, [Failure(self._rejection) for _ in batch], False)
+            self._fail(self._take(), self._rejection)
             return
         try:
             if not self._commits.begin():
                 return
         except sqlite3.Error as error:
             self._report(error)
-            batch, client_error = self._take(), self._disk.to_client_error(error)
-            self._reactor.callFromThread(self._deliver, batch, [Failure(client_error) for _ in batch], False)
+            self._fail(self._take(), self._disk.to_client_error(error))
             return
         batch = self._take()
         was_full = self._commits.is_full
-        with self._activity:
-            outcomes, committed = self._commits.execute([waiting.command for waiting in batch])
-        self._reactor.callFromThread(self._deliver, batch, outcomes, committed)
+        outcomes, committed = self._commits.execute([waiting.command for waiting in batch])
+        if committed:
+            self._observer.metadata_group_commit()
+        self._complete(batch, outcomes)
         if was_full and not self._commits.is_full:
             self._reactor.callFromThread(
                 self._log.info,
@@ -277,6 +366,20 @@ class CommandWriter:
         self._reactor.callFromThread(
             report_fault, self._log, self._observer, cause, self._disk.describe_problem(cause)
         )
+
+
+def _reply(batch: Sequence[_QueuedCommand], outcomes: Sequence[Outcome]) -> list[tuple[Deferred[Any], Outcome]]:
+    """Send outcomes to their sources, and return those that must be delivered on the reactor thread."""
+    local: list[tuple[Deferred[Any], Outcome]] = []
+    remote: dict[CommandSource, list[tuple[int, Outcome]]] = {}
+    for waiting, outcome in zip(batch, outcomes, strict=True):
+        if isinstance(waiting.receiver, Deferred):
+            local.append((waiting.receiver, outcome))
+        else:
+            remote.setdefault(waiting.receiver, []).append((waiting.number, outcome))
+    for source, numbered in remote.items():
+        source.reply(numbered)
+    return local
 
 
 def report_fault(log: Logger, observer: Metrics, cause: sqlite3.Error, explanation: str | None = None) -> None:

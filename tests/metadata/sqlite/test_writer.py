@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 import threading
+from contextlib import closing
 from typing import Any
 
 from twisted.internet import reactor
@@ -198,6 +199,13 @@ class CommitTests(SqliteBinding, TestCase):
         assert await self.store.verify() == []
         assert len(self.flushLoggedErrors(sqlite3.IntegrityError)) == 1
 
+    async def test_changes_by_another_connection_are_seen(self) -> None:
+        """The inodes that the writer has cached from its last commit are not used after a foreign one."""
+        await self.store.apply(self.make.make_directory("/a"))
+        with closing(sqlite3.connect(self.path, isolation_level=None)) as other:
+            other.execute("UPDATE inodes SET name = 'b' WHERE name = 'a'")
+        assert (await self.store.apply(self.make.make_directory("/a"))).created
+
     async def test_the_log_does_not_grow_without_end(self) -> None:
         """The write-ahead log is brought into the database as it goes, also while a reader is open."""
         await self.opened(self.path, read_only=True)
@@ -279,6 +287,14 @@ class FailedCommitTests(SqliteBinding, TestCase):
         store = await self.reopened()
         assert [inode.path for inode in await store.walk("/")] == ["/after"]
         self.flushLoggedErrors()
+
+    async def test_a_failed_commit_leaves_nothing_in_the_cache(self) -> None:
+        """A file whose commit failed can be created again."""
+        await self.writer.submit(self.make.create("/before"))
+        self.connection.failures = [sqlite3.SQLITE_IOERR_WRITE]
+        await failure(self.writer.submit(self.make.create("/f")), MetadataUnavailable)
+        assert (await self.writer.submit(self.make.create("/f"))).created
+        await self.writer.stop()
 
     async def test_a_failed_fsync_that_was_overwritten(self) -> None:
         """When a further commit succeeds, the failed one is certain not to have happened."""
