@@ -1,8 +1,11 @@
 """
 The HTTP/2 server (RFC 9113). Each request is handled by a stream from :mod:`callfs.web.streams`.
 
-=================  =================================================================
-``connection.py``  One connection: its streams, output scheduling and shutdown
-``library.py``     Overrides that adapt ``h2`` for a server behind proxies
-=================  =================================================================
+==================  =================================================================
+``connection.py``   One connection: its requests, output scheduling and shutdown
+``session.py``      Stream states, settings and send windows, without I/O
+``frames.py``       The syntax of frames
+``compression.py``  Header compression (HPACK)
+``windows.py``      The size of receive windows, and its limits
+==================  =================================================================
 """

@@ -1,11 +1,11 @@
 """
 An HTTP/2 connection, which multiplexes requests so that none can starve another.
 
-*Uploads*: a client may send 64 KiB of a body before the route starts reading it. After that it may send up to 1 MiB
-ahead of the route, on a limited number of streams. The connection's flow-control window is larger than all stream
-windows combined, so a stalled upload never blocks another.
+*Uploads*: each stream has its own receive window (:mod:`callfs.web.http2.windows`), and the connection's window is
+never exhausted, so a stalled upload never blocks another.
 
-*Downloads*: streams with pending data are served round-robin. Headers and small responses go first.
+*Downloads*: streams with pending data are served round-robin. Headers and small responses go first. The small
+frames of one reactor iteration are written together.
 
 ==========  ==============================================================================
 State       Meaning
@@ -20,45 +20,49 @@ from __future__ import annotations
 
 import enum
 from collections import deque
-from collections.abc import Callable, Iterable
-from contextlib import suppress
+from collections.abc import Callable
+from functools import partial
 from typing import Any
 
-from h2.errors import ErrorCodes
-from h2.events import (
-    ConnectionTerminated,
-    DataReceived,
-    Event,
-    PingReceived,
-    RemoteSettingsChanged,
-    RequestReceived,
-    StreamEnded,
-    StreamReset,
-    WindowUpdated,
-)
-from h2.exceptions import ProtocolError, StreamClosedError
 from twisted.internet.interfaces import IPushProducer
 from twisted.internet.protocol import Protocol
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from callfs.errors import CallFSError
-from callfs.runtime.tcp import bytes_acked, underlying_socket, wait_until_acked
+from callfs.runtime.tcp import bytes_acked, underlying_socket, underlying_transport, wait_until_acked
 from callfs.web.http.context import Context
 from callfs.web.http.forwarded import normalize_address
 from callfs.web.http.idle_timer import IdleTimer, SlowReaderTimer
-from callfs.web.http2.library import MAX_STREAM_ID, RESET_ERROR_CODES, ServerH2Connection
+from callfs.web.http2.frames import UINT31, ErrorCode, ProtocolError
+from callfs.web.http2.session import (
+    DataReceived,
+    GoAwayReceived,
+    OverheadReceived,
+    RequestReceived,
+    Session,
+    StreamReset,
+    WindowUpdated,
+)
+from callfs.web.http2.windows import ReceiveWindows
 from callfs.web.streams.flood import MAX_OVERHEAD_FRAMES, MAX_RESETS, FloodGuard
 from callfs.web.streams.request import request_head
 from callfs.web.streams.reset import ResetReason
 from callfs.web.streams.stream import MAX_STREAMS, Stream
 
-INITIAL_WINDOW_BYTES = 65_535
-LARGE_WINDOW_BYTES = 1024 * 1024
-MAX_LARGE_WINDOW_STREAMS = 8
-CONNECTION_WINDOW_BYTES = 16 * 1024 * 1024
 GOAWAY_GRACE_SECONDS = 1.0
 """The delay between the first GOAWAY and the final one. Requests that arrive in between are still served."""
+
+MAX_BATCHED_BYTES = 64 * 1024
+"""The amount of output that is written immediately, so that the transport can apply back-pressure."""
+
+_UPLOAD_READ_BYTES = 256 * 1024
+_RESET_ERROR_CODES = {
+    ResetReason.UNWANTED: ErrorCode.NO_ERROR,
+    ResetReason.FAILED: ErrorCode.INTERNAL_ERROR,
+    ResetReason.CANCELLED: ErrorCode.CANCEL,
+    ResetReason.REFUSED: ErrorCode.REFUSED_STREAM,
+}
 
 
 class State(enum.Enum):
@@ -84,14 +88,15 @@ class HTTP2Connection(Protocol):
         self.peer_host = ""
         self._context = context
         self._refusal = refusal
-        self._h2 = ServerH2Connection()
+        self._session = Session()
+        self._windows = ReceiveWindows(context)
         self._state = State.SERVING
         self._streams: dict[int, Stream] = {}
-        self._large_window_streams: set[int] = set()
         self._send_queue: deque[Stream] = deque()
         self._is_pumping = False
         self._is_reading = False
         self._is_blocked = False
+        self._is_flush_scheduled = False
         self._socket: Any = None
         self._resets = FloodGuard(MAX_RESETS)
         self._overhead_frames = FloodGuard(MAX_OVERHEAD_FRAMES)
@@ -110,8 +115,6 @@ class HTTP2Connection(Protocol):
         if self._socket is not None:
             self.transport.setTcpNoDelay(True)
         self.transport.registerProducer(self, True)
-        self._h2.initiate_connection()
-        self._h2.increment_flow_control_window(CONNECTION_WINDOW_BYTES - INITIAL_WINDOW_BYTES)
         self._flush()
         self._idle_timer.start(self._context.settings.read_timeout_seconds)
 
@@ -145,14 +148,14 @@ class HTTP2Connection(Protocol):
         if not self._streams:
             self._send_final_goaway()
             return
-        self._h2.send_goaway(MAX_STREAM_ID)
+        self._session.send_goaway(UINT31)  # announce the shutdown without refusing requests in flight
         self._flush()
         self._final_goaway_call = self._context.clock.callLater(GOAWAY_GRACE_SECONDS, self._send_final_goaway)
 
     def _send_final_goaway(self) -> None:
         self._final_goaway_call = None
         self._final_goaway_sent = True
-        self._h2.send_goaway(self._h2.highest_inbound_stream_id)
+        self._session.send_goaway(self._session.highest_stream_id)
         self._flush()
         self._close_if_done()
 
@@ -171,9 +174,9 @@ class HTTP2Connection(Protocol):
         for stream in tuple(self._streams.values()):
             stream.lost()
 
-    def _close_with_error(self, error: ErrorCodes) -> None:
+    def _close_with_error(self, error: ErrorCode) -> None:
         """Send GOAWAY with an error code and close the connection, because the client misbehaved."""
-        self._h2.send_goaway(self._h2.highest_inbound_stream_id, error)
+        self._session.send_goaway(self._session.highest_stream_id, error)
         self._close()
 
     # Input.
@@ -181,50 +184,44 @@ class HTTP2Connection(Protocol):
     def dataReceived(self, data: bytes) -> None:
         if self._state is State.CLOSING:
             return
-        try:
-            events = self._h2.receive_data(data)
-        except ProtocolError:
-            # h2 has already queued a GOAWAY with the error code.
-            self._close()
-            return
         self._is_reading = True
         try:
-            self._handle_events(events)
+            new_streams = self._handle_events(data)
+        except ProtocolError as error:
+            self._close_with_error(error.code)
+            return
         finally:
             self._is_reading = False
         self._pump()
-        self._flush()  # h2 queues the acknowledgments of PING and SETTINGS without an event for a stream
+        # Start streams last, so that a small body sent with its headers is buffered before the route runs.
+        if new_streams:
+            self._context.batcher.start(partial(_start_all, new_streams))
+        self._schedule_flush()
 
-    def _handle_events(self, events: Iterable[Event]) -> None:
+    def _handle_events(self, data: bytes) -> list[Stream]:
+        """Handle received data, and return the streams that it opened."""
         new_streams = []
-        for event in events:
-            if self._state is State.CLOSING:
-                return
+        for event in self._session.receive(data):
             if isinstance(event, RequestReceived):
-                new_streams.append(self._request_received(event))
+                if (stream := self._request_received(event)) is not None:
+                    new_streams.append(stream)
             elif isinstance(event, DataReceived):
                 self._data_received(event)
-            elif isinstance(event, StreamEnded):
-                self._stream_ended(event.stream_id)
             elif isinstance(event, WindowUpdated):
                 self._window_updated(event.stream_id)
             elif isinstance(event, StreamReset):
                 self._stream_reset(event.stream_id)
-            elif isinstance(event, RemoteSettingsChanged):
+            elif isinstance(event, OverheadReceived):
                 self._window_updated(0)
                 self._count_overhead_frame()
-            elif isinstance(event, PingReceived):
-                self._count_overhead_frame()
-            elif isinstance(event, ConnectionTerminated):
+            elif isinstance(event, GoAwayReceived):
                 self._goaway_received()
-        # Start streams last, so that a small body sent with its headers is buffered before the route runs.
-        for stream in new_streams:
-            if stream is not None:
-                stream.start()
+            if self._state is State.CLOSING:
+                break
+        return new_streams
 
     def _request_received(self, event: RequestReceived) -> Stream | None:
-        stream_id, has_body = event.stream_id, event.stream_ended is None
-        assert stream_id is not None
+        stream_id, has_body = event.stream_id, event.has_body
         if self._final_goaway_sent:
             # The client retries this request on another connection, so serving it here would execute it twice.
             self.reset(stream_id, ResetReason.REFUSED)
@@ -235,8 +232,10 @@ class HTTP2Connection(Protocol):
             return None
         self._idle_timer.stop()
         stream = self._streams[stream_id] = Stream(self, self._context, stream_id, has_body=has_body)
+        if has_body:
+            self._windows.add(stream_id)
         try:
-            head = request_head(event.headers, has_body)
+            head = request_head(event.fields, has_body)
             if self._refusal is not None:
                 stream.reject(self._refusal(), head.path, head.method)
                 return None
@@ -247,27 +246,16 @@ class HTTP2Connection(Protocol):
         return stream
 
     def _data_received(self, event: DataReceived) -> None:
-        stream_id, data = event.stream_id, event.data or b""
-        assert stream_id is not None
-        is_last = event.stream_ended is not None
-        if not data and not is_last:
+        self._windows.receive(event.stream_id, len(event.data) + event.padding_bytes)
+        self.release_credit(event.padding_bytes, event.stream_id)
+        if event.data or event.is_last:
+            self._streams[event.stream_id].received(event.data, event.is_last)
+        else:
             self._count_overhead_frame()
-        self.release_credit((event.flow_controlled_length or 0) - len(data), stream_id)
-        stream = self._streams.get(stream_id)
-        if stream is None:
-            self.release_credit(len(data), stream_id)
-        elif data or is_last:
-            stream.received(data, is_last)
 
-    def _stream_ended(self, stream_id: int | None) -> None:
-        """Handle END_STREAM, which can also arrive with trailers."""
-        stream = self._streams.get(stream_id or 0)
-        if stream is not None:
-            stream.request_ended()
-
-    def _stream_reset(self, stream_id: int | None) -> None:
+    def _stream_reset(self, stream_id: int) -> None:
         self._count_reset()
-        stream = self._streams.get(stream_id or 0)
+        stream = self._streams.get(stream_id)
         if stream is not None:
             stream.lost()
 
@@ -279,67 +267,56 @@ class HTTP2Connection(Protocol):
 
     def _count_reset(self) -> None:
         if self._resets.count(self._context.clock.seconds()):
-            self._close_with_error(ErrorCodes.ENHANCE_YOUR_CALM)
+            self._close_with_error(ErrorCode.ENHANCE_YOUR_CALM)
 
     def _count_overhead_frame(self) -> None:
         if self._overhead_frames.count(self._context.clock.seconds()):
-            self._close_with_error(ErrorCodes.ENHANCE_YOUR_CALM)
+            self._close_with_error(ErrorCode.ENHANCE_YOUR_CALM)
 
-    # Methods called by streams. h2 may already have closed a stream whose reset event is later in the current
-    # batch.
+    # Methods called by streams.
 
     def send_headers(self, stream_id: int, fields: list[tuple[str, str]], is_last: bool) -> None:
         """Send the headers of an interim or final response."""
-        with suppress(StreamClosedError):
-            self._h2.send_headers(stream_id, fields, end_stream=is_last)
-        self._flush()
+        self._session.send_headers(stream_id, fields, is_last)
+        self._schedule_flush()
 
     def send_data(self, stream_id: int, data: bytes | memoryview, is_last: bool) -> None:
         """Send data, which must fit within :meth:`send_window`."""
         if (stream := self._streams.pop(stream_id, None)) is not None:
             # Move the stream to the end, so that it is served last when the connection window reopens.
             self._streams[stream_id] = stream
-        self._h2.send_data(stream_id, data, end_stream=is_last)
+        self._session.send_data(stream_id, data, is_last)
+        self._schedule_flush()
 
     def send_window(self, stream_id: int) -> int:
-        """Return the maximum number of bytes that can be sent in the next frame."""
-        return min(self._h2.local_flow_control_window(stream_id), self._h2.max_outbound_frame_size)
+        """Return the maximum number of bytes that can be sent now."""
+        return self._session.send_window(stream_id)
 
     def reset(self, stream_id: int, reason: ResetReason) -> None:
         """Reset a stream with RST_STREAM."""
-        if self._state is not State.CLOSING:
-            with suppress(StreamClosedError):
-                self._h2.reset_stream(stream_id, RESET_ERROR_CODES[reason])
-            self._flush()
+        self._session.send_reset(stream_id, _RESET_ERROR_CODES[reason])
+        self._schedule_flush()
 
     def release_credit(self, count: int, stream_id: int) -> None:
         """Return ``count`` bytes of flow-control credit to the client."""
-        if count and self._state is not State.CLOSING:
-            self._h2.acknowledge_received_data(count, stream_id)
-            self._flush()
+        if count:
+            self._session.send_window_update(stream_id, self._windows.release(stream_id, count))
+            self._schedule_flush()
 
     def release_connection_credit(self, count: int) -> None:
-        """Return the credit for discarded data to the connection window, but not to the stream's window."""
-        if count and self._state is not State.CLOSING:
-            self._h2.increment_flow_control_window(count)
-            self._flush()
+        """Do nothing, because the connection's window is refilled on receipt."""
 
     def enlarge_window(self, stream: Stream) -> None:
         """Enlarge a stream's receive window, unless too many streams already have a large one."""
-        if (
-            len(self._large_window_streams) < MAX_LARGE_WINDOW_STREAMS
-            and stream.id not in self._large_window_streams
-        ):
-            self._large_window_streams.add(stream.id)
-            with suppress(StreamClosedError):
-                self._h2.increment_flow_control_window(LARGE_WINDOW_BYTES - INITIAL_WINDOW_BYTES, stream.id)
-            self._flush()
+        underlying_transport(self.transport).bufferSize = _UPLOAD_READ_BYTES
+        self._session.send_window_update(stream.id, self._windows.enlarge(stream.id))
+        self._schedule_flush()
 
     def stream_ended(self, stream: Stream) -> None:
         """Remove a stream once its exchange has ended and its send queue is closed."""
         if not stream.is_finished or self._streams.pop(stream.id, None) is None:
             return
-        self._large_window_streams.discard(stream.id)
+        self._windows.remove(stream.id)
         if not self._streams and self._state is State.SERVING:
             self._idle_timer.start(self._context.settings.read_timeout_seconds)
         self._close_if_done()
@@ -350,6 +327,7 @@ class HTTP2Connection(Protocol):
 
         See :func:`callfs.runtime.tcp.wait_until_acked`.
         """
+        self._flush()
         return await wait_until_acked(self.transport, self._context.clock)
 
     # Output.
@@ -363,18 +341,12 @@ class HTTP2Connection(Protocol):
                 self._send_queue.append(stream)
         self._pump()
 
-    def _window_updated(self, stream_id: int | None) -> None:
+    def _window_updated(self, stream_id: int) -> None:
         for stream in tuple(self._streams.values()) if not stream_id else (self._streams.get(stream_id),):
-            if stream is not None and stream.is_blocked and self._can_send(stream.id):
+            # If the stream's own window is still exhausted, its write timeout must keep running.
+            if stream is not None and stream.is_blocked and self.send_window(stream.id) > 0:
                 stream.window_opened()
                 self._send_queue.append(stream)
-
-    def _can_send(self, stream_id: int) -> bool:
-        """Return whether a stream can send. If its own window is exhausted, its write timeout must keep running."""
-        try:
-            return self.send_window(stream_id) > 0
-        except StreamClosedError:
-            return False
 
     def _pump(self) -> None:
         if self._is_pumping or self._is_reading:
@@ -385,13 +357,21 @@ class HTTP2Connection(Protocol):
                 stream = self._send_queue.popleft()
                 if stream.send_queued() and stream not in self._send_queue:
                     self._send_queue.append(stream)
-                self._flush()
         finally:
             self._is_pumping = False
 
+    def _schedule_flush(self) -> None:
+        if self._session.output_bytes >= MAX_BATCHED_BYTES:
+            self._flush()
+        elif self._session.output_bytes and not self._is_flush_scheduled:
+            self._is_flush_scheduled = True
+            self._context.batcher.respond(self._flush)
+
     def _flush(self) -> None:
-        data = self._h2.data_to_send()
+        self._is_flush_scheduled = False
+        data = self._session.take_output()
         if data and self._state is not State.CLOSING:
+            self._context.batcher.flush_reports()
             self.transport.write(data)
 
     def pauseProducing(self) -> None:
@@ -411,3 +391,8 @@ class HTTP2Connection(Protocol):
     def _count_acked(self) -> int:
         """Return the number of bytes that the client has acknowledged."""
         return 0 if self._socket is None else bytes_acked(self._socket) or 0
+
+
+def _start_all(streams: list[Stream]) -> None:
+    for stream in streams:
+        stream.start()

@@ -39,7 +39,7 @@ MAX_STREAMS = 100
 MAX_QUEUED_BYTES = 256 * 1024
 """The amount of queued response data at which the route has to wait."""
 
-QUANTUM_BYTES = 64 * 1024
+QUANTUM_BYTES = 256 * 1024
 """The maximum number of bytes that a stream sends before yielding to the next stream."""
 
 RESET_AFTER_SECONDS = 0.5
@@ -63,7 +63,7 @@ class Connection(Protocol):
         """Send data, which must fit within :meth:`send_window`."""
 
     def send_window(self, stream_id: int) -> int:
-        """Return the maximum number of bytes that can be sent in the next frame."""
+        """Return the maximum number of bytes that can be sent now."""
 
     def schedule(self, stream: Stream, first: bool = False) -> None:
         """Schedule a stream for sending. ``first`` puts it at the front of the queue."""
@@ -116,6 +116,8 @@ class Stream(FramedTransport):
         self._declared_length: int | None = None
         self._received = 0
         self._request_ended = not has_body
+        """Whether the client has ended the request."""
+        self._has_body_failed = False
         self._fields: list[tuple[str, str]] | None = None
         self._queue: deque[memoryview] = deque()
         self._queued = 0
@@ -154,13 +156,13 @@ class Stream(FramedTransport):
 
     def received(self, data: bytes, last: bool) -> None:
         """Handle request body data, discarding it if it is no longer needed."""
+        self._request_ended = self._request_ended or last
         if self._fully_sent:
             self._connection.release_connection_credit(len(data))
-            self._request_ended = self._request_ended or last
             if last:
                 self._end()
             return
-        if self._exchange is None or self._request_ended:
+        if self._exchange is None or self._has_body_failed:
             self.consumed(len(data))
             return
         self._received += len(data)
@@ -172,16 +174,10 @@ class Stream(FramedTransport):
             self.consumed(len(data))
             self._fail_body(BadRequest("the request ended before its body was complete"))
         else:
-            self._request_ended = last
             body.received(data, last)
 
-    def request_ended(self) -> None:
-        """Handle the end of the request."""
-        if not self._request_ended:
-            self.received(b"", True)
-
     def _fail_body(self, error: CallFSError) -> None:
-        self._request_ended = True
+        self._has_body_failed = True
         if self._exchange is not None:
             self._exchange.body.fail(error)
 
@@ -204,7 +200,7 @@ class Stream(FramedTransport):
 
     def body_requested(self) -> None:
         """Respond to ``Expect: 100-continue`` and enlarge the receive window, because the route needs the body."""
-        if self._closed or self._request_ended:
+        if self._closed or self._request_ended or self._has_body_failed:
             return
         if self._head is not None and self._head.expects_continue and not self._received and not self.headers_sent:
             self._connection.send_headers(self.id, [(":status", "100")], False)

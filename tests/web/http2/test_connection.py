@@ -21,6 +21,7 @@ from tests.support.http import Answer
 from tests.support.http2 import HTTP2Wire
 from tests.support.multiplexed import FILE
 from tests.support.site import KEY, SWIFT, Behaviour, SiteCase, echo, hello
+from tests.support.waiting import eventually
 
 T = TypeVar("T")
 MIB = 1024 * 1024
@@ -111,40 +112,6 @@ class StreamTests(SiteCase):
         assert statuses == [400, 431, 400, 400, 400]
         assert answer.body == b"onetwo"
 
-    async def test_stalled_uploads(self) -> None:
-        """A route that takes nothing lets its client send a little; others go on beside many such."""
-        started: list[Deferred[None]] = []
-
-        async def stalls(request: Request) -> Response:
-            if request.path == "/stalled":
-                waiting: Deferred[None] = Deferred()
-                started.append(waiting)
-                async for _ in request.body:
-                    await waiting
-                return Response()
-            return await echo(request)
-
-        await self.serve(stalls, secure=True)
-
-        def client(wire: HTTP2Wire) -> tuple[int, Answer]:
-            sent = 0
-            for _ in range(12):
-                stream = wire.begin("PUT", "/v1/files/stalled", KEY, ends=False)
-                idle_since = time.monotonic()
-                while time.monotonic() - idle_since < 0.1:
-                    room = min(wire.connection.local_flow_control_window(stream), 16_384)
-                    if room:
-                        wire.connection.send_data(stream, bytes(room))
-                        wire.flush()
-                        sent += room
-                        idle_since = time.monotonic()
-                    wire.receive_waiting()
-            return sent, wire.request("PUT", FILE, KEY, (bytes(3 * MIB),))
-
-        sent, answer = await self.talk_http_2(client)
-        assert 12 * 65_535 <= sent <= 8 * 2 * MIB + 4 * 128 * 1024
-        assert len(answer.body) == 3 * MIB
-
     async def test_turns(self) -> None:
         """A small answer doesn't wait for the end of large ones."""
 
@@ -197,25 +164,6 @@ class StreamTests(SiteCase):
         came = await self.talk_http_2(client)
         assert min(came[stream] for stream in came) >= 30_000
 
-    async def test_taken_back_with_its_body(self) -> None:
-        """What came of a body whose request was taken back at once costs the connection no credit."""
-        await self.serve(echo, secure=True)
-
-        def client(wire: HTTP2Wire) -> int:
-            wire.request("PUT", FILE, KEY, (b"x",))
-            for _ in range(90):
-                stream = wire.connection.get_next_available_stream_id()
-                fields = [(":method", "PUT"), (":scheme", "https"), (":authority", "x"), (":path", FILE)]
-                wire.connection.send_headers(stream, fields)
-                wire.connection.send_data(stream, bytes(16_000))
-                wire.connection.reset_stream(stream, ErrorCodes.CANCEL)
-                wire.flush()
-            wire.request("PUT", FILE, KEY, (bytes(7 * MIB + MIB // 2),))
-            return wire.connection.outbound_flow_control_window
-
-        # It comes back when half of the window has been used.
-        assert await self.talk_http_2(client) > 8 * MIB
-
     async def test_reader_that_stalls(self) -> None:
         """Who takes nothing of one answer loses that one, after the write timeout."""
 
@@ -253,6 +201,7 @@ class StreamTests(SiteCase):
 
         def client(wire: HTTP2Wire) -> int:
             stream = wire.begin("GET", "/v1/files/waits", KEY)
+            wire.request("GET", FILE, KEY, None)  # requests start in order
             wire.connection.reset_stream(stream, ErrorCodes.CANCEL)
             wire.flush()
             return wire.request("GET", FILE, KEY, None).status
@@ -430,6 +379,7 @@ class LimitTests(SiteCase):
 
         def client(wire: HTTP2Wire) -> int | None:
             streams = [wire.begin("GET", "/v1/files/waits", KEY) for _ in range(100)]
+            eventually(lambda: len(stubborn) == 100, what="the start of all requests")
             wire.connection.reset_stream(streams[0], ErrorCodes.CANCEL)
             wire.flush()
             refused = wire.begin("GET", FILE, KEY)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import itertools
 from typing import Any
 
 from h2.config import H2Configuration
@@ -21,29 +20,15 @@ from hyperframe.frame import (
 )
 from hypothesis import given
 from hypothesis import strategies as st
-from twisted.internet.task import Clock
-from twisted.internet.testing import StringTransport
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from callfs.web.application import Application
-from callfs.web.http.context import Context, SiteSettings
-from callfs.web.http.front_end import FrontEnds
 from callfs.web.http2.connection import HTTP2Connection
 from callfs.web.messages import Request, Response
-from callfs.web.rest import RestFrontEnd
 from tests.support.examples import examples
-from tests.support.site import Counted, Routes, authenticate
+from tests.web.http2.peer import FIELDS, Site, Transport
 
 STREAMS = st.sampled_from([0, 1, 1, 1, 3, 3, 5, 7, 2])
 SIZES = st.sampled_from([0, 1, 100, 16_384])
-FIELDS = (
-    (":method", "PUT"),
-    (":scheme", "https"),
-    (":authority", "x"),
-    (":path", "/v1/files/a"),
-    ("authorization", "Bearer user"),
-)
 STRANGE = (
     (":path", "/unread"),
     ("content-length", "3"),
@@ -53,20 +38,6 @@ STRANGE = (
 )
 
 KINDS = ["headers"] * 4 + ["data"] * 4 + ["reset", "window", "settings", "ping", "bye", "rank"]
-
-
-class Transport(StringTransport):
-    """Ends when it is told to, as a socket would."""
-
-    def loseConnection(self) -> None:
-        """See :class:`twisted.internet.interfaces.ITransport`."""
-        self.disconnecting = True
-
-    abortConnection = loseConnection
-
-    def unregisterProducer(self) -> None:
-        """See :class:`twisted.internet.interfaces.IConsumer`; it may be asked again when the connection is gone."""
-        self.producer = None
 
 
 @st.composite
@@ -102,27 +73,14 @@ def frames(draw: st.DrawFn) -> Frame:
 @given(st.lists(frames(), max_size=25), st.lists(st.integers(0, 25), max_size=4), st.booleans())
 def test_noise(sent: list[Any], pauses: list[int], blocks: bool) -> None:
     """No exception escapes, no exchange stays, and no timer."""
-    events: list[dict[str, Any]] = []
-    metrics, clock, numbers = Counted(), Clock(), itertools.count()
 
     async def behave(request: Request) -> Response:
         body = b"" if request.path == "/unread" else await request.body.read(1 << 20)
         return Response(body=bytes(len(body)))
 
-    context = Context(
-        application=Application([Routes(behave)]),
-        settings=SiteSettings(),
-        authenticate=authenticate,
-        metrics=metrics,  # type: ignore[arg-type]
-        clock=clock,
-        now=lambda: 0,
-        pool=None,
-        token_bytes=lambda size: next(numbers).to_bytes(size, "big"),
-        front_ends=FrontEnds((), RestFrontEnd()),
-        log=Logger(namespace="test", observer=events.append),
-        ready=True,
-    )
-    connection, transport = HTTP2Connection(context), Transport()
+    site = Site(behave)
+    clock = site.clock
+    connection, transport = HTTP2Connection(site.context), Transport()
     connection.makeConnection(transport)
     client = H2Connection(H2Configuration())
     client.initiate_connection()
@@ -145,6 +103,6 @@ def test_noise(sent: list[Any], pauses: list[int], blocks: bool) -> None:
     assert transport.disconnecting, "a silent client was waited for without end"
     connection.connectionLost(Failure(ConnectionResetError()))
     clock.advance(0)
-    assert metrics.in_flight == 0
+    assert site.metrics.in_flight == 0
     assert not clock.getDelayedCalls(), "a timer was left behind"
-    assert not [event for event in events if event.get("log_failure")]
+    assert not [event for event in site.events if event.get("log_failure")]
