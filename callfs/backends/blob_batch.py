@@ -1,4 +1,9 @@
-"""The format in which a node sends several small blobs to a peer in one request."""
+"""
+The formats in which a node stores or reads several small blobs on a peer in one request.
+
+``PUT`` takes a list of :class:`BatchedBlob`. ``GET`` takes ``?blobs=ID:SIZE,ID:SIZE``, and returns a MessagePack
+array with each blob's content, or ``nil`` if it is missing, unreadable or of another size.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +13,9 @@ from callfs.runtime.written_file import WrittenFile
 
 BATCH_PATH = "/v1/internal/blob-batch"
 BATCHES_HEADER = "X-CallFS-Batches"
-"""The header with which the response to a blob upload announces that route."""
+"""The header with which the response to a blob upload announces ``PUT``."""
+BATCH_READS_HEADER = "X-CallFS-Batch-Reads"
+"""The header with which the response to a blob download announces ``GET``."""
 MAX_BATCH_BLOBS = 64
 MAX_BATCHED_BYTES = 16 * 1024
 """The maximum size of each blob. For larger ones, the cost of a separate request hardly matters."""
@@ -16,7 +23,7 @@ MAX_BATCHED_BYTES = 16 * 1024
 
 class BatchedBlob(msgspec.Struct, frozen=True, array_like=True):
     """
-    One item of the request, which is a MessagePack array.
+    One item of a ``PUT``, which is a MessagePack array.
 
     The response is a JSON array with each blob's hex-encoded SHA-256, or ``null`` if it was not stored.
     """

@@ -144,6 +144,13 @@ async def prepare_read(reader: IBlobReader, offset: int, length: int) -> None:
         await reader.prepare(offset, length)
 
 
+class ICachedReader(IBlobReader):
+    """A reader of a file, parts of which may be in the page cache."""
+
+    def read_cached(offset: int, length: int) -> bytes:
+        """Return the prefix of a range that is available immediately, which may be empty. This never fails."""
+
+
 class IVerifyingReader(IBlobReader):
     """A reader that verifies the data that it returns."""
 
@@ -303,6 +310,17 @@ class IVerifyingBackend(Interface):
 
         :return: the reader, and whether it is verified. It is not if the node has no checksums for the blob.
         :raises BlobMissing: the blob does not exist.
+        :raises callfs.errors.PeerUnavailable: the backend is temporarily unavailable.
+        """
+
+
+class IBatchingBackend(Interface):
+    """A backend on another node, which fetches concurrently read small blobs in one request."""
+
+    def read_batched(blob_id: str, size: int) -> Deferred[bytes | None]:
+        """
+        Return the unverified content of a blob whose size is known, or ``None`` if it must be opened instead.
+
         :raises callfs.errors.PeerUnavailable: the backend is temporarily unavailable.
         """
 

@@ -158,3 +158,20 @@ def test_through_another_node(tmp_path: Path) -> None:
         assert_fails(lambda: client.get("/f"))
         client.get("/f", headers={"Range": f"bytes={damaged}-"}).refused(503, "CONTENT_LOST")
         assert client.get("/f", headers={"Range": f"bytes=0-{damaged - 1}"}).body == content[:damaged]
+
+
+def test_small_files_through_another_node(tmp_path: Path) -> None:
+    """Content that arrives in a batch is verified, and another copy replaces a damaged one."""
+    contents = {path: os.urandom(1024) for path in ("/intact", "/damaged", "/lost")}
+    with running_cluster(tmp_path, "redis") as cluster:
+        first, second, other = cluster.nodes
+        other.terminate()  # so that it receives no replica
+        for path, content in contents.items():
+            first.client().stored(path, content)
+        for node, path in ((first, "/damaged"), (first, "/lost"), (second, "/lost")):
+            flip(node.blob_of(contents[path]), 0)
+        client = other.start().client()
+        for path in ("/intact", "/damaged"):
+            assert client.get(path).body == contents[path]
+        client.get("/lost").refused(503, "CONTENT_LOST")
+        assert any(event["route"] == "/v1/internal/blob-batch" for event in first.access_events())

@@ -7,6 +7,7 @@ The backend for blobs on another node's disk, accessed through that node's inter
 ``reader.py``           Reads open blobs
 ``upload.py``           Uploads staged blobs
 ``small_blobs.py``      Sends concurrent small blobs in one request
+``small_reads.py``      Fetches concurrent small blobs in one request
 ``forwarding.py``       Forwards client requests to another node
 ``requests.py``         Sends requests to one peer and interprets its errors
 ``responses.py``        Reads response headers and small bodies

@@ -8,16 +8,18 @@ from datetime import UTC, datetime, timedelta
 from typing import TypeVar
 
 import msgspec
-from twisted.internet.defer import Deferred, fail
+from twisted.internet.defer import Deferred, fail, succeed
 from twisted.web.iweb import IResponse
 from zope.interface import implementer
 
+from callfs.backends.blob_batch import BATCH_READS_HEADER
 from callfs.backends.interfaces import (
     BlobDamaged,
     BlobMissing,
     BlobStat,
     CommittedBlob,
     Hasher,
+    IBatchingBackend,
     IBlobBackend,
     IBlobReader,
     ISeekingBackend,
@@ -29,6 +31,7 @@ from callfs.backends.peer.reader import PeerReader, open_stream
 from callfs.backends.peer.requests import VERIFIED_HEADER, VERIFY_HEADER, BlobExists, PeerSession
 from callfs.backends.peer.responses import header
 from callfs.backends.peer.small_blobs import SmallBlobs
+from callfs.backends.peer.small_reads import SmallReads
 from callfs.backends.peer.upload import PeerStagedBlob, upload_whole
 from callfs.errors import InsufficientStorage
 from callfs.runtime.deferreds import returns_deferred
@@ -43,7 +46,7 @@ T = TypeVar("T")
 
 
 @implementer(ILabelingBackend)
-@implementer(IBlobBackend, ISeekingBackend, IVerifyingBackend)
+@implementer(IBlobBackend, ISeekingBackend, IVerifyingBackend, IBatchingBackend)
 class PeerBackend:
     """
     A backend that reads, writes and deletes another node's blobs through its ``/v1/internal/blobs`` API.
@@ -60,6 +63,7 @@ class PeerBackend:
         self._jobs = jobs
         self._staged: dict[str, PeerStagedBlob] = {}
         self._small = SmallBlobs(peer)
+        self._small_reads = SmallReads(peer)
 
     @returns_deferred
     async def stage(
@@ -97,7 +101,13 @@ class PeerBackend:
     @returns_deferred
     async def open(self, blob_id: str) -> IBlobReader:
         path = _checked_path(blob_id)
-        return self._reader(path, await self._request("open", "GET", blob_id))
+        response = await self._request("open", "GET", blob_id)
+        self._small_reads.is_supported = header(response, BATCH_READS_HEADER) is not None
+        return self._reader(path, response)
+
+    def read_batched(self, blob_id: str, size: int) -> Deferred[bytes | None]:
+        """See :meth:`IBatchingBackend.read_batched`."""
+        return succeed(None) if _ID.fullmatch(blob_id) is None else self._small_reads.read(blob_id, size)
 
     @returns_deferred
     async def open_verified(self, blob_id: str, size: int, sha256: bytes) -> tuple[IBlobReader, bool]:

@@ -60,11 +60,12 @@ class PeerClient:
         """See :meth:`callfs.runtime.http.client.HttpClient.request`."""
         return await self._client.request(method, url, self._headers(method, headers), body, inactivity_seconds)
 
-    async def put(
-        self, base_url: str, path: str, headers: Mapping[str, str], body: bytes, timeout_seconds: float
+    async def short_request(
+        self, method: str, base_url: str, path: str, headers: Mapping[str, str], body: bytes, timeout_seconds: float
     ) -> ShortResponse:
-        """See :meth:`callfs.runtime.http.short_requests.ShortRequests.put`."""
-        return await self._client.short.put(base_url, path, self._headers("PUT", headers), body, timeout_seconds)
+        """See :meth:`callfs.runtime.http.short_requests.ShortRequests.request`."""
+        headers = self._headers(method, headers)
+        return await self._client.short.request(method, base_url, path, headers, body, timeout_seconds)
 
     def _headers(self, method: str, headers: Mapping[str, str]) -> dict[str, str]:
         """Return all headers of a request. Raise ``ClientClosed`` if no request may be sent anymore."""

@@ -21,6 +21,7 @@ from callfs.errors import ContentLost, InsufficientStorage, PayloadTooLarge, Pee
 from callfs.runtime.http.errors import RequestFailed
 from callfs.runtime.http.request_body import RequestBody
 from callfs.runtime.http.response_body import BodyFailed
+from callfs.runtime.http.short_requests import ShortResponse
 
 INSTANCE_HEADER = "X-CallFS-Instance-ID"
 VERIFY_HEADER = "X-CallFS-Verify"
@@ -28,6 +29,7 @@ VERIFY_HEADER = "X-CallFS-Verify"
 VERIFIED_HEADER = "X-CallFS-Verified"
 """Present in the response if the node verifies every chunk before sending it."""
 
+_BINARY = {"Content-Type": "application/octet-stream"}
 _SUCCESS_STATUSES = frozenset((200, 201, 204, 206))
 _TRANSIENT_STATUSES = frozenset((502, 503, 504))
 """Statuses sent by a node that is starting, or by a proxy whose node is down. Neither identifies the node."""
@@ -162,18 +164,30 @@ class PeerSession:
 
         :raises Exception: as for :meth:`request`.
         """
-        context = self.context
-        headers = {"Content-Type": "application/octet-stream", INSTANCE_HEADER: self.instance_id}
-        response = await self._call(
-            operation, context.client.put, self.endpoint, path, headers, data, context.timeout_seconds
-        )
+        response = await self._short_request(operation, "PUT", path, _BINARY, data)
+        self.accepts_batches = BATCHES_HEADER.lower() in response.headers
+        return response.body
+
+    async def get(self, operation: str, path: str) -> bytes:
+        """
+        Send a ``GET`` for a short body, and return the body of the successful response.
+
+        :raises Exception: as for :meth:`request`.
+        """
+        return (await self._short_request(operation, "GET", path, {}, b"")).body
+
+    async def _short_request(
+        self, operation: str, method: str, path: str, headers: Mapping[str, str], data: bytes
+    ) -> ShortResponse:
+        request, timeout_seconds = self.context.client.short_request, self.context.timeout_seconds
+        headers = {**headers, INSTANCE_HEADER: self.instance_id}
+        response = await self._call(operation, request, method, self.endpoint, path, headers, data, timeout_seconds)
         found = response.headers.get(INSTANCE_HEADER.lower())
         if response.status == 401 or found != self.instance_id:
             raise self._identity_error(response.status, found, error_text(response.body))
         if response.status not in _SUCCESS_STATUSES:
             raise self._error_for_status(response.status, path, error_text(response.body))
-        self.accepts_batches = BATCHES_HEADER.lower() in response.headers
-        return response.body
+        return response
 
     async def probe(self) -> bool:
         """

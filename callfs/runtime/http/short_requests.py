@@ -174,18 +174,18 @@ class ShortRequests:
         self._idle_seconds = idle_seconds
         self._idle: dict[str, list[_Connection]] = {}
 
-    async def put(
-        self, base_url: str, path: str, headers: Mapping[str, str], body: bytes, timeout_seconds: float
+    async def request(
+        self, method: str, base_url: str, path: str, headers: Mapping[str, str], body: bytes, timeout_seconds: float
     ) -> ShortResponse:
         """
-        Send a ``PUT``. If a pooled connection turns out to be closed, send it again on a new one.
+        Send a request. If a pooled connection turns out to be closed, send it again on a new one.
 
         :param path: the percent-encoded path below ``base_url``.
         :param timeout_seconds: how long to wait for the whole response, once connected.
         :raises RequestFailed: no complete response arrived.
         """
         uri, prefix, host = _parse_base(base_url)
-        lines = [f"PUT {prefix}{path} HTTP/1.1", f"Host: {host}", f"Content-Length: {len(body)}"]
+        lines = [f"{method} {prefix}{path} HTTP/1.1", f"Host: {host}", f"Content-Length: {len(body)}"]
         lines += [f"{name}: {value}" for name, value in headers.items()]
         head = "\r\n".join([line.replace("\r", " ").replace("\n", " ") for line in lines])
         request = b"".join((head.encode(), b"\r\n\r\n", body))

@@ -14,7 +14,14 @@ from msgspec.structs import replace
 from twisted.internet.defer import DeferredList, maybeDeferred
 from twisted.logger import Logger
 
-from callfs.backends.blob_batch import BATCH_PATH, BATCHES_HEADER, MAX_BATCH_BLOBS, MAX_BATCHED_BYTES, BatchedBlob
+from callfs.backends.blob_batch import (
+    BATCH_PATH,
+    BATCH_READS_HEADER,
+    BATCHES_HEADER,
+    MAX_BATCH_BLOBS,
+    MAX_BATCHED_BYTES,
+    BatchedBlob,
+)
 from callfs.backends.interfaces import (
     BlobDamaged,
     BlobMissing,
@@ -40,7 +47,7 @@ from callfs.fs.content.verified import CopyReader, local_checksums
 from callfs.fs.erasure.interfaces import JobRunner
 from callfs.ids import is_blob_id
 from callfs.model import DEFAULT_CONTENT_TYPE, BlobRef, ByteRange, LocalPlacement
-from callfs.runtime.deferreds import returns_deferred, shielded
+from callfs.runtime.deferreds import gather_all, returns_deferred, shielded
 from callfs.runtime.failure_log import log_failed
 from callfs.runtime.threads import SynchronousRunner
 from callfs.runtime.written_file import from_headers, set_written_path
@@ -62,6 +69,7 @@ VERIFIED_HEADER = "X-CallFS-Verified"
 
 _ID = re.compile(r"[A-Za-z0-9_-]{1,64}")
 _SIZE = re.compile(r"[0-9]{1,18}")
+_BATCHED_READ = re.compile(rf"({_ID.pattern}):({_SIZE.pattern})")
 _EXPECTED = re.compile(r"([0-9]{1,18}) ([0-9a-f]{64})")
 _COMPARE_CHUNK_BYTES = 256 * 1024
 _MAX_WHOLE_BYTES = 256 * 1024
@@ -120,6 +128,11 @@ class InternalBlobResource:
         """Durably store several small blobs. See :mod:`callfs.backends.blob_batch`."""
         return await self._respond(request, lambda backend: _store_batch(backend, request))
 
+    @route(router, BATCH_PATH, access=Access.INTERNAL)
+    async def read_batch(self, request: Request) -> Response:
+        """Return the content of several small blobs. See :mod:`callfs.backends.blob_batch`."""
+        return await self._respond(request, lambda backend: _read_batch(backend, request))
+
     @route(router, BLOBS, methods=("DELETE",), access=Access.INTERNAL)
     async def delete(self, request: Request) -> Response:
         """Delete a blob. Deleting a missing blob succeeds."""
@@ -154,7 +167,7 @@ class InternalBlobResource:
             modified_at = None
             with suppress(BlobMissing):  # just deleted; an open reader can still read to the end
                 modified_at = (await backend.stat(blob_id)).modified_at
-            headers = _headers(reader.size, modified_at)
+            headers = _headers(reader.size, modified_at) | {BATCH_READS_HEADER: "true"}
             if (expected := request.header(VERIFY_HEADER)) is not None:
                 reader = verifying = await self._verifying(backend, self._expected_blob(blob_id, expected), reader)
                 if verifying.is_verified:
@@ -214,6 +227,27 @@ def _headers(size: int, modified_at: int | None) -> dict[str, str]:
     if modified_at is not None:
         headers |= {"Last-Modified": http_date(modified_at), "X-CallFS-MTime": rfc3339(modified_at)}
     return headers
+
+
+async def _read_batch(backend: IBlobBackend, request: Request) -> Response:
+    listed = (request.query("blobs") or "").split(",", MAX_BATCH_BLOBS)
+    found = (_BATCHED_READ.fullmatch(each) for each in listed[:MAX_BATCH_BLOBS])
+    blobs = [(each[1], int(each[2])) for each in found if each is not None and int(each[2]) <= MAX_BATCHED_BYTES]
+    if len(blobs) != len(listed):
+        raise BadRequest(
+            f"blobs must list at most {MAX_BATCH_BLOBS} blobs as ID:SIZE, of at most {MAX_BATCHED_BYTES} bytes each"
+        )
+    contents = await gather_all([_read_small(backend, *blob) for blob in blobs])
+    return Response(headers={"Content-Type": DEFAULT_CONTENT_TYPE}, body=msgspec.msgpack.encode(contents))
+
+
+@returns_deferred
+async def _read_small(backend: IBlobBackend, blob_id: str, size: int) -> bytes | None:
+    try:
+        with closing(await backend.open(blob_id)) as reader:
+            return await reader.read(0, size) if reader.size == size else None
+    except (BlobMissing, CallFSError):
+        return None
 
 
 async def _label(backend: IBlobBackend, blob_id: str, request: Request) -> Response:
