@@ -81,6 +81,14 @@ class TestDamage(CopiesCase):
         assert await (await self.open()).read(1, len(DATA)) == DATA[1:]
         assert self.metrics.of["error", "engine", "blob_checksum_mismatch"] == 4
 
+    async def test_whole_chunks_from_the_page_cache_are_verified(self) -> None:
+        self.places[0] = self.places[0].inner  # The wrapper's readers do not expose the page cache.
+        first, _ = await self.store_copies()
+        flip(first, CHUNK_BYTES + 9)
+        reader = await self.open()
+        chunks = [await reader.read(start, CHUNK_BYTES) for start in range(0, len(DATA), CHUNK_BYTES)]
+        assert b"".join(chunks) == DATA
+
     async def test_chunk_that_is_damaged_everywhere_is_lost(self) -> None:
         for path in await self.store_copies():
             flip(path, 2 * CHUNK_BYTES)

@@ -8,7 +8,7 @@ import os
 from twisted.internet.defer import Deferred, fail, succeed
 from zope.interface import implementer
 
-from callfs.backends.interfaces import IBlobReader
+from callfs.backends.interfaces import ICachedReader
 from callfs.backends.localfs.disk import translate_read_error
 from callfs.runtime.deferreds import returns_deferred, shielded
 from callfs.runtime.threads import ThreadRunner
@@ -19,7 +19,7 @@ _buffer = memoryview(mmap.mmap(-1, INLINE_BYTES, mmap.MAP_PRIVATE))
 """The buffer for reads on the reactor thread. It is page-aligned, which speeds up the kernel's copy."""
 
 
-@implementer(IBlobReader)
+@implementer(ICachedReader)
 class LocalBlobReader:
     """
     A reader for a file descriptor. Data in the page cache is read immediately, and the rest in a thread.
@@ -42,14 +42,14 @@ class LocalBlobReader:
         if self._closed:
             return fail(ValueError("the reader is closed"))
         length = max(0, min(length, self.size - offset))
-        cached = self._read_cached(offset, length) if self._inline and length <= INLINE_BYTES else b""
+        cached = self.read_cached(offset, length)
         if len(cached) == length:
             return succeed(cached)
         return shielded(self._read(offset, length, cached))
 
     def cached(self) -> bytes | None:
         """Return the whole content of a small blob if it is in the page cache, or ``None`` otherwise."""
-        content = self._read_cached(0, self.size) if self._inline and self.size <= INLINE_BYTES else b""
+        content = self.read_cached(0, self.size)
         return content if len(content) == self.size else None
 
     def fileno(self) -> int | None:
@@ -67,8 +67,10 @@ class LocalBlobReader:
         if self._closed and self._active_reads == 0:
             os.close(self._fd)
 
-    def _read_cached(self, offset: int, length: int) -> bytes:
-        """Return the prefix of the range that is in the page cache."""
+    def read_cached(self, offset: int, length: int) -> bytes:
+        """See :meth:`ICachedReader.read_cached`."""
+        if not self._inline or length > INLINE_BYTES or self._closed:
+            return b""
         try:
             count = os.preadv(self._fd, [_buffer[:length]], offset, os.RWF_NOWAIT)
         except BlockingIOError:

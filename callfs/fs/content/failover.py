@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import TypeVar
 
 import msgspec
-from twisted.internet.defer import Deferred, DeferredLock
+from twisted.internet.defer import Deferred, DeferredLock, succeed
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 from zope.interface import implementer
@@ -190,13 +190,21 @@ class FailoverReader:
             self._prepared = 0, b""
         self._prepared = offset, await self.read(offset, min(length, CHUNK_BYTES))
 
-    @returns_deferred
-    async def read(self, offset: int, length: int) -> bytes:
+    def read(self, offset: int, length: int) -> Deferred[bytes]:
         """
         See :meth:`IBlobReader.read`.
 
         :raises callfs.errors.ContentLost: a chunk in the range is damaged or missing in every copy.
         """
+        # Most reads of a local file need none of the steps in _read, which cost a fifth of a download over TLS.
+        start, prepared = self._prepared
+        if (offset, length) == (start, len(prepared)):
+            return succeed(prepared)
+        data = self._current.read_cached(offset, length) if self._hash is None else None
+        return self._read(offset, length) if data is None else succeed(data)
+
+    @returns_deferred
+    async def _read(self, offset: int, length: int) -> bytes:
         start, prepared = self._prepared
         end = min(offset + length, self.size)
         parts = [prepared[offset - start : end - start]] if start <= offset < start + len(prepared) else []

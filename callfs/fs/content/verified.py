@@ -19,6 +19,7 @@ from callfs.backends.interfaces import (
     DetachedSocket,
     IBlobBackend,
     IBlobReader,
+    ICachedReader,
     ILazyReader,
     ISidecarBackend,
     ISocketReader,
@@ -59,6 +60,7 @@ class CopyReader:
         self.size = reader.size
         self.checksums = checksums
         self._reader = reader
+        self._read_cached = reader.read_cached if ICachedReader.providedBy(reader) else None
         self._is_trusted = is_trusted
         self._on_damaged = on_damaged
         # The chunks of the last read. An unaligned read continues in them, so that a stream need not go back.
@@ -86,6 +88,13 @@ class CopyReader:
             report()
             raise
         return data
+
+    def read_cached(self, offset: int, length: int) -> bytes | None:
+        """Return a range that consists of whole chunks, if they are available immediately and intact."""
+        if self._read_cached is None or self.checksums is None or offset % self.checksums.chunk_bytes:
+            return None
+        data = self._read_cached(offset, length)
+        return data if self.checksums.intact_bytes(offset, data) == length else None
 
     async def _read_verified(self, checksums: Checksums, offset: int, end: int) -> bytes:
         head = self._data[offset - self._start : end - self._start] if offset >= self._start else b""

@@ -213,7 +213,8 @@ async def _copy_range(stream: ResponseStream, reader: IBlobReader, part: ByteRan
     while position < part.end or data:
         if data:
             stream.write(data)
-        length = min(CHUNK_BYTES, part.end - position)
+        # Reads are cheapest if they match the chunks that have checksums.
+        length = min(CHUNK_BYTES - position % CHUNK_BYTES, part.end - position)
         data = await _read(reader, ByteRange(position, position + length)) if length else b""
         position += length
         await _wait_for_drain(stream)
