@@ -231,7 +231,7 @@ class Channel(ResponseWriter):
     def _feed(self, data: bytes) -> None:
         assert self._exchange is not None
         if self._decoder is None:
-            # The body was malformed. TLS still delivers already decrypted data after reading is paused.
+            # The body was malformed.
             return
         body = self._exchange.body
         try:

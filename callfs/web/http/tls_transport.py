@@ -3,8 +3,7 @@ The server side of a TLS connection, as a transport on top of a TCP transport.
 
 Twisted's TLS layer handles each 16 KiB record separately in Python, and copies it through several buffers. This one
 encrypts many records per call and sends them to the socket immediately. OpenSSL itself never touches the socket, so
-no TLS operation has to be repeated, and all unsent data waits in the TCP transport. That transport therefore
-provides the back-pressure in both directions.
+all unsent data waits in the TCP transport, which provides the back-pressure in both directions.
 
 Each direction closes separately, as in plain TCP. The client's side ends with ``close_notify`` or with the end of
 the TCP stream. Accepting the latter is safe, because HTTP detects a truncated message by its own framing.
@@ -126,12 +125,16 @@ class TLSTransport:
                 self.transport.producer.pauseProducing()
             return
         rest = memoryview(data)
-        while rest:
-            rest = rest[self._tls.send(rest[:_SLICE_BYTES]) :]
-            self._flush()
+        try:
+            while rest:
+                rest = rest[self._tls.send(rest[:_SLICE_BYTES]) :]
+                self._flush()
+        except SSL.Error:
+            # OpenSSL cannot send while it waits for the rest of a key update, which a client could withhold.
+            self.abortConnection()
 
     def writeSequence(self, data: Iterable[bytes]) -> None:
-        """Encrypt and send several pieces of data, in as few records as possible."""
+        """Encrypt and send several chunks, in as few records as possible."""
         self.write(b"".join(data))
 
     def _flush(self) -> None:

@@ -231,6 +231,27 @@ class TLSTests(SiteCase):
         await self.settled()
         assert self.faults() == []
 
+    async def test_failure_to_encrypt_closes_the_connection(self):
+        """OpenSSL refuses to send after half of a key update, which no client library can be made to produce."""
+
+        def refuse(_data):
+            raise SSL.WantReadError
+
+        async def route(request):
+            self.tcp_transport().protocol._layer._tls.send = refuse
+            return await hello(request)
+
+        await self.serve(route, secure=True)
+
+        def client():
+            with raw_tls(self.address) as (secure, _):
+                secure.sendall(request_head("GET"))
+                return read_to_end(secure)
+
+        assert await self.in_thread(client) == (b"", False)
+        await self.settled()
+        assert self.faults() == []
+
     async def test_unfinished_handshake_times_out(self):
         self.patch(tls_negotiator, "HANDSHAKE_TIMEOUT_SECONDS", 0.05)
         await self.serve(hello, secure=True)
