@@ -49,7 +49,9 @@ def where(name: str) -> None:
             (copy.id, *_location(copy, urls, topology), "damaged" if copy.id in damaged else "")
             for copy in inode.blob.stored_blobs() or inode.blob.copies()
         ]
-        if inode.blob.placement != INLINE:
+        if inode.blob.placement == INLINE:
+            click.echo("Stored inline: as safe as the metadata store, regardless of the storage policy")
+        else:
             stored = recorded(inode) or Stored(replace(stored_of(inode).goal, survive=policy_of(chain).survive))
             click.echo(_goal_text(stored.goal))
             click.echo(_tolerance_text(Layout.of(inode.blob, damaged), stored.goal, topology))

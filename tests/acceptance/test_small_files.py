@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -84,3 +85,37 @@ def test_off_unless_wanted(start_daemon: StartDaemon) -> None:
     path = daemon.client().stored("/f", b"x")
     assert daemon.client().head(path)["X-CallFS-Backend"] == "localfs"
     assert len(daemon.blobs()) == 1
+
+
+def test_auto(start_daemon: StartDaemon, tmp_path: Path) -> None:
+    """With the setting of a new configuration, the operator's commands handle inline files and report the truth."""
+    erasure = {"enabled": True, "automatic": True, "min_file_size": 1}
+    daemon = start_daemon({"backend": {"inline_max_size": "auto"}, "erasure": erasure})
+
+    def output(*arguments: str) -> str:
+        done = callfs(*arguments, "-c", str(daemon.config_path), folder=daemon.folder)
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout
+
+    alice = daemon.client()
+    contents = {"/d/small": b"s" * 16384, "/d/large": b"l" * 16385}
+    for path, content in contents.items():
+        alice.stored(path, content)
+    assert alice.put("/pinned", b"p", "erasure=true").status == 201
+    assert alice.head("/pinned")["X-CallFS-Backend"] == "erasure"
+    estimate = output("policy", "set", "/d", "--survive", "1", "--shards", "2+1", "--shards-from", "1")
+    assert "2 files: 24.0 KiB on disks now, 24.0 KiB afterwards" in estimate
+    output("redundancy", "status", "--wait", "30")
+    assert [alice.head(path)["X-CallFS-Backend"] for path in contents] == ["inline", "erasure"]
+    assert "Stored inline" in output("where", "/d/small")
+    assert alice.request("GET", "/v1/usage/d").json()["bytes"] == 16384 + 16385
+    output("export", str(tmp_path / "export"))
+    assert (tmp_path / "export/d/small").read_bytes() == contents["/d/small"]
+
+    daemon.terminate()
+    daemon.database.unlink()
+    report = output("fsck", "--rebuild-metadata")
+    assert report.startswith(
+        "Rebuilt the metadata of 2 files.\nThe recovery is incomplete: files of up to 16.0 KiB"
+    )
+    assert daemon.start().client().names("/d") == ["large"]

@@ -148,6 +148,8 @@ class TestInit:
         assert result.exit_code == 0, result.stderr
         shown = yaml.safe_load(result.stdout)
         assert shown["backend"]["localfs_root_path"] == str(terminal.folder / "a/b/data")
+        assert shown["backend"]["inline_max_size"] == "auto"
+        assert "; 16KiB in effect\n" in result.stdout
         assert shown["metadata_store"]["sqlite_path"] == str(terminal.folder / "a/b/data/callfs.sqlite3")
         assert stat.S_IMODE(os.stat("a/b/data").st_mode) == 0o700
 

@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import pytest
+
+from callfs.config.reload import reloadable_changes
+from callfs.config.shared import shared_settings
 from callfs.daemon.settings import engine_settings
 from tests.config.support import Folder
 
@@ -10,3 +14,22 @@ def test_values_other_than_the_defaults(tmp_path):
     config = Folder(tmp_path).load("backend: {garbage_delay: 5s}\nerasure: {min_file_size: 2KiB}\n").config
     settings = engine_settings(config)
     assert (settings.garbage_delay_seconds, settings.erasure.min_file_size) == (5, 2048)
+
+
+@pytest.mark.parametrize(
+    ("settings", "size"),
+    [
+        ("log: {}", 16384),
+        ("metadata_store: {type: raft}", 4096),
+        ("raft: {enabled: true}", 4096),
+        ("metadata_store: {type: postgres, dsn: 'postgresql://localhost/callfs'}", 0),
+        ("metadata_store: {type: redis}", 0),
+        ("ha: {replication_enabled: true, replica_backend: s3}\nbackend: {s3_bucket_name: b}", 0),
+    ],
+)
+def test_automatic_inline_size(tmp_path, settings, size):
+    unset = Folder(tmp_path).load(settings).config
+    automatic = Folder(tmp_path).load(settings, CALLFS_BACKEND__INLINE_MAX_SIZE="auto").config
+    assert (engine_settings(unset).inline_max_size, engine_settings(automatic).inline_max_size) == (0, size)
+    assert reloadable_changes(unset, automatic).after_restart == ("backend.inline_max_size",)
+    assert shared_settings(automatic)["backend.inline_max_size"] == "auto"

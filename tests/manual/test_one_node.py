@@ -110,10 +110,10 @@ def test_backup(node):
     node.write("/etc/cron.daily/callfs-backup", block("backup", "#!/bin/sh"))
     node.run("chmod +x /etc/cron.daily/callfs-backup")
     client = node.client()
-    contents = {f"/d/{number}": b"%d" % number for number in range(4)}
+    contents = {f"/d/{number}": b"%d" % number * 20_000 for number in range(4)} | {"/inline": b"small"}
     for path, content in contents.items():
         client.stored(path, content)
-        if path in ("/d/1", "/d/3"):
+        if path in ("/d/1", "/inline"):
             node.run("/etc/cron.daily/callfs-backup")
     client.delete("/d/1")
     client.put("/d/2", b"changed")
@@ -129,8 +129,10 @@ def test_backup(node):
     assert files() == contents
     assert not node.client().exists("/later")
     node.run("systemctl stop callfs; rm /var/lib/callfs/callfs.sqlite3*")
-    node.run(blocks("backup", "--rebuild-metadata")[0])
+    assert "NOT recovered" in node.run(blocks("backup", "--rebuild-metadata")[0])
     node.run("systemctl start callfs")
+    assert not node.client().exists("/inline")
+    del contents["/inline"]
     assert files() == contents
 
 

@@ -10,6 +10,7 @@ from tests.support.machine import CONFIG
 from tests.support.manual import block, fill
 
 BUCKET = "example-callfs"
+NOT_INLINE = bytes(20_000)
 
 
 def test_migration_to_postgres(machine):
@@ -61,8 +62,8 @@ def test_compatible_server(machine):
     url = start_s3(machine)
     machine.configure(block("s3", "s3_endpoint"))
     machine.run("systemctl start callfs")
-    machine.client().stored("/file", b"content")
-    assert "<Size>7</Size>" in machine.run(f"curl -fsS {url}/{BUCKET}")
+    machine.client().stored("/file", NOT_INLINE)
+    assert "<Size>20000</Size>" in machine.run(f"curl -fsS {url}/{BUCKET}")
 
 
 @pytest.mark.timeout(400)
@@ -79,9 +80,9 @@ def test_aws(machine):
     machine.configure(fill(block("s3", "s3_region"), access_key=access_key))
     machine.configure(block("s3", "s3_kms_key_id"))
     machine.run("systemctl start callfs")
-    machine.client().stored("/file", b"content")
+    machine.client().stored("/file", NOT_INLINE)
     key = machine.run(
-        f"aws s3api list-objects-v2 --bucket {BUCKET} --query 'Contents[?Size==`7`].Key' --output text"
+        f"aws s3api list-objects-v2 --bucket {BUCKET} --query 'Contents[?Size==`20000`].Key' --output text"
     )
     stored = json.loads(machine.run(f"aws s3api head-object --bucket {BUCKET} --key {key}"))
     assert stored["SSEKMSKeyId"] == json.loads(block("s3", "kms:Decrypt"))["Resource"]

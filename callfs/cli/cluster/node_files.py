@@ -131,7 +131,7 @@ class NodeFiles:
                 f"{self.path} already has Raft settings or a certificate, so nothing was changed. Remove them, or "
                 "follow 'Setting up a cluster manually' in the manual's page on Raft"
             )
-        del tree["auth"]["api_key_users"], tree["auth"]["admins"]
+        del tree["auth"]["api_key_users"], tree["auth"]["admins"], tree["backend"]["inline_max_size"]
         for section, values in old.items():
             tree.setdefault(section, {}).update(values or {})
 

@@ -220,7 +220,7 @@ class Findings:
     "--rebuild-metadata",
     is_flag=True,
     help="Rebuild an empty metadata store from the labels stored with the blobs. Use this if there "
-    "is no backup. Each file gets the path that it had when it was written.",
+    "is no backup. Each file gets the path that it had when it was written. Inline files cannot be recovered.",
 )
 @click.option(
     "--node",

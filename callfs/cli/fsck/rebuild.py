@@ -21,7 +21,7 @@ from callfs.cli.fsck.recovered_tree import RECOVERED, RecoveredTree
 from callfs.cli.fsck.remote_disk import RemoteDisk, serve_disk
 from callfs.cli.fsck.survey import NodeDisk, locked_disk
 from callfs.cli.interrupt import exit_on_signals
-from callfs.cli.output import count_text
+from callfs.cli.output import count_text, size_text
 from callfs.cli.store_job import FAILURE_STATUS, CommandFailed, run_with_store
 from callfs.config.schema import Config
 from callfs.daemon.process import wall_clock
@@ -56,7 +56,7 @@ def rebuild(config: Config, urls: Sequence[str]) -> None:
             tree = RecoveredTree(disks)
             count = await jobs.run(tree.scan)
             await _fill(importer, tree, disks, jobs)
-        _report(tree, count)
+        _report(tree, count, config.inline_max_bytes)
 
     run_with_store("fsck --rebuild-metadata", job, read_only=False)
 
@@ -101,9 +101,16 @@ async def _fill(importer: Import, tree: RecoveredTree, disks: Sequence[NodeDisk]
             await jobs.run(disk.finish)
 
 
-def _report(tree: RecoveredTree, count: int) -> None:
+def _report(tree: RecoveredTree, count: int, inline_max_bytes: int) -> None:
     note = f" {tree.unknown} of them are in {RECOVERED} because their original paths are unknown or taken."
     click.echo(f"Rebuilt the metadata of {count_text(count, 'file')}.{note if tree.unknown else ''}")
+    if inline_max_bytes:
+        click.echo(
+            f"The recovery is incomplete: files of up to {size_text(inline_max_bytes)} were stored inline in the "
+            "lost metadata (backend.inline_max_size), and were NOT recovered. Only a backup can restore them."
+        )
+    else:
+        click.echo("If backend.inline_max_size was ever set, the inline files were not recovered.", err=True)
     for message in (*tree.warnings, *tree.problems):
         click.echo(message, err=True)
     if tree.problems:
