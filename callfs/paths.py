@@ -10,7 +10,6 @@ Moves can nest trees to any depth. If a path would be too long, its leading dire
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Sequence
 from urllib.parse import unquote_to_bytes
 
@@ -34,9 +33,6 @@ _FORBIDDEN = frozenset(
     + [chr(code) for code in (*range(0x202A, 0x202F), *range(0x2066, 0x206A))]
 )
 
-_SIMPLE_PATH = re.compile(rb"[\w-][\w.-]*(?:/[\w-][\w.-]*)*")
-"""Matches the common case of a path that needs no decoding, validation or normalization."""
-
 
 def canonical(raw: str, max_bytes: int = MAX_PATH_BYTES) -> str:
     """
@@ -59,18 +55,14 @@ def canonical(raw: str, max_bytes: int = MAX_PATH_BYTES) -> str:
             segments.pop()
         elif segment not in ("", "."):
             segments.append(segment)
-    return _join_checked(segments, max_bytes)
-
-
-def _join_checked(segments: list[str], max_bytes: int) -> str:
     path = "/" + "/".join(segments)
     try:
-        sizes = [len(segment.encode("utf-8")) for segment in segments]
+        encoded = path.encode()
     except UnicodeEncodeError:
         raise InvalidPath("the path isn't valid UTF-8") from None
-    if any(size > MAX_SEGMENT_BYTES for size in sizes):
+    if len(encoded) > MAX_SEGMENT_BYTES and max(map(len, encoded.split(b"/"))) > MAX_SEGMENT_BYTES:
         raise InvalidPath(f"a name in the path is longer than {MAX_SEGMENT_BYTES} bytes")
-    if sum(sizes) + len(sizes) > max_bytes:
+    if segments and len(encoded) > max_bytes:
         raise InvalidPath(f"the path is longer than {max_bytes} bytes")
     return path
 
@@ -84,8 +76,6 @@ def from_url(encoded: bytes) -> tuple[str, bool]:
         and the root always indicate a directory.
     :raises InvalidPath: as for :func:`canonical`, or the path is not valid UTF-8.
     """
-    if len(encoded) <= MAX_SEGMENT_BYTES and _SIMPLE_PATH.fullmatch(encoded):
-        return "/" + encoded.decode(), False
     try:
         decoded = unquote_to_bytes(encoded).decode("utf-8")
     except UnicodeDecodeError:

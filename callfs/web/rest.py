@@ -128,17 +128,19 @@ class RestFrontEnd(FrontEnd):
         entry = route.entry
         incoming.route = entry.pattern
         is_public = entry.access is Access.PUBLIC
+        target = None
         # In a request made through a link, the path is relative to the link's directory.
         if head.method in MUTATING_METHODS and PATH in entry.captures and not is_public:
-            try:  # noqa: SIM105 (suppress would slow down every write)
-                incoming.audit.path = route.target().path
+            try:
+                target = route.target()
+                incoming.audit.path = target.path
             except BadRequest:
                 pass  # raised again after authentication
         principal = ANONYMOUS if is_public else await self.authenticate(incoming, entry.access)
         incoming.user = principal.user
         if not (incoming.body.complete or is_public):
             incoming.body.sender = Sender(principal, partial(self.authenticate, incoming, entry.access))
-        request = incoming.request(principal, route.target())
+        request = incoming.request(principal, target or route.target())
         if request.parameters:
             site.application.check_parameters(entry, head.method, request.parameters)
         if entry.long_poll:

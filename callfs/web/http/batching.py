@@ -16,9 +16,6 @@ from twisted.logger import Logger
 MAX_PENDING_RESPONSES = 16
 """The maximum number of queued responses, so that a long iteration does not delay its first response."""
 
-PROBE_INTERVAL = 16
-"""After this many single-request iterations, only one request in this many waits to see whether others arrive."""
-
 Step = Callable[[], None]
 Report = Callable[[bool], None]
 """A reporting step. Its argument says whether another report follows immediately."""
@@ -35,18 +32,11 @@ class RequestBatcher:
         self._reports: list[Report] = []
         self._responses: list[Step] = []
         self._is_scheduled = False
-        self._single_request_streak = 0
 
     def start(self, step: Step) -> None:
-        """Start a request after this iteration's reads, or immediately while requests are arriving singly."""
+        """Start a request after this iteration's reads."""
         self._starts.append(step)
-        if self._is_scheduled:
-            return
-        if self._single_request_streak > PROBE_INTERVAL and self._single_request_streak % PROBE_INTERVAL:
-            # Scheduling a call would add significantly to the latency of a lone request.
-            self._is_scheduled = True
-            self._run_batch()
-        else:
+        if not self._is_scheduled:
             self._schedule()
 
     def respond(self, step: Step) -> None:
@@ -70,7 +60,6 @@ class RequestBatcher:
 
     def _run_batch(self) -> None:
         starts, self._starts = self._starts, []
-        self._single_request_streak = self._single_request_streak + len(starts) if len(starts) < 2 else 0
         _run(starts)
         self._send()
         self._is_scheduled = False

@@ -41,7 +41,6 @@ _MEDIA_TYPE = re.compile(rf"{_NAME}/{_NAME}(?:[ \t]*;(?:[ \t]*{_NAME}=(?:{_NAME}
 _ATTR_CHARS = "!#$&+-.^_`|~"  # RFC 8187 attr-char, apart from letters and digits
 _PATH_CHARS = "/-._~!$&'()*+,;=:@"  # the characters that RFC 3986 allows in a path
 _NEEDS_QUOTING = re.compile(f"[^A-Za-z0-9{re.escape(_PATH_CHARS)}]")
-_OWNER_NEEDS_QUOTING = re.compile(r"[^A-Za-z0-9_.~@-]")
 
 
 # Some clients decode anything that looks like percent-encoding, and clients disagree about backslashes.
@@ -190,7 +189,7 @@ def common_headers(inode: Inode) -> dict[str, str]:
         "X-CallFS-Type": inode.type.value,
         "X-CallFS-Size": str(inode.size),
         "X-CallFS-Mode": mode_text(inode.mode),
-        "X-CallFS-Owner": quote(inode.owner, safe="@") if _OWNER_NEEDS_QUOTING.search(inode.owner) else inode.owner,
+        "X-CallFS-Owner": quote(inode.owner, safe="@"),
         "X-CallFS-MTime": rfc3339(inode.mtime),
     }
 

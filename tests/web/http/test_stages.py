@@ -9,7 +9,7 @@ from functools import partial
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from callfs.web.http.batching import MAX_PENDING_RESPONSES, PROBE_INTERVAL, RequestBatcher
+from callfs.web.http.batching import MAX_PENDING_RESPONSES, RequestBatcher
 from callfs.web.messages import Request, Response
 from tests.support.site import SiteCase, echo
 
@@ -49,20 +49,6 @@ class TestStages(SynchronousTestCase):
         self.stages.start(partial(self.serve, "a"))
         self.clock.advance(0)
         assert self.seen == ["begin a", "report a", "answer a", "begin b", "report b", "answer b"]
-
-    def test_one_at_a_time(self) -> None:
-        """Requests that keep coming alone wait for no others, until many come again."""
-        for _ in range(PROBE_INTERVAL + 1):
-            self.stages.start(partial(self.serve, "before"))
-            self.clock.advance(0)
-        self.stages.start(partial(self.serve, "alone"))
-        assert self.seen[-3:] == ["begin alone", "report alone", "answer alone"]
-        assert self.clock.getDelayedCalls() == []
-        for number in range(PROBE_INTERVAL + 1):
-            self.stages.start(partial(self.serve, number))
-        self.clock.advance(0)
-        self.seen.clear()
-        self.test_step_by_step()
 
     def test_a_report_alone(self) -> None:
         """It waits for nothing."""

@@ -94,11 +94,13 @@ class FileResource:
     @route(router, PATTERN, methods=("GET", "HEAD"), parameters=READ_PARAMETERS)
     async def read(self, request: Request) -> Response:
         """Return the content of a file or the entries of a directory."""
-        as_attachment = parse_boolean("download", request.query("download"))
-        if parse_boolean("manifest", request.query("manifest")):
-            return await self._manifest(request)
-        if is_archive_requested(request):
-            return await archive_response(self._filesystem, request, request.principal, request.path)
+        as_attachment = False
+        if request.parameters:
+            as_attachment = parse_boolean("download", request.query("download"))
+            if parse_boolean("manifest", request.query("manifest")):
+                return await self._manifest(request)
+            if is_archive_requested(request):
+                return await archive_response(self._filesystem, request, request.principal, request.path)
         if request.method == "HEAD":
             inode = await self._stat(request)
             if inode.is_directory:
