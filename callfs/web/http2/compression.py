@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from typing import cast
 
@@ -22,6 +23,9 @@ _INDEXED = 0x80
 _LITERAL_WITH_INDEXING = b"\x40"
 _TABLE_SIZE = 0x20
 _LITERAL = b"\x00"
+
+_THREE_SIZE_UPDATES = re.compile(rb"(?:[\x20-\x3e]|\x3f[\x80-\xff]*+[\x00-\x7f]){3}")
+"""A block may start with at most two table size updates (section 4.2), but ``hpack`` accepts any number."""
 
 
 def _integer(value: int, prefix_bits: int, pattern: int = 0) -> bytes:
@@ -51,6 +55,8 @@ class HeaderDecoder:
 
         :raises ProtocolError: the block is malformed or too large.
         """
+        if _THREE_SIZE_UPDATES.match(block):
+            raise ProtocolError("too many table size updates", ErrorCode.COMPRESSION_ERROR)
         try:
             return cast("list[tuple[bytes, bytes]]", self._decoder.decode(block, raw=True))
         except OversizedHeaderListError as error:

@@ -200,7 +200,7 @@ class HTTP2Connection(Protocol):
 
     def _handle_events(self, data: bytes) -> list[Stream]:
         """Handle received data, and return the streams that it opened."""
-        new_streams = []
+        new_streams, has_window_update = [], False
         for event in self._session.receive(data):
             if isinstance(event, RequestReceived):
                 if (stream := self._request_received(event)) is not None:
@@ -208,16 +208,18 @@ class HTTP2Connection(Protocol):
             elif isinstance(event, DataReceived):
                 self._data_received(event)
             elif isinstance(event, WindowUpdated):
-                self._window_updated(event.stream_id)
+                has_window_update = True
             elif isinstance(event, StreamReset):
                 self._stream_reset(event.stream_id)
             elif isinstance(event, OverheadReceived):
-                self._window_updated(0)
+                has_window_update = True
                 self._count_overhead_frame()
             elif isinstance(event, GoAwayReceived):
                 self._goaway_received()
             if self._state is State.CLOSING:
                 break
+        if has_window_update:
+            self._unblock_streams()
         return new_streams
 
     def _request_received(self, event: RequestReceived) -> Stream | None:
@@ -247,7 +249,7 @@ class HTTP2Connection(Protocol):
 
     def _data_received(self, event: DataReceived) -> None:
         self._windows.receive(event.stream_id, len(event.data) + event.padding_bytes)
-        self.release_credit(event.padding_bytes, event.stream_id)
+        self._release_credit(event.padding_bytes, event.stream_id, was_read=False)
         if event.data or event.is_last:
             self._streams[event.stream_id].received(event.data, event.is_last)
         else:
@@ -299,8 +301,12 @@ class HTTP2Connection(Protocol):
 
     def release_credit(self, count: int, stream_id: int) -> None:
         """Return ``count`` bytes of flow-control credit to the client."""
+        stream = self._streams.get(stream_id)
+        self._release_credit(count, stream_id, was_read=stream is not None and not stream.discards_body)
+
+    def _release_credit(self, count: int, stream_id: int, *, was_read: bool) -> None:
         if count:
-            self._session.send_window_update(stream_id, self._windows.release(stream_id, count))
+            self._session.send_window_update(stream_id, self._windows.release(stream_id, count, was_read=was_read))
             self._schedule_flush()
 
     def release_connection_credit(self, count: int) -> None:
@@ -341,10 +347,10 @@ class HTTP2Connection(Protocol):
                 self._send_queue.append(stream)
         self._pump()
 
-    def _window_updated(self, stream_id: int) -> None:
-        for stream in tuple(self._streams.values()) if not stream_id else (self._streams.get(stream_id),):
+    def _unblock_streams(self) -> None:
+        for stream in self._streams.values():
             # If the stream's own window is still exhausted, its write timeout must keep running.
-            if stream is not None and stream.is_blocked and self.send_window(stream.id) > 0:
+            if stream.is_blocked and self.send_window(stream.id) > 0:
                 stream.window_opened()
                 self._send_queue.append(stream)
 
@@ -376,8 +382,9 @@ class HTTP2Connection(Protocol):
 
     def pauseProducing(self) -> None:
         """Start the write timeout. Twisted calls this when the transport's buffer is full."""
-        self._is_blocked = True
-        self._write_timer.start(self._context.settings.write_timeout_seconds)
+        if not self._is_blocked:  # Twisted repeats the call for every write, such as the reply to a PING
+            self._is_blocked = True
+            self._write_timer.start(self._context.settings.write_timeout_seconds)
 
     def resumeProducing(self) -> None:
         """Resume sending. Twisted calls this when the transport's buffer is empty."""

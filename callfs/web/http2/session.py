@@ -67,13 +67,15 @@ class StreamReset(msgspec.Struct, frozen=True):
 
 
 class WindowUpdated(msgspec.Struct, frozen=True):
-    """The send window of a stream grew, or that of the connection if ``stream_id`` is 0."""
-
-    stream_id: int
+    """The send window of a stream or of the connection grew."""
 
 
 class OverheadReceived(msgspec.Struct, frozen=True):
-    """A frame arrived that costs work but advances no request. It may have changed the send windows."""
+    """
+    SETTINGS, PING, or an empty frame of a reset stream arrived. SETTINGS can change the send windows.
+
+    Frames that are simply ignored have no event. They cost little, and browsers send priorities with every request.
+    """
 
 
 class GoAwayReceived(msgspec.Struct, frozen=True):
@@ -188,7 +190,7 @@ class Session:
             state.send_balance += increment
             if self._initial_send_window + state.send_balance > UINT31:
                 return self._fail_stream(stream_id, ErrorCode.FLOW_CONTROL_ERROR)
-        return WindowUpdated(stream_id)
+        return WindowUpdated()
 
     def _receive_control_frame(self, kind: int, flags: int, stream_id: int, content: bytes) -> Event | None:
         if kind == frames.RST_STREAM:

@@ -86,13 +86,13 @@ class ReceiveWindows:
         window.size = LARGE_WINDOW_BYTES
         return window.announce()
 
-    def release(self, stream_id: int, count: int) -> int:
-        """Record that ``count`` bytes were read or discarded. Return the increment to send, or 0."""
+    def release(self, stream_id: int, count: int, *, was_read: bool) -> int:
+        """Record that ``count`` bytes were read by the route, or discarded. Return the increment to send, or 0."""
         window = self._windows.get(stream_id)
         if window is None:
             return 0
         window.unannounced += count
-        window.measured_bytes += count
+        window.measured_bytes += count if was_read else 0
         if window.measured_bytes >= window.size:
             now = self._context.clock.seconds()
             if now - window.measured_since <= GROWTH_SECONDS:

@@ -162,7 +162,7 @@ class Stream(FramedTransport):
             if last:
                 self._end()
             return
-        if self._exchange is None or self._has_body_failed:
+        if self.discards_body:
             self.consumed(len(data))
             return
         self._received += len(data)
@@ -175,6 +175,11 @@ class Stream(FramedTransport):
             self._fail_body(BadRequest("the request ended before its body was complete"))
         else:
             body.received(data, last)
+
+    @property
+    def discards_body(self) -> bool:
+        """Whether no route will read any more of the request body."""
+        return self._exchange is None or self._has_body_failed or self._closed
 
     def _fail_body(self, error: CallFSError) -> None:
         self._has_body_failed = True

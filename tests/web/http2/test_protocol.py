@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from unittest.mock import patch
 
 import pytest
 from h2.errors import ErrorCodes
@@ -24,6 +25,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from callfs.web.http2.compression import HeaderEncoder
+from callfs.web.http2.session import Session
 from callfs.web.messages import Request, Response
 from tests.support.examples import examples
 from tests.web.http2.peer import FIELDS, PREFACE, Peer, Site
@@ -81,6 +83,10 @@ VIOLATIONS: dict[str, tuple[list[Frame | bytes], ErrorCodes]] = {
     "endless empty DATA": ([DataFrame(3)] * 1001, CALM),
     "endless DATA on a reset stream": ([DataFrame(1)] * 1002, CALM),
     "invalid header index": ([HeadersFrame(5, b"\xff\x7f", flags=COMPLETE)], ErrorCodes.COMPRESSION_ERROR),
+    "three table size updates": (
+        [HeadersFrame(5, b"\x20\x3f\xe1\x1f\x20", flags=COMPLETE)],
+        ErrorCodes.COMPRESSION_ERROR,
+    ),
     "even stream ID": ([HeadersFrame(4, flags=COMPLETE)], PROTOCOL),
     "lower stream ID": ([HeadersFrame(1, flags=COMPLETE)], PROTOCOL),
     "trailers without END_STREAM": ([HeadersFrame(3, flags=["END_HEADERS"])], PROTOCOL),
@@ -139,7 +145,7 @@ def test_stream_error(sent: list[Frame], code: ErrorCodes) -> None:
 def test_fragmentation(sizes: list[int]) -> None:
     """Padding, priorities, CONTINUATION, trailers and unknown frames are handled wherever the reads end."""
     peer = Peer(Site(echo), b"")
-    block = peer.encoder.encode(FIELDS)
+    block = b"\x20\x3f\xe1\x1f" + peer.encoder.encode(FIELDS)  # two table size updates are valid
     frames = [
         SettingsFrame(0, {99: 1}),
         HeadersFrame(1, block[:9], flags=["PADDED", "PRIORITY"], pad_length=3, depends_on=7),
@@ -189,6 +195,28 @@ def test_batched_writes(requests: int, size: int, writes: int) -> None:
     peer.send(*(peer.headers(each, "END_STREAM", fields=[*FIELDS, ("zeros", str(size))]) for each in ids))
     assert [body_of(peer, each) for each in ids] == [bytes(size)] * requests
     assert peer.transport.writes == before + writes
+
+
+def test_many_window_updates() -> None:
+    """The blocked streams are checked once per read, however many WINDOW_UPDATE frames it holds."""
+    peer = Peer(Site(echo))
+    requests = [peer.headers(each, "END_STREAM", fields=[*FIELDS, ("zeros", "1")]) for each in range(1, 20, 2)]
+    peer.send(SettingsFrame(0, {4: 0}), *requests)
+    with patch.object(Session, "send_window", autospec=True, side_effect=Session.send_window) as send_window:
+        peer.send(*[WindowUpdateFrame(0, 1)] * 100)
+    assert send_window.call_count == len(requests)
+
+
+def test_stalled_reader() -> None:
+    """A client that reads nothing cannot postpone the write timeout by provoking more output."""
+    site = Site(echo)
+    peer = Peer(site)
+    peer.send(peer.headers(1))
+    for _ in range(2):
+        assert not peer.transport.disconnecting
+        peer.connection.pauseProducing()
+        site.clock.advance(0.6 * site.context.settings.write_timeout_seconds)
+    assert peer.transport.disconnecting
 
 
 def test_long_response_headers() -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from hyperframe.frame import DataFrame, GoAwayFrame, RstStreamFrame
+from hyperframe.frame import DataFrame, GoAwayFrame, RstStreamFrame, SettingsFrame
 from twisted.internet.defer import Deferred
 
 from callfs.web.http2 import windows
@@ -54,6 +54,20 @@ def test_unread_body() -> None:
     assert not peer.transport.disconnecting
     peer.send(DataFrame(1, b"x"))
     assert [frame.error_code for frame in peer.received(GoAwayFrame)] == [3]
+
+
+def test_discarded_data() -> None:
+    """Neither padding nor the body of a rejected request makes a window grow."""
+    site = Site(behave)
+    peer = Peer(site)
+    # Without a send window, the error response stays pending and the stream stays open.
+    peer.send(SettingsFrame(0, {4: 0}), peer.headers(1, fields=FIELDS[:-1]))
+    assert peer.fields[1][":status"] == "401"
+    assert [peer.use_credit(1) for _ in range(4)] == [INITIAL] * 4
+    upload(peer, 3, "nothing")
+    peer.send(DataFrame(3, b"x", flags=["PADDED"], pad_length=255).serialize() * 1000)
+    assert site.context.window_growth_bytes == 0
+    assert not peer.transport.disconnecting
 
 
 def test_stalled_uploads() -> None:
