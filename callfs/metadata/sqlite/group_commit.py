@@ -26,6 +26,11 @@ from callfs.metadata.sqlite.transaction import Transaction
 from callfs.runtime.failpoints import Failpoint
 
 _CHECKPOINT_AFTER_CHANGES = 2000
+_CHECKPOINT_AFTER_COMMITS = 64
+"""
+A small commit writes about a dozen pages. Frequent checkpoints keep the log short, so that commits soon overwrite
+it instead of extending it, which makes their fsync much faster.
+"""
 _RESTART_AFTER_FRAMES = 16_384
 _OVERWRITE_ATTEMPTS = 3
 _INCREMENT_COMMIT_COUNTER = "UPDATE store SET settled = settled + 1"
@@ -80,7 +85,7 @@ class GroupCommit:
         self._log_failure = log_failure
         self._failpoint = failpoint
         self._changes_at_checkpoint = 0
-        self._log_is_new = True
+        self._commits_since_checkpoint = 0
         self._version = int(connection.execute("PRAGMA user_version").fetchall()[0][0])
         self._current: Transaction | None = None
         # Only a successful commit sets this, so that no rolled back change stays in a cache.
@@ -199,7 +204,7 @@ class GroupCommit:
                 raise _NotCommitted(self._disk.to_client_error(error), error) from error
             unknown = OutcomeUnknown("the metadata store failed while saving this change")
             raise _NotCommitted(unknown, error) from error
-        self._log_is_new = False
+        self._commits_since_checkpoint += 1
         self._previous = self._current
         self._failpoint("metadata.after_commit")
         return outcomes
@@ -207,7 +212,7 @@ class GroupCommit:
     def _count_commit(self) -> None:
         """Count this commit for :meth:`callfs.metadata.sqlite.database_file.DatabaseFile.check_log_belongs`."""
         self._connection.execute(_INCREMENT_COMMIT_COUNTER)
-        if self._log_is_new:
+        if not self._commits_since_checkpoint:
             # Force the unchanged header page into the log.
             self._connection.execute(f"PRAGMA user_version = {self._version}")
 
@@ -299,12 +304,13 @@ class GroupCommit:
         log from restarting, the checkpoint briefly waits for them.
         """
         changes = self._connection.total_changes - self._changes_at_checkpoint
-        if self.is_full or changes >= _CHECKPOINT_AFTER_CHANGES:
+        is_due = changes >= _CHECKPOINT_AFTER_CHANGES or self._commits_since_checkpoint >= _CHECKPOINT_AFTER_COMMITS
+        if self.is_full or is_due:
             self._checkpoint()
 
     def _checkpoint(self) -> None:
         self._changes_at_checkpoint = self._connection.total_changes
-        self._log_is_new = True
+        self._commits_since_checkpoint = 0
         try:
             frames = self._connection.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()[0][1]
             # Do not truncate on a full disk, where the log's allocated space is needed for writing.

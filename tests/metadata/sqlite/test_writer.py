@@ -218,6 +218,12 @@ class CommitTests(SqliteBinding, TestCase):
             largest = max(largest, log.stat().st_size)
         assert largest < 16 * 1024 * 1024
 
+    async def test_lone_commits_soon_reuse_the_log(self) -> None:
+        """The log stops growing, because overwriting it is faster to sync than extending it."""
+        for number in range(200):
+            await self.store.apply(self.make.create(f"/{number}"))
+        assert self.path.with_name(self.path.name + "-wal").stat().st_size < 4 * 1024 * 1024
+
     async def until(self, condition: Any) -> None:
         """Let the reactor run until something holds."""
         while not condition():
