@@ -69,8 +69,9 @@ async def _open(
         try:
             if copy.size > CHUNK_BYTES:
                 return await _open_chunked(context, path, copy, backend)
-            is_batching = started is None and IBatchingBackend.providedBy(backend)
-            content = await backend.read_batched(copy.id, copy.size) if is_batching else None
+            content = None
+            if IBatchingBackend.providedBy(backend):
+                content = await IBatchingBackend(backend).read_batched(copy.id, copy.size)
             reader = await (started or backend.open(copy.id)) if content is None else ContentReader(content)
         except BlobMissing:
             report_damaged(context, [copy.id])
