@@ -26,6 +26,7 @@ The package depends only on the standard library and imports no server code.
 ``piped_uploads.py``     Uploads non-seekable streams and resumes after a dropped connection
 ``bodies.py``            Request bodies, read in chunks
 ``connections.py``       The pool of keep-alive HTTP connections
+``wire.py``              Serializes requests and parses responses
 ``retries.py``           The retry policy
 ``daemon.py``            The client for a node's internal API, used by the node commands
 =======================  ==================================================================

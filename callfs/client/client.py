@@ -105,7 +105,6 @@ class Client(AccountMethods, GrantMethods, HistoryMethods, SignInMethods, Policy
         patience_seconds: float = 60.0,
         tls: ssl.SSLContext | None = None,
     ) -> None:
-        # Validate here, because the error that http.client raises for an invalid header would reveal the key.
         if not isinstance(key, str) or _KEY.fullmatch(key) is None:
             raise ValueError("an API key must consist of visible ASCII characters without spaces")
         self._connections = ConnectionPool(url, {"Authorization": f"Bearer {key}"}, timeout_seconds, tls)
@@ -340,22 +339,33 @@ class Client(AccountMethods, GrantMethods, HistoryMethods, SignInMethods, Policy
             self._stores_attributes = True
         return headers
 
-    def _write(self, path: str, body: Body, media_type: str, conditions: Mapping[str, str]) -> Stored:
-        headers = dict(conditions)
+    def _write(
+        self, path: str, body: Body, media_type: str, conditions: Mapping[str, str], mtime: datetime | None = None
+    ) -> Stored:
+        headers = {**conditions, _SET_MTIME: mtime.isoformat()} if mtime else dict(conditions)
         if not body.repeatable:
             metadata = {"path": path, "filetype": media_type, "overwrite": "true"}
             sent = piped_uploads.send(self._send_once, self._retries, body, _target(path), metadata, headers)
             if isinstance(sent, Stored):
-                return self._verify(path, sent, body)
+                return self._ensure_mtime(path, self._verify(path, sent, body), mtime)
             body = sent
         headers["Content-Type"] = media_type
         if body.repeatable:
             headers["Content-Digest"] = f"sha-256=:{b64encode(body.digest()).decode()}:"
         idempotent = "If-None-Match" not in conditions and conditions.get("If-Match", "*") == "*"
-        stored = self._store(
+        response = self._execute(
             Request(method="PUT", target=_target(path), headers=headers, body=body, repeatable=idempotent)
         )
-        return stored if body.repeatable else self._verify(path, stored, body)
+        stored = _stored(response) if body.repeatable else self._verify(path, _stored(response), body)
+        return stored if "X-CallFS-MTime" in response.headers else self._ensure_mtime(path, stored, mtime)
+
+    def _ensure_mtime(self, path: str, stored: Stored, mtime: datetime | None) -> Stored:
+        """Set the mtime of a written file separately, if the server may have ignored the request header."""
+        if mtime is not None and not self._sets_initial_attributes:
+            # If another client has already replaced the file, leave the mtime of its content alone.
+            with suppress(PreconditionFailed):
+                self.change(path, mtime=mtime, if_match=stored.etag)
+        return stored
 
     def _write_private(
         self, path: str, conditions: Mapping[str, str], send: Callable[[str, Mapping[str, str]], Stored], token: str
@@ -464,13 +474,7 @@ class Client(AccountMethods, GrantMethods, HistoryMethods, SignInMethods, Policy
             if stat.S_ISREG(status.st_mode) and status.st_size
             else body_of(iter(lambda: file.read(CHUNK_BYTES), b""), progress)
         )
-        if self._sets_initial_attributes:
-            return self._write(path, body, media_type, {**conditions, _SET_MTIME: mtime.isoformat()})
-        stored = self._write(path, body, media_type, conditions)
-        # If another client has already replaced the file, leave the mtime of its content alone.
-        with suppress(PreconditionFailed):
-            self.change(path, mtime=mtime, if_match=stored.etag)
-        return stored
+        return self._write(path, body, media_type, conditions, mtime)
 
     def mkdir(self, path: ServerPath, *, private: bool = False) -> bool:
         """
@@ -489,7 +493,9 @@ class Client(AccountMethods, GrantMethods, HistoryMethods, SignInMethods, Policy
     def copy(self, source: ServerPath, path: ServerPath, *, overwrite: bool = False) -> Stored:
         """Copy a file on the server."""
         target = _target(path, {"copy_from": path_text(source)})
-        return self._store(Request(method="PUT" if overwrite else "POST", target=target, repeatable=overwrite))
+        return _stored(
+            self._execute(Request(method="PUT" if overwrite else "POST", target=target, repeatable=overwrite))
+        )
 
     # Other operations
 
@@ -703,11 +709,6 @@ class Client(AccountMethods, GrantMethods, HistoryMethods, SignInMethods, Policy
             )
         return stored
 
-    def _store(self, request: Request) -> Stored:
-        response = self._execute(request)
-        path = unquote(response.headers["Location"]).partition(_FILES)[2]
-        return Stored(path, response.headers["ETag"], response.status == HTTPStatus.CREATED)
-
     def _pages(self, target: str, query: Mapping[str, str], field: str) -> Iterator[Any]:
         """Yield the items in ``field`` of every page of a listing."""
         query = {"limit": str(PAGE_ENTRIES), **query}
@@ -754,6 +755,11 @@ def _target(path: ServerPath, query: Mapping[str, str] | None = None, route: str
     # Send local names that are not valid UTF-8 unchanged, so that the server reports the problem.
     quoted = quote(path_text(path)[1:], errors="surrogateescape")
     return f"{route}/{quoted}" + (f"?{urlencode(query, errors='surrogateescape')}" if query else "")
+
+
+def _stored(response: Response) -> Stored:
+    path = unquote(response.headers["Location"]).partition(_FILES)[2]
+    return Stored(path, response.headers["ETag"], response.status == HTTPStatus.CREATED)
 
 
 def _version_target(path: ServerPath, version: str | None) -> str:

@@ -2,30 +2,32 @@
 An HTTP/1.1 client with a pool of keep-alive connections.
 
 It is built on the standard library, because a small client without dependencies starts quickly and can be installed
-anywhere. This module handles the cases that ``http.client`` leaves to its callers: a response that arrives before
-the whole request body is sent, connections that were closed while idle, and truncated response bodies.
+anywhere. It handles a response that arrives before the whole request body is sent, and connections that were closed
+while idle.
 """
 
 from __future__ import annotations
 
-import http.client
 import select
 import socket
 import ssl
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from io import BufferedIOBase
 from urllib.parse import urlsplit
 
 from callfs.client.bodies import EMPTY, Body
 from callfs.client.errors import ConnectionFailed
+from callfs.client.wire import ResponseReader, request_head
 
 MAX_IDLE_SECONDS = 10.0
 """The maximum idle time of a connection that is reused. Servers and proxies close idle connections."""
 MUTATION_TIMEOUT_SECONDS = 3600.0
 """The response timeout for requests that change data. A large server-side copy can take a long time."""
 
+_READ_BYTES = 16 * 1024
+_TLS_RECORD_BYTES = 16 * 1024
 _KEEPALIVE = (("TCP_KEEPIDLE", 20), ("TCP_KEEPINTVL", 10), ("TCP_KEEPCNT", 4))
 
 
@@ -47,54 +49,31 @@ class Request:
     wait_seconds: float = 0.0
 
 
-class _Headers(dict[str, str]):
-    """A header mapping with case-insensitive names."""
-
-    def __init__(self, headers: Iterable[tuple[str, str]]) -> None:
-        super().__init__((name.lower(), value) for name, value in headers)
-
-    def __getitem__(self, name: str) -> str:
-        return super().__getitem__(name.lower())
-
-    def __contains__(self, name: object) -> bool:
-        return isinstance(name, str) and super().__contains__(name.lower())
-
-    def get(self, name: str, default: Any = None) -> Any:
-        """Return a header's value, or the default."""
-        return super().get(name.lower(), default)
-
-
 class Response:
     """An HTTP response whose body is read on demand. The caller must :meth:`close` it."""
 
     def __init__(
-        self, pool: ConnectionPool, connection: http.client.HTTPConnection, response: http.client.HTTPResponse
+        self, pool: ConnectionPool, connection: socket.socket, file: BufferedIOBase, reader: ResponseReader
     ) -> None:
         self._pool = pool
-        self._connection: http.client.HTTPConnection | None = connection
-        self._response = response
-        self._remaining = response.length
-        self.status = response.status
-        self.reason = response.reason
-        self.headers: Mapping[str, str] = _Headers(response.getheaders())
+        self._connection = connection
+        self._file = file
+        self._reader = reader
+        self.status = reader.status
+        self.reason = reader.reason
+        self.headers: Mapping[str, str] = reader.headers
 
     def readinto(self, buffer: memoryview) -> int:
         """
-        Read available bytes into a buffer and return their count, or 0 at the end of the body.
+        Read available bytes into a buffer and return their count, or 0 at the end of the body or once it is closed.
 
         :raises ConnectionFailed: the connection was lost before the end of the body.
         """
         try:
-            count = self._response.readinto(buffer)
-        except (OSError, http.client.HTTPException) as error:
+            return 0 if self._file.closed else self._reader.readinto(buffer)
+        except OSError as error:
             self.close()
             raise _connection_lost(error) from error
-        if self._remaining is not None:
-            self._remaining -= count
-            if not count and self._remaining and len(buffer):
-                self.close()
-                raise ConnectionFailed("the connection was lost in the middle of the response", sent=True)
-        return count
 
     def read(self) -> bytes:
         """
@@ -102,27 +81,21 @@ class Response:
 
         :raises ConnectionFailed: the connection was lost before the end of the body.
         """
-        try:
-            body = self._response.read()
-        except (OSError, http.client.HTTPException) as error:
-            self.close()
-            raise _connection_lost(error) from error
+        body, buffer = bytearray(), memoryview(bytearray(_READ_BYTES))
+        while count := self.readinto(buffer):
+            body += buffer[:count]
         self.close()
-        return body
+        return bytes(body)
 
     def close(self) -> None:
         """Release the connection. It returns to the pool if the response was read completely."""
-        connection, self._connection = self._connection, None
-        if connection is None:
+        if self._file.closed:
             return
-        if self._response.length == 0:
-            # http.client marks an empty response as complete only after a non-zero-length read.
-            self._response.read()
-        if self._response.isclosed() and not self._response.will_close:
-            self._pool.release(connection)
+        self._file.close()
+        if self._reader.is_complete and self._reader.keeps_alive:
+            self._pool.release(self._connection)
         else:
-            self._response.close()
-            connection.close()
+            self._connection.close()
 
 
 class ConnectionPool:
@@ -152,12 +125,12 @@ class ConnectionPool:
             raise ValueError("the server URL must not contain a user name; pass the API key separately")
         self.url = url.rstrip("/")
         self._prefix = parts.path.rstrip("/")
-        self._host, self._port = parts.hostname, parts.port
+        self._host, self._port = parts.hostname, parts.port or (443 if parts.scheme == "https" else 80)
         self._tls = (tls or ssl.create_default_context()) if parts.scheme == "https" else None
-        self._headers = dict(headers)
+        self._headers = {"Host": _host_header(self._host, parts.port, parts.scheme), **headers}
         self._timeout_seconds = timeout_seconds
         self._mutation_timeout_seconds = mutation_timeout_seconds
-        self._idle: list[tuple[float, http.client.HTTPConnection]] = []
+        self._idle: list[tuple[float, socket.socket]] = []
         self.has_responded = False
         """Whether the server has responded at least once."""
 
@@ -169,19 +142,20 @@ class ConnectionPool:
         """
         # A body that can be sent only once gets a new connection, because the server may have closed an idle one.
         connection = (self._take_idle() if request.body.repeatable else None) or self._connect()
+        file = connection.makefile("rb")
         try:
             sent_all = self._write_request(connection, request)
-            response = self._read_response_head(connection, request)
-            if not sent_all:
-                # A proxy may still be waiting for the rest of the body and would mistake the next request for it.
-                response.will_close = True
+            reader = self._read_response_head(connection, file, request)
         except BaseException:
+            file.close()
             connection.close()
             raise
+        # A proxy may still be waiting for the rest of the body and would mistake the next request for it.
+        reader.keeps_alive &= sent_all
         self.has_responded = True
-        return Response(self, connection, response)
+        return Response(self, connection, file, reader)
 
-    def release(self, connection: http.client.HTTPConnection) -> None:
+    def release(self, connection: socket.socket) -> None:
         """Return a connection to the pool after its response has been read completely."""
         self._idle.append((time.monotonic(), connection))
 
@@ -190,51 +164,43 @@ class ConnectionPool:
         while self._idle:
             self._idle.pop()[1].close()
 
-    def _take_idle(self) -> http.client.HTTPConnection | None:
+    def _take_idle(self) -> socket.socket | None:
         while True:
             try:
                 since, connection = self._idle.pop()
             except IndexError:
                 return None
             # If an idle connection is readable, the server has closed it.
-            if time.monotonic() - since < MAX_IDLE_SECONDS and not _readable(connection.sock):
+            if time.monotonic() - since < MAX_IDLE_SECONDS and not _readable(connection):
                 return connection
             connection.close()
 
-    def _connect(self) -> http.client.HTTPConnection:
-        if self._tls is None:
-            connection = http.client.HTTPConnection(self._host, self._port, timeout=self._timeout_seconds)
-        else:
-            connection = http.client.HTTPSConnection(
-                self._host, self._port, timeout=self._timeout_seconds, context=self._tls
+    def _connect(self) -> socket.socket:
+        try:
+            connection = socket.create_connection((self._host, self._port), self._timeout_seconds)
+            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+            for name, value in _KEEPALIVE:
+                if hasattr(socket, name):
+                    connection.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+            return (
+                connection if self._tls is None else self._tls.wrap_socket(connection, server_hostname=self._host)
             )
-        try:
-            connection.connect()
         except OSError as error:
-            connection.close()
             raise ConnectionFailed(f"cannot connect to {self.url}: {_reason(error)}", sent=False) from error
-        connection.sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        for name, value in _KEEPALIVE:
-            if hasattr(socket, name):
-                connection.sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
-        return connection
 
-    def _write_request(self, connection: http.client.HTTPConnection, request: Request) -> bool:
+    def _write_request(self, connection: socket.socket, request: Request) -> bool:
         """Send the request. Return whether the whole body was sent, or false if the server stopped it early."""
-        connection.putrequest(request.method, self._prefix + request.target, skip_accept_encoding=True)
-        for name, value in {**self._headers, **request.headers}.items():
-            connection.putheader(name, value)
-        size = request.body.size
+        headers, size = {**self._headers, **request.headers}, request.body.size
         if size is None:
-            connection.putheader("Transfer-Encoding", "chunked")
+            headers["Transfer-Encoding"] = "chunked"
         elif size or request.method not in ("GET", "HEAD"):
-            connection.putheader("Content-Length", str(size))
+            headers["Content-Length"] = str(size)
+        head = request_head(request.method, self._prefix + request.target, headers)
         chunks = iter(request.body)
-        first = next(chunks, b"")
+        start = head + _frame(next(chunks, b""), size)
         try:
-            _set_cork(connection.sock, True)
-            connection.endheaders(_frame(first, size))
-            _set_cork(connection.sock, False)
+            _send_together(connection, start)
         except OSError as error:
             raise _connection_lost(error) from error
         for chunk in chunks:
@@ -242,38 +208,53 @@ class ConnectionPool:
                 return False
         return size is not None or self._send_chunk(connection, b"0\r\n\r\n")
 
-    def _send_chunk(self, connection: http.client.HTTPConnection, chunk: bytes) -> bool:
+    def _send_chunk(self, connection: socket.socket, chunk: bytes) -> bool:
         """Send one chunk. Return whether to continue, since the server may already have rejected the request."""
         # With TLS, a readable socket does not imply a response, so a rejection is detected when the connection
         # closes.
-        if self._tls is None and _readable(connection.sock):
+        if self._tls is None and _readable(connection):
             return False
         try:
-            connection.send(chunk)
+            connection.sendall(chunk)
         except OSError:
             return False
         return True
 
     def _read_response_head(
-        self, connection: http.client.HTTPConnection, request: Request
-    ) -> http.client.HTTPResponse:
-        sock = connection.sock
+        self, connection: socket.socket, file: BufferedIOBase, request: Request
+    ) -> ResponseReader:
+        is_read = request.method in ("GET", "HEAD")
         try:
-            is_read = request.method in ("GET", "HEAD")
-            sock.settimeout(
-                self._timeout_seconds + request.wait_seconds if is_read else self._mutation_timeout_seconds
+            _set_timeout(
+                connection,
+                self._timeout_seconds + request.wait_seconds if is_read else self._mutation_timeout_seconds,
             )
-            response = connection.getresponse()
-            sock.settimeout(self._timeout_seconds)
-        except (OSError, http.client.HTTPException) as error:
+            reader = ResponseReader(file, request.method)
+            _set_timeout(connection, self._timeout_seconds)
+        except OSError as error:
             raise _connection_lost(error) from error
-        return response
+        return reader
 
 
-def _set_cork(sock: socket.socket, enabled: bool) -> None:
-    """Set ``TCP_CORK``, if available, so that the headers and the first chunk reach the server in one packet."""
-    if hasattr(socket, "TCP_CORK"):
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, enabled)
+def _host_header(host: str, port: int | None, scheme: str) -> str:
+    """Return the ``Host`` header, which has no IPv6 zone and no default port."""
+    name = f"[{host.partition('%')[0]}]" if ":" in host else host.encode("idna").decode()
+    return name if port in (None, 443 if scheme == "https" else 80) else f"{name}:{port}"
+
+
+def _set_timeout(sock: socket.socket, seconds: float) -> None:
+    if sock.gettimeout() != seconds:  # each system call hands the interpreter lock to another thread
+        sock.settimeout(seconds)
+
+
+def _send_together(sock: socket.socket, data: bytes) -> None:
+    """Send the headers and the first chunk so that they reach the server together, even in several TLS records."""
+    corks = len(data) > _TLS_RECORD_BYTES and hasattr(socket, "TCP_CORK")
+    if corks:
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, True)
+    sock.sendall(data)
+    if corks:
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, False)
 
 
 def _frame(chunk: bytes, size: int | None) -> bytes:

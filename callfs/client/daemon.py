@@ -40,7 +40,6 @@ class DaemonClient:
     """
 
     def __init__(self, url: str, secret: str, timeout_seconds: float, tls: ssl.SSLContext) -> None:
-        # Validate here, because the error that http.client raises for an invalid header would reveal the secret.
         if _BEARER.fullmatch(secret) is None:
             raise DaemonFailure("the internal secret must consist of visible ASCII characters without spaces")
         self.url = url

@@ -220,7 +220,7 @@ def _resume(opener: Opener, entry: Entry, descriptor: int, size: int) -> Downloa
 
 
 def _copy(download: Download, descriptor: int, report: Progress) -> None:
-    buffer = memoryview(bytearray(_BUFFER_BYTES))
+    buffer = memoryview(bytearray(min(download.entry.size, _BUFFER_BYTES)))
     while count := download.readinto(buffer):
         written = 0
         while written < count:

@@ -209,6 +209,7 @@ def from_headers(path: str, headers: Mapping[str, str]) -> Entry:
 
 def _from_headers(path: str, headers: Mapping[str, str]) -> Entry:
     is_directory = headers["X-CallFS-Type"] == "directory"
+    prefix, tags = METADATA_PREFIX.lower(), headers.get(TAGS_HEADER)
     return Entry(
         path="/" + path.strip("/"),
         is_directory=is_directory,
@@ -221,11 +222,9 @@ def _from_headers(path: str, headers: Mapping[str, str]) -> Entry:
         backend=headers.get("X-CallFS-Backend"),
         instance_id=headers.get("X-CallFS-Instance-ID"),
         sha256=_sha256(headers.get("Repr-Digest") or ""),
-        tags=dict(parse_qsl(headers.get(TAGS_HEADER) or "", keep_blank_values=True)),
+        tags=dict(parse_qsl(tags, keep_blank_values=True)) if tags else {},
         metadata={
-            name[len(METADATA_PREFIX) :].lower(): value
-            for name, value in headers.items()
-            if name.lower().startswith(METADATA_PREFIX.lower())
+            name[len(prefix) :].lower(): value for name, value in headers.items() if name.lower().startswith(prefix)
         },
     )
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from dataclasses import replace
 from datetime import datetime
 from pathlib import Path, PurePosixPath
 
@@ -38,6 +39,26 @@ def source(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch, tmp_
 
 def interrupt(_: int) -> None:
     raise KeyboardInterrupt
+
+
+@pytest.mark.parametrize(("is_old", "expected"), [(False, ["PUT"]), (True, ["PUT", "PATCH"])])
+def test_mtime_of_a_small_upload(
+    files: Client, home: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_old: bool, expected: list[str]
+) -> None:
+    """The mtime needs a second request only if the server ignores the header that sets it."""
+    send, methods = ConnectionPool.send, []
+
+    def record(pool: ConnectionPool, request: Request) -> Response:
+        methods.append(request.method)
+        known = {name: value for name, value in request.headers.items() if name != "X-CallFS-Set-MTime"}
+        return send(pool, replace(request, headers=known) if is_old else request)
+
+    (tmp_path / "source").write_bytes(b"x")
+    os.utime(tmp_path / "source", (1000, 1000))
+    monkeypatch.setattr(ConnectionPool, "send", record)
+    files.upload(tmp_path / "source", f"{home}/f")
+    assert methods == expected
+    assert files.stat(f"{home}/f").mtime.timestamp() == 1000
 
 
 @pytest.mark.parametrize("exists", [False, True])

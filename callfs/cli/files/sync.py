@@ -206,7 +206,7 @@ class Synchronizer:
             if self._may_delete(item):
                 self._removals |= self._list_removable(item)
         return [
-            replace(child, must_be_private=is_exposed)
+            replace(child, must_be_private=True) if is_exposed else child
             for child in pairs
             # An excluded name that resolves to an unidentified entry must still prevent the deletion of that entry.
             if child.source not in self._options.excludes or (child.collides and extraneous)

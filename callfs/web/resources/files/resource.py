@@ -40,6 +40,7 @@ from callfs.web.resources.parameters import parse_boolean, parse_integer
 from callfs.web.resources.responses import json_response
 from callfs.web.routing import route
 from callfs.web.semantics import conditional, digests, initial_attributes, user_headers
+from callfs.web.semantics.dates import rfc3339
 from callfs.web.semantics.representation import (
     JSON,
     common_headers,
@@ -122,7 +123,7 @@ class FileResource:
     async def create(self, request: Request) -> Response:
         """Create a file from the body or from another file, or, with a trailing slash, a directory."""
         try:
-            return self._write_response(await self._create(request))
+            return self._write_response(request, await self._create(request))
         except FileAlreadyExists as error:
             raise await self._conflict(error) from error
 
@@ -160,9 +161,13 @@ class FileResource:
                 conditions = msgspec.structs.replace(conditions, if_none_match=conditional.ANY)
             source = request.query("copy_from")
             if source is not None:
-                return self._write_response(await self._copy(request, source, conditions, placement, replace=True))
+                return self._write_response(
+                    request, await self._copy(request, source, conditions, placement, replace=True)
+                )
         upload = self._upload(request, conditions, placement)
-        return self._write_response(await self._filesystem.put_file(request.principal, request.path, upload))
+        return self._write_response(
+            request, await self._filesystem.put_file(request.principal, request.path, upload)
+        )
 
     def upload(self, request: Request, conditions: Preconditions) -> Upload:
         """Return the body and headers of a PUT as an upload, for a front end with its own preconditions."""
@@ -233,10 +238,13 @@ class FileResource:
             request.headers, lambda: self._filesystem.stat(request.principal, request.path)
         )
 
-    def _write_response(self, written: Written) -> Response:
+    def _write_response(self, request: Request, written: Written) -> Response:
         headers = {"Location": self._base_path + location(written.inode)}
         if not written.inode.is_directory:
             headers |= validators(written.inode) | tolerance_header(written.inode)
+        if initial_attributes.SET_MTIME.lower() in request.headers:
+            # This confirms the request header, which older versions ignore.
+            headers["X-CallFS-MTime"] = rfc3339(written.inode.mtime)
         return Response(status=201 if written.created else 200, headers=headers)
 
     async def _conflict(self, error: FileAlreadyExists) -> FileAlreadyExists:
