@@ -28,6 +28,9 @@ from callfs.metadata.storage.layout import BUCKET, location_of, placement_at
 from callfs.model import BlobRef
 from callfs.runtime.deferreds import returns_deferred
 
+_SMALL_BYTES = 1024 * 1024
+"""Up to this size, creating and syncing a directory would be a large part of a write."""
+
 _log = Logger()
 
 
@@ -176,8 +179,9 @@ class CopyWriter:
         # A backend that hashes on the side could drop out, unless it is the only one.
         self._hashers, delegated = ((), hashers) if is_single else (hashers, ())
         self._check_possible(())
+        new_id = new_small_blob_id if declared_size is not None and declared_size <= _SMALL_BYTES else new_blob_id
         while locations := self.next_locations(self._staged):
-            ids = {location: new_blob_id(context.now(), context.token_bytes) for location in locations}
+            ids = {location: new_id(context.now(), context.token_bytes) for location in locations}
             work = {
                 each: begin_blob(context, ids[each], placement_at(each), declared_size, delegated) for each in ids
             }
