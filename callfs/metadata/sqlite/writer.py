@@ -28,6 +28,7 @@ import sqlite3
 import threading
 from collections import deque
 from collections.abc import Iterable, Sequence, Sized
+from contextlib import suppress
 from typing import Any, Protocol
 
 from twisted.internet.defer import Deferred
@@ -125,7 +126,7 @@ class CommandWriter:
         self._queue: deque[_QueuedCommand] = deque()
         self._sources: list[CommandSource] = []
         self._lock = threading.Lock()
-        self._wake_up = -1
+        self._wake_input = self._wake_output = -1
         self._stopping = False
         self._batcher = Batcher(reactor, self._queue, self._wake)
         self._batch_ready = False
@@ -139,7 +140,7 @@ class CommandWriter:
 
     def start(self) -> None:
         """Start the writer thread."""
-        self._wake_up = os.eventfd(0)
+        self._wake_input, self._wake_output = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         start_thread("callfs-metadata-writer", self._run)
 
     def serve(self, source: CommandSource) -> None:
@@ -173,8 +174,9 @@ class CommandWriter:
     def _wake(self) -> None:
         with self._lock:
             self._batch_ready = bool(self._queue)
-        if self._wake_up >= 0:
-            os.eventfd_write(self._wake_up, 1)
+        if self._wake_output >= 0:
+            with suppress(BlockingIOError):  # a full pipe wakes the thread too
+                os.write(self._wake_output, b"x")
 
     def stop_changes(self) -> None:
         """Reject all further changes because the database is corrupt. Safe to call from any thread."""
@@ -247,8 +249,9 @@ class CommandWriter:
 
     def _on_stopped(self) -> None:
         self._cancel_expiry()
-        os.close(self._wake_up)
-        self._wake_up = -1
+        os.close(self._wake_input)
+        os.close(self._wake_output)
+        self._wake_input = self._wake_output = -1
         self._stopped.callback(None)
 
     def _deliver(self, results: Sequence[tuple[Deferred[Any], Outcome]]) -> None:
@@ -309,13 +312,13 @@ class CommandWriter:
     def _poll(self, timeout: int | None) -> None:
         """Wait to be woken or for a source, and handle the sources that are ready."""
         poller, sources = select.poll(), {}
-        poller.register(self._wake_up, select.POLLIN)
+        poller.register(self._wake_input, select.POLLIN)
         for source in self._sources:
             sources[descriptor := source.fileno()] = source
             poller.register(descriptor, select.POLLIN | select.POLLOUT if source.backlog else select.POLLIN)
         for descriptor, events in poller.poll(timeout):
-            if descriptor == self._wake_up:
-                os.eventfd_read(descriptor)
+            if descriptor == self._wake_input:
+                os.read(descriptor, select.PIPE_BUF)
                 continue
             source = sources[descriptor]
             if events & select.POLLOUT:
