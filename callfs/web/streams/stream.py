@@ -162,7 +162,7 @@ class Stream(FramedTransport):
             if last:
                 self._end()
             return
-        if self.discards_body:
+        if self._exchange is None or self.discards_body:
             self.consumed(len(data))
             return
         self._received += len(data)
