@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import os
 import random
 import threading
 from collections.abc import Iterator
 from contextlib import closing, nullcontext
+from datetime import UTC, datetime
 from email.message import Message
 from pathlib import Path
 from types import SimpleNamespace
@@ -225,8 +225,8 @@ def test_change_whose_answer_is_lost(shaky: Client, line: TcpSwitch, home: str) 
     assert [entry.name for entry in shaky.list(home)] == ["g"]
 
 
-def test_answer_that_got_lost(files: Client, home: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A change of attributes is made again, so that an upload goes on; a move, which may have happened, isn't."""
+def test_answer_that_got_lost(files: Client, home: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A change of attributes is retried. A move is not, because it may have happened."""
     ask, lost = ConnectionPool.send, []
 
     def losing(self: ConnectionPool, call: Request) -> Response:
@@ -237,10 +237,8 @@ def test_answer_that_got_lost(files: Client, home: str, tmp_path: Path, monkeypa
         return answer
 
     monkeypatch.setattr(ConnectionPool, "send", losing)
-    source = tmp_path / "f"
-    source.write_bytes(b"x")
-    os.utime(source, (1_000_000_000, 1_000_000_000))
-    files.upload(source, f"{home}/f")
+    files.write(f"{home}/f", b"x")
+    files.change(f"{home}/f", mtime=datetime.fromtimestamp(1_000_000_000, UTC))
     assert len(lost) == 1
     assert files.stat(f"{home}/f").mtime.timestamp() == 1_000_000_000
     lost.clear()
