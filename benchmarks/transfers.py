@@ -68,9 +68,7 @@ def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
         }
         for name, rate in rows.items():
             measures = {client: map(partial(rate, client), range(rounds)).__next__ for client in _REMOTES}
-            yield from side_by_side(
-                f"{name}, {count:,} small files", "files/s", rounds, measures, {_WEBDAV: 1.0, _S3: 1.0}
-            )
+            yield from side_by_side(f"{name}, {count:,} small files", "files/s", rounds, measures, {_WEBDAV: 1.0})
 
 
 def _make_tree(root: Path, count: int) -> Path:
