@@ -45,12 +45,13 @@ class SmallReads:
         """
         Return a blob's unverified content, or ``None`` if it needs a separate request, which finds any error.
 
-        :raises callfs.errors.PeerUnavailable: the peer did not respond.
+        :raises callfs.errors.PeerUnavailable: the peer did not respond in time.
         """
         if not self.is_supported or size > MAX_BATCHED_BYTES:
             return succeed(None)
         if not self._waiting:
-            self._peer.context.clock.callLater(0, Context().run, self._flush)  # for no single client request
+            # An empty context keeps the batch from being attributed to the first client request.
+            self._peer.context.clock.callLater(0, Context().run, self._flush)
         result: Deferred[bytes | None] = Deferred()
         self._waiting.append(_Read(blob_id, size, tracing.current(), result))
         return result
@@ -78,11 +79,12 @@ class SmallReads:
             # The peer may have been downgraded, or a proxy may reject only the batch.
             self.is_supported = False
             outcomes = [(read, None) for read in batch]
-            if isinstance(error.__cause__, RequestFailed):
-                # Separate requests would wait for the same timeout again.
-                for read in batch:
+            if isinstance(error.__cause__, RequestFailed) and error.__cause__.reason == "timeout":
+                # Separate requests would wait for the same timeout again. Each read counts for the circuit breaker.
+                errors = [error, *(self._peer.report_failure(error.__cause__) for _ in batch[1:])]
+                for read, failure in zip(batch, errors, strict=True):
                     if not read.result.called:
-                        read.result.errback(error)
+                        read.result.errback(failure)
         for read, content in outcomes:
             if not read.result.called:
                 read.result.callback(content)

@@ -110,9 +110,13 @@ class ScriptedTests(TestCase):
             assert await blobs.read_batched(new_id(), 4) is None
             assert self.opens() == 2
 
-    async def test_a_lost_connection_fails_all_reads_and_counts_for_the_breaker(self):
-        breaker = BreakerSettings(threshold=1)
-        blobs = await self.scripted(lambda connection: connection.wire.abortConnection(), breaker=breaker)
+    async def test_a_lost_connection_counts_once_for_the_breaker(self):
+        blobs = await self.scripted(lambda connection: connection.wire.abortConnection())
+        assert await gatherResults([blobs.read_batched(new_id(), 4) for _ in range(5)]) == [None] * 5
+        assert await get(blobs, new_id()) == b"data"
+
+    async def test_a_timeout_fails_each_read_and_counts_each_for_the_breaker(self):
+        blobs = await self.scripted(lambda _: None, breaker=BreakerSettings(threshold=2), timeout_seconds=1.0)
         for read in [blobs.read_batched(new_id(), 4) for _ in range(2)]:
             await self.assertFailure(read, PeerUnavailable)
         assert self.observed.breakers[THERE] is BreakerState.OPEN
