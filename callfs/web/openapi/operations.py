@@ -64,7 +64,10 @@ _PLACEMENT_HEADERS = (
 )
 _INITIAL = (
     header("X-CallFS-Create-Mode", "The mode of a new file or directory, such as 0600. An existing one keeps it."),
-    header("X-CallFS-Set-MTime", "The modification time of the written file, in RFC 3339."),
+    header(
+        "X-CallFS-Set-MTime",
+        "The modification time of the written file, in RFC 3339. The response confirms it in X-CallFS-MTime.",
+    ),
 )
 _TAGS = header("X-CallFS-Tags", "Tags, as a query string. X-CallFS-Meta-* headers set user metadata.")
 _READ_ERRORS = ("400", "404", "412")

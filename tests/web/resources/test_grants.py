@@ -1,5 +1,7 @@
 """The routes for grants and public directories, and the headers that set a mode or mtime during a write."""
 
+from msgspec.structs import replace
+
 from callfs.fs.changes.entries import latest_cursor
 from callfs.fs.changes.feed import ChangeFeed
 from callfs.metadata.commands import WriteRecords
@@ -183,6 +185,14 @@ class TestInitialAttributes(GrantCase):
         assert (await self.send("POST", "/v1/files/directory/", b"", mode, key)).status == 201
         file, directory = [await self.filesystem.stat(ALICE, path) for path in ("/file", "/directory")]
         assert (file.mode, file.mtime, directory.mode) == (0o600, 1_000_000, 0o600)
+
+    async def test_the_response_confirms_only_an_mtime_that_was_set(self):
+        mtime = {"x-callfs-set-mtime": "1970-01-01T00:00:01Z"}
+        response = await self.send("PUT", "/v1/files/set", b"x", mtime)
+        assert response.headers["X-CallFS-MTime"] == "1970-01-01T00:00:01.000000Z"
+        put_file = self.filesystem.put_file
+        self.filesystem.put_file = lambda user, path, upload: put_file(user, path, replace(upload, mtime=None))
+        assert "X-CallFS-MTime" not in (await self.send("PUT", "/v1/files/lost", b"x", mtime)).headers
 
     async def test_they_are_refused_where_they_cannot_apply(self):
         await self.put("/file")

@@ -242,7 +242,7 @@ class FileResource:
         headers = {"Location": self._base_path + location(written.inode)}
         if not written.inode.is_directory:
             headers |= validators(written.inode) | tolerance_header(written.inode)
-        if initial_attributes.SET_MTIME.lower() in request.headers:
+        if initial_attributes.mtime_of(request.headers) == written.inode.mtime:
             # This confirms the request header, which older versions ignore.
             headers["X-CallFS-MTime"] = rfc3339(written.inode.mtime)
         return Response(status=201 if written.created else 200, headers=headers)
