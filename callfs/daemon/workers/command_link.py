@@ -11,6 +11,7 @@ import socket
 import struct
 import threading
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from typing import Any
 
 import msgspec
@@ -19,7 +20,7 @@ from twisted.internet.interfaces import IReadWriteDescriptor
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from callfs.errors import CallFSError, InternalError
+from callfs.errors import CallFSError, InternalError, OutcomeUnknown
 from callfs.metadata.commands import Command
 from callfs.metadata.raft.codec import (
     UnknownCommand,
@@ -120,10 +121,15 @@ class CommandReceiver(_LinkEnd):
 
 
 def _encode_outcome(outcome: Outcome) -> bytes:
-    if not isinstance(outcome, Failure):
-        return encode_result(outcome)
-    assert isinstance(outcome.value, CallFSError)
-    return encode_error(outcome.value)
+    # The command may have been applied, and an error here must not stop the writer.
+    with suppress(Exception):
+        if not isinstance(outcome, Failure):
+            return encode_result(outcome)
+        if isinstance(outcome.value, CallFSError):
+            return encode_error(outcome.value)
+    return encode_error(
+        OutcomeUnknown("the outcome of this change could not be reported; check whether it was made")
+    )
 
 
 @implementer(IReadWriteDescriptor)
@@ -169,6 +175,8 @@ class CommandSender(_LinkEnd):
     def doRead(self) -> None:
         """Deliver the outcomes that have arrived."""
         for number, _, data in self._read():
+            if number not in self._pending:
+                continue  # a writer that fails while replying reports its whole batch again
             command, result = self._pending.pop(number)
             try:
                 outcome = decode_outcome(command, data)

@@ -123,6 +123,16 @@ class CommandLinkTests(SqliteBinding, TestCase):
         await failure(invalid, InternalError)
         assert (await valid).created
 
+    async def test_an_outcome_that_cannot_be_encoded_is_unknown(self):
+        """The command's second reply, from the writer, is ignored."""
+        self.gate.clear()
+        result = self.worker.submit(self.make.create("/a"))
+        await self.until(self.is_committing.is_set)
+        self.receiver.reply([(1, object())])
+        await failure(result, OutcomeUnknown)
+        self.gate.set()
+        assert (await self.worker.submit(self.make.create("/b"))).created
+
     async def test_the_link_of_an_exited_worker_is_closed(self):
         self.worker.connectionLost(None)
         await self.until(lambda: self.receiver.fileno() < 0)
