@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 
 from twisted.internet.defer import Deferred
 
-from callfs.backends.interfaces import IBlobBackend, ICopyingBackend, ISidecarBackend, IStagedBlob
+from callfs.backends.interfaces import IBlobBackend, ICopyingBackend, ISidecarBackend, IStagedBlob, ISyncingBackend
 from callfs.backends.labels import ILabelingBackend
 from callfs.runtime.deferreds import is_settled
 from callfs.runtime.interface_proxies import make_proxy
@@ -16,7 +16,7 @@ T = TypeVar("T")
 Observe = Callable[[str, str, float], None]
 """Callback that receives the backend name, the operation and its duration in seconds, on success and on failure."""
 
-_OPERATIONS = {"list_blobs": "list", "store": "commit"}
+_OPERATIONS = {"list_blobs": "list", "store": "commit", "sync": "commit"}
 """Metric labels for the methods that are not reported under their own name."""
 
 # Individual writes are too small and too frequent to be worth measuring. Sidecars belong to other operations.
@@ -51,4 +51,6 @@ def instrumented_backend(backend: IBlobBackend, observe: Observe, now_seconds: C
     def instrumented_blob(staged: T) -> T:
         return make_proxy(staged, call, IStagedBlob)
 
-    return make_proxy(backend, call, IBlobBackend, ICopyingBackend, ILabelingBackend, ISidecarBackend)
+    return make_proxy(
+        backend, call, IBlobBackend, ICopyingBackend, ILabelingBackend, ISidecarBackend, ISyncingBackend
+    )

@@ -283,6 +283,17 @@ class ICopyingBackend(Interface):
         """
 
 
+class ISyncingBackend(Interface):
+    """A backend in which a blob can be opened shortly before its commit has made it durable."""
+
+    def sync(blob_id: str) -> Deferred[None]:
+        """
+        Make an existing blob and its name durable.
+
+        :raises callfs.errors.CallFSError: the disk failed, or the blob no longer exists.
+        """
+
+
 class ISidecarBackend(Interface):
     """
     A backend that stores a sidecar with each new blob, and deletes it with the blob.

@@ -26,6 +26,7 @@ from callfs.backends.interfaces import (
     IBlobReader,
     ISidecarBackend,
     IStagedBlob,
+    ISyncingBackend,
 )
 from callfs.backends.labels import ILabelingBackend, ShardLabel
 from callfs.backends.localfs.backup_hold import hold_for_backup
@@ -44,6 +45,7 @@ from callfs.backends.localfs.upload import FLUSH_BYTES, LocalStagedBlob
 from callfs.errors import CallFSError
 from callfs.ids import is_blob_id
 from callfs.runtime.deferreds import release_if_cancelled, returns_deferred, shielded
+from callfs.runtime.durable_files import sync_path
 from callfs.runtime.failpoints import Failpoint, no_failpoint
 from callfs.runtime.threads import ThreadRunner
 
@@ -59,7 +61,7 @@ T = TypeVar("T")
 
 
 @implementer(ILabelingBackend)
-@implementer(IBlobBackend, ISidecarBackend)
+@implementer(IBlobBackend, ISidecarBackend, ISyncingBackend)
 class LocalBackend:
     """
     A backend that stores blobs in a data directory locked by :class:`callfs.backends.localfs.root.DataDirectory`.
@@ -166,6 +168,10 @@ class LocalBackend:
         if not is_blob_id(blob_id):
             return succeed(None)
         return self._jobs.run(write_sidecar, self._layout, blob_id, sidecar)
+
+    def sync(self, blob_id: str) -> Deferred[None]:
+        """See :meth:`ISyncingBackend.sync`."""
+        return self._change("sync", self._layout.blob_path, blob_id, self._sync)
 
     def delete(self, blob_id: str) -> Deferred[None]:
         return self._change("delete", self._layout.blob_path, blob_id, self._delete)
@@ -282,6 +288,12 @@ class LocalBackend:
             return await self._jobs.run(function, *args)
         except OSError as error:
             raise self.space.translate_write_error(error, operation, path) from error
+
+    def _sync(self, blob_id: str) -> None:
+        blob = Path(self._layout.blob_path(blob_id))
+        sync_path(blob)
+        sync_path(blob.parent)
+        blob.stat()  # a commit removes the blob if one of its own syncs fails
 
     def _delete(self, blob_id: str) -> None:
         path = self._layout.blob_path(blob_id)

@@ -2,6 +2,7 @@
 
 import hashlib
 import json
+import os
 
 from twisted.internet.defer import CancelledError, Deferred, gatherResults
 from twisted.trial.unittest import TestCase
@@ -11,8 +12,9 @@ from callfs.backends.peer import small_blobs
 from callfs.errors import InsufficientStorage, PeerUnavailable
 from callfs.runtime.written_file import current_file, set_written_path
 from tests.backends.peer.support import THERE, Holder, Observed, ScriptedPeer, make_peers
-from tests.backends.support import make_local
+from tests.backends.support import make_local, new_folder
 from tests.contract.backends import get, new_id
+from tests.support.damage import blob_path
 from tests.support.engine import settled
 
 REPORT = json.dumps({"size": 4, "sha256": hashlib.sha256(b"data").hexdigest()}).encode()
@@ -32,6 +34,16 @@ class StoreTests(TestCase):
         assert await blobs.store(blob_id, b"data") == await blobs.store(blob_id, b"data")
         await self.assertFailure(blobs.store(blob_id, b"DATA"), ValueError)
         assert await get(backend, blob_id) == b"data"
+
+    async def test_a_retry_is_acknowledged_only_when_the_blob_is_durable(self):
+        root, blob_id, synced = new_folder(self), new_id(), []
+        backend = make_local(self, root)
+        blobs = await make_peers(self, {THERE: Holder(self, backend).url}).blobs(THERE)
+        await backend.store(blob_id, b"data")
+        path = blob_path(root, blob_id)
+        self.patch(os, "fsync", lambda fd: synced.append(os.fstat(fd).st_ino))
+        await blobs.store(blob_id, b"data")
+        assert synced[-2:] == [path.stat().st_ino, path.parent.stat().st_ino]
 
     async def batching(self):
         self.backend = make_local(self)

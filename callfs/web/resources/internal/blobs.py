@@ -30,6 +30,7 @@ from callfs.backends.interfaces import (
     IBlobBackend,
     IBlobReader,
     IStagedBlob,
+    ISyncingBackend,
 )
 from callfs.backends.labels import ILabelingBackend, ShardLabel
 from callfs.backends.sidecars import CHUNK_BYTES
@@ -274,7 +275,7 @@ async def _store(backend: IBlobBackend, blob_id: str, request: Request) -> Respo
         except BlobMissing:
             stored = await _store_new(backend, blob_id, request, expected_digests)
         else:
-            stored = await _verify_existing(existing, request.body)
+            stored = await _verify_existing(backend, blob_id, existing, request.body)
     report = {"id": blob_id, "size": stored.size, "sha256": stored.sha256.hex()}
     return json_response(request, report, 201, {BATCHES_HEADER: "true"})
 
@@ -303,7 +304,7 @@ async def _store_whole(backend: IBlobBackend, blob_id: str, request: Request, da
         return await shielded(backend.store(blob_id, data))
     except (BlobTaken, ValueError):
         with suppress(BlobMissing):
-            return await _verify_existing(await backend.open(blob_id), _single_chunk(data))
+            return await _verify_existing(backend, blob_id, await backend.open(blob_id), _single_chunk(data))
         raise Conflict("another request is storing a blob with this ID") from None
 
 
@@ -364,7 +365,9 @@ async def _discard(backend: IBlobBackend, blob_id: str) -> None:
         log_failed(_log, text, error, event="discard_failed", blob_id=blob_id)
 
 
-async def _verify_existing(existing: IBlobReader, chunks: AsyncIterable[bytes]) -> CommittedBlob:
+async def _verify_existing(
+    backend: IBlobBackend, blob_id: str, existing: IBlobReader, chunks: AsyncIterable[bytes]
+) -> CommittedBlob:
     """
     Compare the body with an existing blob and close it. A sender that missed the response can thus safely retry.
 
@@ -384,6 +387,9 @@ async def _verify_existing(existing: IBlobReader, chunks: AsyncIterable[bytes]) 
                 size += len(chunk)
     if size != existing.size:
         raise _content_conflict()
+    if ISyncingBackend.providedBy(backend):
+        # The first request may still be syncing the blob, or its process may have died before that.
+        await backend.sync(blob_id)
     return CommittedBlob(size=size, sha256=sha256.digest())
 
 
