@@ -1,9 +1,9 @@
 """
 Commits staged files, which makes each one durable under its final name.
 
-The content is durable before the file is renamed, and the name is durable before anything refers to it. A crash
-therefore leaves either a staged file or a complete blob. Small files go through each step as a batch, so that one
-sync covers all of them.
+The content is on the disk before the file is renamed, and both are durable before anything refers to them. A crash
+therefore leaves either a staged file or a complete blob. On ext4 without a journal, it can also leave a truncated
+orphan. Small files go through each step as a batch, so that one sync covers all of them.
 """
 
 from __future__ import annotations
@@ -38,14 +38,14 @@ Blobs created within the same eighth of a second share a directory.
 """
 
 
-def commit(file: StagedFile, chunks: Sequence[bytes]) -> CommittedBlob:
+def commit(file: StagedFile, chunks: Sequence[bytes], flusher: SyncfsFlusher) -> CommittedBlob:
     """
     Write the final chunks of a file and commit it. This call blocks.
 
     :raises ReservationRefused: the file is unchanged. Repeat the commit, or discard the file.
     :raises Exception: the commit failed, and the file has been removed.
     """
-    (outcome,) = _BatchCommit([file], None).run([chunks])
+    (outcome,) = _BatchCommit([file], flusher).run([chunks])
     if isinstance(outcome, BaseException):
         raise outcome
     return outcome
@@ -55,10 +55,10 @@ class _BatchCommit:
     """
     The commit of a batch of files. A file that fails is removed without affecting the others.
 
-    :param flusher: syncs several files with one call. If ``None``, each file is synced individually.
+    :param flusher: syncs several files with one call.
     """
 
-    def __init__(self, files: Sequence[StagedFile], flusher: SyncfsFlusher | None) -> None:
+    def __init__(self, files: Sequence[StagedFile], flusher: SyncfsFlusher) -> None:
         self._files = files
         self._flusher = flusher
         self._errors: dict[StagedFile, BaseException] = {}
@@ -74,8 +74,15 @@ class _BatchCommit:
         if len(final_chunks) > 1:
             reserve_batch(final_chunks)
         self._for_each(lambda file: file.complete(final_chunks[file]))
-        self._sync_all(StagedFile.sync)
-        self._for_each(StagedFile.publish)
+        if len(final_chunks) == 1 and self._flusher.is_supported:
+            # ext4 and XFS flush written data before they commit a later rename to the journal. One journal commit
+            # can therefore cover both, which leaves the directory's fsync almost nothing to do.
+            self._for_each(StagedFile.write_back)
+            self._for_each(StagedFile.publish)
+            self._for_each(StagedFile.sync)
+        else:
+            self._sync_all(StagedFile.sync)
+            self._for_each(StagedFile.publish)
         self._sync_names()
         return [self._errors[file] if file in self._errors else file.finish() for file in self._files]
 
@@ -92,7 +99,7 @@ class _BatchCommit:
         Run a sync step for the whole batch. One file always runs it individually; see :meth:`SyncfsFlusher.sync`.
         """
         files = self._remaining
-        is_flushed = self._flusher is not None and len(files) > 1 and self._flusher.sync(files[0].fd)
+        is_flushed = len(files) > 1 and self._flusher.sync(files[0].fd)
         if not (is_flushed and self._try_step(sync, files[-1])):
             self._for_each(sync)
 
@@ -150,7 +157,7 @@ class GroupCommitter:
         """
         is_small = not file.is_created and sum(map(len, chunks)) <= _MAX_BATCHED_FILE_BYTES
         if not is_small or not self._flusher.is_supported:
-            return self._jobs.run(commit, file, chunks)
+            return self._jobs.run(commit, file, chunks, self._flusher)
         committed: Deferred[CommittedBlob] = Deferred()
         self._pending.append((file, chunks, committed))
         if not self._is_committing:
@@ -162,7 +169,7 @@ class GroupCommitter:
             # Commit each file in its own thread. The kernel combines concurrent fsyncs.
             while self._pending:
                 file, chunks, committed = self._pending.popleft()
-                self._jobs.run(commit, file, chunks).chainDeferred(committed)
+                self._jobs.run(commit, file, chunks, self._flusher).chainDeferred(committed)
             return
         batch = [self._pending.popleft() for _ in range(min(len(self._pending), _MAX_BATCH_FILES))]
         self._is_committing = True

@@ -156,6 +156,11 @@ class StagedFile:
         if self._label_info is not None:
             write_label(self.fd, self._label_info, self._digest, self._size <= _SMALL_BYTES)
 
+    def write_back(self) -> None:
+        """Send the content to the disk, so that the next journal commit makes it durable."""
+        if not self._disk.allocator.finish_writeback(self.fd):
+            self.sync()
+
     def sync(self) -> None:
         """
         Make the content durable.

@@ -17,6 +17,7 @@ _SYS_OPENAT2 = 437  # the same number on every architecture but Alpha
 _RESOLVE_CACHED = 0x20
 _FALLOC_FL_KEEP_SIZE = 1
 _SYNC_FILE_RANGE_WRITE = 2
+_SYNC_FILE_RANGE_WRITE_AND_WAIT = 7
 _BLOCK_BYTES = 512  # the unit of st_blocks, regardless of the file system's block size
 READ_FLAGS = os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK  # a FIFO must not block the open
 _NOT_SUPPORTED = frozenset({errno.ENOSYS, errno.EOPNOTSUPP, errno.EINVAL, errno.EPERM, errno.ENODEV})
@@ -107,6 +108,22 @@ class Allocator:
         """Start writeback of a range, so that the final fsync is fast. This is only a hint and never fails."""
         if self._sync_file_range is not None:
             self._sync_file_range(fd, offset, length, _SYNC_FILE_RANGE_WRITE)
+
+    def finish_writeback(self, fd: int) -> bool:
+        """
+        Write all data of a file to the disk and wait for it. This neither commits the journal nor flushes the disk.
+
+        :return: whether the system supports this.
+        :raises OSError: the disk is full or failed. A later fsync would not report that again.
+        """
+        if self._sync_file_range is None:
+            return False
+        if self._sync_file_range(fd, 0, 0, _SYNC_FILE_RANGE_WRITE_AND_WAIT) == 0:
+            return True
+        # Codes such as ENODEV and EINVAL can come from the disk here, so they do not mean that support is missing.
+        if (code := ctypes.get_errno()) in (errno.ENOSYS, errno.EPERM):
+            return False
+        raise OSError(code, os.strerror(code))
 
 
 class FileSystemSync:

@@ -5,15 +5,17 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
+import pytest
 from twisted.trial.unittest import TestCase
 
 from callfs.backends.interfaces import IBlobBackend
 from callfs.backends.localfs.root import DataDirectory
 from callfs.backends.localfs.syncfs import SyncfsFlusher
+from callfs.backends.localfs.system_calls import Allocator
 from callfs.runtime.durable_files import replace_durably
 from tests.backends.support import make_local, new_folder
 from tests.contract.backends import MIB, content, new_id, put
-from tests.support.disk_calls import DiskCalls
+from tests.support.disk_calls import DiskCall, DiskCalls
 
 
 def test_a_missing_fsync_is_seen(tmp_path: Path) -> None:
@@ -62,6 +64,7 @@ class BlobTests(TestCase):
 
     async def test_commit(self) -> None:
         """The bytes are on the disk before they get their name, and so is the folder that is new for it."""
+        self.backend = make_local(self, self.root, linux_calls=False)
         for size, write in ((1, put), (3 * MIB, put), (1, self.store)):
             blob_id = new_id()
             shard = f"blobs/{blob_id[-2:]}"
@@ -76,6 +79,31 @@ class BlobTests(TestCase):
             ]
             assert calls.seen.index(("fsync", "blobs")) < calls.seen.index(("rename", f"{shard}/{blob_id}"))
             assert calls.lost_names() == []
+
+    async def test_commit_with_one_journal_commit(self) -> None:
+        """On ext4 and XFS the content is written back before the rename, and synced after it."""
+        self.patch(SyncfsFlusher, "is_supported", True)
+        finish_writeback = Allocator.finish_writeback
+        for is_supported in (True, False):
+
+            def record(allocator, fd, is_supported=is_supported):
+                calls.seen.append(DiskCall("writeback", "staging"))
+                return is_supported and finish_writeback(allocator, fd)
+
+            self.patch(Allocator, "finish_writeback", record)
+            blob_id = new_id()
+            shard = f"blobs/{blob_id[-2:]}"
+            with DiskCalls(self.root) as calls:
+                await put(self.backend, b"data", blob_id)
+            assert [
+                call for call in calls.of("writeback", "fsync", "rename") if call.path not in (".", "blobs")
+            ] == [
+                ("writeback", "staging"),
+                *([] if is_supported else [("fsync", f"staging/{blob_id}")]),
+                ("rename", f"{shard}/{blob_id}"),
+                ("fsync", f"{shard}/{blob_id}"),
+                ("fsync", shard),
+            ]
 
     async def test_delete(self) -> None:
         """A deleted blob doesn't come back: nothing would ever delete it again."""
@@ -166,3 +194,9 @@ def test_failed_syncfs_is_reported(tmp_path):
         assert not flusher.sync(descriptor)
     finally:
         os.close(descriptor)
+
+
+def test_failed_writeback_is_reported():
+    """The kernel reports a write error only once, so the fsync that follows would succeed."""
+    with pytest.raises(OSError, match="Bad file descriptor"):
+        Allocator().finish_writeback(-1)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ctypes
+import errno
 import os
 import resource
 import threading
@@ -15,6 +16,8 @@ from twisted.internet.defer import CancelledError, Deferred, gatherResults
 from twisted.trial.unittest import TestCase
 
 from callfs.backends.interfaces import BlobMissing
+from callfs.backends.localfs.staged_file import StagedFile
+from callfs.backends.localfs.syncfs import SyncfsFlusher
 from callfs.errors import InsufficientStorage, InternalError, PayloadTooLarge
 from callfs.runtime.deferreds import returns_deferred
 from tests.backends.localfs.test_files import files
@@ -203,6 +206,17 @@ class DiskErrorTests(TestCase):
             await self.assertFailure(staged.commit(), InternalError)
             await self.assertFailure(self.backend.open(blob_id), BlobMissing)
         assert len(tries) == 2
+        assert files(self.root) == []
+
+    async def test_fsync_after_the_rename(self) -> None:
+        """The blob is removed again."""
+        self.patch(SyncfsFlusher, "is_supported", True)
+
+        def fail(_file: StagedFile) -> None:
+            raise OSError(errno.EIO, "the disk fails")
+
+        self.patch(StagedFile, "sync", fail)
+        await self.assertFailure(self.backend.store(new_id(), b"data"), InternalError)
         assert files(self.root) == []
 
     async def test_fsync_of_the_folder(self) -> None:
