@@ -30,7 +30,7 @@ def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
     """Measure whole commands with their default settings. Each client transfers its own copy of a tree."""
     if shutil.which("rclone") is None:
         raise SystemExit("the benchmark needs rclone, which is not installed: apt-get install -y rclone")
-    count, rounds = (20_000, 3) if scale == FULL else (2_000, 1)
+    count, rounds = (20_000 if scale == FULL else 2_000), 1
     counts = {CALLFS: count, _WEBDAV: count // _WEBDAV_SHARE, _S3: count}
     trees = {size: _make_tree(directory / f"source-{size}", size) for size in set(counts.values())}
     with daemon(directory / "daemon", s3_settings(NEW_CONFIGURATION)) as (node, _):
