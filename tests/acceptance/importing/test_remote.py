@@ -17,7 +17,8 @@ from callfs.client.connections import Response
 readinto = Response.readinto
 def corrupt(self, buffer):
     count = readinto(self, buffer)
-    buffer[0] ^= 1
+    if self.headers.get("X-CallFS-Type") == "file":
+        buffer[0] ^= 1
     return count
 Response.readinto = corrupt"""
 
