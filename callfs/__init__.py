@@ -1,5 +1,5 @@
 """
-CallFS: a file system behind a REST API.
+CallFS: a self-hosted file server.
 
 Each subpackage describes its contents in its own ``__init__``. The top-level modules are:
 

@@ -181,7 +181,7 @@ Exit status: 0 on success, 1 on failure or if problems were found, 2 on a usage 
 @click.pass_context
 def main(ctx: click.Context) -> None:
     """
-    CallFS: a file system behind a REST API.
+    CallFS: a self-hosted file server.
 
     To use a server, start with `callfs login URL`. To try CallFS, run `callfs serve DIR`, which creates a
     configuration and an empty store in DIR. `callfs server` runs a node that is already configured.

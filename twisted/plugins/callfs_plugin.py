@@ -2,4 +2,4 @@
 
 from twisted.application.service import ServiceMaker
 
-callfs = ServiceMaker("CallFS", "callfs.tap", "A file system behind a REST API.", "callfs")
+callfs = ServiceMaker("CallFS", "callfs.tap", "A self-hosted file server.", "callfs")
