@@ -74,9 +74,10 @@ def wire_format() -> str:
 
     def described(schema: Any) -> Any:
         if isinstance(schema, dict):
-            return {
-                name: described(value) for name, value in schema.items() if name not in ("description", "title")
-            }
+            if "prefixItems" in schema and all("default" in each for each in schema["prefixItems"]):
+                # msgspec 0.19 reports a minimum of 1 here, although it too decodes an empty array.
+                schema = {**schema, "minItems": 0}
+            return {name: described(value) for name, value in schema.items() if name not in _WORDS}
         if isinstance(schema, (list, tuple)):
             # The position of null among the members of a union depends on the version of msgspec.
             return [described(each) for each in sorted(schema, key=lambda each: each == {"type": "null"})]
