@@ -16,6 +16,7 @@ from tests.acceptance.test_workers import workers
 from tests.support.daemon import Daemon
 from tests.support.http import Client
 from tests.support.http3 import HTTP3Wire
+from tests.support.procfs import open_files
 from tests.support.waiting import eventually
 
 MOST = 10
@@ -43,21 +44,11 @@ def daemon(share: DaemonShare, request: pytest.FixtureRequest) -> Daemon:
     return daemon
 
 
-def open_files(pid: int) -> set[str]:
-    """What a process has open; it may be opening and closing files, and end."""
-    found = set()
-    with suppress(OSError):
-        for file in Path(f"/proc/{pid}/fd").iterdir():
-            with suppress(OSError):
-                found.add(os.readlink(file))
-    return found
-
-
 def process_of_port(daemon: Daemon) -> int:
     """The process besides the main one that has the UDP port; 0 without one."""
     lines = [line.split() for line in Path("/proc/net/udp").read_text().splitlines()[1:]]
     sockets = {f"socket:[{line[9]}]" for line in lines if line[1].endswith(f":{daemon.port:04X}")}
-    return next((worker for worker in workers(daemon) if sockets & open_files(worker)), 0)
+    return next((worker for worker in workers(daemon) if sockets & open_files(worker).keys()), 0)
 
 
 NOT_FOUND = 'callfs_http_requests_total{method="GET",path="/v1/files/{path}",status_code="404"}'

@@ -18,7 +18,7 @@ from tests.acceptance.test_common import assert_common_headers
 from tests.support.daemon import Daemon
 from tests.support.http import Client, Wire
 from tests.support.stopwatch import seconds_since
-from tests.support.waiting import eventually, pace, stays
+from tests.support.waiting import eventually, eventually_empty, pace, stays
 
 TIMEOUT_SECONDS = 1.5
 
@@ -390,7 +390,7 @@ class TestVanishing:
     def test_resources_are_given_back(self, daemon: Daemon, alice: Client, home: str) -> None:
         """Clients that vanish, in either direction, leave no descriptor and no staged bytes behind."""
         path = alice.stored(f"{home}/large", bytes(8 << 20))
-        before = daemon.open_descriptors()
+        still_open = daemon.track_descriptors()
         staged_before = len(list((daemon.root / "staging").iterdir()))
         for _ in range(10):
             down, up = alice.connect(receive_buffer_bytes=32_768), alice.connect()
@@ -400,7 +400,7 @@ class TestVanishing:
             assert down.read_exactly(10_000)
             down.reset()
             up.reset()
-        eventually(lambda: daemon.open_descriptors() <= before + 1, what="the descriptors")
+        eventually_empty(still_open, what="open descriptors")
         eventually(
             lambda: len(list((daemon.root / "staging").iterdir())) <= staged_before,
             what="the end of the staged files",
@@ -456,14 +456,12 @@ class TestTimeouts:
     def test_stalled_download(self, swift: Daemon, dora: Client) -> None:
         """A download whose reader stalls is cut after write_timeout."""
         path = dora.stored("/large", bytes(48 << 20))
-        before = swift.open_descriptors()
+        still_open = swift.track_descriptors()
         with dora.connect(receive_buffer_bytes=8_192) as wire:
             wire.send_request("GET", f"/v1/files{path}", dora.authorization())
             assert wire.read_head().status == 200
-            eventually(lambda: swift.open_descriptors() > before, what="the transfer")
-            eventually(
-                lambda: swift.open_descriptors() <= before, within_seconds=10, what="the end of the transfer"
-            )
+            eventually(still_open, what="the transfer")
+            eventually_empty(still_open, what="open descriptors")
             with pytest.raises((EOFError, ConnectionResetError)):
                 wire.read_exactly(48 << 20)
 

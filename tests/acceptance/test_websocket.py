@@ -12,7 +12,7 @@ import pytest
 from tests.acceptance.conftest import StartDaemon
 from tests.support.daemon import Daemon
 from tests.support.http import Client
-from tests.support.waiting import eventually, pace, stays
+from tests.support.waiting import eventually_empty, pace, stays
 from tests.support.websocket import BINARY, CONTINUATION, PING, PONG, TEXT, WebSocket, frame, websocket_target
 
 KIB = 1024
@@ -346,9 +346,9 @@ class TestNothingCommitted:
 
     def test_descriptors_are_given_back(self, daemon: Daemon, alice: Client, home: str) -> None:
         """Dropped connections leave no descriptor behind."""
-        before = daemon.open_descriptors()
+        still_open = daemon.track_descriptors()
         for number in range(20):
             connection = upload(alice, f"{home}/f{number}")
             connection.send(b"x")
             connection.wire.reset()
-        eventually(lambda: daemon.open_descriptors() <= before + 2, what="the descriptors")
+        eventually_empty(still_open, what="open descriptors")

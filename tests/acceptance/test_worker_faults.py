@@ -16,10 +16,11 @@ import pytest
 
 from tests.acceptance.conftest import ROOMY_LIMITS, StartDaemon
 from tests.acceptance.test_crash import assert_clean
-from tests.acceptance.test_workers import SETTINGS, children, has_others, workers
+from tests.acceptance.test_workers import SETTINGS, has_others, workers
 from tests.support.alongside import Alongside
 from tests.support.daemon import START_SECONDS, Daemon
 from tests.support.http import Answer, Client
+from tests.support.procfs import children
 from tests.support.userload import REFUSED, UNSURE, asked
 from tests.support.waiting import eventually, pace
 from tests.support.websocket import WebSocket, websocket_target

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import signal
 import threading
-from contextlib import suppress
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -17,19 +16,10 @@ from tests.acceptance.test_crash import content_of
 from tests.support.alongside import Alongside
 from tests.support.daemon import Daemon
 from tests.support.http import Client
+from tests.support.procfs import children
 from tests.support.waiting import eventually
 
 SETTINGS = {"server": {"workers": WORKERS}}
-
-
-def children(pid: int) -> list[int]:
-    """The processes that a process has made."""
-    found: list[int] = []
-    for file in Path(f"/proc/{pid}/task").glob("*/children"):
-        # A thread, or the whole process, may end while it is looked at.
-        with suppress(FileNotFoundError, ProcessLookupError):
-            found += map(int, file.read_text().split())
-    return found
 
 
 def workers(daemon: Daemon) -> list[int]:

@@ -10,8 +10,9 @@ from pathlib import Path
 
 from callfs.runtime.cores import usable_cores
 from tests.acceptance.conftest import StartDaemon
-from tests.acceptance.test_workers import children, imports_once, workers
+from tests.acceptance.test_workers import imports_once, workers
 from tests.support.daemon import Daemon
+from tests.support.procfs import children
 from tests.support.waiting import eventually
 
 DEFAULT = {"server": {"workers": "auto"}}

@@ -12,7 +12,7 @@ import secrets
 import signal
 import subprocess
 import sys
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -22,6 +22,7 @@ from callfs.cli.tls import self_signed_pair
 from tests.support.forking import Process, begin, child_environment, run
 from tests.support.http import Address, Answer, Client, Trust
 from tests.support.ports import free_port
+from tests.support.procfs import open_files, process_tree
 from tests.support.waiting import eventually
 
 SERVER = (sys.executable, "-m", "callfs", "server")
@@ -347,6 +348,21 @@ class Daemon:
     def open_descriptors(self) -> int:
         """How many descriptors the process has."""
         return len(os.listdir(f"/proc/{self.pid}/fd"))
+
+    def track_descriptors(self) -> Callable[[], list[str]]:
+        """
+        Return a function that lists the files and sockets that the daemon or its workers open from now on.
+
+        It omits those that are closed again. It also omits the database, whose pool of read connections grows
+        whenever more queries overlap than before.
+        """
+        before = open_files(*process_tree(self.pid))
+
+        def still_open() -> list[str]:
+            opened = open_files(*process_tree(self.pid)) - before
+            return [target for target in opened if not target.startswith(str(self.database))]
+
+        return still_open
 
     def resident_bytes(self, *, peak: bool = False) -> int:
         """Its resident memory, now or at most since :meth:`forget_peak`."""

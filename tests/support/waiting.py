@@ -35,6 +35,14 @@ def eventually(probe: Callable[[], T], *, within_seconds: float = 10.0, what: st
         time.sleep(min(max(_POLL_SECONDS, (time.monotonic() - began) / 20), _MAX_POLL_SECONDS))
 
 
+def eventually_empty(probe: Callable[[], object], *, what: str) -> None:
+    """Wait until the probe returns an empty collection. A failure shows the items that remain."""
+    try:
+        eventually(lambda: not probe())
+    except AssertionError:
+        raise AssertionError(f"{what} remain: {probe()!r}") from None
+
+
 def stays(probe: Callable[[], bool], *, for_seconds: float = 0.5) -> bool:
     """
     See whether something remains true for a while.

@@ -1,0 +1,31 @@
+"""Inspects other processes through ``/proc``. A process, thread or descriptor can disappear at any time."""
+
+import os
+from collections import Counter
+from contextlib import suppress
+from pathlib import Path
+
+
+def children(pid):
+    """Return the IDs of a process's children."""
+    found = []
+    for file in Path(f"/proc/{pid}/task").glob("*/children"):
+        with suppress(FileNotFoundError, ProcessLookupError):
+            found += map(int, file.read_text().split())
+    return found
+
+
+def process_tree(pid):
+    """Return the IDs of a process and all its descendants."""
+    return [pid, *(each for child in children(pid) for each in process_tree(child))]
+
+
+def open_files(*pids):
+    """Count the processes' descriptors by target, which is a path or a name such as ``socket:[1234]``."""
+    found = Counter()
+    for pid in pids:
+        with suppress(OSError):
+            for descriptor in Path(f"/proc/{pid}/fd").iterdir():
+                with suppress(OSError):
+                    found[os.readlink(descriptor)] += 1
+    return found
