@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import textwrap
 
@@ -10,6 +11,7 @@ import yaml
 
 from tests.support.machine import CONFIG
 from tests.support.manual import block, shown
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.timeout(400)
 
@@ -46,6 +48,12 @@ def printed(output, word):
     return re.search(rf"^    (.*{word}.*)$", output, re.MULTILINE)[1]
 
 
+def verdict(machine, key):
+    """Return the verdict that the admin console shows on a node."""
+    call = f"curl -fsS --cacert /etc/callfs/cluster-ca.crt -H 'Authorization: Bearer {key}'"
+    return json.loads(machine.run(f"{call} https://localhost:8443/v1/status"))["verdict"]
+
+
 def test_three_commands(new_machine):
     """The cluster survives the loss of its first node, and nothing crosses the network in plain text."""
     first, second, third = machines = [with_package(new_machine, f"10.0.0.{number}") for number in (1, 2, 3)]
@@ -71,8 +79,10 @@ def test_three_commands(new_machine):
 
     store = block("quickstart-cluster", "callfs login")
     assert third.run(store, typed=first.key).endswith(shown("quickstart-cluster", store).partition("\n\n")[2])
+    eventually(lambda: verdict(third, first.key) == "safe", within_seconds=30, what="the verdict safe")
     first.run(block("quickstart-cluster", "systemctl stop"))
     third.run(block("quickstart-cluster", "cmp sample"))
+    assert verdict(third, first.key) == "at_risk"
     first.run("systemctl start callfs; callfs redundancy status --wait 50")
     first.run(f"callfs cluster transfer-leader {settings[0]['instance_discovery']['instance_id']}")
 
