@@ -86,6 +86,10 @@ class MetadataMachine(RuleBasedStateMachine):
         """Ask the store."""
         return blockingCallFromThread(reactor, function, *args)
 
+    def files(self) -> list[Inode]:
+        """Return the model's files in path order."""
+        return [inode for inode in self.model.sorted_inodes() if inode.blob is not None]
+
     def conditions(self, kind: str, path: str) -> Preconditions:
         """Preconditions about what is at a path."""
         inode = self.model.inodes.get(path)
@@ -110,7 +114,7 @@ class MetadataMachine(RuleBasedStateMachine):
             actual = type(refusal)
         if isinstance(command, Remove) and isinstance(actual, Removed) and self.store.rules > 1:
             actual = Removed(self.taken_apart(command) or actual.count)
-        assert actual == expected, command
+        assert actual == expected, f"{command}\nstore: {actual}\nmodel: {expected}"
 
     def taken_apart(self, removal: Remove) -> int:
         """How many inodes went with a tree, in steps at the instant of its removal."""
@@ -257,6 +261,17 @@ class MetadataMachine(RuleBasedStateMachine):
                 preconditions=self.conditions(condition, source),
             )
         )
+
+    @precondition(lambda self: self.files())
+    @rule(data=st.data(), principal=USERS, owner=st.sampled_from([None, "alice", "bob"]))
+    def overwrite(self, data: st.DataObject, principal: Principal, owner: str | None) -> None:
+        """Overwrite an existing file, which random paths rarely do. Then sometimes change its owner."""
+        file = data.draw(st.sampled_from(self.files()))
+        place = S3Placement() if file.blob.shards else file.blob.placement
+        self.both(self.make.put(file.path, principal=principal, **self.content(6, place, None)))
+        if owner is not None:
+            changes = AttributeChanges(owner=owner)
+            self.both(self.make.move(file.path, file.path, principal=principal, attributes=changes))
 
     @rule(data=st.data(), principal=USERS, late=st.booleans())
     def link(self, data: st.DataObject, principal: Principal, late: bool) -> None:

@@ -54,11 +54,11 @@ class MetadataModel:
     Every refusal comes before the first change.
 
     :param enforces_mode: whether ``mode`` takes rights away.
-    :param marks_implicit: whether missing parents become implicit directories.
+    :param has_system_attributes: whether implicit directories and the writers of files are recorded.
     """
 
-    def __init__(self, enforces_mode: bool = False, marks_implicit: bool = False) -> None:
-        self.marks_implicit = marks_implicit
+    def __init__(self, enforces_mode: bool = False, has_system_attributes: bool = False) -> None:
+        self.has_system_attributes = has_system_attributes
         self.enforces_mode = enforces_mode
         self.inodes: dict[str, Inode] = {"/": ROOT_INODE}
         self.links: dict[bytes, Link] = {}
@@ -99,6 +99,7 @@ class MetadataModel:
         check(old.blob.placement in (INLINE, command.blob.placement), errors.ContentMoved)
         check(not self.condemned & {each.id for each in command.blob.stored_blobs()}, errors.Conflict)
         self.bury(old, command)
+        writer = command.principal.user
         new = self.changed(
             old,
             command.at,
@@ -106,6 +107,7 @@ class MetadataModel:
             blob=command.blob,
             content_id=command.content_id,
             content_type=command.content_type,
+            headers={":writer": writer} if self.has_system_attributes and writer != old.owner else None,
         )
         self.queue(new, command.replicate, command.at)
         return Written(new, created=False)
@@ -159,6 +161,8 @@ class MetadataModel:
         self.check_owner(command.principal, inode)
         check(wanted.owner is None or command.principal.is_admin, errors.PermissionDenied)
         attributes = {name: value for name, value in msgspec.structs.asdict(wanted).items() if value is not None}
+        if wanted.owner not in (None, inode.owner) and not inode.is_directory:
+            attributes["headers"] = None  # the content is charged to the new owner
         if source == destination:
             self.check_conditions(inode, command.preconditions)
             return Moved(self.changed(inode, command.at, **attributes))
@@ -313,7 +317,7 @@ class MetadataModel:
         for ancestor in paths.ancestors(path):
             if ancestor not in self.inodes:
                 new = self.insert(ancestor, next(ids), InodeType.DIRECTORY, 0o755, command.principal, command.at)
-                if self.marks_implicit:
+                if self.has_system_attributes:
                     self.inodes[ancestor] = msgspec.structs.replace(new, headers={":implicit": "1"})
 
     def insert(self, path: str, inode_id: str, kind: InodeType, mode: int, principal: Principal, at: int) -> Inode:
