@@ -120,7 +120,8 @@ class Download(io.RawIOBase):
 
     def close(self) -> None:
         """Release the connection."""
-        if not self.closed:
+        # The finalizer also calls this method if the constructor failed before it had a response.
+        if not self.closed and hasattr(self, "_response"):
             self._response.close()
         super().close()
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 import io
 import os
 import random
+import subprocess
+import sys
 import threading
 from collections.abc import Iterator
 from datetime import UTC, datetime
@@ -359,3 +361,19 @@ def test_key_is_never_shown() -> None:
     with pytest.raises(ValueError, match="API key") as caught:
         Client("http://127.0.0.1:1", "sec\nret")
     assert "sec" not in str(caught.value)
+
+
+def test_a_refused_download_prints_nothing(daemon, home):
+    """Python reports errors in a stream's finalizer since 3.13, and before that only in development mode."""
+    program = f"""
+import ssl
+from callfs.client import Client, FileNotFound
+trust = ssl.create_default_context(cafile={str(daemon.cert_path)!r}) if {daemon.secure} else None
+with Client({daemon.origin!r}, {daemon.keys["alice"]!r}, tls=trust) as files:
+    try:
+        files.read("{home}/missing")
+    except FileNotFound:
+        print("refused")
+"""
+    result = subprocess.run([sys.executable, "-X", "dev", "-c", program], capture_output=True, text=True)
+    assert (result.stdout, result.stderr) == ("refused\n", "")
