@@ -14,7 +14,7 @@ from playwright.sync_api import expect
 from callfs.client import Client
 from tests.acceptance.conftest import ROOMY_LIMITS
 from tests.support.accessibility import assert_accessible
-from tests.support.browser import PHONE, button, dialog, entry, sign_in
+from tests.support.browser import PHONE, button, dialog, entry, sign_in, wait_for
 from tests.support.daemon import Daemon
 from tests.support.http import Client as HttpClient
 from tests.support.ports import free_port
@@ -146,6 +146,28 @@ def test_password(page, node, admin):
     page.wait_for_selector("#user")
     with closing(HttpClient(node.address, session)) as ended:
         assert ended.request("GET", "/v1/whoami").status == 401
+
+
+def test_sign_out_waits_for_the_server(page, node, admin):
+    """One worker can refuse the session while another still accepts it, so a 401 does not finish the sign-out."""
+    admin.add_user("fay")
+    admin.set_password("fay", "her password")
+    page.goto(f"{node.origin}/#shared")
+    page.fill("#user", "fay")
+    page.fill("#password", "her password")
+    page.keyboard.press("Enter")
+    page.wait_for_selector("#menu")
+    held = []
+    page.route("**/v1/login", lambda route: route.continue_() if held else held.append(route))
+    page.click("#sign-out")
+    (sign_out,) = wait_for(page, lambda: held)
+    response = sign_out.fetch()
+    page.click("#links")
+    page.wait_for_selector(".problem")
+    assert page.is_visible("#menu")
+    sign_out.fulfill(response=response)
+    page.wait_for_selector("#user")
+    assert page.locator(".problem").count() == 0
 
 
 def test_provider(page, node, admin):

@@ -60,12 +60,22 @@ function forget(state = {}, key = credential.value) {
 
 const expire = (key) => forget({ problem: new Error("Your session has ended. Sign in again."), hasExpired: true }, key);
 
+let revocations = 0;
+
+/** Run a job that revokes the session. A 401 meanwhile is no expiry, and other nodes may still accept the session. */
+function revoking(job) {
+  revocations++;
+  return job().finally(() => revocations--);
+}
+
 /** Sign out of all tabs. The sign-in page reports a session that the server could not end. */
 export async function signOut() {
   const problems = [];
-  for (const route of isSession() ? ["session", "login"] : ["session"]) {
-    await call("DELETE", route).catch((error) => error.status === 401 || problems.push(error.message));
-  }
+  await revoking(async () => {
+    for (const route of isSession() ? ["session", "login"] : ["session"]) {
+      await call("DELETE", route).catch((error) => error.status === 401 || problems.push(error.message));
+    }
+  });
   localStorage.removeItem(SIGN_IN_ID);
   tabs.postMessage({ hasEnded: true });
   forget({ problem: problems.length ? new Error(`The session could not be ended: ${problems[0]}`) : undefined });
@@ -73,19 +83,14 @@ export async function signOut() {
   navigate(location.pathname, { replace: true });
 }
 
-let isChangingPassword = false;
-
 /** Change the password. This ends all sessions, so a tab that uses one signs in again. */
 export async function changePassword(user, password, current) {
   const stay = staysSignedIn();
   const json = { password, current_password: current || null };
-  isChangingPassword = true;
-  try {
+  await revoking(async () => {
     await request("PUT", urlOf(`/${user}/password`, {}, "users"), { json });
     if (isSession()) await sessionKeyFor(user, password).then((key) => signIn(key, stay)).catch(() => expire());
-  } finally {
-    isChangingPassword = false;
-  }
+  });
 }
 
 /** Continue with a stored key. Without one, ask the other tabs for theirs. */
@@ -108,7 +113,7 @@ tabs.onmessage = ({ data: { wantsKey, key, id, hasEnded } }) => {
 };
 // A page that the browser has kept for the Back button receives no messages.
 addEventListener("pageshow", ({ persisted }) => persisted && !isCurrent() && resume());
-credential.addEventListener("refused", () => isChangingPassword || expire());
+credential.addEventListener("refused", () => revocations > 0 || expire());
 setInterval(() => credential.value !== null && call("POST", "session").catch(() => {}), RENEWAL_MS);
 
 /** Return the folder to open first. A restricted user and a key with a path can do nothing in the root. */
