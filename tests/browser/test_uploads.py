@@ -219,7 +219,8 @@ def test_large_file_without_resumable_uploads(page, alice, home, tmp_path):
 
 
 def test_failure_is_not_reported_as_success(page, admin, home, folder):
-    admin.set_policy(home, quota={"files": 1})
+    # Concurrent uploads can exceed a quota together, so the picture must exceed it on its own.
+    admin.set_policy(home, quota={"bytes": len(picture()) - 1})
     page.set_input_files("#pick-folder", str(folder))
     page.wait_for_selector("text=1 upload failed")
     assert "quota" in page.inner_text("#uploads li")
