@@ -227,6 +227,13 @@ def test_failure_is_not_reported_as_success(page, admin, home, folder):
     assert_accessible(page)
 
 
+def test_a_file_in_place_of_the_folder_fails_the_upload(page, alice, home, folder):
+    alice.stored(f"{home}/holiday", b"a file")
+    page.set_input_files("#pick-folder", str(folder))
+    page.wait_for_selector("text=2 uploads failed")
+    assert alice.content(f"{home}/holiday") == b"a file"
+
+
 def test_expired_session_pauses_uploads(blank, daemon, alice, admin, home, folder):
     key = admin.create_key(user="alice")
     sign_in(blank, daemon.origin, key.key, home)

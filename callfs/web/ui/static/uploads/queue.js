@@ -5,9 +5,9 @@ import { discardItem, send } from "./sending.js";
 
 const MAX_PARALLEL = 3;
 const MAX_DELAY_MS = 15_000;
-// The server or a proxy is temporarily unavailable. 409 and 423 mean that another request won a race.
+// The server or a proxy is temporarily unavailable. CONFLICT and 423 mean that another request won a race.
 // After 401, the queue is paused until the user has signed in again.
-const TRANSIENT = [401, 409, 423, 429, 502, 503, 504];
+const isTransient = ({ status, code }) => !status || code === "CONFLICT" || [401, 423, 429, 502, 503, 504].includes(status);
 const SPEED_WINDOW_MS = 5000;
 
 /** Yield each dropped file as `{file, path}`. An empty folder has only a `path`. */
@@ -162,7 +162,7 @@ export class Uploads {
       } catch (error) {
         if (signal.aborted) return;
         if (error.code === "PRECONDITION_FAILED") this.conflicts.push(item);
-        else if (error.status && !TRANSIENT.includes(error.status)) this.failed.push({ ...item, error });
+        else if (!isTransient(error)) this.failed.push({ ...item, error });
         else {
           this.offline = !error.status || error.status > 423;
           this.changed();
