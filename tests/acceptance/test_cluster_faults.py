@@ -475,7 +475,8 @@ class TestPaused:
         for answer, seconds in outcomes:
             unavailable(answer)
             assert seconds < FILE_TIMEOUT_SECONDS + 1
-        assert breaker_state(trio[0], "node-2") == "2.0"
+        # The timeout of a peer request starts once it has connected, so it can expire just after the client's.
+        eventually(lambda: breaker_state(trio[0], "node-2") == "2.0", within_seconds=1, what="an open breaker")
         assert min(timed(partial(trio[0].get, path))[1] for _ in range(3)) < 0.5
         assert trio[0].content(mine) == b"content"
         assert trio[0].patch(path, name="g").status == 200
