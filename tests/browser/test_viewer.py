@@ -85,11 +85,13 @@ def test_swipe(browser, daemon, alice, home):
         session = page.context.new_cdp_session(page)
         for start, end, name in ((280, 80, "b.png"), (80, 280, "a.png")):
             page.wait_for_selector("#viewer img")
-            for kind, xs in (("touchStart", [start]), ("touchMove", [end]), ("touchEnd", [])):
+            moves = [("touchMove", [start + (end - start) * step / 10]) for step in range(1, 11)]
+            for kind, xs in (("touchStart", [start]), *moves, ("touchEnd", [])):
                 points = [{"x": x, "y": 350} for x in xs]
                 session.send("Input.dispatchTouchEvent", {"type": kind, "touchPoints": points})
             shows(page, name)
         assert_accessible(page)
+        assert page.is_visible("#viewer")
 
 
 def test_late_content_is_not_shown_as_the_next_file(page, alice, home):
