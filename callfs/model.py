@@ -318,8 +318,8 @@ class Preconditions(msgspec.Struct, omit_defaults=True, frozen=True):
         exist.
     :param if_unmodified_since: a timestamp. The mtime, truncated to whole seconds, must not be later.
     :param lock_tokens: the lock tokens that the client submitted (RFC 4918, section 6).
-    :param inside: the ID of a directory that must still be an ancestor of a written file. Without this condition, a
-        write would recreate a moved private directory with the default mode. The store must support format 3.
+    :param inside: the ID of a directory that must still be an ancestor of a written entry. Without this condition,
+        a write would recreate a moved private directory with the default mode. The store must support format 3.
     :param in_bucket: whether the top-level directory must exist, and a missing file fails ``if_match`` as not
         found, as in S3. The store must support format 3.
     :param if_size: the size that the file must have. It requires ``in_bucket``.

@@ -14,7 +14,7 @@ from callfs.fs import access, namespace, write_locks
 from callfs.fs.accounts.registry import Accounts
 from callfs.fs.actions import actions_in
 from callfs.fs.buckets.service import Buckets
-from callfs.fs.content import read, write
+from callfs.fs.content import read, write, write_checks
 from callfs.fs.content.shard import open_shard
 from callfs.fs.context import (
     MAX_S3_CODED_UPLOADS,
@@ -341,6 +341,12 @@ class Filesystem:
         :raises callfs.errors.PermissionDenied: the principal cannot read all of the directory. Nothing was copied.
         """
         await Copy(self._context, principal, request).run(shallow)
+
+    def confine(
+        self, principal: Principal, path: str, directory: str | None, preconditions: Preconditions
+    ) -> Awaitable[Preconditions]:
+        """See :func:`callfs.fs.content.write_checks.confine`."""
+        return write_checks.confine(self._context, principal, path, directory, preconditions)
 
     async def create_directory(
         self,

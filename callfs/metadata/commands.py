@@ -228,7 +228,8 @@ class CreateDirectory(Command[Written], frozen=True, kw_only=True, tag="create_d
     needs_space = True
 
     def required_feature(self) -> Feature:
-        return Feature.BASIC if self.mode is msgspec.UNSET else Feature.FORMAT_3
+        is_basic = self.mode is msgspec.UNSET and self.preconditions.inside is None
+        return Feature.BASIC if is_basic else Feature.FORMAT_3
 
     def locks(self) -> tuple[str, ...]:
         return (self.path,)

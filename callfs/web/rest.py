@@ -53,6 +53,7 @@ VOCABULARY = Vocabulary(
         "X-CallFS-Erasure-Data-Shards",
         "X-CallFS-Erasure-Instances",
         "X-CallFS-Erasure-Parity-Shards",
+        "X-CallFS-If-Private",
         "X-CallFS-Meta-",
         "X-CallFS-Set-MTime",
         "X-CallFS-Tags",

@@ -3,6 +3,7 @@
 from callfs.errors import Conflict
 from callfs.fs.types import MoveRequest, Replacement, Upload
 from callfs.metadata.commands import AttributeChanges
+from callfs.model import NO_PRECONDITIONS
 from tests.support.engine import ALICE, EngineCase, outcome, started
 
 
@@ -56,8 +57,16 @@ class TestConfinedWrites(EngineCase):
         assert type(await copying) is Conflict
         assert await self.store.get("/d") is None
 
+    async def test_moved_after_the_condition_was_checked(self):
+        await self.directory("/d", 0o700)
+        conditions = await self.filesystem.confine(ALICE, "/d/new", "/d", NO_PRECONDITIONS)
+        await self.move("/d", "/e")
+        await self.refused(Conflict, self.filesystem.create_directory(ALICE, "/d/new", conditions))
+
     async def test_writes_succeed_during_a_rolling_upgrade(self):
         self.store.inner.version = 5
         await self.directory("/d", 0o700)
         upload = self.upload(lambda: self.directory("/other", 0o755))
         assert (await self.filesystem.put_file(ALICE, "/d/f", upload)).created
+        conditions = await self.filesystem.confine(ALICE, "/d/new", "/d", NO_PRECONDITIONS)
+        assert (await self.filesystem.create_directory(ALICE, "/d/new", conditions)).created

@@ -7,14 +7,15 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from callfs.errors import BadRequest, NotAFile, ParentNotADirectory, PayloadTooLarge
+from callfs.errors import BadRequest, NotAFile, ParentNotADirectory, PayloadTooLarge, PreconditionFailed
 from callfs.fs.access import access_to
 from callfs.fs.context import FileContext
 from callfs.fs.types import Upload
 from callfs.fs.usage.admission import within_quota
 from callfs.metadata.decisions.tree.lookup import already_exists_error
 from callfs.metadata.decisions.tree.preconditions import check_inside, check_preconditions
-from callfs.model import Inode, Level, Principal
+from callfs.metadata.features import Feature
+from callfs.model import Inode, Level, Preconditions, Principal
 from callfs.permissions import OTHERS_MAY_READ, Access, check_scope
 
 DIGEST_ALGORITHMS = frozenset({"md5", "sha1", "sha256", "sha512"})
@@ -42,7 +43,7 @@ async def check_create(context: FileContext, principal: Principal, path: str, up
     :raises callfs.errors.CallFSError: :class:`callfs.metadata.commands.CreateFile` would be rejected, or the upload
         violates its limits.
     """
-    existing, access, chain = await _resolve(context, principal, path, upload)
+    existing, access, chain = await _resolve(context, principal, path, upload.preconditions)
     if existing is not None:
         raise already_exists_error(existing)
     _check_parent(access, path)
@@ -59,7 +60,7 @@ async def check_put(context: FileContext, principal: Principal, path: str, uploa
     :raises callfs.errors.CallFSError: :class:`callfs.metadata.commands.PutFile` would be rejected, or the upload
         violates its limits.
     """
-    existing, access, chain = await _resolve(context, principal, path, upload)
+    existing, access, chain = await _resolve(context, principal, path, upload.preconditions)
     if existing is None:
         _check_parent(access, path)
     elif existing.is_directory:
@@ -86,6 +87,25 @@ def _confined(upload: Upload, chain: Sequence[Inode]) -> Upload:
     return upload
 
 
+async def confine(
+    context: FileContext, principal: Principal, path: str, directory: str | None, preconditions: Preconditions
+) -> Preconditions:
+    """
+    Add the condition that ``path`` is written inside a private directory, if the client has named one.
+
+    :raises callfs.errors.PreconditionFailed: ``directory`` is not a private directory above ``path``.
+    """
+    if directory is None:
+        return preconditions
+    _, access, _ = await _resolve(context, principal, path, preconditions)
+    found = next((inode for inode in access.chain if inode.path == directory), None)
+    if found is None or not found.is_directory or found.mode & OTHERS_MAY_READ:
+        raise PreconditionFailed(
+            f"the private directory {directory} was moved, removed or made public; nothing was stored"
+        )
+    return replace(preconditions, inside=found.id) if context.metadata.supports(Feature.FORMAT_3) else preconditions
+
+
 def check_upload(context: FileContext, upload: Upload) -> None:
     """
     Validate an upload's declared backend, size and digests.
@@ -108,12 +128,12 @@ def too_large(upload: Upload) -> PayloadTooLarge:
 
 
 async def _resolve(
-    context: FileContext, principal: Principal, path: str, upload: Upload
+    context: FileContext, principal: Principal, path: str, preconditions: Preconditions
 ) -> tuple[Inode | None, Access, Sequence[Inode]]:
     """Return the inode at ``path`` if it is visible, the principal's access, and the whole chain."""
     check_scope(principal, path)
     access = await access_to(context.metadata, principal, path)
-    check_inside(access.whole_chain, path, upload.preconditions)
+    check_inside(access.whole_chain, path, preconditions)
     return (access.inode if access.inode.path == path else None), access, access.whole_chain
 
 

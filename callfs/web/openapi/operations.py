@@ -69,6 +69,9 @@ _INITIAL = (
         "The modification time of the written file, in RFC 3339. The response confirms it in X-CallFS-MTime.",
     ),
 )
+_IF_PRIVATE = header(
+    "X-CallFS-If-Private", "The percent-encoded path of an ancestor. 412 unless it is still a private directory."
+)
 _TAGS = header("X-CallFS-Tags", "Tags, as a query string. X-CallFS-Meta-* headers set user metadata.")
 _READ_ERRORS = ("400", "404", "412")
 
@@ -113,7 +116,7 @@ OPERATIONS: dict[tuple[str, str], Operation] = {
             "200": ("The directory already exists.", {}),
         },
         errors=("400", *_WRITE_ERRORS, "413", "415", "507"),
-        parameters=(*_PLACEMENT_HEADERS, *_DIGESTS, *_CONDITIONS, _TAGS, *_INITIAL),
+        parameters=(*_PLACEMENT_HEADERS, *_DIGESTS, *_CONDITIONS, _IF_PRIVATE, _TAGS, *_INITIAL),
         body=BYTES_BODY,
     ),
     (_FILES, "PUT"): Operation(
@@ -126,7 +129,7 @@ OPERATIONS: dict[tuple[str, str], Operation] = {
             "200": ("Replaced. Returns Location and ETag.", {}),
         },
         errors=("400", "403", *_WRITE_ERRORS, "413", "415", "507"),
-        parameters=(*_PLACEMENT_HEADERS, *_DIGESTS, *_CONDITIONS, _TAGS, *_INITIAL),
+        parameters=(*_PLACEMENT_HEADERS, *_DIGESTS, *_CONDITIONS, _IF_PRIVATE, _TAGS, *_INITIAL),
         body=BYTES_BODY,
     ),
     (_FILES, "PATCH"): Operation(
@@ -235,6 +238,7 @@ UPLOAD_OPERATIONS: dict[tuple[str, str], Operation] = {
             *_PLACEMENT_HEADERS,
             *_CONDITIONS,
             _TAGS,
+            _IF_PRIVATE,
             *_INITIAL,
         ),
         body=BYTES_BODY,

@@ -19,6 +19,7 @@ from collections.abc import Awaitable, Callable, Mapping
 
 from msgspec.structs import replace
 
+from callfs import paths
 from callfs.errors import BadRequest, FileNotFound, PermissionDenied, PreconditionFailed
 from callfs.ids import blob_created_at
 from callfs.model import NO_PRECONDITIONS, Inode, Preconditions
@@ -93,6 +94,21 @@ def write_preconditions(headers: Mapping[str, str]) -> Preconditions:
         if if_match is not None or if_unmodified_since is None
         else parse_http_date(if_unmodified_since),
     )
+
+
+def private_directory(headers: Mapping[str, str], path: str) -> str | None:
+    """
+    Return the directory that must still be private for ``path`` to be written, if the request names one.
+
+    :raises BadRequest: it is not an ancestor of ``path``.
+    """
+    if (value := headers.get("x-callfs-if-private")) is None:
+        return None
+    if value.isascii() and value.startswith("/"):
+        directory, _ = paths.from_url(value.encode())
+        if directory in paths.ancestors(path):
+            return directory
+    raise BadRequest("X-CallFS-If-Private must be the percent-encoded path of a directory above the written entry")
 
 
 async def commit_preconditions(headers: Mapping[str, str], stat: Callable[[], Awaitable[Inode]]) -> Preconditions:

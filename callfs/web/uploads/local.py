@@ -16,6 +16,7 @@ from callfs.errors import (
     UnsupportedMediaType,
 )
 from callfs.fs.content.read import stat
+from callfs.fs.content.write_checks import confine
 from callfs.fs.types import ExpectedDigest
 from callfs.fs.uploads.concatenation import Part, concatenate
 from callfs.fs.uploads.plan import PARTIAL, Progress, UploadPlan
@@ -175,6 +176,10 @@ class LocalUploads:
         given = await conditional.commit_preconditions(
             request.headers, partial(stat, self._uploads.context, request.principal, path or "/")
         )
+        directory = conditional.private_directory(request.headers, path) if path else None
+        conditions = await confine(
+            self._uploads.context, request.principal, path, directory, _preconditions(given, metadata)
+        )
         mtime = initial_attributes.mtime_of(request.headers)
         return UploadPlan(
             user=request.principal.user,
@@ -189,7 +194,7 @@ class LocalUploads:
             content_type=content_type_to_store(metadata.get("filetype") or metadata.get("type")),
             headers=user_headers.from_request(request.headers) or None,
             digests=tuple(ExpectedDigest(*digest) for digest in digests.expected_digests(request.headers)),
-            preconditions=_preconditions(given, metadata),
+            preconditions=conditions,
             backend=backend,
             coding=coding,
         )

@@ -83,6 +83,7 @@ def _resolve_file(command: CreateFile | PutFile, facts: Facts) -> PathLookup:
 def create_directory(command: CreateDirectory, facts: Facts) -> Decision:
     """Decide :class:`callfs.metadata.commands.CreateDirectory`."""
     lookup = resolve_path(facts, command.path, command.principal)
+    check_inside(lookup.chain, command.path, command.preconditions)
     check_parents(lookup)
     if lookup.inode is not None:
         if not lookup.inode.is_directory:

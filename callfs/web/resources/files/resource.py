@@ -153,6 +153,8 @@ class FileResource:
     async def _create(self, request: Request) -> Written:
         placement = self._placements.for_creation(request)
         source = request.query("copy_from")
+        # Dates don't apply to a new entry.
+        conditions = await self._confine(request, conditional.write_preconditions(request.headers))
         if request.directory_expected:
             if source is not None:
                 raise BadRequest("copy_from creates a file, but the path has a trailing slash")
@@ -161,12 +163,8 @@ class FileResource:
                 raise BadRequest("a directory can't have tags or user metadata")
             if initial_attributes.mtime_of(request.headers) is not None:
                 raise BadRequest(f"{initial_attributes.SET_MTIME} applies only to files")
-            conditions, mode = (
-                conditional.write_preconditions(request.headers),
-                initial_attributes.mode_of(request.headers),
-            )
+            mode = initial_attributes.mode_of(request.headers)
             return await self._filesystem.create_directory(request.principal, request.path, conditions, mode)
-        conditions = conditional.write_preconditions(request.headers)  # dates don't apply to a new file
         if source is not None:
             return await self._copy(request, source, conditions, placement)
         upload = self._upload(request, conditions, placement)
@@ -178,7 +176,7 @@ class FileResource:
         if request.directory_expected:
             raise NotAFile("PUT writes a file, but the path has a trailing slash")
         placement = self._placements.for_creation(request)
-        conditions = await self._preconditions(request)
+        conditions = await self._confine(request, await self._preconditions(request))
         if request.parameters:
             if not parse_boolean("overwrite", request.query("overwrite"), default=True):
                 conditions = msgspec.structs.replace(conditions, if_none_match=conditional.ANY)
@@ -260,6 +258,10 @@ class FileResource:
         return conditional.commit_preconditions(
             request.headers, lambda: self._filesystem.stat(request.principal, request.path)
         )
+
+    def _confine(self, request: Request, conditions: Preconditions) -> Awaitable[Preconditions]:
+        directory = conditional.private_directory(request.headers, request.path)
+        return self._filesystem.confine(request.principal, request.path, directory, conditions)
 
     def _write_response(self, request: Request, written: Written) -> Response:
         headers = {"Location": self._base_path + location(written.inode)}
