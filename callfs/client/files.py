@@ -9,7 +9,7 @@ from datetime import datetime
 from http import HTTPStatus
 from pathlib import Path
 from typing import Any
-from urllib.parse import unquote
+from urllib.parse import quote, unquote
 
 from callfs.client import local_files
 from callfs.client.arguments import ServerPath, mode_text, path_text, time_text
@@ -175,14 +175,15 @@ class FileMethods(BaseClient):
 
         return Download(path_text(path), request, start, end, {} if etag is None else {"If-Match": etag})
 
-    def mkdir(self, path: ServerPath, *, private: bool = False) -> bool:
+    def mkdir(self, path: ServerPath, *, private: bool = False, if_private: ServerPath | None = None) -> bool:
         """
         Create a directory and any missing parents. Return whether the directory was created.
 
         :param private: whether to make a new directory private.
+        :param if_private: as for :meth:`write`.
         """
         is_atomic = private and self._sets_initial_attributes
-        headers = {CREATE_MODE: "0700"} if is_atomic else {}
+        headers = private_headers(if_private) | ({CREATE_MODE: "0700"} if is_atomic else {})
         request = Request(
             method="POST", target=path_target(path).rstrip("/") + "/", headers=headers, repeatable=True
         )
@@ -191,11 +192,14 @@ class FileMethods(BaseClient):
             self.change(path, mode=0o700)
         return is_created
 
-    def copy(self, source: ServerPath, path: ServerPath, *, overwrite: bool = False) -> Stored:
-        """Copy a file on the server."""
+    def copy(
+        self, source: ServerPath, path: ServerPath, *, overwrite: bool = False, if_private: ServerPath | None = None
+    ) -> Stored:
+        """Copy a file on the server. ``if_private`` is the same as for :meth:`write`."""
         target = path_target(path, {"copy_from": path_text(source)})
+        method, headers = "PUT" if overwrite else "POST", private_headers(if_private)
         return parse_stored(
-            self._execute(Request(method="PUT" if overwrite else "POST", target=target, repeatable=overwrite))
+            self._execute(Request(method=method, target=target, headers=headers, repeatable=overwrite))
         )
 
     def move(self, source: ServerPath, path: ServerPath, *, overwrite: bool = False) -> None:
@@ -272,6 +276,11 @@ def parse_stored(response: Response) -> Stored:
 
 def _version_target(path: ServerPath, version: str | None) -> str:
     return path_target(path) if version is None else path_target(path, {"version": version}, HISTORY)
+
+
+def private_headers(directory: ServerPath | None) -> dict[str, str]:
+    """Return the header that makes a write depend on a private directory."""
+    return {} if directory is None else {"X-CallFS-If-Private": quote("/" + path_text(directory).lstrip("/"))}
 
 
 def match_headers(etag: str | None) -> dict[str, str]:

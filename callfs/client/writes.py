@@ -28,7 +28,7 @@ from callfs.client.errors import (
     NotFound,
     PreconditionFailed,
 )
-from callfs.client.files import CREATE_MODE, SEARCH, FileMethods, match_headers, parse_stored
+from callfs.client.files import CREATE_MODE, SEARCH, FileMethods, match_headers, parse_stored, private_headers
 from callfs.client.policies import PolicyMethods
 from callfs.client.values import (
     METADATA_PREFIX,
@@ -56,6 +56,7 @@ class WriteMethods(FileMethods, PolicyMethods):
         overwrite: bool = True,
         if_match: str | None = None,
         private: bool = False,
+        if_private: ServerPath | None = None,
         tags: Mapping[str, str] | None = None,
         metadata: Mapping[str, str] | None = None,
         progress: Progress | None = None,
@@ -72,16 +73,18 @@ class WriteMethods(FileMethods, PolicyMethods):
             :class:`~callfs.client.PreconditionFailed`.
         :param if_match: the entity tag that the file must still have.
         :param private: whether to make the file private. Other users cannot read the new content at any time.
+        :param if_private: a directory above the path that must still be private. Otherwise, nothing is written and
+            :class:`~callfs.client.PreconditionFailed` is raised. Servers before 0.3.0 do not check this.
         :param tags: the file's tags. They replace those of an existing file, as ``metadata`` does.
         :param metadata: the file's user metadata. Keys and values must be ASCII.
         :param progress: called with the number of bytes just sent.
         """
         path = path_text(path)
         body, media_type = body_of(content, progress), content_type or content_type_of(path)
-        attributes = self._attribute_headers(tags, metadata)
+        headers = self._attribute_headers(tags, metadata) | private_headers(if_private)
 
         def send(path: str, conditions: Mapping[str, str]) -> Stored:
-            return self._write(path, body, media_type, {**conditions, **attributes})
+            return self._write(path, body, media_type, {**conditions, **headers})
 
         conditions = _conditions(overwrite, if_match)
         return (
@@ -196,6 +199,7 @@ class WriteMethods(FileMethods, PolicyMethods):
         content_type: str | None = None,
         overwrite: bool = True,
         private: bool = False,
+        if_private: ServerPath | None = None,
         tags: Mapping[str, str] | None = None,
         metadata: Mapping[str, str] | None = None,
         progress: Progress | None = None,
@@ -211,11 +215,11 @@ class WriteMethods(FileMethods, PolicyMethods):
         """
         path = path_text(path)
         media_type, conditions = content_type or content_type_of(path), _conditions(overwrite, None)
-        attributes = self._attribute_headers(tags, metadata)
+        headers = self._attribute_headers(tags, metadata) | private_headers(if_private)
         with Path(source).open("rb") as file:
 
             def send(path: str, conditions: Mapping[str, str]) -> Stored:
-                return self._upload(file, path, media_type, {**conditions, **attributes}, progress)
+                return self._upload(file, path, media_type, {**conditions, **headers}, progress)
 
             if not private:
                 return send(path, conditions)

@@ -47,7 +47,7 @@ def cp(sources: tuple[str, ...], target: str | None, recursive: bool, force: boo
                         raise UsageFailure(f"{source.path} is a directory; use -r to copy it")
                     if root.is_directory and _is_inside(servers, destination, source):
                         raise UsageFailure(f"cannot copy {source.path} into itself")
-                    copier = RemoteCopier(tree, RemoteTree(servers.client(destination), destination.path), force)
+                    copier = RemoteCopier(tree, servers.target_tree(destination), force)
                     Synchronizer(copier, pool, SyncOptions(skip_unchanged=False)).run(
                         root, hidden=servers.is_hidden(source), merge=destination.path.endswith("/")
                     )

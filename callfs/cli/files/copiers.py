@@ -61,7 +61,12 @@ class Uploader:
             private = stat.S_ISREG(before.st_mode) and not before.st_mode & stat.S_IROTH
         try:
             self.target.client.upload(
-                local, self.target.locate(path), content_type=self.content_type, private=private, progress=progress
+                local,
+                self.target.locate(path),
+                content_type=self.content_type,
+                private=private,
+                if_private=self.target.private_above(path),
+                progress=progress,
             )
         except (ChecksumMismatch, EOFError) as error:
             if _has_changed(local, before):
@@ -119,8 +124,10 @@ class RemoteCopier:
     def copy(self, item: Item, path: str, progress: Progress, *, private: bool | None, is_new: bool) -> bool:
         """See :meth:`Copier.copy`."""
         client, source, target = self.target.client, self.source.locate(item.path), self.target.locate(path)
-        with hint(() if self.overwrite else (FileAlreadyExists, PreconditionFailed), FORCE_HINT):
-            if client is not self.source.client:
+        is_same_server, if_private = client is self.source.client, self.target.private_above(path)
+        exists = FileAlreadyExists if is_same_server else (FileAlreadyExists, PreconditionFailed)
+        with hint(() if self.overwrite else exists, FORCE_HINT):
+            if not is_same_server:
                 with self.source.client.open(source) as file:
                     private = file.entry.is_private if private is None else private
                     client.write(
@@ -129,6 +136,7 @@ class RemoteCopier:
                         content_type=file.entry.content_type,
                         overwrite=self.overwrite,
                         private=private,
+                        if_private=if_private,
                         tags=file.entry.tags,
                         metadata=file.entry.metadata,
                         progress=progress,
@@ -141,6 +149,6 @@ class RemoteCopier:
                 with suppress(FileNotFound):
                     if not (existing := self.target.stat(path)).is_directory:
                         self.target.restrict(existing)
-            client.copy(source, target, overwrite=self.overwrite)
+            client.copy(source, target, overwrite=self.overwrite, if_private=if_private)
             progress(item.size)
             return private

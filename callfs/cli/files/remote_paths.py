@@ -7,6 +7,7 @@ import posixpath
 import re
 import shlex
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property
 
@@ -14,7 +15,8 @@ import click
 
 from callfs.cli.files import servers
 from callfs.cli.files.failures import Failures, UsageFailure
-from callfs.client import Client, Entry, FileNotFound, NotADirectory
+from callfs.cli.files.remote_tree import RemoteTree
+from callfs.client import Client, Entry, FileNotFound, InvalidPath, NotADirectory, PermissionDenied
 
 
 @dataclass(frozen=True)
@@ -126,14 +128,26 @@ class Servers:
 
     def is_hidden(self, remote: RemotePath) -> bool:
         """Return whether an ancestor of an existing path is private."""
+        return any(self._private_ancestors(remote))
+
+    def target_tree(self, remote: RemotePath) -> RemoteTree:
+        """Return a tree to copy into. It need not exist yet."""
+        tree = RemoteTree(self.client(remote), remote.path)
+        # A write creates the missing ancestors, or reports the error itself.
+        with suppress(FileNotFound, NotADirectory, PermissionDenied, InvalidPath):
+            for path in self._private_ancestors(remote):
+                tree.private_directories.add(path)
+        return tree
+
+    def _private_ancestors(self, remote: RemotePath) -> Iterator[str]:
         ancestor = RemotePath(remote.server, "")
         for name in posixpath.normpath(remote.path).split("/")[1:-1]:
             ancestor = RemotePath(remote.server, ancestor.join(name))
             if ancestor not in self._is_private:
-                self._is_private[ancestor] = self.client(remote).stat(ancestor.path).is_private
+                entry = self.client(remote).stat(ancestor.path)
+                self._is_private[ancestor] = entry.is_directory and entry.is_private
             if self._is_private[ancestor]:
-                return True
-        return False
+                yield ancestor.path
 
     def glob_all(self, patterns: Iterable[str], failures: Failures, *, unique: bool = True) -> list[RemotePath]:
         """

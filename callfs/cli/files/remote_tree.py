@@ -23,11 +23,13 @@ class RemoteTree(Tree):
 
     :param root: the absolute path of the root. A trailing slash requires it to be a directory.
     :ivar retained: the deletions that can be undone.
+    :ivar private_directories: the absolute paths of the directories that were found or made private.
     """
 
     def __init__(self, client: Client, root: str) -> None:
         self.client = client
         self.retained: list[Retention] = []
+        self.private_directories: set[str] = set()
         self._root = root
         # A leading ".." is kept, so that the server rejects it.
         normalized = posixpath.normpath(root.lstrip("/"))
@@ -39,8 +41,27 @@ class RemoteTree(Tree):
     def locate(self, path: str) -> str:
         return self._prefix + path if path else self._root
 
+    def private_above(self, path: str) -> str | None:
+        """Return the nearest private ancestor. If it is moved, a write must not recreate it as a public one."""
+        ancestor = parent(self._absolute(path))
+        while ancestor and ancestor not in self.private_directories:
+            ancestor = parent(ancestor)
+        return ancestor or None
+
+    def _absolute(self, path: str) -> str:
+        return (self._prefix + path).rstrip("/")
+
+    def _item(self, path: str, entry: Entry) -> Item:
+        if entry.is_directory and entry.is_private:
+            self.private_directories.add(self._absolute(path))
+        kind = Kind.DIRECTORY if entry.is_directory else Kind.FILE
+        restrictable = not entry.is_private and posixpath.normpath(entry.path) != "/"
+        return Item(
+            path, kind, entry.size, to_microseconds(entry.mtime), entry.is_private, restrictable, entry=entry
+        )
+
     def stat(self, path: str) -> Item:
-        return _item(path, self.client.stat(self.locate(path)))
+        return self._item(path, self.client.stat(self.locate(path)))
 
     def children(self, directory: Item) -> Sequence[Item]:
         if not directory.is_directory:
@@ -73,14 +94,16 @@ class RemoteTree(Tree):
         for entry in entries:
             if not entry.path.startswith(prefix) or {"", ".", ".."} & set(entry.path[len(prefix) :].split("/")):
                 raise ValueError(f"the server listed {entry.path}, which is outside {prefix}")
-            items.append(_item(entry.path[len(self._prefix) :], entry))
+            items.append(self._item(entry.path[len(self._prefix) :], entry))
         return items
 
     def sha256(self, item: Item) -> bytes | None:
         return self.client.stat(self.locate(item.path)).sha256
 
     def mkdir(self, path: str, private: bool) -> None:
-        self.client.mkdir(self.locate(path), private=private)
+        is_created = self.client.mkdir(self.locate(path), private=private, if_private=self.private_above(path))
+        if is_created and private:
+            self.private_directories.add(self._absolute(path))
 
     def restrict(self, item: Item) -> bool:
         if self._prefix + item.path == "/":
@@ -88,6 +111,8 @@ class RemoteTree(Tree):
         # A new directory is usually private already, and an append key could not change it.
         if not item.private and (item.entry is not None or not self.client.stat(self.locate(item.path)).is_private):
             self.client.change(self.locate(item.path), mode=0o700 if item.is_directory else 0o600)
+        if item.is_directory:
+            self.private_directories.add(self._absolute(item.path))
         return True
 
     def set_mtime(self, item: Item, mtime: int) -> None:
@@ -108,12 +133,6 @@ class RemoteTree(Tree):
             raise ChangedSinceListing from error
         if retention is not None:
             self.retained.append(retention)
-
-
-def _item(path: str, entry: Entry) -> Item:
-    kind = Kind.DIRECTORY if entry.is_directory else Kind.FILE
-    restrictable = not entry.is_private and posixpath.normpath(entry.path) != "/"
-    return Item(path, kind, entry.size, to_microseconds(entry.mtime), entry.is_private, restrictable, entry=entry)
 
 
 def _etag(item: Item) -> str | None:

@@ -173,7 +173,9 @@ def put(
                     into = target_is_directory and not (
                         root.is_directory and _has_same_name(remote.path, path.name)
                     )
-                    destination = RemoteTree(client, remote.join(path.name) if into else remote.path)
+                    destination = servers.target_tree(
+                        RemotePath(remote.server, remote.join(path.name)) if into else remote
+                    )
                     Synchronizer(Uploader(tree, destination, pool.note, content_type), pool, options).run(root)
 
 
@@ -260,7 +262,7 @@ def sync(
         )
         report = (_report_json if as_json else _report) if verbose or dry_run or as_json else None
         servers, remote = Servers(), parse(source if is_remote(source) else target)
-        tree = RemoteTree(servers.client(remote), remote.path)
+        tree = RemoteTree(servers.client(remote), remote.path) if is_remote(source) else servers.target_tree(remote)
         with _undo_hint(remote, tree), TransferPool(jobs, failures) as pool:
             copier: Copier = (
                 Downloader(tree, LocalTree(target))

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from callfs.cli.files.transfer_pool import TransferPool
-from callfs.client import Client, PermissionDenied
+from callfs.client import Client, FileNotFound, PermissionDenied
 from tests.cli.files.conftest import Run, create
 from tests.support.daemon import Daemon
 
@@ -201,3 +201,35 @@ def test_whoami(run: Run, files: Client, daemon: Daemon) -> None:
     assert json.loads(run("whoami", "--json", user="carol").stdout)["is_admin"] is True
     with pytest.raises(PermissionDenied):
         files.users()
+
+
+@pytest.mark.parametrize("command", ["put", "sync", "cp"])
+@pytest.mark.parametrize("private", ["above", "above/t", "above/t/diary", "new", "existing"])
+def test_private_directory_moved_during_a_transfer(run, files, folder, home, monkeypatch, command, private):
+    create(folder / "t", "diary/a", "diary/b", "diary/later/c")
+    if private == "existing":
+        files.mkdir(f"{home}/above/t/diary")
+    if private in ("new", "existing"):  # the command makes the directory private
+        (folder / "t/diary").chmod(0o700)
+        private = "above/t/diary"
+    else:
+        files.mkdir(f"{home}/{private}", private=True)
+    run("put", "t", home)
+    submit = TransferPool.submit
+
+    def move_first(*arguments):
+        monkeypatch.setattr(TransferPool, "submit", submit)
+        files.move(f"{home}/{private}", f"{home}/moved")
+        submit(*arguments)
+
+    monkeypatch.setattr(TransferPool, "submit", move_first)
+    arguments = {
+        "put": ("t", f"{home}/above/"),
+        "sync": ("t", f":{home}/above/t"),
+        "cp": ("-r", f"{home}/t", f"{home}/above/"),
+    }
+    result = run(command, *arguments[command], status=None)
+    with pytest.raises(FileNotFound):
+        files.stat(f"{home}/{private}")
+    assert result.returncode != 0
+    assert f"the private directory {home}/{private} was moved" in result.stderr
