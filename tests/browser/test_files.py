@@ -258,6 +258,23 @@ def test_copy_out_of_a_private_folder_stays_private(page, alice, bob, home):
     assert bob.directory(f"{home}/box").status == 403
 
 
+def test_private_folder_moved_during_a_copy(page, alice, home):
+    alice.stored(f"{home}/box/a.txt")
+    alice.made(f"{home}/box/secret name")
+    alice.patch(f"{home}/box", mode="0700")
+
+    def move_the_copy(route):
+        alice.patch(f"{home}/box (copy)", destination=f"{home}/moved")
+        route.continue_()
+
+    page.route("**/v1/files/**/a.txt*", move_the_copy)
+    select(page, "box")
+    button(page, "Copy").click()
+    button(page, "Copy here").click()
+    expect(page.get_by_role("alert")).to_contain_text("Could not copy 2 items.")
+    assert alice.names(home) == ["box", "moved"]
+
+
 def test_download(page, alice, home):
     for name in ("a.txt", "b & c.txt", "box/d.txt", "e.txt"):
         alice.stored(f"{home}/{name}", name.encode())

@@ -150,8 +150,10 @@ def test_lost_response(page, alice, home, folder):
         if route.request.method != "PUT" or route.request.url in lost:
             return route.continue_()
         lost.append(route.request.url)
-        alice.stored(f"{home}/holiday/picture.png", picture())
-        alice.stored(f"{home}/holiday/day 1/ä b.txt", b"other day")
+        if route.request.url.endswith("picture.png"):
+            assert route.fetch(post_data=picture()).status == 201
+        else:
+            alice.stored(f"{home}/holiday/day 1/ä b.txt", b"other day")
         return route.abort("connectionreset")
 
     page.route("**/v1/files/**", lose_the_first)
@@ -232,6 +234,37 @@ def test_a_file_in_place_of_the_folder_fails_the_upload(page, alice, home, folde
     page.set_input_files("#pick-folder", str(folder))
     page.wait_for_selector("text=2 uploads failed")
     assert alice.content(f"{home}/holiday") == b"a file"
+
+
+@pytest.mark.parametrize("below", ["", "/holiday"])
+def test_private_folder_moved_during_the_upload(page, alice, home, folder, below):
+    """Neither running nor queued uploads recreate the folder, which would then be public."""
+    for name in ("film", "other film"):
+        (folder / name).write_bytes(b"film" * 3_000_000)
+    alice.made(f"{home}/holiday")
+    alice.patch(home + below, mode="0700")
+    held = []
+
+    def hold_three_bodies(route):
+        held.append(route) if route.request.method in ("PUT", "PATCH") and len(held) < 3 else route.continue_()
+
+    page.route("**/v1/{files,uploads}/**", hold_three_bodies)
+    page.set_input_files("#pick-folder", str(folder))
+    wait_for(page, lambda: len(held) == 3)
+    assert alice.patch(home + below, destination=f"{home} moved").status == 200
+    for route in held:
+        route.continue_()
+    page.wait_for_selector("text=4 uploads failed")
+    assert all("was moved" in text for text in page.locator("#uploads li").all_inner_texts())
+    assert not alice.exists(home + below)
+
+
+def test_append_key_keeps_the_modification_time(blank, daemon, alice, admin, home, folder):
+    os.utime(folder / "picture.png", (0, 1_000_000_000))
+    sign_in(blank, daemon.origin, admin.create_key(user="alice", level="append").key, home)
+    blank.set_input_files("#pick-files", str(folder / "picture.png"))
+    blank.wait_for_selector("text=Uploads finished")
+    assert alice.head(f"{home}/picture.png")["X-CallFS-MTime"].startswith("2001-09-09T01:46:40")
 
 
 def test_expired_session_pauses_uploads(blank, daemon, alice, admin, home, folder):

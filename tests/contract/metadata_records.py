@@ -300,6 +300,7 @@ class Format3RulesContract(Format3Tests):
         await self.apply(self.make.put("/d/e/f", preconditions=inside))
         await self.apply(self.make.move("/d", "/moved"))
         await self.refused(self.make.create("/d/e/f", preconditions=inside), Conflict)
+        await self.refused(self.make.make_directory("/d/e", preconditions=inside), Conflict)
         await self.apply(self.make.put("/d/e/f"))
         await self.refused(self.make.put("/d/e/f", preconditions=inside), Conflict)
 

@@ -67,4 +67,10 @@ export const get = (route, signal) => call("GET", route, undefined, signal);
 /** Return the entity tag in response headers. Compressing proxies make it weak. */
 export const etagOf = (headers) => headers?.get("ETag")?.replace(/^W\//, "");
 
-export const createFolder = (path) => request("POST", urlOf(`${path}/`));
+export const createFolder = (path, headers) => request("POST", urlOf(`${path}/`), { headers });
+
+/** Return the path of the nearest private entry at or above a path, or undefined. */
+export const nearestPrivate = async (path) => (await get(urlOf(path, {}, "grants"))).private.at(-1)?.path;
+
+/** Return the header that keeps a write from recreating a moved private folder as a public one. */
+export const ifPrivate = (folder) => (folder ? { "X-CallFS-If-Private": encodePath(folder) } : {});

@@ -1,6 +1,6 @@
 // The actions on files and folders. Each one reports its own result.
 
-import { ApiError, call, get, request, urlOf } from "../common/api.js";
+import { ApiError, call, createFolder, get, ifPrivate, nearestPrivate, request, urlOf } from "../common/api.js";
 import { confirm, showForm } from "../common/dialogs.js";
 import { countText, durationText } from "../common/format.js";
 import { Store } from "../common/hooks.js";
@@ -58,7 +58,7 @@ export function askName(title, label, initial, submit) {
 
 /** Create a folder that does not exist yet. */
 async function createNewFolder(path, headers) {
-  const { status } = await request("POST", urlOf(`${path}/`), { headers });
+  const { status } = await createFolder(path, headers);
   if (status !== 201) throw new ApiError(409, "FILE_ALREADY_EXISTS", `${nameOf(path)} already exists.`);
 }
 
@@ -100,10 +100,9 @@ export async function download(entries, folder, isWholeFolder) {
 
 /** Return whether moving entries into a folder would let other users read some that they cannot read now. */
 async function wouldExpose(entries, folder) {
-  const isHidden = async (path) => (await get(urlOf(path, {}, "grants"))).private.length > 0;
-  if (await isHidden(folder)) return false;
+  if (await nearestPrivate(folder)) return false;
   for (const parent of new Set(entries.filter((entry) => !isPrivate(entry)).map((entry) => parentOf(entry.path)))) {
-    if (await isHidden(parent)) return true;
+    if (await nearestPrivate(parent)) return true;
   }
   return false;
 }
@@ -120,13 +119,14 @@ export async function move(entries, folder) {
 }
 
 /** Create a copy of a file, or an empty folder in place of a folder. */
-function copyEntry(entry, path, wantsPrivate) {
-  if (isFolder(entry)) return createNewFolder(path, wantsPrivate ? { "X-CallFS-Create-Mode": "0700" } : {});
-  return request("POST", urlOf(path, { copy_from: entry.path }));
+function copyEntry(entry, path, wantsPrivate, privateFolder) {
+  const headers = ifPrivate(privateFolder);
+  if (isFolder(entry)) return createNewFolder(path, wantsPrivate ? { ...headers, "X-CallFS-Create-Mode": "0700" } : headers);
+  return request("POST", urlOf(path, { copy_from: entry.path }), { headers });
 }
 
 /** Copy the entries of a folder into another. Return whether all of them were copied. */
-async function copyContents(source, target, fail) {
+async function copyContents(source, target, privateFolder, fail) {
   let isComplete = true;
   let cursor;
   do {
@@ -134,8 +134,8 @@ async function copyContents(source, target, fail) {
     for (const entry of page.items) {
       const path = join(target, entry.name);
       try {
-        await copyEntry(entry, path, isPrivate(entry));
-        if (isFolder(entry) && !(await copyContents(entry.path, path, fail))) isComplete = false;
+        await copyEntry(entry, path, isPrivate(entry), privateFolder);
+        if (isFolder(entry) && !(await copyContents(entry.path, path, isPrivate(entry) ? path : privateFolder, fail))) isComplete = false;
       } catch (error) {
         fail(error, entry.path);
         isComplete = false;
@@ -148,20 +148,22 @@ async function copyContents(source, target, fail) {
 
 /** Copy entries into a folder. Nothing is replaced: a name that is in use gets a suffix. */
 export async function copy(entries, folder) {
+  const privateFolder = await nearestPrivate(folder);
   const copied = await forEach(entries, ["copy", "Copying"], async (entry, fail) => {
     if (isWithin(folder, entry.path)) throw new Error("a folder cannot be copied into itself");
     // The server keeps the copy of a private file private, and this does the same for a folder.
-    const wantsPrivate = isFolder(entry) && (await get(urlOf(entry.path, {}, "grants"))).private.length > 0;
+    const wantsPrivate = isFolder(entry) && Boolean(await nearestPrivate(entry.path));
     for (let number = 0; ; number++) {
       const suffix = number > 1 ? `copy ${number}` : "copy";
       const name = !number ? entry.name : isFolder(entry) ? `${entry.name} (${suffix})` : withSuffix(entry.name, suffix);
+      const path = join(folder, name);
       try {
-        await copyEntry(entry, join(folder, name), wantsPrivate);
+        await copyEntry(entry, path, wantsPrivate, privateFolder);
       } catch (error) {
         if (error.status === 409 && number < MAX_COPY_NAMES) continue;
         throw error;
       }
-      return (!isFolder(entry) || (await copyContents(entry.path, join(folder, name), fail))) && entry;
+      return (!isFolder(entry) || (await copyContents(entry.path, path, wantsPrivate ? path : privateFolder, fail))) && entry;
     }
   });
   if (copied.length) notify(`Copied ${labelOf(copied)}.`);

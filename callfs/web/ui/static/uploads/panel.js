@@ -16,7 +16,7 @@ export const uploads = new Uploads(update);
 setInterval(() => uploads.busy && update(), 500);
 addEventListener("beforeunload", (event) => uploads.busy && event.preventDefault());
 
-const upload = (files, folder) => uploads.addAll(files, folder === "/" ? "" : folder).catch(notifyError);
+const upload = (files, folder) => uploads.addAll(files, folder).catch(notifyError);
 
 /** A hidden file input, and the button that opens it. `button` is called with the click handler. */
 function Picker({ id, onFiles, button, ...attributes }) {
@@ -63,7 +63,7 @@ export function DropZone({ folder, isEnabled }) {
 function resumeWith(files) {
   for (const file of files) {
     const saved = unfinished().find((each) => matches(file, each));
-    if (saved) uploads.add(saved.path, file);
+    if (saved) uploads.add({ ...saved, file });
     else notifyError(new Error(`${file.name} is not the interrupted file, or has changed since.`));
   }
 }

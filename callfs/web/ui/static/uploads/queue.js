@@ -1,7 +1,9 @@
 // The upload queue. It sends a few files in parallel, retries after an outage, and asks before overwriting.
 
-import { createFolder } from "../common/api.js";
-import { discardItem, send } from "./sending.js";
+import { createFolder, ifPrivate } from "../common/api.js";
+import { join } from "../common/paths.js";
+import { Destination } from "./destination.js";
+import { discardItem, FileExists, send } from "./sending.js";
 
 const MAX_PARALLEL = 3;
 const MAX_DELAY_MS = 15_000;
@@ -59,13 +61,14 @@ export class Uploads {
   }
 
   /** Queue files as they are discovered. The queue stays busy until all are found or it is canceled. */
-  async addAll(files, target) {
+  async addAll(files, folder) {
+    const destination = new Destination(folder);
     const { total } = this;
     this.reading += 1;
     try {
       for await (const { path, file } of files) {
         if (this.total !== total) return;
-        this.add(target + path, file);
+        this.add({ path: join(folder, path.slice(1)), file, destination });
       }
     } finally {
       if (this.total === total) this.reading -= 1;
@@ -73,9 +76,9 @@ export class Uploads {
     }
   }
 
-  /** Queue a file, or a folder if `file` is undefined. */
-  add(path, file, replace = false) {
-    this.waiting.push({ path, file, replace, sent: 0 });
+  /** Queue a file, or a folder if `file` is undefined. The `destination` supplies `privateFolder` if that is not known. */
+  add({ path, file, destination, privateFolder, replace = false }) {
+    this.waiting.push({ path, file, destination, privateFolder, replace, sent: 0 });
     this.total.files += 1;
     this.total.bytes += file?.size ?? 0;
     this.next();
@@ -88,7 +91,7 @@ export class Uploads {
     for (const item of conflicts) {
       this.total.files -= 1;
       this.total.bytes -= item.file.size;
-      this.add(item.path, item.file, true);
+      this.add({ ...item, replace: true });
     }
   }
 
@@ -156,12 +159,14 @@ export class Uploads {
     let wait = 500;
     while (!signal.aborted) {
       try {
-        await (item.file ? send(item) : createFolder(item.path));
+        item.privateFolder ??= await item.destination?.privateAbove(item.path);
+        if (signal.aborted) return;
+        await (item.file ? send(item) : createFolder(item.path, ifPrivate(item.privateFolder)));
         if (signal.aborted) return;
         this.offline = false;
       } catch (error) {
         if (signal.aborted) return;
-        if (error.code === "PRECONDITION_FAILED") this.conflicts.push(item);
+        if (error instanceof FileExists) this.conflicts.push(item);
         else if (!isTransient(error)) this.failed.push({ ...item, error });
         else {
           this.offline = !error.status || error.status > 423;

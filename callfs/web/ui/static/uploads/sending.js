@@ -2,7 +2,7 @@
 // after a dropped connection, a pause or a page reload.
 
 import { session } from "../account/session.js";
-import { ApiError, authorization, credential, etagOf, failure, request, urlOf } from "../common/api.js";
+import { ApiError, authorization, credential, etagOf, failure, ifPrivate, request, urlOf } from "../common/api.js";
 
 // Small enough for proxies that buffer whole requests.
 const CHUNK_BYTES = 32 * 1024 * 1024;
@@ -36,25 +36,29 @@ export function discard(upload) {
 
 export const discardItem = (item) => item.file && findSaved(item) && discard(findSaved(item));
 
+export class FileExists extends Error {}
+
 /** Upload a file. `item.sent` tracks the progress, and `item.stop` aborts it. */
 export async function send(item) {
+  try {
+    if (item.file.size <= LARGE_BYTES || !(await sendInChunks(item))) await sendWhole(item);
+  } catch (error) {
+    // The status is the same if the private folder is gone.
+    throw error.status === 412 && !item.replace && (await headOf(item.path, item.stop.signal)) ? new FileExists() : error;
+  }
+}
+
+async function sendWhole(item) {
   const { file, path, replace, stop } = item;
-  if (file.size > LARGE_BYTES && (await sendInChunks(item))) return;
-  let etag = null;
   if (!replace && (item.tried || file.size > LARGE_BYTES / 8)) {
     const existing = await headOf(path, stop.signal);
     // The response to an earlier attempt may have been lost.
-    if (existing && item.tried && (await isSame(existing, item))) etag = existing.get("ETag");
-    else if (existing) throw new ApiError(412, "PRECONDITION_FAILED", "The file already exists.");
+    if (existing && item.tried && (await isSame(existing, item))) return;
+    if (existing) throw new FileExists();
   }
   item.tried = true;
-  if (!etag) {
-    const done = await transmit(item, "PUT", urlOf(path), replace ? {} : { "If-None-Match": "*" }, 0, file);
-    etag = done.getResponseHeader("ETag");
-  }
-  const mtime = new Date(file.lastModified).toISOString();
-  const headers = { "If-Match": etag };
-  await request("PATCH", urlOf(path), { json: { mtime }, headers }).catch(() => {});
+  const headers = { ...ifPrivate(item.privateFolder), "X-CallFS-Set-MTime": new Date(file.lastModified).toISOString() };
+  await transmit(item, "PUT", urlOf(path), replace ? headers : { ...headers, "If-None-Match": "*" }, 0, file);
 }
 
 /** Upload a large file. Return false if the server has no local disk and so no resumable uploads. */
@@ -102,14 +106,14 @@ async function sendInChunks(item) {
   return true;
 }
 
-async function createUpload({ file, path, replace, stop }) {
+async function createUpload({ file, path, privateFolder, replace, stop }) {
   const user = session.value.me?.user;
   const metadata = { path, filetype: file.type, mtime: `${file.lastModified}`, overwrite: `${replace}` };
   const encoded = Object.entries(metadata).map(([name, value]) => `${name} ${btoa(unescape(encodeURIComponent(value)))}`);
-  const headers = { "Upload-Length": file.size, "Upload-Metadata": encoded.join() };
+  const headers = { ...ifPrivate(privateFolder), "Upload-Length": file.size, "Upload-Metadata": encoded.join() };
   const response = await request("POST", urlOf("", {}, "uploads"), { headers, signal: stop.signal });
   const url = new URL(response.headers.get("Location"), document.baseURI).href;
-  const upload = { url, user, path, size: file.size, time: file.lastModified, began: Date.now() };
+  const upload = { url, user, path, privateFolder, size: file.size, time: file.lastModified, began: Date.now() };
   updateSaved((all) => [...all, upload]);
   return url;
 }
