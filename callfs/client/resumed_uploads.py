@@ -73,7 +73,9 @@ class Uploader:
             "Upload-Metadata": encode_metadata(metadata),
             "Repr-Digest": f"sha-256=:{digest}:",
         }
-        attributes = [f"{name}: {value}" for name, value in conditions.items() if not name.startswith("If-")]
+        attributes = [
+            f"{name}: {value}" for name, value in conditions.items() if not name.startswith(("If-", "X-CallFS-If-"))
+        ]
         with _open_state((self._url, source, digest, *metadata.values(), *attributes)) as state:
             upload = _Upload(self._send_once, self._retries, file, size, headers, state, self._progress)
             try:

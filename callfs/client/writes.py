@@ -88,7 +88,9 @@ class WriteMethods(FileMethods, PolicyMethods):
 
         conditions = _conditions(overwrite, if_match)
         return (
-            self._write_private(path, conditions, send, os.urandom(8).hex()) if private else send(path, conditions)
+            self._write_private(path, conditions, send, os.urandom(8).hex(), if_private)
+            if private
+            else send(path, conditions)
         )
 
     def _attribute_headers(
@@ -140,7 +142,12 @@ class WriteMethods(FileMethods, PolicyMethods):
         return stored
 
     def _write_private(
-        self, path: str, conditions: Mapping[str, str], send: Callable[[str, Mapping[str, str]], Stored], token: str
+        self,
+        path: str,
+        conditions: Mapping[str, str],
+        send: Callable[[str, Mapping[str, str]], Stored],
+        token: str,
+        if_private: ServerPath | None,
     ) -> Stored:
         """
         Write a file that is private before it receives its content.
@@ -171,7 +178,7 @@ class WriteMethods(FileMethods, PolicyMethods):
         with suppress(FileNotFound):
             self.remove(temporary)
         try:
-            empty = self.write(temporary, b"", overwrite=False)
+            empty = self.write(temporary, b"", overwrite=False, if_private=if_private)
             self.change(temporary, mode=0o600, if_match=empty.etag)
             stored = send(temporary, _MUST_EXIST)
             fields = {"destination": path, "overwrite": not conditions}
@@ -225,7 +232,7 @@ class WriteMethods(FileMethods, PolicyMethods):
                 return send(path, conditions)
             # Every attempt uses the same temporary name, so that it can resume the previous one.
             token = hashlib.sha256(os.fsencode(f"{os.uname().nodename}:{os.path.abspath(source)}:{path}"))
-            return self._write_private(path, conditions, send, token.hexdigest()[:16])
+            return self._write_private(path, conditions, send, token.hexdigest()[:16], if_private)
 
     def _upload(
         self, file: BinaryIO, path: str, media_type: str, conditions: Mapping[str, str], progress: Progress | None

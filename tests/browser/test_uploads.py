@@ -230,9 +230,10 @@ def test_failure_is_not_reported_as_success(page, admin, home, folder):
 
 
 def test_a_file_in_place_of_the_folder_fails_the_upload(page, alice, home, folder):
-    alice.stored(f"{home}/holiday", b"a file")
+    alice.patch(alice.stored(f"{home}/holiday", b"a file"), mode="0600")
     page.set_input_files("#pick-folder", str(folder))
     page.wait_for_selector("text=2 uploads failed")
+    assert "is a file" in page.inner_text("#uploads li")
     assert alice.content(f"{home}/holiday") == b"a file"
 
 
@@ -257,6 +258,22 @@ def test_private_folder_moved_during_the_upload(page, alice, home, folder, below
     page.wait_for_selector("text=4 uploads failed")
     assert all("was moved" in text for text in page.locator("#uploads li").all_inner_texts())
     assert not alice.exists(home + below)
+
+
+def test_private_folder_moved_before_its_uploads_start(page, alice, home, folder):
+    alice.made(f"{home}/holiday")
+    alice.patch(f"{home}/holiday", mode="0700")
+    held = []
+    page.route("**/v1/files/**/picture.png", held.append, times=1)
+    page.set_input_files("#pick-files", str(folder / "picture.png"))
+    wait_for(page, lambda: held)
+    button(page, "Pause").click()
+    with page.expect_response("**/v1/grants/**/holiday"):
+        page.set_input_files("#pick-folder", str(folder))
+    alice.patch(f"{home}/holiday", destination=f"{home}/moved")
+    button(page, "Resume").click()
+    page.wait_for_selector("text=2 uploads failed")
+    assert alice.names(home) == ["moved", "picture.png"]
 
 
 def test_append_key_keeps_the_modification_time(blank, daemon, alice, admin, home, folder):

@@ -162,8 +162,13 @@ def put(
         with TransferPool(jobs, failures) as pool:
             for path, source in names.items():
                 if source == STDIO:
+                    if_private = servers.target_tree(remote).private_above("")
                     client.write(
-                        remote.path, sys.stdin.buffer, content_type=content_type, progress=pool.meter.add_bytes
+                        remote.path,
+                        sys.stdin.buffer,
+                        content_type=content_type,
+                        if_private=if_private,
+                        progress=pool.meter.add_bytes,
                     )
                     continue
                 with pool.continuing(source):

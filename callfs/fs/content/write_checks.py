@@ -101,7 +101,8 @@ async def confine(
     found = next((inode for inode in access.chain if inode.path == directory), None)
     if found is None or not found.is_directory or found.mode & OTHERS_MAY_READ:
         raise PreconditionFailed(
-            f"the private directory {directory} was moved, removed or made public; nothing was stored"
+            f"the private directory {directory} was moved, removed or made public; nothing was stored. "
+            "Check that the destination is private before you try again"
         )
     return replace(preconditions, inside=found.id) if context.metadata.supports(Feature.FORMAT_3) else preconditions
 

@@ -207,6 +207,7 @@ def test_whoami(run: Run, files: Client, daemon: Daemon) -> None:
 @pytest.mark.parametrize("private", ["above", "above/t", "above/t/diary", "new", "existing"])
 def test_private_directory_moved_during_a_transfer(run, files, folder, home, monkeypatch, command, private):
     create(folder / "t", "diary/a", "diary/b", "diary/later/c")
+    (folder / "t/diary/b").chmod(0o600)
     if private == "existing":
         files.mkdir(f"{home}/above/t/diary")
     if private in ("new", "existing"):  # the command makes the directory private
@@ -233,3 +234,16 @@ def test_private_directory_moved_during_a_transfer(run, files, folder, home, mon
         files.stat(f"{home}/{private}")
     assert result.returncode != 0
     assert f"the private directory {home}/{private} was moved" in result.stderr
+
+
+def test_private_directory_moved_while_standard_input_is_read(run, files, home, monkeypatch):
+    files.mkdir(f"{home}/private", private=True)
+    write = Client.write
+
+    def move_first(*arguments, **options):
+        files.move(f"{home}/private", f"{home}/moved")
+        return write(*arguments, **options)
+
+    monkeypatch.setattr(Client, "write", move_first)
+    assert run("put", "-", f"{home}/private/dump", status=None).returncode != 0
+    assert [entry.name for entry in files.list(home)] == ["moved"]

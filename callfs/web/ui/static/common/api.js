@@ -69,8 +69,11 @@ export const etagOf = (headers) => headers?.get("ETag")?.replace(/^W\//, "");
 
 export const createFolder = (path, headers) => request("POST", urlOf(`${path}/`), { headers });
 
-/** Return the path of the nearest private entry at or above a path, or undefined. */
-export const nearestPrivate = async (path) => (await get(urlOf(path, {}, "grants"))).private.at(-1)?.path;
+/** Return the path of the nearest private folder at or above a path, or undefined. */
+export async function nearestPrivate(path, signal) {
+  const access = await get(urlOf(path, {}, "grants"), signal);
+  return access.private.findLast((entry) => access.type === "directory" || entry.path !== access.path)?.path;
+}
 
 /** Return the header that keeps a write from recreating a moved private folder as a public one. */
 export const ifPrivate = (folder) => (folder ? { "X-CallFS-If-Private": encodePath(folder) } : {});

@@ -1,7 +1,9 @@
-// The folder that receives a batch of uploads. It remembers which folders were private when the batch reached them.
+// The folder that receives a batch of uploads. It remembers which folders were private when the batch was queued.
 
 import { nearestPrivate } from "../common/api.js";
 import { parentOf } from "../common/paths.js";
+
+const LOOKUP_TIMEOUT_MS = 30_000;
 
 export class Destination {
   constructor(folder) {
@@ -27,7 +29,7 @@ export class Destination {
     const parent = folder === this.folder ? null : await this.lookUp(parentOf(folder));
     if (parent?.isNew) return parent;
     try {
-      const found = await nearestPrivate(folder);
+      const found = await nearestPrivate(folder, AbortSignal.timeout(LOOKUP_TIMEOUT_MS));
       return { privateFolder: !parent || found === folder ? found : parent.privateFolder };
     } catch (error) {
       if (!parent || ![400, 403, 404].includes(error.status)) throw error;

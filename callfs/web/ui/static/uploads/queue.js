@@ -64,11 +64,15 @@ export class Uploads {
   async addAll(files, folder) {
     const destination = new Destination(folder);
     const { total } = this;
+    let isReachable = true;
     this.reading += 1;
     try {
       for await (const { path, file } of files) {
         if (this.total !== total) return;
-        this.add({ path: join(folder, path.slice(1)), file, destination });
+        const target = join(folder, path.slice(1));
+        this.add({ path: target, file, destination });
+        // The folder may be moved while the file waits. If the lookup fails, the upload repeats it.
+        if (isReachable) await destination.privateAbove(target).catch(() => (isReachable = false));
       }
     } finally {
       if (this.total === total) this.reading -= 1;
