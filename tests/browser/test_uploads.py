@@ -7,6 +7,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
+from tests.acceptance.test_webdav import LOCK, asked
 from tests.browser.samples import picture
 from tests.support.accessibility import assert_accessible
 from tests.support.browser import button, entry, select, sign_in, wait_for, window
@@ -274,6 +275,15 @@ def test_private_folder_moved_before_its_uploads_start(page, alice, home, folder
     button(page, "Resume").click()
     page.wait_for_selector("text=2 uploads failed")
     assert alice.names(home) == ["moved", "picture.png"]
+
+
+def test_a_locked_file_fails_the_upload(page, alice, home, folder):
+    path = alice.stored(f"{home}/picture.png", b"open in an editor")
+    assert asked(alice, "LOCK", path, LOCK).status == 200
+    page.set_input_files("#pick-files", str(folder / "picture.png"))
+    button(page, "Replace").click()
+    page.wait_for_selector("text=1 upload failed")
+    assert "locked" in page.inner_text("#uploads li")
 
 
 def test_append_key_keeps_the_modification_time(blank, daemon, alice, admin, home, folder):

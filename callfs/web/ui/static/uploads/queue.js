@@ -3,13 +3,15 @@
 import { createFolder, ifPrivate } from "../common/api.js";
 import { join } from "../common/paths.js";
 import { Destination } from "./destination.js";
-import { discardItem, FileExists, send } from "./sending.js";
+import { discardItem, FileExists, isResumable, send } from "./sending.js";
 
 const MAX_PARALLEL = 3;
 const MAX_DELAY_MS = 15_000;
-// The server or a proxy is temporarily unavailable. CONFLICT and 423 mean that another request won a race.
-// After 401, the queue is paused until the user has signed in again.
-const isTransient = ({ status, code }) => !status || code === "CONFLICT" || [401, 423, 429, 502, 503, 504].includes(status);
+// The server or a proxy is temporarily unavailable. After 401, the queue is paused until the user has signed in again.
+const isOutage = ({ status }) => !status || [401, 429, 502, 503, 504].includes(status);
+// Another request won a race, or the file is locked. A resumable upload also gets 423 until it is published.
+const isContention = ({ status, code }) => code === "CONFLICT" || status === 423;
+const MAX_CONTENDED_ATTEMPTS = 5;
 const SPEED_WINDOW_MS = 5000;
 
 /** Yield each dropped file as `{file, path}`. An empty folder has only a `path`. */
@@ -161,6 +163,9 @@ export class Uploads {
 
   async run(item, signal) {
     let wait = 500;
+    let contended = 0;
+    const isTransient = (error) =>
+      isOutage(error) || (isContention(error) && (isResumable(item) || ++contended < MAX_CONTENDED_ATTEMPTS));
     while (!signal.aborted) {
       try {
         item.privateFolder ??= await item.destination?.privateAbove(item.path);

@@ -34,7 +34,8 @@ export function discard(upload) {
   request("DELETE", upload.url).catch(() => {});
 }
 
-export const discardItem = (item) => item.file && findSaved(item) && discard(findSaved(item));
+export const isResumable = (item) => Boolean(item.file && findSaved(item));
+export const discardItem = (item) => isResumable(item) && discard(findSaved(item));
 
 export class FileExists extends Error {}
 
