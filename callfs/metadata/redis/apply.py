@@ -19,6 +19,7 @@ fingerprint covers only what a decision can depend on. For an ancestor directory
 permissions but not its timestamps, so writers of different files in one directory do not conflict. To prevent
 starvation, a command that has conflicted too often requests an *exclusive turn*: a short period during which no
 other command's effects are applied. A purge of removed trees never requests one, because no client waits for it.
+Only one command per process polls for a turn, because the holder's requests would queue behind all the polls.
 
 **Outcome**. If a reply is lost, it is looked up by command ID. If there is no stored reply, the same step revokes
 the ID, so a request that is still in flight changes nothing. Each request also carries a deadline on the server's
@@ -42,6 +43,7 @@ from twisted.logger import Logger
 
 from callfs.errors import CallFSError, MetadataUnavailable, OutcomeUnknown
 from callfs.ids import TokenBytes
+from callfs.metadata.command_scheduler import CommandScheduler
 from callfs.metadata.commands import Command, TakeApart
 from callfs.metadata.decisions.effects import Decision
 from callfs.metadata.decisions.table import DECISIONS
@@ -57,6 +59,7 @@ from callfs.metadata.redis.lua import APPLY, END_TURN, FACTS, OUTCOME
 from callfs.metadata.redis.records import decode_reply
 from callfs.redis.errors import RedisFault, Unanswered
 from callfs.redis.pool import RedisPool
+from callfs.runtime.deferreds import with_timeout
 
 FaultReporter = Callable[[RedisFault], CallFSError]
 
@@ -106,6 +109,7 @@ class CommandExecutor:
         self._store_id = store_id
         self._token_bytes = token_bytes
         self._report_fault = report_fault
+        self._turns = CommandScheduler(max_concurrency=1)
         self._acknowledged: deque[str] = deque(maxlen=10 * _MAX_ACKS_PER_COMMAND)
 
     async def apply(self, command: Command[Any], deadline: float) -> Any:
@@ -116,22 +120,32 @@ class CommandExecutor:
         :return: the command's result, once the change is stored.
         :raises callfs.errors.CallFSError: the command was rejected, or the store failed.
         """
-        attempts, token = 0, ""
-        while True:
-            self._check_deadline(deadline)
-            outcome = await self._attempt(command, token, deadline)
-            if outcome is not None:
+        for _ in range(_OPTIMISTIC_ATTEMPTS):
+            if (outcome := await self._attempt(command, "", deadline)) is not None:
                 return outcome[0]
-            attempts += 1
-            if attempts > _OPTIMISTIC_ATTEMPTS:
-                await self._pool.pause(_TURN_RETRY_SECONDS)
-            elif attempts == _OPTIMISTIC_ATTEMPTS and not isinstance(command, TakeApart):
-                # Reuse this token from now on, so that a failed attempt keeps its turn instead of being blocked by
-                # it.
-                token = self._token_bytes(16).hex()
+        if isinstance(command, TakeApart):
+            return await self._retry(command, "", deadline)
+        ticket, clock = self._turns.enter(()), self._pool.clock
+        try:
+            if not ticket.granted.called:
+                await with_timeout(ticket.granted, max(deadline - clock.seconds(), 0.0), clock, _timed_out)
+                # Often only another command's turn was in the way. A needless turn would block yet more commands.
+                if (outcome := await self._attempt(command, "", deadline)) is not None:
+                    return outcome[0]
+            return await self._retry(command, self._token_bytes(16).hex(), deadline)
+        finally:
+            self._turns.leave(ticket)
+
+    async def _retry(self, command: Command[Any], token: str, deadline: float) -> Any:
+        """Attempt a command until it is applied. The token stays the same, so a failed attempt keeps its turn."""
+        while (outcome := await self._attempt(command, token, deadline)) is None:
+            await self._pool.pause(_TURN_RETRY_SECONDS)
+        return outcome[0]
 
     async def _attempt(self, command: Command[Any], token: str, deadline: float) -> tuple[Any] | None:
         """Decide and apply the command once. Return the result in a 1-tuple, or ``None`` after a conflict."""
+        if self._pool.clock.seconds() >= deadline:
+            raise _timed_out()
         maintenance = encode_maintenance(command)
         if maintenance is not None:
             view = await self._view((), token, deadline)
@@ -236,8 +250,6 @@ class CommandExecutor:
         self._log.error("the outcome of a metadata command is unknown", event="metadata_outcome_unknown")
         return OutcomeUnknown(f"the Redis server {why} whether this change was applied; check before retrying")
 
-    def _check_deadline(self, deadline: float) -> None:
-        if self._pool.clock.seconds() >= deadline:
-            raise MetadataUnavailable(
-                "the metadata store timed out before applying this change; nothing was changed"
-            )
+
+def _timed_out() -> MetadataUnavailable:
+    return MetadataUnavailable("the metadata store timed out before applying this change; nothing was changed")

@@ -7,10 +7,10 @@ from typing import Any
 
 from twisted.internet import reactor
 from twisted.internet.defer import Deferred, DeferredList, gatherResults
-from twisted.internet.task import deferLater
+from twisted.internet.task import Clock, deferLater
 from twisted.trial.unittest import TestCase
 
-from callfs.errors import CallFSError, Conflict, DirectoryNotEmpty, FileNotFound, LinkUsed
+from callfs.errors import CallFSError, Conflict, DirectoryNotEmpty, FileNotFound, LinkUsed, MetadataUnavailable
 from callfs.metadata.commands import Condemn, PostponeReplication, Relocated, Written
 from callfs.metadata.interfaces import StoredFile
 from callfs.model import Inode, S3Placement
@@ -196,6 +196,34 @@ class NodesTests(RedisBinding, StoreTests, TestCase):
         """How many there were on this server."""
         found = re.search(r"cmdstat_evalsha:calls=(\d+)", self.server.command("INFO", "commandstats"))
         return 0 if found is None else int(found[1])
+
+    async def test_a_blocked_burst_takes_a_linear_number_of_requests(self):
+        await self.apply(self.make.create("/loads the scripts"))
+        turn, count, before = f"{self.prefix}{{fs}}:turn", 150, self.scripts_run()
+        self.server.command("SET", turn, "another")
+        writes = [self.store.apply(self.make.create(f"/{number}")) for number in range(count)]
+        while self.scripts_run() < before + 6 * count:  # three attempts of two scripts each
+            await deferLater(reactor, 0.01)
+        self.server.command("DEL", turn)
+        before = self.scripts_run()
+        await gatherResults(writes)
+        assert self.scripts_run() - before < 8 * count
+
+    async def test_commands_that_queue_for_a_turn_time_out(self):
+        clock, turn = Clock(), f"{self.prefix}{{fs}}:turn"
+        store = await self.opened(self.prefix, clock=clock)
+        await store.apply(self.make.create("/before"))
+        self.server.command("SET", turn, "another")
+        before = self.scripts_run()
+        writes = [store.apply(self.make.create(f"/{number}")) for number in range(3)]
+        # A request in flight has a timer too, so wait until all replies have arrived.
+        while self.scripts_run() < before + 19 or any(each.pending_replies for each in store._pool._ready):
+            await deferLater(reactor, 0.01)
+        clock.advance(21)
+        for write in writes:
+            await failure(write, MetadataUnavailable)
+        self.server.command("DEL", turn)
+        assert (await store.apply(self.make.create("/1"))).created
 
     async def test_a_refusal_ends_the_turn(self) -> None:
         """Who started over so often that it got the turn, and then is refused, holds up nobody any longer."""
