@@ -15,7 +15,7 @@ from twisted.internet import reactor
 from twisted.internet.defer import Deferred
 from twisted.internet.threads import blockingCallFromThread, deferToThread
 
-from callfs.errors import CallFSError
+from callfs.errors import CallFSError, MetadataUnavailable
 from callfs.metadata.commands import (
     AttributeChanges,
     Command,
@@ -105,7 +105,8 @@ class MetadataMachine(RuleBasedStateMachine):
     def both(self, command: Command[Any]) -> None:
         """Give a command to store and model; the outcomes must be equal."""
         try:
-            expected: Any = self.model.apply(command)
+            is_supported = self.store.supports(command.required_feature())
+            expected: Any = self.model.apply(command) if is_supported else MetadataUnavailable
         except CallFSError as refusal:
             expected = type(refusal)
         try:
