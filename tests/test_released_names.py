@@ -15,14 +15,15 @@ from pathlib import Path
 import pytest
 
 import callfs
-from callfs import web
+from callfs import client, web
 from callfs.cli import main
 from callfs.config.schema import VALUE_TYPES
 from callfs.config.sources import Origin
 from callfs.web.openapi.document import ALL_OPERATIONS
 from callfs.web.routing import entries_of
+from callfs.web.s3.front_end import OPERATIONS
 from callfs.web.websocket.handshake import ENTRY
-from tests.support.published_names import Source, commands
+from tests.support.published_names import Source, classes, commands
 
 RELEASES = {
     path.parent.name: json.loads(path.read_text())
@@ -35,7 +36,7 @@ def released(kind):
     cases = {
         f"{release}-{name}": (name, before)
         for release, names in RELEASES.items()
-        for name, before in names[kind].items()
+        for name, before in names.get(kind, {}).items()
     }
     return pytest.mark.parametrize(("name", "before"), cases.values(), ids=cases)
 
@@ -62,6 +63,14 @@ def routes() -> dict[str, set[str]]:
             headers = {f"header {each['name']}" for each in (operation.parameters if operation else ())}
             found[method, entry.pattern] = headers | {f"query {each.name}" for each in entry.parameters}
     return {f"{method} {pattern}": parameters for (method, pattern), parameters in found.items()}
+
+
+def s3_operations():
+    """Return the query parameters of every S3 operation, by its name and the request that selects it."""
+    return {
+        f"{each.name} {each.method} {each.target.name.lower()} {each.subresource}".strip(): each.parameters - {""}
+        for each in OPERATIONS.all.values()
+    }
 
 
 def test_metrics():
@@ -101,3 +110,22 @@ def test_command_line(name, before):
 def test_routes(name, before):
     """Each URL accepts the same methods, headers and query parameters."""
     assert set(before) <= routes()[name]
+
+
+@released("s3")
+def test_s3_operations(name, before):
+    """Each S3 operation keeps its name in logs and metrics, and accepts the same query parameters."""
+    assert set(before) <= s3_operations()[name]
+
+
+@released("client")
+def test_python_client(name, before):
+    """Each class of ``callfs.client`` keeps its bases and attributes, and its methods accept the same calls."""
+    now = classes(client)[name]
+    assert set(before["bases"]) <= set(now["bases"])
+    assert set(before["attributes"]) <= set(now["attributes"])
+    for method, old in before["methods"].items():
+        new = now["methods"][method]
+        assert new["positional"][: len(old["positional"])] == old["positional"], method
+        assert set(old["keyword"]) <= set(new["keyword"]), method
+        assert set(new["needed"]) <= set(old["needed"]), method

@@ -1,5 +1,5 @@
 """
-Finds the names that others write down: of metrics, log events, and the command line.
+Finds the names that others write down: of metrics, log events, the command line and the Python client.
 
 It reads the source of any version of the package, and imports nothing of it.
 """
@@ -7,7 +7,11 @@ It reads the source of any version of the package, and imports nothing of it.
 from __future__ import annotations
 
 import ast
+import dataclasses
+import dis
+import inspect
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +19,7 @@ import click
 
 _METRIC = "callfs_"
 _MAKERS = ("counter", "export_counts", "gauge", "histogram", "durations")
+_PROTOCOL_METHODS = ("__enter__", "__iter__", "__next__")
 
 
 class Source:
@@ -107,4 +112,44 @@ def _described(command: click.Command) -> dict[str, list[str]]:
         "options": sorted(spelling for each in options for spelling in (*each.opts, *each.secondary_opts)),
         "arguments": [each.name or "" for each in command.params if isinstance(each, click.Argument)],
         "needed": sorted(each.name or "" for each in command.params if each.required),
+    }
+
+
+@cache
+def classes(package):
+    """Describe each class that a package exports: its public bases, attributes and methods."""
+    exported = {name: getattr(package, name) for name in package.__all__}
+    found = {}
+    for name, cls in exported.items():
+        # Members that come from the standard library differ between versions of Python.
+        own = [base for base in reversed(cls.__mro__) if base.__module__.startswith(package.__name__)]
+        members = {key: value for base in own for key, value in vars(base).items()}
+        fields = [field for base in own for field in _instance_attributes(base)]
+        if dataclasses.is_dataclass(cls):
+            fields = [field.name for field in dataclasses.fields(cls)]
+        # Programs construct only the client. They receive the instances of all other classes.
+        special = (*_PROTOCOL_METHODS, "__init__") if name == "Client" else _PROTOCOL_METHODS
+        public = {key: value for key, value in members.items() if not key.startswith("_") or key in special}
+        methods = {key: _parameters(value) for key, value in sorted(public.items()) if inspect.isfunction(value)}
+        bases = [base for base in cls.__mro__[1:-1] if base in exported.values() or base.__module__ == "builtins"]
+        found[name] = {
+            "bases": [base.__name__ for base in bases],
+            "attributes": sorted({*fields, *public} - methods.keys()),
+            "methods": methods,
+        }
+    return found
+
+
+def _instance_attributes(cls):
+    steps = dis.get_instructions(cls.__init__) if inspect.isfunction(cls.__init__) else ()
+    return [step.argval for step in steps if step.opname == "STORE_ATTR" and not step.argval.startswith("_")]
+
+
+def _parameters(method):
+    parameters = list(inspect.signature(method).parameters.values())[1:]
+    named = [each for each in parameters if each.kind not in (each.VAR_POSITIONAL, each.VAR_KEYWORD)]
+    return {
+        "positional": [each.name for each in named if each.kind != each.KEYWORD_ONLY],
+        "keyword": [each.name for each in named if each.kind != each.POSITIONAL_ONLY],
+        "needed": [each.name for each in named if each.default is each.empty],
     }
