@@ -6,6 +6,7 @@ from pathlib import Path
 
 FORMAT_1 = Path(__file__).parents[1] / "data" / "format-1"
 FORMAT_2 = FORMAT_1.with_name("format-2")
+FORMAT_3 = FORMAT_1.with_name("format-3")
 
 FILES = {
     FORMAT_1: {
