@@ -28,20 +28,18 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, Protocol
 
+from callfs import cli
+
 REPOSITORY = Path(__file__).resolve().parents[2]
 PRELOAD_SECONDS = 60.0
 CLOSE_SECONDS = 20.0
 
 PRELOADED = (
-    "callfs.cli.server",
-    "callfs.cli.cluster.commands",
-    "callfs.cli.config",
-    "callfs.cli.fsck.command",
-    "callfs.cli.metadata.commands",
-    "callfs.cli.node",
-    "callfs.cli.replication",
+    *dict.fromkeys(module for module, _, _ in (*cli.COMMANDS.values(), *cli.files.COMMANDS.values())),
     "callfs.daemon.service",
     "callfs.daemon.cluster",
+    "callfs.daemon.s3_api",
+    "callfs.daemon.workers.worker",
     "callfs.backends.s3.backend",
     "callfs.metadata.postgres.store",
     "encodings.idna",
@@ -198,6 +196,7 @@ class ForkServer:
         streams: tuple[int, int, int],
         folder: Path,
         environment: Mapping[str, str],
+        namespace: str | None = None,
     ) -> Forked:
         """
         Fork a process.
@@ -206,10 +205,11 @@ class ForkServer:
         :param streams: descriptors of its standard input, output and error.
         :param folder: its working directory.
         :param environment: all of it.
+        :param namespace: the path of a namespace to enter.
         """
         assert folder.is_dir()
         launch = {"arguments": [*arguments], "folder": str(folder), "environment": {**environment}}
-        message = json.dumps(launch).encode()
+        message = json.dumps(launch | {"namespace": namespace}).encode()
         ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
         ours.settimeout(PRELOAD_SECONDS)
         with theirs, self._lock:
@@ -274,6 +274,14 @@ def shared_server() -> ForkServer:
     return server
 
 
+def _split_nsenter(command: Sequence[str]) -> tuple[str | None, Sequence[str]]:
+    """Return the one namespace that a command enters, if any, and the command that it runs there."""
+    match command:
+        case ["nsenter", "--target", pid, "--mount" | "--net" as kind, *rest]:
+            return f"/proc/{pid}/ns/{'net' if kind == '--net' else 'mnt'}", rest
+    return None, command
+
+
 def begin(
     command: Sequence[str],
     *,
@@ -287,14 +295,15 @@ def begin(
     """
     Begin a process in a session of its own, that ends with the tests at the latest.
 
-    :param command: ``sys.executable -m MODULE ...`` and ``sys.executable -c PROGRAM ...`` are forked.
+    :param command: ``sys.executable -m MODULE ...`` and ``sys.executable -c PROGRAM ...`` are forked, also behind
+        ``nsenter``.
     :param stdin: a descriptor; ``None`` is /dev/null, here as for ``stdout`` and ``stderr``.
     :param folder: its working directory, if not this process's.
     :param environment: all of it; by default :func:`child_environment`.
     :param fresh: an interpreter that imports all by itself.
     """
     complete = child_environment() if environment is None else environment
-    python, *arguments = command
+    namespace, (python, *arguments) = _split_nsenter(command)
     forkable = not fresh and python == sys.executable and arguments[:1] in (["-m"], ["-c"])
     with open(os.devnull, "r+b", buffering=0) as nothing:
         inward, outward, errors = (
@@ -302,7 +311,7 @@ def begin(
         )
         if forkable and shared_server().understands(complete):
             streams = (inward, outward, errors)
-            return shared_server().begin(arguments, streams, folder or Path.cwd(), complete)
+            return shared_server().begin(arguments, streams, folder or Path.cwd(), complete, namespace)
         return subprocess.Popen(
             command,
             stdin=inward,

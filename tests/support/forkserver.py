@@ -96,11 +96,13 @@ class Launch:
     :param arguments: as those of ``python``: ``-m MODULE ...`` or ``-c PROGRAM ...``.
     :param folder: its working directory.
     :param environment: all of it.
+    :param namespace: the path of a namespace to enter.
     """
 
     arguments: list[str]
     folder: str
     environment: dict[str, str]
+    namespace: str | None
 
 
 class Children:
@@ -203,6 +205,9 @@ def _tell(asking: socket.socket, number: int) -> None:
 def become(launch: Launch) -> None:
     """In the new process: be what a fresh interpreter would be before its program runs."""
     os.setsid()
+    if launch.namespace:
+        with open(launch.namespace, "rb") as namespace:
+            assert _libc.setns(namespace.fileno(), 0) == 0, f"cannot enter {launch.namespace}"
     os.chdir(launch.folder)
     os.environ.clear()
     os.environ.update(launch.environment)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import atexit
 import contextlib
 import os
 import pwd
@@ -91,6 +92,10 @@ class PostgresServer:
         )
 
     def _initialise(self) -> None:
+        """Copy an empty database cluster, which is several times as fast as creating one."""
+        subprocess.run(["cp", "-a", _template().data, self.data], check=True)
+
+    def _initdb(self) -> None:
         password = self.folder / "password"
         password.write_text(PASSWORD)
         password.chmod(0o644)
@@ -235,6 +240,19 @@ def _children(pid: int) -> list[int]:
 
 
 _SERVERS: list[PostgresServer] = []
+
+
+class _Template(PostgresServer):
+    """The empty database cluster that servers copy. It is never started."""
+
+    _initialise = PostgresServer._initdb
+
+
+@cache
+def _template() -> _Template:
+    template = _Template()
+    atexit.register(template.close)
+    return template
 
 
 @cache
