@@ -32,16 +32,16 @@ RELEASES = {
 
 
 def released(kind):
-    """Parametrize a test with every released name of one kind, and its details."""
-    cases = {
-        f"{release}-{name}": (name, before)
-        for release, names in RELEASES.items()
-        for name, before in names.get(kind, {}).items()
-    }
+    """Parametrize a test with every released name of one kind and its details, once for all releases that agree."""
+    cases = {}
+    for release, names in RELEASES.items():
+        for name, before in names.get(kind, {}).items():
+            if (name, before) not in cases.values():
+                cases[f"{release}-{name}"] = name, before
     return pytest.mark.parametrize(("name", "before"), cases.values(), ids=cases)
 
 
-@cache
+@pytest.fixture(scope="module")
 def source() -> Source:
     """Today's modules."""
     return Source(Path(callfs.__file__).parent)
@@ -73,16 +73,16 @@ def s3_operations():
     }
 
 
-def test_metrics():
+def test_metrics(source):
     """Each metric keeps its name and its labels."""
-    metrics = source().metrics()
+    metrics = source.metrics()
     for names in RELEASES.values():
         assert names["metrics"].items() <= metrics.items()
 
 
-def test_log_events():
+def test_log_events(source):
     """Each event is still logged under its name."""
-    assert {event for names in RELEASES.values() for event in names["events"]} <= set(source().events())
+    assert {event for names in RELEASES.values() for event in names["events"]} <= set(source.events())
 
 
 @released("configuration")

@@ -30,11 +30,11 @@ class Source:
     """
 
     def __init__(self, package: Path) -> None:
-        self._trees = [ast.parse(path.read_bytes()) for path in sorted(package.rglob("*.py"))]
+        trees = (ast.parse(path.read_bytes()) for path in sorted(package.rglob("*.py")))
+        self._all_nodes = [node for tree in trees for node in ast.walk(tree)]
 
     def _nodes(self, kind: type[Any]) -> Iterator[Any]:
-        for tree in self._trees:
-            yield from (node for node in ast.walk(tree) if isinstance(node, kind))
+        return (node for node in self._all_nodes if isinstance(node, kind))
 
     def metrics(self) -> dict[str, list[str]]:
         """Every metric, with its labels."""
@@ -92,6 +92,7 @@ def _words(node: ast.AST) -> list[str]:
     return []
 
 
+@cache
 def commands(group: click.Group, name: str = "callfs") -> dict[str, dict[str, list[str]]]:
     """Every command: the spellings of its options, and what has to be given."""
     found = {name: _described(group)}
