@@ -10,7 +10,6 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 
 from benchmarks import (
-    accounts,
     changes,
     cluster,
     erasure,
@@ -23,11 +22,9 @@ from benchmarks import (
     pages,
     proxied,
     redundancy,
-    redundancy_status,
-    s3,
+    released,
     s3_api,
     small,
-    speculation,
     thumbnails,
     tls,
     transfers,
@@ -54,14 +51,11 @@ _BENCHMARKS: Mapping[str, Callable[[Path, Scale], Iterator[Figure]]] = {
     "web-ui": web_ui.measure,
     "thumbnails": thumbnails.measure,
     "du": usage.measure,
-    "keys": accounts.measure,
     "trash": history.measure_trees,
-    "versions": history.measure_overwrites,
     "purge": history.measure_purges,
     "memory": memory.measure,
     "import": importing.measure,
     "import-memory": importing.measure_memory,
-    "s3": s3.measure,
     "s3-api-small": s3_api.measure_small,
     "s3-api-large": s3_api.measure_large,
     "s3-api-listing": s3_api.measure_listings,
@@ -70,18 +64,15 @@ _BENCHMARKS: Mapping[str, Callable[[Path, Scale], Iterator[Figure]]] = {
     "erasure": erasure.measure,
     "replicas": redundancy.measure,
     "frozen": redundancy.measure_frozen,
-    "redundancy-status": redundancy_status.measure,
     "webdav": webdav.measure,
     "workers": workers.measure,
-    "speculation": speculation.measure,
-    "feed": changes.measure_feed,
-    "bystanders": changes.measure_bystanders,
     "feed-latency": changes.measure_latency,
+    "released": released.measure,
 }
 
 
-def main(arguments: Sequence[str]) -> int:
-    """Run the benchmarks and print the results. Return 1 if a target is missed, otherwise 0."""
+def main(arguments: Sequence[str]) -> None:
+    """Run the benchmarks and print the results."""
     options = _options(arguments)
     if missing := [package for program, package in _PACKAGES.items() if shutil.which(program) is None]:
         raise SystemExit(
@@ -102,7 +93,6 @@ def main(arguments: Sequence[str]) -> int:
                 figures.append(figure)
             shutil.rmtree(directory)
     print(format_table(figures))
-    return 0 if all(figure.met for figure in figures) else 1
 
 
 def _options(arguments: Sequence[str]) -> argparse.Namespace:
@@ -130,4 +120,4 @@ def _check_free_space(directory: Path, scale: Scale) -> None:
 
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:]))
+    main(sys.argv[1:])

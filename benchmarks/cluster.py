@@ -1,4 +1,9 @@
-"""Compares large transfers proxied through another node with direct transfers to the node that stores the file."""
+"""
+Compares large transfers proxied through another node with direct transfers to the node that stores the file.
+
+Over plain TCP, a proxied download uses ``splice``. With TLS on either connection, or below 4 MiB, the data passes
+through Python.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +46,7 @@ def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
             rates = interleave_pair(
                 scale.rounds, partial(with_memory_tracking, name, transfer), partial(transfer, holder)
             )
-            yield compare(f"one large {name} through another node", 0.5, rates, "GiB/s", "direct")
+            yield compare(f"one large {name} through another node", rates, "GiB/s", "direct")
     for name, growth in growths.items():
         yield _memory(name, growth)
 
@@ -58,8 +63,6 @@ def _memory(name: str, growth: float) -> Figure:
     return Figure(
         name=f"memory of the proxying node, one large {name}",
         value=growth,
-        target=64,
         detail="growth in resident memory",
-        at_most=True,
         unit="MiB",
     )

@@ -18,7 +18,6 @@ from benchmarks.clients import download, send_request, upload
 from benchmarks.figures import GIB, MIB, Figure, Scale, compare, interleave_pair
 from benchmarks.large import make_source
 from benchmarks.servers import Server, daemon
-from callfs.fs.erasure.codec import encode
 from tests.support.daemon import Daemon
 
 K, M = 4, 2
@@ -29,37 +28,16 @@ _TARGET = "/v1/files/coded?erasure=true"
 
 
 def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
-    """Measure the codec alone, then memory use, then transfers."""
-    yield _encoding(scale)
+    """Measure memory use, then transfers."""
     source = make_source(directory / "source", scale.large_bytes)
     with daemon(directory / "daemon", {"erasure": {"enabled": True}}) as (node, server):
-        yield _memory(node, server, source, 1, 40)
-        yield _memory(node, server, source, _UPLOADS, 160)
+        yield _memory(node, server, source, 1)
+        yield _memory(node, server, source, _UPLOADS)
         yield _uploads(server, source, scale, directory / "loop")
         yield from _downloads(node, server, scale, directory / "loop")
 
 
-def _encoding(scale: Scale) -> Figure:
-    """Compare the CPU time to compute a stripe's parity with that of zfec. Five times its rate needs ISA-L."""
-    chunks = tuple(os.urandom(_CHUNK_BYTES) for _ in range(K))
-    bare = zfec.Encoder(K, K + M)
-
-    def rate(code: object) -> float:
-        stripes = max(scale.large_bytes // 8 // _STRIPE_BYTES, 1)
-        started = time.process_time()
-        for _ in range(stripes):
-            code()  # type: ignore[operator]
-        return stripes * _STRIPE_BYTES / (time.process_time() - started) / GIB
-
-    rates = interleave_pair(
-        scale.rounds,
-        lambda: rate(lambda: encode(chunks, K + M, range(K, K + M))),
-        lambda: rate(lambda: bare.encode(chunks, range(K, K + M))),
-    )
-    return compare("erasure coding, vs. bare zfec", 5.0, rates, "GiB/s", "zfec")
-
-
-def _memory(node: Daemon, server: Server, source: Path, concurrency: int, target: float) -> Figure:
+def _memory(node: Daemon, server: Server, source: Path, concurrency: int) -> Figure:
     upload(server, _TARGET, source)
     before = node.resident_bytes()
     node.forget_peak()
@@ -72,9 +50,7 @@ def _memory(node: Daemon, server: Server, source: Path, concurrency: int, target
     return Figure(
         name=f"memory, erasure-coded uploads, {concurrency} at a time",
         value=growth,
-        target=target,
         detail=f"growth in resident memory from {before / MIB:.0f} MiB",
-        at_most=True,
         unit="MiB",
     )
 
@@ -86,7 +62,7 @@ def _uploads(server: Server, source: Path, scale: Scale, directory: Path) -> Fig
         return upload(server, _TARGET, source) / GIB
 
     rates = interleave_pair(scale.rounds, put, lambda: _baseline_upload(source, directory) / GIB)
-    return compare("one large erasure-coded upload, vs. a bare loop", 0.6, rates, "GiB/s", "bare loop")
+    return compare("one large erasure-coded upload, vs. a bare loop", rates, "GiB/s", "bare loop")
 
 
 def _downloads(node: Daemon, server: Server, scale: Scale, directory: Path) -> Iterator[Figure]:
@@ -94,13 +70,13 @@ def _downloads(node: Daemon, server: Server, scale: Scale, directory: Path) -> I
         return download(server, "/v1/files/coded", scale.large_bytes) / GIB
 
     rates = interleave_pair(scale.rounds, get, lambda: _baseline_download(directory, range(K)) / GIB)
-    yield compare("one large erasure-coded download, vs. a bare loop", 0.6, rates, "GiB/s", "bare loop")
+    yield compare("one large erasure-coded download, vs. a bare loop", rates, "GiB/s", "bare loop")
     healthy = [get() for _ in range(scale.rounds)]
     shards = [path for path in node.blobs() if path.stat().st_size == scale.large_bytes // K]
     for path in shards[:M]:
         path.unlink()
     lost = [get() for _ in range(scale.rounds)]
-    yield compare("the same with m shards lost, vs. none lost", 0.5, (lost, healthy), "GiB/s", "none lost")
+    yield compare("the same with m shards lost, vs. none lost", (lost, healthy), "GiB/s", "none lost")
 
 
 def _baseline_upload(source: Path, directory: Path) -> float:

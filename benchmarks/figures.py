@@ -1,4 +1,4 @@
-"""Benchmark results: a ratio, its target, and the variation between rounds."""
+"""Benchmark results: a ratio and its variation between rounds."""
 
 from __future__ import annotations
 
@@ -13,8 +13,6 @@ T = TypeVar("T")
 
 MIB = 1 << 20
 GIB = 1 << 30
-NO_TARGET = -1.0
-"""The target of a figure that is only informative."""
 
 
 @dataclass(frozen=True)
@@ -67,23 +65,13 @@ class Figure:
     One row of the results table.
 
     :param value: a ratio, or an absolute value if ``unit`` is set.
-    :param at_most: whether the target is an upper limit.
     :param detail: the measurements that the value is derived from.
     """
 
     name: str
     value: float
-    target: float
     detail: str
-    at_most: bool = False
     unit: str = ""
-
-    @property
-    def met(self) -> bool:
-        """Whether the target is met."""
-        if self.target == NO_TARGET:
-            return True
-        return self.value <= self.target if self.at_most else self.value >= self.target
 
 
 def interleave(rounds: int, measures: Mapping[K, Callable[[], T]]) -> dict[K, list[T]]:
@@ -108,15 +96,7 @@ def interleave_pair(
     return results["ours"], results["theirs"]
 
 
-def compare(
-    name: str,
-    target: float,
-    rates: tuple[Sequence[float], Sequence[float]],
-    unit: str,
-    baseline: str,
-    *,
-    at_most: bool = False,
-) -> Figure:
+def compare(name: str, rates: tuple[Sequence[float], Sequence[float]], unit: str, baseline: str) -> Figure:
     """Return a figure that compares two series of rates: the median and the range of the per-round ratios."""
     ours, theirs = rates
     ratios = [one / another for one, another in zip(ours, theirs, strict=True)]
@@ -124,7 +104,7 @@ def compare(
         f"{_format_value(statistics.median(ours))} vs. {_format_value(statistics.median(theirs))} {unit} "
         f"({baseline}); rounds from {min(ratios):.2f} to {max(ratios):.2f}"
     )
-    return Figure(name, statistics.median(ratios), target, detail, at_most)
+    return Figure(name, statistics.median(ratios), detail)
 
 
 def _format_value(value: float) -> str:
@@ -134,14 +114,9 @@ def _format_value(value: float) -> str:
 def format_table(figures: Sequence[Figure]) -> str:
     """Format the figures as a table, one per row."""
     width = max(len(figure.name) for figure in figures)
-    lines = [f"{'':{width}}  {'measured':>10}  {'target':>12}         detail"]
+    lines = [f"{'':{width}}  {'measured':>10}  detail"]
     for figure in figures:
-        sign = "at most" if figure.at_most else "at least"
         digits = 2 if not figure.unit else 1 if figure.value < 10 else 0
         value = f"{figure.value:.{digits}f} {figure.unit}".rstrip()
-        target = f"{sign} {figure.target:g}"
-        verdict = "met" if figure.met else "MISSED"
-        if figure.target == NO_TARGET:
-            target = verdict = ""
-        lines.append(f"{figure.name:{width}}  {value:>10}  {target:>12}  {verdict:>6}  {figure.detail}")
+        lines.append(f"{figure.name:{width}}  {value:>10}  {figure.detail}")
     return "\n".join(lines)

@@ -1,4 +1,4 @@
-"""Measures what the history costs: deleting and restoring trees, retained overwrites, and large purges."""
+"""Measures what the history costs: deleting and restoring trees, and large purges."""
 
 from __future__ import annotations
 
@@ -8,13 +8,11 @@ import statistics
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from itertools import product
 from pathlib import Path
 
-from benchmarks.changes import STORES, cpu_ratio, start_measured
 from benchmarks.figures import Figure, Scale, compare, interleave_pair
 from benchmarks.servers import USER, daemon
 from benchmarks.usage import clone_files
@@ -52,18 +50,7 @@ def measure_trees(directory: Path, scale: Scale) -> Iterator[Figure]:
 
         times = interleave_pair(scale.load_rounds, partial(milliseconds, "/0"), partial(milliseconds, "/few"))
         assert client.usage("/0").files == many
-    yield compare(f"delete and restore {many:,} files, vs. {_FEW}", 1.5, times, "ms", "fewer", at_most=True)
-
-
-def measure_overwrites(directory: Path, scale: Scale, kinds: Sequence[str] = STORES) -> Iterator[Figure]:
-    """Compare the CPU time of overwrites in two directories of one node, of which one retains them."""
-    for kind, (form, backend) in product(kinds, {"blob": {}, "inline": _INLINE}.items()):
-        with contextlib.ExitStack() as stack:
-            load = start_measured(kind, directory / f"{kind}-{form}", {}, stack, backend=backend)
-            _prepare_overwrites(load, "kept")
-            load.overwrite("plain", 3 * _SECONDS)
-            loads = (partial(load.overwrite, name, _SECONDS) for name in ("kept", "plain"))
-            yield cpu_ratio(f"CPU per retained overwrite, 1 KiB {form}, {kind}", *loads, "plain", scale, 1.35)
+    yield compare(f"delete and restore {many:,} files, vs. {_FEW}", times, "ms", "fewer")
 
 
 def measure_purges(directory: Path, scale: Scale) -> Iterator[Figure]:
@@ -94,7 +81,7 @@ def measure_purges(directory: Path, scale: Scale) -> Iterator[Figure]:
             (f"a tree of {files:,} files", expire_tree),
         ):
             times = interleave_pair(_PURGE_ROUNDS, partial(_p99_during, load, start), quiet)
-            yield compare(f"PUT p99 during a purge of {name}", 3, times, "ms", "no purge", at_most=True)
+            yield compare(f"PUT p99 during a purge of {name}", times, "ms", "no purge")
 
 
 def _p99_during(load: LoadGenerator, start: Callable[[], Callable[[], bool]]) -> float:

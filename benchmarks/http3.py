@@ -79,7 +79,7 @@ def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
             rates = interleave_pair(
                 scale.rounds, ours, lambda: _download(port, f"https://127.0.0.1:{port}/big", size, directory)
             )
-        yield compare("one large download over HTTP/3, vs. bare aioquic", 0.8, rates, "MiB/s", "bare aioquic")
+        yield compare("one large download over HTTP/3, vs. bare aioquic", rates, "MiB/s", "bare aioquic")
     finally:
         node.close()
 

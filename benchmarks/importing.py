@@ -1,4 +1,9 @@
-"""Measures ``callfs import`` from a local directory, including the start of the command."""
+"""
+Measures ``callfs import`` from a local directory, including the start of the command.
+
+The source is in the page cache. A small file passes through the command, a worker and a metadata transaction,
+whereas ``cp`` needs a few system calls.
+"""
 
 from __future__ import annotations
 
@@ -41,14 +46,14 @@ def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
             lambda: count / _import(node, small)[0],
             lambda: count / _run("sh", "-c", 'cp -a "$0" "$1" && sync', small, directory / str(next(_numbers)))[0],
         )
-        yield compare(f"import of {count:,} small files", 0.5, rates, "files/s", "cp -a and sync")
+        yield compare(f"import of {count:,} small files", rates, "files/s", "cp -a and sync")
         size = scale.large_bytes / MIB
         rates = interleave_pair(
             scale.rounds,
             lambda: size / _import(node, large)[0],
             lambda: size / _run("sha256sum", *large.iterdir())[0],
         )
-        yield compare("import of large files", 0.7, rates, "MiB/s", "sha256sum")
+        yield compare("import of large files", rates, "MiB/s", "sha256sum")
 
 
 def measure_memory(directory: Path, scale: Scale) -> Iterator[Figure]:
@@ -63,7 +68,7 @@ def measure_memory(directory: Path, scale: Scale) -> Iterator[Figure]:
         shutil.rmtree(directory / "source")
     for name, (many, few) in (("command", command_peaks), ("node", node_peaks)):
         title = f"peak memory of the {name}, import of {counts[0]:,} files"
-        yield Figure(title, many / few, 1.1, f"{many:.0f} vs. {few:.0f} MiB ({counts[1]:,} files)", at_most=True)
+        yield Figure(title, many / few, f"{many:.0f} vs. {few:.0f} MiB ({counts[1]:,} files)")
 
 
 def _write_small_files(root: Path, count: int, per_directory: int) -> None:

@@ -1,4 +1,8 @@
-"""Measures the cost of verifying downloads."""
+"""
+Measures the cost of verifying downloads.
+
+A verified download reads each chunk once for its CRC before ``sendfile`` sends it.
+"""
 
 from __future__ import annotations
 
@@ -28,4 +32,4 @@ def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
             upload(server, _TARGET, source)
             get(server)
         rates = interleave_pair(scale.rounds, lambda: get(verified), lambda: get(unverified))
-    yield compare("one large verified download, vs. unverified", 0.6, rates, "GiB/s", "unverified")
+    yield compare("one large verified download, vs. unverified", rates, "GiB/s", "unverified")

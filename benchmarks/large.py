@@ -45,7 +45,7 @@ def _uploads(ours: Server, theirs: Server, source: Path, scale: Scale) -> Figure
         return upload(server, target, source) / GIB
 
     rates = interleave_pair(scale.rounds, lambda: put(ours, "/v1/files/big"), lambda: put(theirs, "/big"))
-    return compare("one large upload, vs. nginx's WebDAV PUT", 0.5, rates, "GiB/s", "nginx")
+    return compare("one large upload, vs. nginx's WebDAV PUT", rates, "GiB/s", "nginx")
 
 
 def _downloads(ours: Server, theirs: Server, scale: Scale) -> Figure:
@@ -53,4 +53,4 @@ def _downloads(ours: Server, theirs: Server, scale: Scale) -> Figure:
         return download(server, target, scale.large_bytes) / GIB
 
     rates = interleave_pair(scale.rounds, lambda: get(ours, "/v1/files/big"), lambda: get(theirs, "/big"))
-    return compare("one large download, vs. nginx", 0.7, rates, "GiB/s", "nginx")
+    return compare("one large download, vs. nginx", rates, "GiB/s", "nginx")

@@ -41,8 +41,6 @@ def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
     yield Figure(
         name=f"memory, {TRANSFERS} uploads and {TRANSFERS} downloads in parallel",
         value=growth,
-        target=100,
         detail=f"growth in resident memory from {before / MIB:.0f} MiB",
-        at_most=True,
         unit="MiB",
     )

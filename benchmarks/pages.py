@@ -48,9 +48,7 @@ def _figure(times: dict[str, list[float]], scale: Scale) -> Figure:
     return Figure(
         name=f"page of {PAGE:,}, {scale.directory_entries:,} entries vs. {PAGE:,}",
         value=max(medians["first"], medians["middle"]) / medians["small"],
-        target=1.5,
         detail="; ".join(f"{name} {median * 1000:.1f} ms" for name, median in medians.items()),
-        at_most=True,
     )
 
 

@@ -44,7 +44,7 @@ def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
         loads = (partial(get_rate, _subject(node), names, scale.seconds) for node in (other, holder))
         rates = interleave_pair(scale.rounds, *loads)
     title = f"1 KiB GET among {len(names):,} files, through a node without the content"
-    yield compare(title, 0.4, rates, "requests/s", "a node with it")
+    yield compare(title, rates, "requests/s", "a node with it")
 
 
 def _store(node: Daemon, name: str) -> None:

@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
 from benchmarks.wrk import LoadGenerator
-from tests.support.daemon import SERVER
 from tests.support.raftcluster import RaftCluster, running_raft_cluster
 
 LoadedCluster = tuple[RaftCluster, dict[str, LoadGenerator]]
-INLINE = {"backend": {"inline_max_size": "16KiB"}}
 
 
 @contextlib.contextmanager
@@ -20,23 +18,22 @@ def raft_cluster(
     directory: Path,
     settings: Mapping[str, Any],
     environment: dict[str, str],
-    launcher: Sequence[str] = SERVER,
     is_replicated: bool = False,
 ) -> Iterator[LoadedCluster]:
     """
     Start a three-node cluster and yield it with a load generator for each node.
 
-    :param is_replicated: whether to keep the default policy. Otherwise files have one copy, as in released code.
+    :param is_replicated: whether to keep the default policy. Otherwise files have one copy.
     """
 
     def make(*arguments: Any) -> RaftCluster:
         cluster = RaftCluster(*arguments)
         for node in cluster.nodes:
-            node.fresh, node.environment, node.launcher = True, environment, tuple(launcher)
+            node.fresh, node.environment = True, environment
         return cluster
 
     directory.mkdir()
     with running_raft_cluster(directory, settings=settings, make=make) as cluster:
-        if not is_replicated and "PYTHONPATH" not in environment:
+        if not is_replicated:
             cluster.leader().keep_single_copies()
         yield cluster, {node.host: LoadGenerator(node) for node in cluster.nodes}

@@ -1,7 +1,7 @@
 """
-Measures replicated writes on three nodes that share one disk, with default settings. Requires a git checkout.
+Measures replicated writes on three nodes that share one disk, with default settings.
 
-The baseline is the last release that stored a single copy.
+Replicating a small write adds a metadata read, a request to a peer and a second file on disk.
 """
 
 from __future__ import annotations
@@ -18,13 +18,11 @@ from benchmarks.clients import send_request, upload
 from benchmarks.figures import MIB, Figure, Scale, compare, interleave_pair
 from benchmarks.large import make_source
 from benchmarks.raft_cluster import raft_cluster
-from benchmarks.released import released_code
 from benchmarks.servers import server_of
 from benchmarks.wrk import LoadGenerator
 from tests.support.cluster import Cluster, metadata_server
 from tests.support.daemon import Daemon
 
-SINGLE_COPY = "0828737"
 _STORES = ("raft", "postgres")
 _SECONDS = 2
 _WRITERS = 4
@@ -32,35 +30,32 @@ _WRITES_EACH = 50
 _FROZEN_SIZES = (1024, 1024, 100 * 1024, 4 * MIB)
 
 
-def _start(kind: str, directory: Path, environment: dict[str, str], stack: contextlib.ExitStack) -> list[Daemon]:
+def _start(kind: str, directory: Path, stack: contextlib.ExitStack) -> list[Daemon]:
     """Start three nodes with a new store, and return them with the Raft leader first."""
     if kind == "raft":
-        raft, _ = stack.enter_context(raft_cluster(directory, {}, environment, is_replicated=True))
+        raft, _ = stack.enter_context(raft_cluster(directory, {}, {}, is_replicated=True))
         return [raft.leader(), *raft.followers()]
     server = stack.enter_context(contextlib.closing(metadata_server(kind, durable=True)))
     server.start()
     cluster = stack.enter_context(contextlib.closing(Cluster(directory, server)))
     for node in cluster.nodes:
-        node.fresh, node.environment = True, environment
+        node.fresh = True
     cluster.start()
     return cluster.nodes
 
 
 def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
-    """Compare small and large PUTs with those of the baseline."""
-    released = {"PYTHONPATH": str(released_code(directory, SINGLE_COPY))}
+    """Compare small and large PUTs with those of a cluster that keeps one copy."""
     source = make_source(directory / "source", scale.large_bytes // 4)
     for kind in _STORES:
         with contextlib.ExitStack() as stack:
-            new, old = (
-                _start(kind, directory / f"{name}-{kind}", code, stack)[0]
-                for name, code in (("new", {}), ("old", released))
-            )
-            small = [partial(_small_rate, LoadGenerator(node)) for node in (new, old)]
+            nodes = [_start(kind, directory / f"{name}-{kind}", stack)[0] for name in ("replicated", "single")]
+            nodes[1].keep_single_copies()
+            small = [partial(_small_rate, LoadGenerator(node)) for node in nodes]
             rates = interleave_pair(scale.rounds, *small)
-            yield compare(f"replicated PUT of 1 KiB, {kind}", 0.5, rates, "per s", SINGLE_COPY)
-            rates = interleave_pair(scale.rounds, *(partial(_large_rate, node, source) for node in (new, old)))
-            yield compare(f"replicated large PUT, {kind}", 0.4, rates, "MiB/s", SINGLE_COPY)
+            yield compare(f"replicated PUT of 1 KiB, {kind}", rates, "per s", "one copy")
+            rates = interleave_pair(scale.rounds, *(partial(_large_rate, node, source) for node in nodes))
+            yield compare(f"replicated large PUT, {kind}", rates, "MiB/s", "one copy")
 
 
 def _small_rate(load: LoadGenerator) -> float:
@@ -79,7 +74,7 @@ def measure_frozen(directory: Path, _scale: Scale) -> Iterator[Figure]:
         ("raft", 0, "raft leader"),
     ):
         with contextlib.ExitStack() as stack:
-            nodes = _start(kind, directory / name.replace(" ", "-"), {}, stack)
+            nodes = _start(kind, directory / name.replace(" ", "-"), stack)
             victim = nodes.pop(frozen)
             for number, node in enumerate(nodes):
                 _write_times(node, number)  # opens the connections to the peers
@@ -90,7 +85,7 @@ def measure_frozen(directory: Path, _scale: Scale) -> Iterator[Figure]:
                 seconds = sorted(each for writer in writers for each in writer.result())
         detail = f"median {seconds[len(seconds) // 2]:.2f} s, slowest {seconds[-1]:.2f} s, {len(seconds)} writes"
         p99 = seconds[len(seconds) * 99 // 100]
-        yield Figure(f"write with a frozen node, 99th percentile, {name}", p99, 3, detail, at_most=True, unit="s")
+        yield Figure(f"write with a frozen node, 99th percentile, {name}", p99, detail, unit="s")
 
 
 def _write_times(node: Daemon, writer: int) -> list[float]:

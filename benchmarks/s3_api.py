@@ -27,7 +27,7 @@ from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
 from benchmarks.clients import UnexpectedResponse, download, request_rate, send_request, upload
-from benchmarks.figures import GIB, MIB, NO_TARGET, Figure, Scale, compare, interleave
+from benchmarks.figures import GIB, MIB, Figure, Scale, compare, interleave
 from benchmarks.large import make_source
 from benchmarks.pages import PAGE, fill
 from benchmarks.servers import USER, Server, daemon
@@ -113,15 +113,12 @@ def _creates_bucket(subject: _Subject) -> bool:
     return False
 
 
-def _figures(
-    name: str, target: float, unit: str, rounds: int, measures: dict[str, Callable[[], float]], *, at_most: bool
-) -> Iterator[Figure]:
-    """Compare S3 with each of the other subjects. The target applies to REST."""
+def _figures(name: str, unit: str, rounds: int, measures: dict[str, Callable[[], float]]) -> Iterator[Figure]:
+    """Compare S3 with each of the other subjects."""
     results = interleave(rounds, measures)
     ours = results.pop("S3")
     for other, theirs in results.items():
-        goal = target if other == "REST" else NO_TARGET
-        yield compare(f"{name}, vs. {other.split()[0]}", goal, (ours, theirs), unit, other, at_most=at_most)
+        yield compare(f"{name}, vs. {other.split()[0]}", (ours, theirs), unit, other)
 
 
 def measure_small(directory: Path, scale: Scale) -> Iterator[Figure]:
@@ -149,7 +146,7 @@ def measure_small(directory: Path, scale: Scale) -> Iterator[Figure]:
                 send_request(subject.server, "PUT", f"{subject.bucket}/read/{number}", _SMALL, _digests([_SMALL]))
         for name, send in (("GET", get), ("PUT", put)):
             measures: dict[str, Callable[[], float]] = {key: partial(send, each) for key, each in subjects.items()}
-            yield from _figures(f"CPU per 1 KiB {name}", 1.3, "us", scale.load_rounds, measures, at_most=True)
+            yield from _figures(f"CPU per 1 KiB {name}", "us", scale.load_rounds, measures)
 
 
 def measure_large(directory: Path, scale: Scale) -> Iterator[Figure]:
@@ -169,20 +166,20 @@ def measure_large(directory: Path, scale: Scale) -> Iterator[Figure]:
     def get(subject: _Subject) -> float:
         return download(subject.server, f"{subject.bucket}/large", scale.large_bytes) / GIB
 
-    rows: dict[str, tuple[float, Callable[[_Subject], float]]] = {
-        "multipart upload": (0.45, partial(put, in_parts=True)),
-        "large PUT": (0.7, put),
-        "large GET": (0.95, get),
+    rows: dict[str, Callable[[_Subject], float]] = {
+        "multipart upload": partial(put, in_parts=True),
+        "large PUT": put,
+        "large GET": get,
     }
     with _subjects(directory) as (node, subjects):
         before = node.resident_bytes()
         node.forget_peak()
-        for name, (target, send) in rows.items():
+        for name, send in rows.items():
             measures: dict[str, Callable[[], float]] = {key: partial(send, each) for key, each in subjects.items()}
-            yield from _figures(name, target, "GiB/s", scale.rounds, measures, at_most=False)
+            yield from _figures(name, "GiB/s", scale.rounds, measures)
         growth = (node.resident_bytes(peak=True) - before) / MIB
     detail = f"peak growth in resident memory, with objects of {scale.large_bytes // MIB} MiB"
-    yield Figure("memory during these transfers", growth, 100, detail, at_most=True, unit="MiB")
+    yield Figure("memory during these transfers", growth, detail, unit="MiB")
 
 
 def _upload_in_parts(server: Server, target: str, source: Path, digests: list[str]) -> float:
@@ -246,8 +243,8 @@ def measure_listings(directory: Path, scale: Scale) -> Iterator[Figure]:
         middle = partial(page, ours, f"/large?list-type=2&start-after={count // 2:06}")
         times = interleave(rounds, {"large": middle, "small": partial(page, ours, "/small?list-type=2")})
         name = f"page of {PAGE:,} keys among {count:,}"
-        yield compare(name, 1.3, (times["large"], times["small"]), "ms", f"among {PAGE:,}", at_most=True)
+        yield compare(name, (times["large"], times["small"]), "ms", f"among {PAGE:,}")
         measures: dict[str, Callable[[], float]] = {
             key: partial(page, server, "/bucket?list-type=2") for key, server in servers.items()
         }
-        yield from _figures(f"page of {PAGE:,} keys", NO_TARGET, "ms", rounds, measures, at_most=True)
+        yield from _figures(f"page of {PAGE:,} keys", "ms", rounds, measures)

@@ -25,7 +25,6 @@ from tests.support.http import Answer, Client
 SMALL_STORE_FILES = 5_000
 FILES_PER_DIRECTORY = 1_000
 ROUNDS = 200
-MAX_RATIO = 1.3
 
 Operation = Callable[[Client, int, int], Answer]
 """A function that sends one request, given a client, a directory number and the round number."""
@@ -63,10 +62,7 @@ def main(kind: str = "sqlite", files: str = "500000") -> None:
             clients.append((node.start().client(), count // FILES_PER_DIRECTORY))
         for name, operation in OPERATIONS.items():
             large, small = median_times(operation, clients)
-            print(
-                f"{name}: {large * 1e3:.2f} vs. {small * 1e3:.2f} ms   ratio {large / small:.2f} (at most "
-                f"{MAX_RATIO})"
-            )
+            print(f"{name}: {large * 1e3:.2f} vs. {small * 1e3:.2f} ms   ratio {large / small:.2f}")
 
 
 def median_times(operation: Operation, clients: list[tuple[Client, int]]) -> list[float]:

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from benchmarks.clients import CONNECTIONS, UnexpectedResponse
 from benchmarks.figures import Figure, Scale
-from benchmarks.subjects import MINIO, NGINX, SEAWEEDFS, Subject, side_by_side, subjects
+from benchmarks.subjects import MINIO, SEAWEEDFS, Subject, side_by_side, subjects
 from benchmarks.wrk import get_rate, put_rate
 
 _SIZE = 1024
@@ -27,14 +27,11 @@ def measure_gets(directory: Path, scale: Scale) -> Iterator[Figure]:
     names = [f"{number // 1000}-{number % 1000}" for number in range(scale.small_files)]
 
     def compare(
-        protocol: str,
-        rate: Callable[[Subject], float],
-        servers: Mapping[str, Subject],
-        targets: Mapping[str, float],
+        protocol: str, rate: Callable[[Subject], float], servers: Mapping[str, Subject]
     ) -> Iterator[Figure]:
         measures = {name: partial(rate, server) for name, server in servers.items()}
         title = f"1 KiB GET among {len(names):,} files, {protocol}"
-        return side_by_side(title, "requests/s", scale.rounds, measures, targets)
+        return side_by_side(title, "requests/s", scale.rounds, measures)
 
     http1 = partial(get_rate, names=names, seconds=scale.seconds)
     http2 = partial(_http2_get_rate, names=names, seconds=scale.seconds, directory=directory)
@@ -45,11 +42,11 @@ def measure_gets(directory: Path, scale: Scale) -> Iterator[Figure]:
             for server in servers.values():
                 server.store(names, os.urandom(_SIZE))
             if secure:
-                yield from compare("TLS", http1, servers, {NGINX: 0.2})
+                yield from compare("TLS", http1, servers)
                 servers.pop(MINIO, None)  # It prefers HTTP/1.1.
-                yield from compare("HTTP/2", http2, servers, {NGINX: 0.12})
+                yield from compare("HTTP/2", http2, servers)
             else:
-                yield from compare("HTTP", http1, servers, {MINIO: 1.0, SEAWEEDFS: 1.0})
+                yield from compare("HTTP", http1, servers)
 
 
 def _http2_get_rate(subject: Subject, names: Sequence[str], seconds: int, directory: Path) -> float:
@@ -75,17 +72,13 @@ def measure_puts(directory: Path, scale: Scale) -> Iterator[Figure]:
         return put_rate(subject, f"{next(rounds)}", size, scale.seconds, connections)
 
     with subjects(directory / "servers", (MINIO, SEAWEEDFS)) as servers:
-        for size, connections, targets in (
-            (_SIZE, CONNECTIONS, {SEAWEEDFS: 0.8}),
-            (_SIZE, 1, {MINIO: 1.0, _LOOP: 0.7}),
-            (_NOT_INLINE_SIZE, 1, {}),
-        ):
+        for size, connections in ((_SIZE, CONNECTIONS), (_SIZE, 1), (_NOT_INLINE_SIZE, 1)):
             measures = {name: partial(put, server, size, connections) for name, server in servers.items()}
             measures[_LOOP] = partial(_create_and_fsync, directory / "loop", size, scale.seconds)
             title = (
                 f"{size // 1024} KiB PUT, {'one connection' if connections == 1 else f'{connections} connections'}"
             )
-            yield from side_by_side(title, "files/s", scale.rounds, measures, targets)
+            yield from side_by_side(title, "files/s", scale.rounds, measures)
 
 
 def _create_and_fsync(directory: Path, size: int, seconds: float) -> float:

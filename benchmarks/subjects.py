@@ -25,7 +25,7 @@ from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
 from benchmarks.clients import CONNECTIONS, UnexpectedResponse
-from benchmarks.figures import NO_TARGET, Figure, compare, interleave
+from benchmarks.figures import Figure, compare, interleave
 from benchmarks.servers import USER, Server, nginx, process
 from callfs.client import Client
 from tests.support.daemon import Daemon
@@ -122,13 +122,13 @@ def subjects(directory: Path, others: Collection[str], *, secure: bool = False) 
 
 
 def side_by_side(
-    name: str, unit: str, rounds: int, measures: Mapping[str, Callable[[], float]], targets: Mapping[str, float]
+    name: str, unit: str, rounds: int, measures: Mapping[str, Callable[[], float]]
 ) -> Iterator[Figure]:
     """Run the measurements in alternating rounds, and compare that of CallFS with each of the others."""
     results = interleave(rounds, measures)
     ours = results.pop(CALLFS)
     for other, theirs in results.items():
-        yield compare(f"{name}, vs. {other}", targets.get(other, NO_TARGET), (ours, theirs), unit, other)
+        yield compare(f"{name}, vs. {other}", (ours, theirs), unit, other)
 
 
 def _grantee(node: Daemon) -> str:

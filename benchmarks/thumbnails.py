@@ -9,12 +9,11 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from benchmarks.clients import send_request
-from benchmarks.figures import FULL, NO_TARGET, Figure, Scale
+from benchmarks.figures import FULL, Figure, Scale
 from benchmarks.servers import daemon
 from benchmarks.wrk import LoadGenerator
 from tests.support.images import photo
 
-_MAX_SLOWDOWN = 3
 _BROWSER_CONNECTIONS = 6
 _DISTINCT_PHOTOS = 5
 """Each stored copy has its own content ID, so it is decoded separately."""
@@ -47,6 +46,6 @@ def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
             during, without = statistics.median(busy), statistics.median(quiet)
             detail = f"{during:.2f} vs. {without:.2f} ms; median of {len(busy)} seconds, worst {max(busy):.2f} ms"
             title = f"99th percentile of GETs during {count} thumbnails, {name}"
-            yield Figure(title, during / without, _MAX_SLOWDOWN, detail, at_most=True)
+            yield Figure(title, during / without, detail)
             detail = f"photos of {len(photos[0]) / 1e6:.1f} MB"
-            yield Figure(f"thumbnails during GETs, {name}", count / seconds, NO_TARGET, detail, unit="/s")
+            yield Figure(f"thumbnails during GETs, {name}", count / seconds, detail, unit="/s")

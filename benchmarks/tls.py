@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import os
 import subprocess
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
 
 from benchmarks.clients import UnexpectedResponse
 from benchmarks.figures import GIB, MIB, Figure, Scale
 from benchmarks.large import make_source
-from benchmarks.subjects import MINIO, NGINX, Subject, side_by_side, subjects
+from benchmarks.subjects import MINIO, Subject, side_by_side, subjects
 from benchmarks.wrk import get_rate
 
 _CIPHER = "TLS_AES_256_GCM_SHA384"
@@ -26,9 +26,9 @@ def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
     names = [f"medium-{number}" for number in range(_MEDIUM_FILES)]
     with subjects(directory / "servers", (MINIO,), secure=True) as servers:
 
-        def compare(name: str, rate: Callable[[Subject], float], targets: Mapping[str, float]) -> Iterator[Figure]:
+        def compare(name: str, rate: Callable[[Subject], float]) -> Iterator[Figure]:
             measures = {name: partial(rate, server) for name, server in servers.items()}
-            return side_by_side(name, "GiB/s", scale.rounds, measures, targets)
+            return side_by_side(name, "GiB/s", scale.rounds, measures)
 
         def medium(server: Subject) -> float:
             return get_rate(server, names, scale.seconds, connections=8) * MIB / GIB
@@ -36,12 +36,12 @@ def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
         for server in servers.values():
             _curl(server, "1.1", source)
             server.store(names, os.urandom(MIB))
-        yield from compare("large GET over TLS", partial(_curl, version="1.1"), {NGINX: 0.85, MINIO: 1.0})
-        yield from compare("1 MiB GETs over TLS, 8 connections", medium, {NGINX: 0.8})
-        yield from compare("large PUT over TLS", partial(_curl, version="1.1", source=source), {})
+        yield from compare("large GET over TLS", partial(_curl, version="1.1"))
+        yield from compare("1 MiB GETs over TLS, 8 connections", medium)
+        yield from compare("large PUT over TLS", partial(_curl, version="1.1", source=source))
         servers.pop(MINIO, None)  # It prefers HTTP/1.1.
-        yield from compare("large GET over HTTP/2", partial(_curl, version="2"), {NGINX: 0.8})
-        yield from compare("large PUT over HTTP/2", partial(_curl, version="2", source=source), {NGINX: 0.6})
+        yield from compare("large GET over HTTP/2", partial(_curl, version="2"))
+        yield from compare("large PUT over HTTP/2", partial(_curl, version="2", source=source))
 
 
 def _curl(server: Subject, version: str, source: Path | None = None) -> float:

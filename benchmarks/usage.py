@@ -27,7 +27,7 @@ def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
         times = interleave_pair(
             scale.load_rounds, lambda: _milliseconds(large, many), lambda: _milliseconds(small, _FEW)
         )
-    yield compare(f"du of {many:,} files, vs. {_FEW}", 1.5, times, "ms", "fewer", at_most=True)
+    yield compare(f"du of {many:,} files, vs. {_FEW}", times, "ms", "fewer")
 
 
 @contextmanager

@@ -44,9 +44,9 @@ def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
         times = interleave_pair(
             scale.load_rounds, partial(_first_screen, page, large), partial(_first_screen, page, _SMALL)
         )
-        yield compare(f"first screen, {large:,} entries vs. {_SMALL}", 1.5, times, "ms", "small", at_most=True)
+        yield compare(f"first screen, {large:,} entries vs. {_SMALL}", times, "ms", "small")
         heaps = interleave_pair(1, partial(_peak_heap, page, large), partial(_peak_heap, page, medium))
-        yield compare(f"heap while scrolling, {large:,} vs. {medium:,}", 1.2, heaps, "MiB", "medium", at_most=True)
+        yield compare(f"heap while scrolling, {large:,} vs. {medium:,}", heaps, "MiB", "medium")
 
 
 def _leave(page: Page) -> None:

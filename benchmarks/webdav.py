@@ -34,7 +34,7 @@ def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
         rates = interleave_pair(
             scale.load_rounds, partial(_listing_rate, ours, "/dav/many"), partial(_listing_rate, theirs, "/many/")
         )
-        yield compare(f"PROPFIND of {_ENTRIES:,} entries, vs. nginx's dav-ext", 0.15, rates, "entries/s", "nginx")
+        yield compare(f"PROPFIND of {_ENTRIES:,} entries, vs. nginx's dav-ext", rates, "entries/s", "nginx")
         _file_rate(ours, "PUT", "/v1/files/few")
         for method in ("GET", "PUT"):
             rates = interleave_pair(
@@ -42,9 +42,7 @@ def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
                 partial(_file_rate, ours, method, "/dav/few"),
                 partial(_file_rate, ours, method, "/v1/files/few"),
             )
-            yield compare(
-                f"{method} of small files over WebDAV, vs. /v1/files", 0.9, rates, "requests/s", "/v1/files"
-            )
+            yield compare(f"{method} of small files over WebDAV, vs. /v1/files", rates, "requests/s", "/v1/files")
 
 
 def _listing_rate(server: Server, target: str) -> float:

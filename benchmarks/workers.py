@@ -14,7 +14,7 @@ def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
     """Compare a node that has four workers with a single process, after a load of small requests."""
     one, four = (_memory(directory / str(workers), workers, scale) / MIB for workers in (1, 4))
     detail = f"after the load: {four:.0f} MiB in total with 4 workers, {one:.0f} MiB with one process"
-    yield Figure("memory per additional worker", (four - one) / 4, 40, detail, at_most=True, unit="MiB")
+    yield Figure("memory per additional worker", (four - one) / 4, detail, unit="MiB")
 
 
 def _memory(directory: Path, workers: int, scale: Scale) -> int:

@@ -26,11 +26,10 @@ _TICKS = os.sysconf("SC_CLK_TCK")
 
 # The client shares the cores with the node, so the scripts precompute as much of each request as possible.
 _GET = """
-local requests, number, keys = {}, 0, {KEYS}
+local requests, number = {}, 0
 function init()
-  for each = 1, math.max(FILES, #keys) do
-    wrk.headers["Authorization"] = "Bearer " .. keys[each % #keys + 1]
-    requests[each] = wrk.format("GET", string.format("/v1/files/read/%04d", (each - 1) % FILES))
+  for each = 1, FILES do
+    requests[each] = wrk.format("GET", string.format("/v1/files/read/%04d", each - 1))
   end
 end
 function request()
@@ -103,14 +102,13 @@ class LoadGenerator:
         self._rounds = 0
         self._has_files = False
 
-    def get(self, seconds: int, connections: int = CONNECTIONS, keys: Sequence[str] = ()) -> Run:
-        """Send GET requests that cycle through 10,000 files, and through ``keys`` if any are given."""
+    def get(self, seconds: int, connections: int = CONNECTIONS) -> Run:
+        """Send GET requests that cycle through 10,000 files."""
         if not self._has_files:
             with ThreadPoolExecutor(CONNECTIONS) as threads:
                 list(threads.map(self._store, range(_READ_FILES)))
             self._has_files = True
-        quoted = ",".join(f'"{key}"' for key in keys or [self.node.keys[USER]])
-        return self._run(_GET.replace("FILES", str(_READ_FILES)).replace("KEYS", quoted), seconds, connections)
+        return self._run(_GET.replace("FILES", str(_READ_FILES)), seconds, connections)
 
     def _store(self, number: int) -> None:
         send_request(server_of(self.node), "PUT", f"/v1/files/read/{number:04}", _CONTENT)
