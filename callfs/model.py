@@ -3,6 +3,10 @@ Immutable value types shared by all modules: inodes, blobs, placements, links an
 
 A *timestamp* is a plain ``int`` that counts microseconds since 1970-01-01T00:00:00Z. Its name ends in ``_at`` or is
 one of the POSIX names ``mtime`` and ``ctime``. Sizes are in bytes.
+
+An inode's ID survives renames, and its generation increases with every change. A file's content ID is its ETag. The
+primary copy, each replica and each shard are separate blobs with their own IDs, and relocation gives a file new
+blobs.
 """
 
 from __future__ import annotations

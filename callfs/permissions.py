@@ -13,6 +13,9 @@ Grants
     inherited grants for everyone but its owner.
 
 Administrators may do everything that their key allows.
+
+Commands carry their principal, and ``Access.along`` derives its level from the inodes along a path. Decisions read
+those inodes anyway, so grants cost them no query. The index of grants serves only :mod:`callfs.fs.access`.
 """
 
 from __future__ import annotations

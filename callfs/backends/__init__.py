@@ -1,6 +1,9 @@
 """
 Content storage backends. A backend stores immutable blobs by ID and never sees a user's path.
 
+The metadata store, each data directory and each bucket prefix carry the same random *store identity*. The daemon
+refuses to start if they differ, so an empty or foreign database never causes blobs to be treated as orphans.
+
 ===================  ==========================================================
 ``interfaces.py``    The interfaces that backends implement
 ``instrumented.py``  A proxy that counts and times backend operations

@@ -1,6 +1,14 @@
 """
 The Twisted driver that connects the Raft core to the disk, the peers and the state machine.
 
+A read asks the leader for its commit index (ReadIndex), which takes one round of heartbeats for all waiting reads.
+The node waits until its own state has reached that index, and then reads locally.
+
+A member's identity is tied to its disk. A node that returns with an empty disk has forgotten its votes. It neither
+votes nor counts toward a quorum until it has been removed and has joined again.
+
+The log is compacted at checkpoints. A member that is too far behind receives a snapshot in chunks.
+
 =========================  ================================================================================
 ``interfaces.py``          Interfaces of the replicated log, the state machine and the transport
 ``node.py``                A node's lifecycle and public interface

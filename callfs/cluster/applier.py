@@ -5,6 +5,12 @@ Before its caller gets a result, an entry must be durable on a quorum and then b
 overlap, because the result depends only on the entry and the preceding state, and both are fixed if the entry
 commits. The entry is therefore executed speculatively during replication, and rolled back if another entry replaces
 it. Speculation is skipped under load, when many entries are applied per batch.
+
+Speculation speeds up the sequential writes of a single client. The result is returned as soon as the entry commits,
+and the transaction is committed afterward. Every read waits for that transaction. After a crash in between, the log
+replays the command with the same result.
+
+Entries that no local caller is waiting for are delayed by up to 50 ms and applied in a batch.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """
 Loads the configuration from a file and the environment into one frozen, validated value.
 
+Unlike pydantic-settings or msgspec's validation, the loader reports all problems at once with their source
+locations, suggests keys, reads secrets from files and keeps them out of all output.
+
 ===================  ==========================================================================
 ``schema.py``        Defines every key with its type and default
 ``loader.py``        Loads the configuration from defaults, a file and the environment

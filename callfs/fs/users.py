@@ -3,6 +3,9 @@ The current users of one process: those in the configuration, and a cache of tho
 
 The cache is trusted for :data:`TRUST_SECONDS` from the start of the last read of the revision record, and is
 emptied when that record changes. A revocation changes the record and is acknowledged only after that time.
+
+Unknown keys are not cached, so a new key works immediately. A random ID in a user's record separates them from an
+earlier user with the same name.
 """
 
 from __future__ import annotations

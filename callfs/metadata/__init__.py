@@ -1,6 +1,12 @@
 """
 Metadata storage: the directory tree, ownership, links, and the mapping from paths to blobs.
 
+A store holds the inodes, links, the garbage queue, condemned blobs, the registered nodes and the record table. The
+stores use the same module names, such as ``store``, ``queries``, ``facts`` and ``effects``.
+
+A listing is a range of names in byte order, never a pattern match, so case matters and ``%`` and ``*`` are ordinary
+characters. Moves can nest directories to any depth, but a request walks at most 4,096 levels up from a file.
+
 - ``interfaces``: the store interface, :class:`IMetadataStore`
 - ``commands``: every mutation, as a frozen value
 - ``features``: the features that need all nodes of a Raft cluster to be upgraded

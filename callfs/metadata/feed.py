@@ -4,6 +4,8 @@ The stored form of the change feed.
 Every command that changes the tree appends its changes in its own transaction. They are the records
 ``change/<position>``. Positions are consecutive and start at 1. A store assigns the position after the newest
 record's, so trimming must keep that record.
+
+A moved or removed tree is one entry. Replaying the feed reproduces the tree.
 """
 
 from __future__ import annotations

@@ -3,6 +3,29 @@ The record table: one ordered key-value table that all stores implement, and typ
 
 Keys are text without NUL, in bytewise order. Each key starts with the name of its kind and a slash. Values are
 MessagePack. A new kind of metadata is a :class:`RecordKind`, and needs no code in any store.
+
+A store implements only a range read, a compare-and-set, a range delete and an append.
+
+===============================  ========  ==================================================================
+Key                              Exported  Value
+===============================  ========  ==================================================================
+``bucket/<setting>/<ID>``        yes       A bucket's CORS rules, lifecycle rules or tags
+``change/<position>``            no        An entry of the change feed
+``copy/<inode ID>``              yes       The lease of a directory copy in progress
+``history/<path>``, ``expiry/``  rebuilt   The indexes of the history
+``hook/<ID>``                    yes       A webhook
+``job/<name>``                   no        A background job's cursor or lease, or a stop reservation
+``layout/<goal>/<layout>/<ID>``  rebuilt   A file's entry in the layout index
+``lock/<path>``, ``locks-of/``   yes       A WebDAV lock, by path and by user
+``node/<ID>``                    no        A node's free space, and whether it has checked its disk
+``session/<ID>``                 no        A session
+``shared/<subject>``             rebuilt   The index of grants
+``upload/<bucket ID>/<key>``     rebuilt   The index of multipart uploads
+``usage/<account>``              rebuilt   The totals of directories and users
+``user/<name>``, ``key/<ID>``    yes       Accounts, with ``group/``, ``removed-user/`` and ``identity/``
+``version/<path>``, ``null/``    yes       A noncurrent version or delete marker; the null version's position
+``walk/<ID>``, ``tiering/<ID>``  yes       A directory that needs new goals; one with an ``s3_after`` policy
+===============================  ========  ==================================================================
 """
 
 from __future__ import annotations

@@ -3,6 +3,11 @@ The Raft consensus algorithm as a deterministic core without I/O, a clock, or it
 
 References such as "thesis 3.4" are to sections of Diego Ongaro's Raft dissertation.
 
+The same input produces the same output, byte for byte. ``make simulate`` runs whole clusters with lost, duplicated
+and delayed messages, partitions, membership changes, and crashes that lose unsynced writes. It checks Raft's
+invariants after every step, and finally that the clients' history is linearizable. ``make simulate-mutants`` checks
+that it detects deliberately broken cores.
+
 ===========================  ============================================================================
 ``core.py``                  The driver's interface: messages, ticks and proposals in, ``Ready`` out
 ``types.py``                 Input and output types, and the settings

@@ -1,6 +1,11 @@
 """
 Logging, metrics and request tracing.
 
+Events come from ``twisted.logger``. Its JSON observer and structlog are not used, because the output needs stable
+fields, masked secrets and a writer that never blocks. prometheus_client's multiprocess mode would not cover the
+counters in ``series``, so workers send their samples to the main process. Gauges and some infrequent counters are
+the library's.
+
 - ``log``: formats log events as text
 - ``log_stream``: writes log lines without blocking on the reader
 - ``log_relay``: forwards the log lines of workers to the main process's output

@@ -3,6 +3,9 @@ Forwards the log lines of workers to the main process's output.
 
 A pipe, socket or terminal accepts only part of a line when it is nearly full, so the lines of several writers would
 interleave. Workers therefore send their lines as messages to the main process, which is the only writer.
+
+If the output stays full, workers drop and count events instead of blocking. They write directly to a regular file
+or the journal.
 """
 
 from __future__ import annotations

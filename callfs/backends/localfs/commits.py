@@ -4,6 +4,9 @@ Commits staged files, which makes each one durable under its final name.
 The content is on the disk before the file is renamed, and both are durable before anything refers to them. A crash
 therefore leaves either a staged file or a complete blob. On ext4 without a journal, it can also leave a truncated
 orphan. Small files go through each step as a batch, so that one sync covers all of them.
+
+On ext4 and XFS, one ``syncfs`` covers a batch if there is little other dirty data. One fsync follows, to flush the
+disk's cache and to detect a failed file system.
 """
 
 from __future__ import annotations

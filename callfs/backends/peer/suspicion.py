@@ -1,4 +1,9 @@
-"""Tracks which peers seem to be unavailable, and probes them until they recover."""
+"""
+Tracks which peers seem to be unavailable, and probes them until they recover.
+
+A peer is *suspected* after a connection failure, a timeout or a failed probe, and is then avoided for new content.
+A probe is a ``HEAD`` of a blob that cannot exist. Each process that encounters the suspicion probes once a second.
+"""
 
 from __future__ import annotations
 

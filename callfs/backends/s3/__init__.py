@@ -1,6 +1,8 @@
 """
 The backend that stores blobs in an S3 bucket.
 
+A blob's key is ``<prefix>blobs/<2>/<id>``, where ``<2>`` is the last two characters of its ID.
+
 =========================  ==================================================================
 ``backend.py``             The blob backend, which is the entry point of this package
 ``startup_gate.py``        Rejects all operations until the bucket's identity is verified

@@ -1,6 +1,14 @@
 """
 ``callfs import``. This process reads the source, and the node writes the copies.
 
+The walk is depth-first, and each batch includes its ancestors. Batches therefore run concurrently, and memory use
+does not depend on the number of files. For each batch, the command looks up the destinations, decides, and sends
+conditional operations to ``/v1/internal/import``. Small files share a request and a commit. A large file is
+streamed, and its SHA-256 follows it only if the source has not changed meanwhile.
+
+An import keeps no journal. The attribute ``:imported`` holds a hash of the source's location and the content, which
+tells a later run that it may replace the file. ``--move`` sets it to a constant that never matches.
+
 - ``command``: the options, and the choice of the source
 - ``source``: the interface of ``directory``, ``bucket`` and ``server``
 - ``overlap``: the sources that belong to the node itself

@@ -19,4 +19,24 @@ Worker processes that serve a node's clients (``server.workers``).
 - ``semaphore``: a semaphore that is shared by all processes
 - ``rate_limits``: rate limits that are shared by all processes
 - ``staged_cleanup``: removes the staged blobs of a worker that was killed
+
+The main process accepts all connections, so that limits are counted in one place. It passes each to the worker that
+has the fewest (``SCM_RIGHTS``). A worker serves the resources in ``_WORKER_RESOURCES`` and forwards all other
+requests. Rate limits, disk space reservations and suspected peers are in shared memory.
+
+=================  =================================================================================================
+Component          Access from a worker
+=================  =================================================================================================
+SQLite             The database is opened read-only, and each read sees every earlier commit. Commands go to the
+                   main process.
+PostgreSQL, Redis  Every process is a client. Workers reuse what the main process found when it opened the store.
+Raft               All waiting reads share one read barrier from the main process. The reply names the database
+                   file, because installing a snapshot replaces that file.
+Locks              Local locks stay within each process. The main process acquires distributed locks, and releases
+                   those of a dead worker.
+=================  =================================================================================================
+
+Workers never hold a lock file. If the main process dies, its sockets close and all workers exit. A dead worker is
+replaced, the connections that it had not yet taken go to other workers, and its staged blobs are removed after a
+minute. While no worker is available, the main process serves requests itself.
 """

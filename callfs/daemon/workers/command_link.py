@@ -3,6 +3,9 @@ The socket on which a worker sends its commands directly to the SQLite writer th
 
 Passing them through the main process's reactor would take two more thread switches, and that reactor would compete
 with the writer for the GIL. A frame is a length, followed by a batch of numbered commands or outcomes.
+
+Commands have the encoding of the Raft log. The main process's reactor reads the socket only to time out commands
+while the writer is stuck on the disk.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@ A dedicated worker for a node's UDP port.
 
 HTTP/3 uses so much CPU that it would delay the singleton components in the main process. The main process therefore
 only opens the port and counts the connections, and another process does the I/O.
+
+The port stays open for a replacement worker. The replacement cannot send a stateless reset (RFC 9000, section 10.3)
+to its predecessor's clients, because aioquic generates the reset tokens randomly.
 """
 
 from __future__ import annotations

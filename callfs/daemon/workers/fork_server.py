@@ -7,6 +7,8 @@ of it is therefore equivalent to a fresh process. It exits with the main process
 If possible, the main process forks the server from itself before creating any of those resources. Nothing is then
 imported twice, and all processes share the memory of the imported modules. Otherwise the server runs in a separate
 Python interpreter.
+
+The separate interpreter is needed if ``twistd`` daemonizes or changes user, or if the fork server was killed.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@ The operations on multipart uploads; see :mod:`callfs.metadata.buckets.multipart
 
 Any node accepts any part. Completing an upload streams the parts through the ordinary write path, so the object is
 ordinary content that follows its directory's storage policy.
+
+Parts are stored as whole copies. One command publishes the file and removes the upload. The content ID derives from
+the upload ID, so a repeated request finds its result.
 """
 
 from __future__ import annotations

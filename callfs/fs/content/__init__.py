@@ -1,6 +1,13 @@
 """
 Reading and writing of file content: access checks, staging, commit and publication.
 
+Over plain TCP, a download uses ``sendfile`` for the local disk, and ``splice`` for a peer, which has verified the
+data (``X-CallFS-Verify``). If a peer aborts its response, the next chunk is requested alone to distinguish damage
+from an outage.
+
+A streamed write locks its path only to publish. An inline write takes no lock and makes no earlier query. With
+SQLite and Raft, a body that arrived with its headers usually takes no lock either.
+
 - ``read``: looks up and opens files
 - ``failover``: reads from whichever copy responds with intact data
 - ``one_copy``: opens one copy, wherever it is stored, and reports its damage

@@ -1,4 +1,9 @@
-"""Access to inline content, which the metadata store holds for small files."""
+"""
+Access to inline content, which the metadata store holds for small files.
+
+The content is in a table that only downloads read, which also holds the chunk checksums of erasure-coded files. The
+command that changes the inode also writes, replaces or removes it, so it never becomes garbage and has no replica.
+"""
 
 from __future__ import annotations
 

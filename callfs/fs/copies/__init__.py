@@ -1,6 +1,9 @@
 """
 Server-side copies.
 
+A crash during a directory copy leaves a private directory whose name starts with ``.copy-``. It is recorded in the
+metadata, and any node removes it ten minutes later.
+
 - ``copy_file``: copies a file to another path
 - ``copy_tree``: copies a file or a whole directory, and replaces the destination
 - ``unfinished``: provides temporary directories for directory copies in progress

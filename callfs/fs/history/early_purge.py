@@ -3,6 +3,9 @@ Purges ordinary history before it expires, while this node's disk, the metadata 
 
 A periodic job keeps a margin free, so that writes rarely wait. A write that still lacks space sends a request,
 which interrupts the job. Both use up garbage and expired items before they touch anything that can be restored.
+
+The purge first checks that the history suffices. It then proceeds in growing steps, each of which must show up as
+free space.
 """
 
 from __future__ import annotations

@@ -1,4 +1,14 @@
-"""Lets a write in any process of a node wait while the main process frees space for it."""
+"""
+Lets a write in any process of a node wait while the main process frees space for it.
+
+A write that lacks disk space fails in one place, the reservation in :mod:`callfs.backends.localfs.disk`. The step
+then sends a request to the main process, waits without a thread, and is repeated. So is a command that a full store
+refuses. The wait is limited to half of ``server.file_op_timeout``, so that a sending node does not take it for an
+outage.
+
+A declared size costs a client nothing. If reserving it would displace history, the upload therefore reserves space
+only as its data arrives.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,11 @@
 """
 Share links, which grant access without an API key.
 
+A download opens the file first, so an unreadable file costs no use. It then claims the part of a use that its
+ranges cover, so concurrent requests cannot exceed the remaining uses. A link with unlimited uses takes no claim.
+
+A token is signed for an inode ID, so a link that passes to a replacement file records the original ID.
+
 - ``tokens.py``: creates and verifies tokens
 - ``links.py``: issues, looks up and redeems links
 - ``creator.py``: the permissions that a link takes from its creator

@@ -3,6 +3,9 @@ The lease with which a cluster backup pauses garbage collection on every node.
 
 The lease does not depend on synchronized clocks. A node deletes it after it has seen the same value for
 :data:`LEASE_SECONDS` by its own clock. Each backup has its own lease.
+
+A garbage collector reads its page of the queue first and the leases second, so it never deletes a blob that the
+backup's export references.
 """
 
 from __future__ import annotations

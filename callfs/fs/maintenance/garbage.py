@@ -1,4 +1,9 @@
-"""Garbage collection for one backend: delete each queued blob and then its row, retrying until both succeed."""
+"""
+Garbage collection for one backend: delete each queued blob and then its row, retrying until both succeed.
+
+A local blob is unlinked as soon as the queue reaches it, because readers have it open and can finish. S3 objects
+and shards are kept for ``backend.garbage_delay``.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,10 @@
 """
 Redundancy: detecting damage, and moving content until each file meets its goal.
 
+A piece that is marked as damaged is kept until it has been replaced or is no longer needed, because its other
+chunks may be intact. After a start, a node's content counts toward the status only when the scrubber has compared
+its disk with the metadata. The status is also incomplete while a walk is updating goals.
+
 - ``planner``: the pure function that returns a better layout
 - ``executor``: changes a file's layout
 - ``reconciler``: the background job that plans and executes

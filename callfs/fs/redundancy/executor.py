@@ -3,6 +3,9 @@ Changes a file's layout: creates the missing pieces, verifies them, and switches
 
 The file stays readable throughout, and an interruption leaves at worst orphaned blobs. Relocation on request,
 draining, repair and rebalancing all work this way, and differ only in how they plan.
+
+The command switches the file only if its pieces are still the ones that were read. Two nodes that work on the same
+file therefore only waste effort.
 """
 
 from __future__ import annotations

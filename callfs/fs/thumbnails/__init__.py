@@ -1,6 +1,9 @@
 """
 Thumbnails of images. The callers check permissions.
 
+Pillow runs in separate processes that have memory and CPU limits and cannot open files. A job that waits for its
+content does not hold a decoder.
+
 - ``service``: the interface for request handlers, in every process of a node
 - ``generator``: the node's queue of thumbnails to generate, in the main process
 - ``cache``: the cache of thumbnails and of permanent failures

@@ -1,6 +1,13 @@
 """
 Usage totals of directories and users, which are derived from the change feed, and the quotas that limit them.
 
+Each user's totals are split into live files, ordinary history and firm history. While the job transfers a tree
+between them, admission deducts the untransferred amount from every user, so that a deletion never causes a refusal.
+A write without a quota reads no usage.
+
+During a recount, each directory has a *mark*, the last name counted. Changes beyond the mark are ignored. A page is
+corrected with the feed entries that were appended while it was read.
+
 =================  ===========================================================================
 ``records.py``     The stored totals, and the state of the job that maintains them
 ``overlay.py``     Buffers changes to those records

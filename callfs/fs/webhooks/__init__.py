@@ -1,6 +1,8 @@
 """
 Webhooks, which post the change feed to other services at least once and in order.
 
+One node delivers all webhooks, under a lease that exists only while there are webhooks.
+
 =================  ===========================================================================
 ``records.py``     The stored records: webhooks, their progress, and the delivery lease
 ``registry.py``    Adds, lists, tests, enables and removes webhooks

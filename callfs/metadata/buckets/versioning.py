@@ -9,6 +9,9 @@ A *position* orders the versions of one path. It consists of a sequence number a
 The sequence number exceeds all earlier ones of the path, so the order does not depend on the nodes' clocks. A
 version's ID is its position, except for the version ``null``, which is written while versioning is not enabled.
 A live null version has no ``:version`` attribute. When it becomes noncurrent, it gets a position whose hash is 0.
+
+Records are indexed by path, and a tree operation cannot write one per file. Versioned buckets therefore refuse such
+operations.
 """
 
 from __future__ import annotations

@@ -1,5 +1,13 @@
-"""
+r"""
 The history: deleted and overwritten content that is retained for a while.
+
+A deleted file or tree becomes an *item* by one move into ``/\x01history``, or ``/\x01firm`` under firm retention.
+An overwrite gives the old blob to a new inode there. No request can name these paths, no key covers them, and the
+stores omit them from listings.
+
+``Purge`` is the only command that destroys an item, and it skips firm items until they expire. It names hidden
+paths, so it cannot delete an entry that has been restored. A tree gets the expiry of its top. When that is due, the
+janitor walks the tree and spares the subdirectories that have a longer ``keep``.
 
 - ``policy``: what a directory retains, and for how long
 - ``items``: the retained inodes in the hidden directories, and their indexes

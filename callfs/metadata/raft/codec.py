@@ -14,6 +14,13 @@ Each entry has a version, and its command follows that version's rules wherever 
   rules for all later entries, whatever their version.
 
 Newer command types and fields are omitted unless they are used, because a node that does not know them would halt.
+
+New commands use the highest version that all members have announced. It is derived from the membership, which is
+itself in the log. It never decreases, because a node that supports only a lower version cannot join. An entry of
+version 5 can still follow one of version 6 if it was proposed earlier; activation keeps it from bypassing the feed.
+
+Format 3 also adds tags, user metadata, storage policies, the layout index, accounts, grants, quotas, the history
+and the S3 API. Locks and copy markers become records, and goals replace the replication queue.
 """
 
 from __future__ import annotations

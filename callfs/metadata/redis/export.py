@@ -1,4 +1,8 @@
-"""Exports a Redis store page by page, from a snapshot; see ``lua/snapshots.lua``."""
+"""
+Exports a Redis store page by page, from a snapshot; see ``lua/snapshots.lua``.
+
+Redis has no snapshots for readers, so while an export runs, commands save each key before they first change it.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,10 @@
 """
 The SQLite metadata store (``metadata_store.type: sqlite``).
 
+The writer caches a few inodes between commits, and discards them after a failed commit or a commit by another
+connection. It checkpoints often, because a commit that overwrites the write-ahead log syncs faster than one that
+extends it.
+
 - ``store``, ``shared_store``: the store in the main process and in workers
 - ``writer``, ``group_commit``: the writer thread, and the transaction that a batch of commands shares
 - ``transaction``, ``transaction_cache``: command execution within a transaction, and its read and write cache

@@ -4,6 +4,9 @@ The layout of a file: how many of its pieces (copies or shards) each location ho
 The *layout index* has one record, ``layout/<goal>/<layout>/<inode ID>``, for each file with a ``:stored``
 attribute. Files with the same goal and layout form a *group* and have the same tolerance. The failure of a node
 therefore changes no record, and the cost of assessing all files depends only on the number of groups.
+
+One wrapper around all decisions maintains the index in the same transaction. A single node indexes only the files
+that have a replica, shards, a pin or damage.
 """
 
 from __future__ import annotations

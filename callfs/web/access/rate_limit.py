@@ -4,6 +4,8 @@ Per-client rate limiting, with one token bucket per client address and bounded m
 A bucket is stored as a single number, the time at which it will be full again (the generic cell rate algorithm).
 Each request advances that time by ``1 / rate`` seconds, and is rejected if the result would be more than ``burst /
 rate`` seconds in the future. A full bucket carries no information and is evicted.
+
+Unlike the ``limits`` library, these buckets can be shared between processes without a server.
 """
 
 from __future__ import annotations

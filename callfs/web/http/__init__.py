@@ -1,6 +1,9 @@
 """
 The HTTP server: connection handling, HTTP/1, and the request lifecycle shared with HTTP/2 and HTTP/3.
 
+An ``Exchange`` runs one request over an ``ExchangeTransport``: an HTTP/1 ``Channel``, or one ``Stream`` of HTTP/2
+or HTTP/3.
+
 =====================  ================================================================
 ``site.py``            Accepting connections, and closing them at shutdown
 ``tls_negotiator.py``  TLS detection, the handshake, and protocol selection by ALPN

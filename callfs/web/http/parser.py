@@ -9,6 +9,9 @@ smuggling through a proxy:
 - a transfer coding other than exactly ``chunked``
 - a missing or repeated ``Host``
 - a ``#`` in the target, where some proxies truncate it before applying their rules
+
+Tests compare it with h11 on generated requests. h11 must read every request that this parser accepts in the same
+way. The one exception is raw non-ASCII bytes in a URL, which only h11 rejects.
 """
 
 from __future__ import annotations

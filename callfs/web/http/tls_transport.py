@@ -7,6 +7,8 @@ all unsent data waits in the TCP transport, which provides the back-pressure in 
 
 Each direction closes separately, as in plain TCP. The client's side ends with ``close_notify`` or with the end of
 the TCP stream. Accepting the latter is safe, because HTTP detects a truncated message by its own framing.
+
+Outgoing connections and Raft use Twisted's TLS layer.
 """
 
 from __future__ import annotations

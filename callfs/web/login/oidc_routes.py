@@ -3,6 +3,9 @@ Signing in with OpenID Connect, and attaching identities to users.
 
 The provider redirects to the web UI, which posts the code together with the secret of its flow. The session's key
 is returned in the response to that request, so it never appears in a URL.
+
+The browser stores that random secret, from which ``state``, ``nonce`` and the PKCE verifier are derived. The server
+keeps no state, so any node can finish a flow.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
 """
 The OpenAPI 3.1 description of the API.
 
+It is built from the route table instead of with apispec, so that no route can be omitted.
+
 =================  ===============================================
 ``document.py``    Builds the description from the route table
 ``operations.py``  The inputs and responses of each operation

@@ -1,6 +1,12 @@
 """
 The S3 API.
 
+It has a listener of its own, which shares the site's limits, readiness and shutdown. The last data of a chunked
+body is held back until the final signature, the trailer and the length are verified.
+
+A write computes the MD5 and the client's checksum in a thread, while the backend computes the SHA-256.
+Preconditions accept both the S3 and the REST entity tag, so the transaction decides them.
+
 - ``front_end``, ``operations``, ``request``: authentication, dispatch, and what a handler receives
 - ``auth/``: signatures and ``aws-chunked`` bodies
 - ``errors``, ``xml``, ``keep_alive``: error codes, documents, and responses to slow operations

@@ -1,6 +1,9 @@
 """
 The web UI: JavaScript modules and styles in ``static/``, served without a build step.
 
+The web UI is a client of the documented API. It takes a cursor of the change feed, lists the directory, and lists
+it again after each relevant change. For a long listing, it keeps only the cursor of each page and a few pages.
+
 ============  ===================================================================================
 ``app.js``    The menu and the choice of page
 ``common/``   The API client, navigation, dialogs, form fields and tables

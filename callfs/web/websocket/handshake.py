@@ -1,4 +1,8 @@
-"""Validation and parsing of the WebSocket opening handshake (RFC 6455, sections 4.2 and 10.2)."""
+"""
+Validation and parsing of the WebSocket opening handshake (RFC 6455, sections 4.2 and 10.2).
+
+Autobahn does not handle the handshake, because it arrives through CallFS's HTTP server.
+"""
 
 from __future__ import annotations
 
