@@ -150,4 +150,4 @@ def test_one_version_everywhere(built: Built) -> None:
     assert CliRunner().invoke(main, ["--version"]).output == f"callfs {version}\n"
     assert document((), "")["info"]["version"] == version
     headings = re.findall(r"^(.+)\n-+$", (SOURCE / "CHANGELOG.rst").read_text(), re.MULTILINE)
-    assert headings[0] == version
+    assert next(each for each in headings if each != "Unreleased") == version
