@@ -48,8 +48,8 @@ COMMANDS = {
     "rebalance": ("callfs.cli.redundancy.rebalance", "rebalance", "Even out the usage of the nodes' disks."),
     "replication": ("callfs.cli.replication", "replication", "Show pending replicas and create missing ones."),
     "erasure": ("callfs.cli.erasure", "erasure", "Check and repair erasure-coded files."),
-    "backup": ("callfs.cli.backups.backup", "backup", "Back up this node while it is running."),
-    "restore": ("callfs.cli.backups.restore", "restore", "Restore this node from a backup."),
+    "backup": ("callfs.cli.backups.backup", "backup", "Back up a running node or cluster, or verify a backup."),
+    "restore": ("callfs.cli.backups.restore", "restore", "Restore files, a node or a cluster from a backup."),
     "import": ("callfs.cli.importing.command", "import_command", "Import a directory, a bucket or another server."),
     "export": ("callfs.cli.exporting.command", "export", "Write the files of a stopped node to a directory."),
     "healthcheck": ("callfs.cli.healthcheck", "healthcheck", "Check that the local node is ready."),
@@ -62,7 +62,7 @@ COMMANDS = {
     "where": ("callfs.cli.where", "where", "Show where a file is stored, or which file owns a blob."),
     "doctor": ("callfs.cli.doctor", "doctor", "Diagnose problems and suggest fixes."),
     "completion": ("callfs.cli.completion", "completion", "Print a shell completion script."),
-    "tls": ("callfs.cli.tls", "tls", "Create a certificate for testing."),
+    "tls": ("callfs.cli.tls", "tls", "Create a self-signed certificate for HTTPS."),
 }
 """The node commands. Each maps to its module, its attribute name in that module, and its summary in the help."""
 

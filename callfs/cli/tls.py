@@ -1,4 +1,4 @@
-"""``callfs tls``: creates a certificate for testing."""
+"""``callfs tls``: creates a self-signed certificate for HTTPS."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def _share_with_daemon(key_file: Path) -> None:
 @click.group()
 @config_option
 def tls() -> None:
-    """Create a certificate for testing."""
+    """Create a self-signed certificate for HTTPS."""
 
 
 @tls.command("self-signed")
