@@ -1,4 +1,8 @@
-"""Takes the screenshot of the web UI for the README: ``python -m tests.browser.screenshot FILE``."""
+"""
+Takes the screenshots for the README and the manual: ``python -m tests.browser.screenshot FILE``.
+
+The picture of the file manager goes to ``FILE``, and the smaller ones next to it.
+"""
 
 import colorsys
 import io
@@ -6,18 +10,19 @@ import math
 import random
 import sys
 import tempfile
-from contextlib import closing
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 from PIL import Image, ImageDraw, ImageOps
 
 from callfs.client import Client
-from tests.support.browser import button, chromium, select, sign_in, wait_for, window
+from tests.support.browser import button, chromium, dialog, select, sign_in, wait_for, window
 from tests.support.daemon import Daemon
 
 ALBUM = "/Family/Summer holiday"
 _SIZE = (1500, 1000)
 _PHOTOS = 13
+_WIDTH = 1360
 _LOADED_IMAGES = "[...document.querySelectorAll('.thumbnail img')].filter((each) => each.naturalWidth).length"
 
 
@@ -58,22 +63,65 @@ def fill_album(client):
     client.set_grants("/Family", {"user:bob": "write"})
 
 
-def take_screenshot(browser, target):
-    with tempfile.TemporaryDirectory() as directory, closing(Daemon(Path(directory))) as daemon:
-        daemon.start()
-        with Client(daemon.origin, daemon.keys["alice"]) as client:
-            fill_album(client)
-        with window(browser, viewport={"width": 1360, "height": 760}) as page:
-            sign_in(page, daemon.origin, daemon.keys["alice"], ALBUM)
-            button(page, "Grid view").click()
-            select(page, "IMG_2043.jpg")
-            button(page, "Details").click()
-            page.wait_for_selector("#details >> text=Other users")
-            wait_for(page, lambda: page.evaluate(_LOADED_IMAGES) == _PHOTOS + 1)
-            page.mouse.move(0, 0)
+def show_album(page):
+    button(page, "Grid view").click()
+    select(page, "IMG_2043.jpg")
+    button(page, "Details").click()
+    page.wait_for_selector("#details >> text=Other users")
+    wait_for(page, lambda: page.evaluate(_LOADED_IMAGES) == _PHOTOS + 1)
+    page.mouse.move(0, 0)
+
+
+def show_share_dialog(page):
+    select(page, "Family")
+    button(page, "Share").click()
+    page.wait_for_selector("text=Other users")
+
+
+def show_gallery(page, client):
+    page.goto(client.share(ALBUM, seconds=7 * 86400, max_uses=0).url, wait_until="networkidle")
+
+
+def show_trash(page, client):
+    client.remove(f"{ALBUM}/Videos")
+    client.remove(f"{ALBUM}/Packing list.md")
+    page.click("#trash")
+    page.wait_for_selector("text=Packing list.md")
+    page.mouse.move(0, 0)
+
+
+def take_screenshots(browser, daemon, target):
+    @contextmanager
+    def signed_in(user, fragment, height):
+        with window(browser, viewport={"width": _WIDTH, "height": height}) as page:
+            sign_in(page, daemon.origin, daemon.keys[user], fragment)
+            yield page
+
+    with Client(daemon.origin, daemon.keys["alice"]) as alice, Client(daemon.origin, daemon.keys["carol"]) as admin:
+        admin.set_policy("/", history={"keep": 7 * 86400})
+        admin.add_user("dana", restricted=True, quota={"bytes": 50 * 10**9})
+        fill_album(alice)
+        with signed_in("alice", ALBUM, 760) as page:
+            show_album(page)
             page.screenshot(path=target)
+        with signed_in("alice", "/", 1000) as page:
+            show_share_dialog(page)
+            dialog(page).screenshot(path=target.with_name("share.png"))
+        with signed_in("alice", "/", 340) as page:
+            show_trash(page, alice)
+            page.screenshot(path=target.with_name("trash.png"))
+        with window(browser, viewport={"width": 900, "height": 560}) as page:
+            show_gallery(page, alice)
+            page.screenshot(path=target.with_name("gallery.png"))
+        with signed_in("carol", "admin/users", 480) as page:
+            page.wait_for_selector("text=dana")
+            page.screenshot(path=target.with_name("admin.png"))
 
 
 if __name__ == "__main__":
-    with chromium() as running:
-        take_screenshot(running, sys.argv[1])
+    with (
+        chromium() as running,
+        tempfile.TemporaryDirectory() as directory,
+        closing(Daemon(Path(directory))) as node,
+    ):
+        take_screenshots(running, node.start(), Path(sys.argv[1]))
