@@ -1,4 +1,4 @@
-# The CallFS image; see docs/containers.rst. Build it with: docker build -t callfs .
+# The CallFS image; see docs/start/containers.rst. Build it with: docker build -t callfs .
 # tests/manual/test_containers.py replays these steps, so use only the instructions that it understands.
 
 # debian/requirements.txt locks the dependencies for this platform and for Debian 12's Python.

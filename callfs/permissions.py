@@ -1,5 +1,5 @@
 """
-The permission rules, as documented in ``docs/permissions.rst``.
+The permission rules, as documented in ``docs/use/sharing.rst``.
 
 A principal's level on an inode is the higher of two results, capped by the level and the path of their key:
 

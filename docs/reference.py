@@ -1,7 +1,7 @@
 """
 Generates the command, metric and route references from the source code on every Sphinx build.
 
-``python docs/reference.py DIRECTORY`` appends them to the stub pages in a directory, for reading without Sphinx.
+``python docs/reference.py DIRECTORY`` appends them to the stub pages in a copy of ``docs``, for use without Sphinx.
 """
 
 from __future__ import annotations
@@ -85,7 +85,11 @@ def routes() -> Iterator[str]:
             yield ""
 
 
-PAGES: dict[str, Callable[[], Iterator[str]]] = {"cli": commands, "metrics": metrics, "routes": routes}
+PAGES: dict[str, Callable[[], Iterator[str]]] = {
+    "reference/cli": commands,
+    "reference/metrics": metrics,
+    "reference/routes": routes,
+}
 
 
 def complete(_: object, page: str, source: list[str]) -> None:

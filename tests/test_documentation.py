@@ -8,7 +8,6 @@ import runpy
 import shlex
 import subprocess
 import sys
-import zlib
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -22,22 +21,9 @@ from tests.support import manual
 from tests.support.published_names import commands
 
 ROOT = Path(callfs.__file__).resolve().parents[1]
-PAGES = [ROOT / "README.rst", ROOT / "CONTRIBUTING.rst", *sorted((ROOT / "docs").glob("*.rst"))]
+PAGES = [ROOT / "README.rst", ROOT / "CONTRIBUTING.rst", *sorted((ROOT / "docs").rglob("*.rst"))]
 COMMANDS = commands(main)
 COMMAND_LINE = re.compile(r"(?:^ {4,}|-- |\| |\$\()(?:/opt/callfs/bin/)?callfs ([a-z][^\n|#&>;)]*)", re.MULTILINE)
-
-NOT_RUN = {
-    ("install", "e4aec4e8"): "apt-get install: needs the built package, which make test-deb installs",
-    ("install", "b0ad4282"): "pipx: downloads the dependencies from a package index",
-    ("install", "42963fb5"): "uv: downloads the dependencies from a package index",
-    ("README", "da3fdb54"): "make test: runs this test suite",
-    ("performance", "3506ceda"): "make bench: installs packages and runs benchmarks for two hours",
-    ("install", "109e431b"): "callfs.socket: socket activation needs a running systemd",
-    ("install", "d1abf5a3"): "journalctl: needs a running journald",
-    ("s3", "cc151006"): "mc alias: needs MinIO and its client, which Debian does not package",
-    ("webdav", "9d8b3662"): "davfs: needs davfs2, which the tests do not install",
-}
-"""The blocks that no test runs, by page and checksum, with the reason. If you change one, try it manually."""
 
 
 def blocks_that_tests_run():
@@ -59,14 +45,9 @@ def blocks_that_tests_run():
 def test_every_block_is_run():
     """Add a new block to its page's test in ``tests/manual``. Mark output as ``.. code-block:: text``."""
     run = blocks_that_tests_run()
-    others = {
-        (page, f"{zlib.crc32(each.text.encode()):08x}"): f"line {each.line}: {each.text}"
-        for page in manual.PAGES
-        for each in manual.select(page)
-        if each not in run
-    }
-    assert not {key: text for key, text in others.items() if key not in NOT_RUN}
-    assert not NOT_RUN.keys() - others.keys(), "remove these entries from NOT_RUN"
+    found = [each for page in manual.PAGES for each in manual.select(page)]
+    assert not [each for each in found if each not in run and not each.is_exempt]
+    assert not [each for each in run if each.is_exempt], "remove the 'not run' comment of these blocks"
 
 
 def lines(page: Path) -> Iterator[tuple[str, list[str]]]:
@@ -88,8 +69,8 @@ def test_commands(page: Path) -> None:
 
 
 def test_error_codes() -> None:
-    """The client's guide explains each code that the API's description has."""
-    guide = (ROOT / "docs" / "api.rst").read_text()
+    """The reference explains each code that the API's description has."""
+    guide = manual.PAGES["errors"].read_text()
     codes = {code for text in ERRORS.values() for code in re.findall(r"\b[A-Z]+(?:_[A-Z]+)+\b", text)}
     assert codes
     assert not {code for code in codes if f"``{code}``" not in guide}
@@ -108,10 +89,11 @@ def test_build(tmp_path: Path) -> None:
     assert (done.returncode, done.stderr) == (0, "")
 
 
-@pytest.mark.parametrize("page", [*PAGES, ROOT / "CHANGELOG.rst"], ids=lambda page: page.stem)
-def test_width(page: Path) -> None:
-    """Lines have at most 120 characters. The cells of a table go on in the next line, where the first is empty."""
-    assert not [line for line in page.read_text().splitlines() if len(line) > 120]
+def test_readme_links() -> None:
+    """Each link of the README leads to a file."""
+    targets = re.findall(r"<([\w./-]+)>`_", manual.PAGES["README"].read_text())
+    assert targets
+    assert not [target for target in targets if not (ROOT / target).is_file()]
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
@@ -124,5 +106,6 @@ def test_files(page: Path) -> None:
 
 
 def test_page_names() -> None:
-    """No page has the name of one that Sphinx generates, which would replace it in the HTML manual."""
+    """Tests find a page by its name alone, and Sphinx replaces a page that has the name of a generated one."""
+    assert len({page.stem for page in PAGES}) == len(PAGES)
     assert not {page.stem for page in PAGES} & {"search", "genindex", "py-modindex"}

@@ -8,7 +8,7 @@
 # Durations: 250ms, 30s, 5m, 1h, or a number of seconds. Sizes: 64KiB, 10GiB, or a number of bytes. Relative paths
 # are resolved against the directory of this file.
 #
-# The complete reference is docs/configuration.rst.
+# The complete reference is docs/reference/configuration.rst.
 
 server:
   # host:port, :port (all addresses), [v6]:port, or a Twisted endpoint such as unix:/run/callfs/http.sock

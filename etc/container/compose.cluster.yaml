@@ -1,4 +1,4 @@
-# A cluster of three CallFS nodes on one host; see docs/containers.rst.
+# A cluster of three CallFS nodes on one host; see docs/start/containers.rst.
 name: callfs-cluster
 
 x-node: &node

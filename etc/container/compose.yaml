@@ -1,4 +1,4 @@
-# One CallFS node; see docs/containers.rst.
+# One CallFS node; see docs/start/containers.rst.
 name: callfs
 
 services:

@@ -29,19 +29,19 @@ def test_the_manual(start_daemon):
     with Client(node.origin, node.keys["alice"]) as alice:
         for path in ("/shared/a", "/shared/reports/b", "/shared/reports/c"):
             alice.write(path, bytes(MIB))
-        assert run(node, block("quotas", "du /shared")).splitlines() == [
+        assert run(node, block("users", "du /shared")).splitlines() == [
             "   3.0 MiB        3 files  /shared",
             "   2.0 MiB        2 files  /shared/reports",
         ]
-        assert re.search(r"quota +10.0 GiB +/shared", run(node, block("quotas", "policy set")))
+        assert re.search(r"quota +10.0 GiB +/shared", run(node, block("users", "policy set")))
         assert "/shared  (quota: 10.0 GiB, 100000 files)" in run(node, "callfs du -sh /shared")
-        assert "quota" not in run(node, block("quotas", "policy unset"))
-        run(node, block("quotas", "user set").strip() + f" -c {node.config_path}")
-        mine, hers, listed = (run(node, line) for line in block("quotas", "du --me").splitlines())
+        assert "quota" not in run(node, block("users", "policy unset"))
+        run(node, block("users", "user set alice").strip() + f" -c {node.config_path}")
+        mine, hers, listed = (run(node, line) for line in block("users", "du --me").splitlines())
         assert mine.split() == ["0", "B", "0", "files", "carol"]
         assert hers.endswith("3 files  alice  (quota: 5.0 GiB)\n")
         assert json.loads(listed)["bytes"] == 3 * MIB
-        recount = block("quotas", "--recount").strip()
+        recount = block("users", "--recount").strip()
         assert "Counted 3 files, 3.0 MiB." in run(node, f"{recount} -c {node.config_path}")
 
         assert "such as 500MiB" in run(node, "callfs policy set /shared --quota lots", 2)

@@ -51,7 +51,7 @@ def restore_and_compare(node):
 
 
 def test_sizes(node):
-    assert run(node, block("quotas", "du / /d")).splitlines() == [
+    assert run(node, block("users", "du / /d")).splitlines() == [
         " 100.0 KiB         1 file  /  (history: 600.0 KiB in 4 files, 300.0 KiB firm)",
         " 100.0 KiB         1 file  /d  (history: 300.0 KiB in 3 files)",
     ]

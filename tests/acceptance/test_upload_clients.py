@@ -51,7 +51,7 @@ class TestPython:
     def test_example(self, daemon: Daemon, alice: Client, film: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         """The guide's lines store a file."""
         monkeypatch.chdir(film.parent)
-        exec(block("uploads", language="python"), {"base": daemon.origin, "key": daemon.keys["alice"]})
+        exec(block("rest", language="python"), {"base": daemon.origin, "key": daemon.keys["alice"]})
         assert alice.content("/films/from-python.mp4") == CONTENT
 
     def test_interrupted(self, daemon: Daemon, alice: Client, line: TcpSwitch, home: str, film: Path) -> None:
@@ -111,7 +111,7 @@ class TestJavaScript:
     def test_example(self, page: Page, alice: Client, film: Path) -> None:
         """The guide's lines store a file."""
         page.set_input_files("input", film)
-        example = block("uploads", language="javascript")
+        example = block("rest", language="javascript")
         page.evaluate(f'{{ const file = document.querySelector("input").files[0];\n{example} }}')
         page.wait_for_function("said.length")
         assert page.evaluate("said") == ["stored"]

@@ -16,7 +16,7 @@ from callfs.config.sources import Origin
 from tests.config.support import AUTH, Folder
 
 SAMPLE = Path(__file__).parents[2] / "etc/callfs/config.yaml"
-REFERENCE = Path(__file__).parents[2] / "docs/configuration.rst"
+REFERENCE = Path(__file__).parents[2] / "docs/reference/configuration.rst"
 
 
 def by_key(tree, prefix=""):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from tests.support.manual import block, blocks, fill
+from tests.support.manual import block, blocks, fill, shown
 
 GENERATED_KEY = "3f9c1a7e" * 8
 """A key that is also valid base64, which rclone takes for an obscured password unless it is told otherwise."""
@@ -22,29 +22,41 @@ def test_readme(new_machine):
     machine.run(f"{{ {block('README', 'make run')} }} > printed 2>&1 &")
     machine.wait_ready()
     machine.wait_for("grep Bearer printed")
-    client = machine.client(re.search(r"Bearer ([\w-]+)", machine.output)[1])
-    assert client.request("GET", "/v1/whoami").json()["is_admin"]
+    key = re.search(r"Bearer ([\w-]+)", machine.output)[1]
+    assert machine.client(key).request("GET", "/v1/whoami").json()["is_admin"]
+    transfer = block("README", "hello.txt")
+    assert machine.run(fill(transfer, key=key)) == shown("README", transfer)
     assert "<html" in machine.run("curl -fsS -H 'Accept: text/html' http://127.0.0.1:8443/")
 
 
 def test_rest_api(node):
     """Only the requests fail that the page says will fail."""
-    node.run(fill(block("api", "KEY=..."), key=node.key))
-    output = "".join(node.run(each) for each in blocks("api", "$BASE/", ""))
-    assert error_codes(output) == [
+    node.run(fill(block("rest", "KEY=..."), key=node.key))
+    examples = [
+        *blocks("rest", section="Upload a file"),
+        *blocks("rest", section="Download a file"),
+        *blocks("rest", section="Avoid overwriting other changes"),
+        *blocks("rest", section="Create and list directories"),
+        *blocks("rest", section="Copy, move and change attributes"),
+        block("policies", "requires a bucket"),
+        *blocks("rest", section="Download a ZIP archive"),
+        *blocks("rest", section="Create share links"),
+        *blocks("rest", section="Delete files"),
+    ]
+    assert error_codes("".join(node.run(each) for each in examples)) == [
         "PRECONDITION_FAILED",
         "BAD_REQUEST",  # no bucket
         "BAD_REQUEST",  # no second node
         "LINK_USED",
         "DIRECTORY_NOT_EMPTY",
     ]
-    session = block("api", language="console")
+    session = block("rest", language="console")
     assert node.run(session).strip() == session.splitlines()[1]
     assert '"openapi"' in node.run(block("routes"))
 
 
 def test_uploads(node):
-    for each in blocks("uploads", language=""):
+    for each in blocks("rest", language="", section="Resume large uploads"):
         node.run(each)
         assert not error_codes(node.output)
     assert node.client().content("/films/film.mp4") == node.path("film.mp4").read_bytes()
@@ -52,33 +64,33 @@ def test_uploads(node):
 
 def test_command_line(node):
     assert "--verify" in node.run(block("cli"))
-    for each in blocks("commands"):
-        node.run(each)
+    outputs = {each: node.run(each) for each in blocks("commands")}
     assert node.read("here/spring/1.jpg") == "one\n"
+    tagging = block("commands", "callfs tag")
+    assert outputs[tagging].endswith(shown("commands", tagging))
+
+    node.client().stored("/album/two.jpg")
+    for each in blocks("links"):
+        assert node.run(each)
+    assert node.client().request("GET", "/v1/links").json()["links"] == []
 
 
 def test_search(node):
-    node.run('echo "$KEY" | callfs login "$BASE"')
-    first, *others = [node.run(each) for each in blocks("tags")]
-    assert first.splitlines()[-3:] == [
-        "/invoices/2026/april.pdf: (no tags)",
-        "/invoices/2026/march.pdf: status=paid",
-        "/invoices/2026/march.pdf",
-    ]
-    assert not error_codes("".join(others))
-    assert '"count":2' in others[-1]
-    assert '"tags":{"status":"paid"},"metadata":{"order":"4711","paid-on":"2026-06-01"}' in others[-1]
+    outputs = [node.run(each) for each in blocks("rest", section="Tag and search files")]
+    assert '"count":1' in outputs[-1]
+    assert '"tags":{"status":"paid"},"metadata":{"order":"4711","paid-on":"2026-06-01"}' in outputs[-1]
 
 
 def test_rclone(machine):
     """rclone synchronizes a tree with its times, detects changes by checksum, and mounts it."""
     machine.trust_new_certificate("/etc/callfs/server", "files.example.org")
-    machine.configure(block("tls", "external_url: https://files.example.org:8443"))
+    machine.configure(block("https", "external_url: https://files.example.org:8443"))
     machine.configure({"auth": {"api_key_users": {"alice": GENERATED_KEY}}})
-    machine.run(block("tls", "chown root:callfs"))
+    machine.run(block("https", "chown root:callfs"))
+    machine.run(block("https", "--cacert"))
     for number in range(12):
         machine.write(f"photos/d{number % 4}/f {number} & é.txt", "x" * number)
-    commands, _, mount = fill(block("webdav", "rclone"), key=GENERATED_KEY).strip().rpartition("\n")
+    commands, _, mount = fill(block("clients", "rclone mount"), key=GENERATED_KEY).strip().rpartition("\n")
 
     def transfers(script):
         machine.run(f"export RCLONE_VERBOSE=1\n{script}")

@@ -11,14 +11,14 @@ pytestmark = pytest.mark.timeout(400)
 
 
 def test_recovery(new_machine):
-    first, *others = machines = three_nodes(new_machine, block("raft", "bootstrap: true"))
+    first, *others = machines = three_nodes(new_machine, block("create", "bootstrap: true"))
     erasure = {"enabled": True, "data_shards": 2, "parity_shards": 1}
     content = bytes(range(256)) * 1000
 
     def join(machine):
         machine.run("systemctl start --no-block callfs")
         machine.wait_for("curl -fsS $BASE/health")
-        machine.run(block("raft", "cluster join --config"))
+        machine.run(block("create", "cluster join --leader"))
         machine.wait_ready()
 
     def start():
@@ -58,7 +58,7 @@ def test_recovery(new_machine):
     assert others[0].client().content("/file") == content
 
     lose(others[1], "*")
-    first.run(block("redundancy", "cluster remove"))
-    others[1].run(block("redundancy", "--adopt-root"))
+    first.run(block("operate", "cluster remove"))
+    others[1].run(block("operate", "--adopt-root"))
     join(others[1])
     assert others[1].client().content("/file") == content

@@ -29,7 +29,7 @@ with open("capture", "wb", buffering=0) as file:
 def start_on_one_machine(machine):
     """Start three nodes as the manual does, make the machine trust them, and define ``KEY`` and ``BASE``."""
     machine.run("PATH=$VENV/bin:$PATH; export CALLFS_SERVER__WORKERS=1")
-    machine.run(block("raft", "--directory node-1"))
+    machine.run(block("create", "--directory node-1"))
     machine.run("export {SSL_CERT_FILE,CURL_CA_BUNDLE}=$PWD/node-1/cluster-ca.crt")
     machine.wait_for("for n in 1 2 3; do curl -fsS https://127.0.0.$n:8443/health/ready; done", 60)
     machine.use_key(yaml.safe_load(machine.read("node-1/config.yaml"))["auth"]["api_key_users"]["admin"])
@@ -64,7 +64,7 @@ def test_three_commands(new_machine):
         machine.wait_ready()
     first.configure({"limits": {"max_link_expiry": "2h"}})
 
-    output = first.run(block("quickstart-cluster", "callfs cluster init\n"))
+    output = first.run(block("create", "callfs cluster init\n"))
     assert first.key in output
     join = printed(output, "cluster join")
     assert "has 2 voters" in second.run(join)
@@ -77,11 +77,11 @@ def test_three_commands(new_machine):
     assert set(third.run("stat -c '%U:%G %a' /etc/callfs/*").splitlines()) == {"root:callfs 640"}
     assert third.run("find /var/lib/callfs ! -user callfs") == ""
 
-    store = block("quickstart-cluster", "callfs login")
-    assert third.run(store, typed=first.key).endswith(shown("quickstart-cluster", store).partition("\n\n")[2])
+    store = block("create", "callfs login")
+    assert third.run(store, typed=first.key).endswith(shown("create", store).partition("\n\n")[2])
     eventually(lambda: verdict(third, first.key) == "safe", within_seconds=30, what="the verdict safe")
-    first.run(block("quickstart-cluster", "systemctl stop"))
-    third.run(block("quickstart-cluster", "cmp sample"))
+    first.run(block("create", "systemctl stop", section="Test the loss of a node"))
+    third.run(block("create", "cmp sample"))
     assert verdict(third, first.key) == "at_risk"
     first.run("systemctl start callfs; callfs redundancy status --wait 50")
     first.run(f"callfs cluster transfer-leader {settings[0]['instance_discovery']['instance_id']}")
@@ -117,10 +117,10 @@ def test_replacing_a_node(new_machine):
     first.run("systemctl stop callfs")
 
     new = with_package(new_machine, "10.0.0.4")
-    join = printed(second.run(block("raft", "cluster token")), "cluster join")
+    join = printed(second.run(block("operate", "cluster token")), "cluster join")
     assert new.attempt(f"{join} --node-id node-3")
     assert "pass --replace" in new.output
-    assert "has 3 voters" in new.run(f"{join} {block('raft', 'node-3 --replace')}")
+    assert "has 3 voters" in new.run(f"{join} {block('operate', 'node-3 --replace')}")
     new.wait_for("callfs redundancy status", 60)
 
     # The node loses its disk again, but keeps its configuration.
@@ -130,7 +130,7 @@ def test_replacing_a_node(new_machine):
     assert "has 3 voters" in new.run("callfs cluster join https://10.0.0.3:8443 --replace")
     new.wait_for("callfs redundancy status", 60)
 
-    new.run(block("raft", "cluster renew"))
+    new.run(block("operate", "cluster renew"))
     new.wait_for(f"{call} -o file https://files.example.org:8443/v1/files/file")
     assert new.read("file") == first.read("file")
     new.run("callfs cluster status")
@@ -144,7 +144,7 @@ def test_converting_a_node(new_machine):
     assert "holds data" in first.output
     first.run("call $BASE/v1/files/file")
 
-    second.run(printed(first.run(block("raft", "callfs-backup")), "cluster join"))
+    second.run(printed(first.run(block("create", "callfs-backup")), "cluster join"))
     second.run("callfs login --ca-file /etc/callfs/cluster-ca.crt https://10.0.0.2:8443", typed=user_key)
     second.run("callfs get /file file")
     assert second.read("file") == first.read("file")

@@ -1,4 +1,4 @@
-"""The page "Export files", and the restore of one path."""
+"""The export of files, and the restore of one path."""
 
 from tests.support.manual import block
 
@@ -9,6 +9,6 @@ def test_export(node):
     node.run("install -d -o callfs /backup; runuser -u callfs -- callfs backup -c /etc/callfs/config.yaml /backup")
     client.delete("/projects", "recursive=true")
     node.run(block("backup", "--path /projects"))
-    node.run(block("export", "callfs export"))
-    node.run(block("export", "callfs restore"))
+    node.run(block("import-export", "callfs export"))
+    node.run(block("import-export", "callfs restore"))
     assert node.read("/srv/export/projects/plan.txt") == node.read("/srv/projects/plan.txt") == "plan"

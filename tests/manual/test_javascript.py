@@ -24,7 +24,7 @@ def test_browser_examples(tmp_path, request):
         page = playwright.chromium.launch(executable_path=program, args=list(QUIET)).new_page()
         page.goto(f"{daemon.origin}/")
         page.on("console", lambda message: said.append(message.text))
-        page.evaluate(f"async () => {{\n{given}{block('api', 'await fetch')}\n}}")
+        page.evaluate(f"async () => {{\n{given}{block('rest', 'await fetch')}\n}}")
         assert said == ["hello", "/docs/a name.txt 5"]
 
         given = f"""
@@ -32,8 +32,8 @@ def test_browser_examples(tmp_path, request):
             const url = base + "/v1/files/ws/docs/a%20name.txt", file = new Blob([new Uint8Array(2500000)]);
         """
         download = "return await new Promise((done) => socket.onmessage = (event) => done(event.data.text()));"
-        authenticate = block("websocket", "btoa")
+        authenticate = block("rest", "btoa")
         assert page.evaluate(f"async () => {{ {given}{authenticate}{download} }}") == "hello"
         with page.expect_console_message(lambda message: message.text == "ok:2500000"):
-            page.evaluate(f"() => {{ {given}{authenticate} {{ {block('websocket', 'onopen')} }} }}")
+            page.evaluate(f"() => {{ {given}{authenticate} {{ {block('rest', 'onopen')} }} }}")
     assert daemon.client().content("/photo.jpg") == bytes(2_500_000)

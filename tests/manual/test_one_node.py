@@ -27,9 +27,9 @@ def test_installation_from_source(new_machine):
     output = machine.run(first_steps)
     assert '"name":"report.pdf"' in output
     assert "FINDING" not in output
-    inspect = fill(block("install", "callfs completion"), blob=blob_id(machine, "/docs/report.pdf"))
+    inspect = fill(block("troubleshooting", "metadata find"), blob=blob_id(machine, "/docs/report.pdf"))
     assert machine.run(inspect).count("/docs/report.pdf") == 2
-    assert "owned by alice" in machine.run(block("install", language="console"))
+    assert "owned by alice" in machine.run(block("troubleshooting", language="console"))
     machine.run("systemctl stop callfs")
     machine.run(f"{{ {block('install', 'callfs server')} }} &")
     machine.wait_ready()
@@ -46,34 +46,34 @@ def test_drop_in_files(machine):
 
 def test_users(node):
     assert "alice" not in node.run(block("users", "callfs user add alice")).partition("USER")[2]
-    assert "disabled" in node.run(block("users", "callfs user set"))
+    assert "disabled" in node.run(block("users", "callfs user set bob"))
     assert "admin bob" in node.run(block("users", "callfs group add"))
     assert "CI job" in node.run(block("users", "callfs key list"))
     assert "AWS_SECRET_ACCESS_KEY=" in node.run(block("users", "callfs key create --s3"))
 
 
 def test_self_signed_certificate(machine):
-    output = machine.run("callfs tls self-signed --directory /etc/callfs")
+    output = machine.run(block("https", "self-signed"))
     machine.configure(output[output.index("server:") :])
     machine.run("cp /etc/callfs/server.crt /etc/callfs/ca.crt")
-    machine.configure(block("tls", "internal_proxy_ca_file"))
-    machine.run("systemctl start callfs")
-    assert '"ok"' in machine.run(block("tls", "--cacert"))
-    machine.run("rm /etc/callfs/server.*; callfs tls self-signed --directory /etc/callfs")
-    machine.run(block("tls", "systemctl reload"))
-    machine.wait_for(block("tls", "--cacert"))
+    machine.configure(block("create", "internal_proxy_ca_file"))
+    check = block("https", "--cacert")
+    assert '"ok"' in machine.run(check)
+    machine.run("rm /etc/callfs/server.*\n" + block("https", "self-signed"))
+    machine.run(block("https", "systemctl reload"))
+    machine.wait_for(check.splitlines()[-1])
 
 
 def test_configuration_and_monitoring(machine):
     for name in ("alice", "internal", "links"):
         machine.write(f"/etc/callfs/secrets/{name}", f"a-secret-of-its-own-for-{name}-0123456789\n")
     machine.configure(block("configuration", "api_key_users"))
-    machine.configure(block("api", "cors_origins"))
+    machine.configure(block("rest", "cors_origins"))
     session = block("configuration", language="console")
     assert machine.attempt(session)
     assert machine.output == session.partition("\n")[2]
-    assert '"auto"  # default' in machine.run(block("operations", language="console"))
-    machine.configure(block("operations", "workers: 1"))
+    assert '"auto"  # default' in machine.run(block("monitoring", "grep workers"))
+    machine.configure(block("monitoring", "workers: 1"))
     machine.run("systemctl start callfs")
     assert machine.client(machine.read("/etc/callfs/secrets/alice").strip()).names("/") == []
     preflight = {"Origin": "https://app.example.org", "Access-Control-Request-Method": "PUT"}
@@ -82,7 +82,7 @@ def test_configuration_and_monitoring(machine):
     machine.run(block("configuration", "systemctl reload"))
     machine.wait_for(f"KEY={'b' * 40} call $BASE/v1/whoami")
 
-    assert re.findall(r'\{"status":"(\w+)"', machine.run(block("monitoring", language="console"))) == [
+    assert re.findall(r'\{"status":"(\w+)"', machine.run(block("monitoring", "/health/ready"))) == [
         "ok",
         "ready",
     ]
@@ -138,7 +138,7 @@ def test_backup(node):
 
 
 def test_upgrade_and_rollback(machine):
-    """The files of a released version survive the upgrade, and the rollback restores the earlier metadata."""
+    """The files of a released version survive the upgrade, and the downgrade restores the earlier metadata."""
     unpack(RELEASED / "sqlite.tar.xz", machine.path("/var/lib/callfs"))
     machine.configure({"instance_discovery": {"instance_id": "node-1"}})
     machine.configure({"backend": {"localfs_root_path": "/var/lib/callfs/root"}})
@@ -152,13 +152,13 @@ def test_upgrade_and_rollback(machine):
         listed = machine.client().directory("/", recursive="true", limit=1000).json()["items"]
         return {entry["path"]: entry["size"] for entry in listed if entry["type"] == "file"}
 
-    *upgrade, rollback = blocks("upgrade")
-    for each in upgrade:
+    export, install, remove_unit = blocks("upgrade", section="Upgrade a node")
+    for each in (export, remove_unit, install):
         machine.run(each)
     upgraded = sizes()
     assert len(upgraded) > 5
     machine.client().stored("/later")
-    machine.run(rollback)
+    machine.run(block("upgrade", section="Downgrade"))
     assert sizes() == upgraded
     largest = max(upgraded, key=upgraded.get)
     assert len(machine.client().content(largest)) == upgraded[largest]

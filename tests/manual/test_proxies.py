@@ -33,7 +33,7 @@ class ProxyClient(Client):
 
 def nginx(machine, upstream=None):
     """Start nginx, optionally with another ``upstream`` block, and return the certificate to trust."""
-    configuration = block("tls", "proxy_pass")
+    configuration = block("https", "proxy_pass")
     if upstream:
         configuration = upstream + configuration.partition("}\n")[2]
     machine.trust_new_certificate(f"/etc/ssl/{HOST}", HOST)
@@ -44,7 +44,7 @@ def nginx(machine, upstream=None):
 
 def caddy(machine):
     """Start Caddy with its own CA instead of a public one, and return the certificate to trust."""
-    machine.write("Caddyfile", "{\n local_certs\n skip_install_trust\n}\n" + block("tls", "reverse_proxy"))
+    machine.write("Caddyfile", "{\n local_certs\n skip_install_trust\n}\n" + block("https", "reverse_proxy"))
     certificate = "/home/reader/.local/share/caddy/pki/authorities/local/root.crt"
     machine.run(f"export CURL_CA_BUNDLE={certificate}; caddy run &")
     return certificate
@@ -53,7 +53,7 @@ def caddy(machine):
 @pytest.mark.parametrize("proxy", [nginx, caddy])
 def test_proxy(machine, proxy):
     """Every protocol works through the proxy, and a client cannot choose the address that the node sees."""
-    machine.configure(block("tls", "trusted_proxies"))
+    machine.configure(block("https", "trusted_proxies"))
     machine.run("systemctl start callfs")
     certificate = proxy(machine)
     machine.wait_for(f"curl -fsS https://{HOST}/health")

@@ -26,62 +26,68 @@ def follow(machine, page, commands, typed=""):
 
 @pytest.fixture
 def https_node(machine):
-    """A node after the first section of the home server guide."""
-    machine.run(block("quickstart-home", "self-signed"))
-    machine.configure(block("quickstart-home", "external_url"))
-    follow(machine, "quickstart-home", block("quickstart-home", "callfs login"), typed=machine.key)
+    """A node with a self-signed certificate, on which the administrator is logged in."""
+    machine.run(block("https", "self-signed"))
+    machine.configure(block("https", "cert_file"))
+    machine.run(block("https", "--cacert"))
+    follow(machine, "home-server", block("home-server", "callfs login"), typed=machine.key)
     return machine
 
 
 def test_home_server(https_node):
-    """The family reaches the photos with a password and over WebDAV, and others only through the link."""
+    """The group reaches the photos with a password and over WebDAV, and others only through the link."""
     node = https_node
     for host in ("localhost", "127.0.0.1"):
         assert node.attempt(f"callfs login --ca-file /etc/callfs/server.crt https://{host}:8443", typed=node.key)
         assert f"not valid for '{host}'. Use a host name" in node.output
     node.run("mkdir /srv/photos; cd /srv/photos; echo cat > cat.jpg; echo dog > dog.jpg; chmod 600 dog.jpg; cd")
-    key = node.run(block("quickstart-home", "user add"), typed="correct horse battery\n").split()[0]
-    follow(node, "quickstart-home", block("quickstart-home", "callfs import"))
-    follow(node, "quickstart-home", block("quickstart-home", "callfs share"))
+    node.run(block("home-server", "user add $name"))
+    node.run(block("home-server", "user passwd"), typed="correct horse battery\n")
+    key = node.read("keys/alice").strip()
+    node.run(block("home-server", "callfs mkdir"))
+    follow(node, "home-server", block("home-server", "callfs import"))
+    follow(node, "home-server", block("home-server", "callfs share"))
     link = node.output.split()[0]
 
     node.run("export CURL_CA_BUNDLE=/etc/callfs/server.crt")
     node.run(f"""curl -fsS -d '{{"user": "alice", "password": "correct horse battery"}}' {URL}/v1/login""")
-    assert node.run(f"curl -fsS -u alice:{key} {URL}/dav/photos/cat.jpg {link}/cat.jpg") == "cat\ncat\n"
-    assert node.attempt(f"curl -fsS -u alice:{key} {URL}/dav/photos/dog.jpg")
-    node.run("callfs chmod -R o+r '/photos/*'")
-    assert node.run(f"curl -fsS -u alice:{key} {URL}/dav/photos/dog.jpg") == "dog\n"
-    assert "other users     none" in node.run("callfs access /photos")
+    assert node.run(f"curl -fsS -u alice:{key} {URL}/dav/shared/photos/cat.jpg {link}/cat.jpg") == "cat\ncat\n"
+    assert node.run(f"curl -fsS {link}/dog.jpg") == "dog\n", "the guide warns that the link shows private files"
+    assert node.attempt(f"curl -fsS -u alice:{key} {URL}/dav/shared/photos/dog.jpg")
+    node.run(block("home-server", "chmod -R"))
+    assert node.run(f"curl -fsS -u alice:{key} {URL}/dav/shared/photos/dog.jpg") == "dog\n"
+    assert "other users     none" in node.run("callfs access /shared/photos")
 
 
 def test_application_backend(node):
-    setup, store, refused, link, changes = blocks("quickstart-application")
+    setup, store, refused, link, changes = blocks("application")
     node.run(setup)
     for each in (store, changes):
-        assert node.run(each) == shown("quickstart-application", each)
+        assert node.run(each) == shown("application", each)
     assert node.attempt(refused)
-    assert node.output.startswith(shown("quickstart-application", refused))
-    assert node.run(link) == shown("quickstart-application", link)
+    assert node.output.startswith(shown("application", refused))
+    assert node.run(link) == shown("application", link)
 
 
 def test_backup_target(https_node):
     """One machine is both the server and the client. The snapshot returns, and the stolen key is useless."""
     node = https_node
     node.run("mkdir Documents; seq 100000 > Documents/numbers")
-    settings, prepare, back_up, restore, note, attack, roll_back, find, revoke, recover = blocks(
-        "quickstart-backup"
+    settings, add_user, protect, back_up, restore, note, attack, roll_back, find, revoke, recover = blocks(
+        "backup-target"
     )
     node.configure(settings)
-    node.run(prepare)
-    follow(node, "quickstart-backup", back_up)
+    share = block("home-server", "callfs mkdir").replace("/shared", "/laptop").replace("group:team", "laptop")
+    node.run(add_user + share + protect)
+    follow(node, "backup-target", back_up)
     node.run(restore + note + attack)
     assert node.run("restic --cacert server.crt --no-lock list snapshots") == ""
     assert node.attempt("callfs trash empty /laptop --yes")
 
-    follow(node, "quickstart-backup", roll_back)
+    follow(node, "backup-target", roll_back)
     newer = node.run(find)
     assert newer.startswith("/laptop/index/")
     node.run(f"callfs rm {' '.join(newer.split())}\n{revoke}")
     assert node.attempt("restic --cacert server.crt --no-lock list snapshots")
-    follow(node, "quickstart-backup", recover)
+    follow(node, "backup-target", recover)
     node.run("diff -r Documents recovered/Documents")

@@ -1,13 +1,26 @@
-"""The guide "Recover from a mistake" and the page on the history."""
+"""The page on the trash and versions."""
 
 import re
 from itertools import pairwise
 
 import pytest
 
-from tests.support.manual import blocks, parse
+from tests.support.manual import block, blocks, parse
 
 pytestmark = pytest.mark.timeout(300)
+
+RECORDS = """
+mkdir projects/data
+for n in $(seq 1000); do echo "record $n" > projects/data/$n.txt; done
+callfs sync projects :/projects
+"""
+
+RANSOMWARE = """
+BEFORE=$(date -u +%Y-%m-%dT%H:%M:%S.%6NZ)
+for file in projects/data/*; do head -c 32 /dev/urandom > $file; done
+echo "Pay up" > projects/data/RANSOM.txt
+callfs sync projects :/projects
+"""
 
 
 def general(text):
@@ -15,13 +28,31 @@ def general(text):
     return re.sub(r"[0-9a-f]{24}|\d{4}-\d\d-\d\d [\d:]+", "_", text)
 
 
-def test_recover_from_a_mistake(node):
-    """Every command runs on a new installation, and prints what the guide shows."""
-    outputs = {before.text: each.text for before, each in pairwise(parse("recover")) if each.language == "text"}
-    for each in blocks("recover"):
+def follow(node, examples):
+    """Run blocks, and check that they print what the page shows."""
+    outputs = {before.text: each.text for before, each in pairwise(parse("history")) if each.language == "text"}
+    for each in examples:
         node.run(each)
         if each in outputs:
             assert general(node.output) == general(outputs[each])
+
+
+@pytest.fixture
+def node(node):
+    """A new installation with the files that the page assumes."""
+    node.write("projects/report/summary.txt", "Summary\n")
+    node.write("projects/plan.txt", "The real plan\n")
+    node.run('echo "$KEY" | callfs login "$BASE"; callfs sync projects :/projects')
+    return node
+
+
+def test_recover_from_a_mistake(node):
+    """A deleted directory, an overwritten file and 1,000 encrypted files come back."""
+    follow(node, blocks("history", section="Restore a deleted file or directory"))
+    node.run("callfs policy set /projects --keep 30d --overwrites")
+    follow(node, blocks("history", section="Restore an earlier version"))
+    node.run(RECORDS + RANSOMWARE)
+    follow(node, blocks("history", section="Roll a directory back"))
     assert [node.read(f"projects/data/{n}.txt") for n in range(1, 1001)] == [
         f"record {n}\n" for n in range(1, 1001)
     ]
@@ -29,9 +60,16 @@ def test_recover_from_a_mistake(node):
 
 
 def test_history(node):
-    node.run('echo "$KEY" | callfs login "$BASE"')
     assert re.search(r"keep +7d +/\n", node.run("callfs policy show /"))
-    for each in blocks("history"):
-        node.run(each)
-    assert node.read("first-draft.txt") == "draft\n"
-    assert node.run("callfs cat /projects/final.txt") == "final\n"
+    node.run(block("history", section="Restore a part of a directory"))
+    assert node.client().content("/projects/summary.txt") == b"Summary\n"
+    assert re.search(r"keep +30d +/projects\n", node.run(block("history", section="Choose what to keep")))
+    node.run("echo Oops | callfs put - /projects/plan.txt")
+    node.run(block("history", "--output"))
+    assert node.read("old-plan.txt") == "The real plan\n"
+    node.run(block("history", section="Delete permanently"))
+    node.run(block("history", "--firm"))
+
+    node.client().stored("/projects/report/final.txt", b"final")
+    node.run(block("rest", "/v1/history"))
+    assert node.client().content("/projects/final.txt") == b"final"

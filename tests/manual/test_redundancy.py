@@ -1,4 +1,4 @@
-"""The page on redundancy."""
+"""The pages on storage policies and on operating a cluster."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ FILES = {f"/archive/{number}": os.urandom(10_000) for number in range(6)}
 
 
 def nodes_on_raft(new_machine):
-    first, *others = machines = three_nodes(new_machine, block("raft", "bootstrap: true"))
+    first, *others = machines = three_nodes(new_machine, block("create", "bootstrap: true"))
     first.run("systemctl start callfs")
     for machine in others:
         machine.configure({"raft": {"bootstrap": False}})
         machine.run("systemctl start --no-block callfs")
-        machine.wait_for(block("redundancy", "cluster join"))
+        machine.wait_for(block("operate", "cluster join"))
     return machines
 
 
@@ -30,22 +30,22 @@ def test_replacing_a_node(new_machine, store):
     for machine in machines:
         machine.run("systemctl start callfs")
         machine.wait_ready()
-    first.run(block("redundancy", "--wait 86400"))
+    first.run(block("operate", "--wait 86400"))
     for path, content in FILES.items():
         third.client().stored(path, content)
     for machine in machines:
-        machine.run(block("redundancy", "safe-to-stop"))
+        machine.run(block("operate", "safe-to-stop"))
 
     third.run("systemctl stop callfs; find /var/lib/callfs -mindepth 1 -delete")
-    assert first.attempt(block("redundancy", "redundancy status --config"))
-    assert first.attempt(block("redundancy", "redundancy list"))
+    assert first.attempt(block("operate", "redundancy status\n"))
+    assert first.attempt(block("operate", "redundancy list"))
     assert first.output.count("at_risk") == len(FILES)
     if store == "raft":
-        first.run(block("redundancy", "cluster remove"))
-    third.run(block("redundancy", "--adopt-root"))
+        first.run(block("operate", "cluster remove"))
+    third.run(block("operate", "--adopt-root"))
     if store == "raft":
-        third.wait_for(block("redundancy", "cluster join"))
-    third.run(block("redundancy", "--wait 86400"))
+        third.wait_for(block("operate", "cluster join"))
+    third.run(block("operate", "--wait 86400"))
 
     second.run("systemctl stop callfs")
     assert {path: third.client().content(path) for path in FILES} == FILES
@@ -54,16 +54,16 @@ def test_replacing_a_node(new_machine, store):
 def test_policies(new_machine):
     first, _, third = machines = nodes_on_redis(new_machine)
     bucket = {"s3_endpoint": start_s3(first, "10.0.0.1"), "s3_bucket_name": BUCKET}
-    first.configure(block("redundancy", "zone: rack-1"))
+    first.configure(block("policies", "zone: rack-1"))
     for machine in machines:
         machine.configure({"backend": {**bucket, "s3_access_key": "callfs", "s3_secret_key": "secret"}})
         machine.run("systemctl start callfs")
     for path, content in FILES.items():
         third.client().stored(path, content)
-    for each in blocks("redundancy", "callfs policy"):
+    for each in (*blocks("policies", "callfs policy"), block("upgrade", "callfs policy")):
         assert "FIELD" in first.run(each)
-    assert first.run(block("redundancy", "redundancy scrub")).count("scrubbing") == 3
-    assert "TO MOVE" in first.run(block("redundancy", "callfs rebalance"))
+    assert first.run(block("monitoring", "redundancy scrub")).count("scrubbing") == 3
+    assert "TO MOVE" in first.run(block("operate", "callfs rebalance"))
     third.run("systemctl stop callfs")
-    first.wait_for(block("redundancy", "node drain"), within_seconds=90)
-    assert "rack-1" in first.run(block("redundancy", "--wait 86400"))
+    first.wait_for(block("operate", "--forget"), within_seconds=90)
+    assert "rack-1" in first.run(block("operate", "--wait 86400"))

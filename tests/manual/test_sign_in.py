@@ -1,4 +1,4 @@
-"""The page on passwords and single sign-on."""
+"""The sections on passwords and single sign-on."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from tests.support.manual import block
 
 def test_sign_in(machine):
     """These commands do not contact the provider."""
-    machine.configure(block("sign-in", "client_id:"))
+    machine.configure(block("users", "client_id:"))
     machine.run("systemctl start callfs; cd")
-    machine.run(block("sign-in", "callfs user passwd"))
+    machine.run(block("users", "callfs user passwd"))
     credentials = json.dumps({"user": "dana", "password": "correct horse battery"}).encode()
     assert machine.client(None).request("POST", "/v1/login", credentials).status == 201
-    assert "https://id.example.org/realms/staff  248289761001" in machine.run(block("sign-in", "user identity"))
+    assert "https://id.example.org/realms/staff  248289761001" in machine.run(block("users", "user identity"))
     machine.use_key(machine.run("callfs user add lee --admin").strip())
     machine.run('echo "$KEY" | callfs login "$BASE"')
-    machine.run(block("sign-in", "callfs grant"))
+    machine.run(block("users", "callfs grant"))

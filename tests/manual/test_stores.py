@@ -15,7 +15,7 @@ NOT_INLINE = bytes(20_000)
 
 def test_migration_to_postgres(machine):
     machine.configure({"instance_discovery": {"instance_id": "node-1"}})
-    machine.configure(block("stores", "inline_max_size"))
+    machine.configure(block("monitoring", "inline_max_size"))
     machine.run("systemctl start callfs")
     machine.client().stored("/file", b"content")
     machine.run("cd /")
@@ -60,7 +60,7 @@ def start_s3(machine, host="127.0.0.1"):
 
 def test_compatible_server(machine):
     url = start_s3(machine)
-    machine.configure(block("s3", "s3_endpoint"))
+    machine.configure(block("stores", "s3_endpoint"))
     machine.run("systemctl start callfs")
     machine.client().stored("/file", NOT_INLINE)
     assert "<Size>20000</Size>" in machine.run(f"curl -fsS {url}/{BUCKET}")
@@ -75,14 +75,14 @@ def test_aws(machine):
     machine.run('"$VENV/bin/moto_server" -H 127.0.0.1 -p 443 -c /etc/ssl/aws.crt -k /etc/ssl/aws.key &')
     machine.wait_for(f"curl -sS https://{regional}/")
     machine.write(".aws/config", "[default]\nregion=eu-central-1\naws_access_key_id=a\naws_secret_access_key=b\n")
-    machine.run(block("s3", "create-bucket"))
-    access_key = machine.run(block("s3", "aws iam")).split()[-1]
-    machine.configure(fill(block("s3", "s3_region"), access_key=access_key))
-    machine.configure(block("s3", "s3_kms_key_id"))
+    machine.run(block("stores", "create-bucket"))
+    access_key = machine.run(block("stores", "aws iam")).split()[-1]
+    machine.configure(fill(block("stores", "s3_region"), access_key=access_key))
+    machine.configure(block("stores", "s3_kms_key_id"))
     machine.run("systemctl start callfs")
     machine.client().stored("/file", NOT_INLINE)
     key = machine.run(
         f"aws s3api list-objects-v2 --bucket {BUCKET} --query 'Contents[?Size==`20000`].Key' --output text"
     )
     stored = json.loads(machine.run(f"aws s3api head-object --bucket {BUCKET} --key {key}"))
-    assert stored["SSEKMSKeyId"] == json.loads(block("s3", "kms:Decrypt"))["Resource"]
+    assert stored["SSEKMSKeyId"] == json.loads(block("stores", "kms:Decrypt"))["Resource"]

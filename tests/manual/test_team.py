@@ -13,31 +13,36 @@ def test_set_up_a_team(new_machine):
     machine = new_machine()
     start_on_one_machine(machine)
     configuration = machine.read("node-1/config.yaml")
-    machine.run(block("team", "callfs login"))
-    machine.run(block("team", "user add $name"))
-    machine.run(block("team", "callfs mkdir"))
-    machine.run(block("team", "key create"))
-    access = block("team", "callfs access")
-    assert machine.run(access) == shown("team", access)
+    machine.run('echo "$KEY" | callfs login "$BASE"')
+    machine.run(block("home-server", "user add $name"))
+    machine.run(block("home-server", "callfs mkdir"))
+    machine.run(block("home-server", "key create"))
+    access = block("home-server", "callfs access")
+    assert machine.run(access) == shown("home-server", access)
 
     machine.run("BASE=https://127.0.0.3:8443")
-    output = machine.run(block("team", "as alice put"))
+    machine.run('as() { CALLFS_CLIENT_URL=$BASE CALLFS_CLIENT_KEY=$(cat keys/$1) callfs "${@:2}"; }')
+    machine.run("echo draft | as alice put - /shared/plan.txt; echo final | as bob put - /shared/plan.txt")
+    output = machine.run("as ci cat /shared/plan.txt; as bob tree /")
     assert "final" in output
     assert ("bob" in output, "alice" in output) == (True, False)
-    assert len(machine.attempt(block("team", "as bob ls"))) == 2
-    machine.run("for name in alice bob carol dave erin; do echo $name | as $name put - /home/$name/notes; done")
+    assert len(machine.attempt("as bob ls /home/alice; as ci rm /shared/plan.txt")) == 2
+    machine.run("for name in alice bob erin; do echo $name | as $name put - /home/$name/notes; done")
     machine.run("echo notes | as erin put - /shared/erins")
-    machine.run(block("team", "user remove"))
+    machine.run(block("home-server", "user remove"))
     assert machine.attempt("as erin ls /shared")
-    machine.run("as dave rm /shared/erins")
-    machine.run("as dave trash restore /shared/erins")
+    machine.run("as bob rm /shared/erins")
+    machine.run("as bob trash restore /shared/erins")
     assert machine.read("node-1/config.yaml") == configuration
 
 
 def test_permissions(node):
     node.run('echo "$KEY" | callfs login "$BASE"; callfs user add bob --restricted; callfs group add team bob')
-    for each in blocks("permissions"):
+    node.run("call -X POST $BASE/v1/files/{project,projects}/")
+    for each in blocks("sharing"):
         output = node.run(each)
         if "--user bob" in each:
-            assert output.startswith(shown("permissions", each))
-    assert "others-may-create" not in node.run("callfs policy show /handbook")
+            assert output.startswith(shown("sharing", each))
+    node.run("""call -X PATCH -d '{"others_may_create": false}' $BASE/v1/policy/projects""")
+    node.run(block("rest", "/v1/grants"))
+    assert "others-may-create" not in node.run("callfs policy show /projects")

@@ -129,7 +129,7 @@ class NodeFiles:
         if self.cluster_config is None and (existing.raft_metadata or existing.server.cert_file is not None):
             raise SetupFailed(
                 f"{self.path} already has Raft settings or a certificate, so nothing was changed. Remove them, or "
-                "follow 'Setting up a cluster manually' in the manual's page on Raft"
+                "follow 'Set up a cluster manually' in the manual's cluster guide"
             )
         del tree["auth"]["api_key_users"], tree["auth"]["admins"], tree["backend"]["inline_max_size"]
         for section, values in old.items():

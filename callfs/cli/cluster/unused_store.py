@@ -81,7 +81,7 @@ def require_unused(*configs: Config) -> None:
         if location:
             raise SetupFailed(
                 f"{location} holds data, so nothing was changed. To keep the data in a new cluster, follow "
-                "'Converting a node that has data' in the manual's page on Raft. To discard it, stop the node and "
+                "'Convert a node that has data' in the manual's cluster guide. To discard it, stop the node and "
                 "empty its data directory. To leave it alone, pass --directory with a new directory"
             )
 

@@ -1,4 +1,4 @@
-"""Real clients with their default settings. The tests run the blocks of ``docs/s3-clients.rst`` as printed."""
+"""Real clients with their default settings. The tests run the blocks of ``docs/use/clients.rst`` as printed."""
 
 import os
 import random
@@ -44,7 +44,7 @@ class Shell:
         if self.daemon.secure:
             environment["AWS_CA_BUNDLE"] = str(self.daemon.cert_path)
         own = f"S3_ENDPOINT={s3_endpoint(self.daemon)} AWS_SECRET_ACCESS_KEY={self.daemon.keys['alice']}"
-        command = ["bash", "-ec", f"{block('s3-clients', 'export S3_ENDPOINT')}{own}\n{script}"]
+        command = ["bash", "-ec", f"{block('clients', 'export S3_ENDPOINT')}{own}\n{script}"]
         done = subprocess.run(
             command, cwd=self.home, env=environment, capture_output=True, text=True, timeout=40, check=False
         )
@@ -76,7 +76,7 @@ def shell(daemon, tmp_path):
 def test_boto3(fixture, request, tmp_path):
     shell = Shell(request.getfixturevalue(fixture), tmp_path)
     (tmp_path / "film.mp4").write_bytes(LARGE)
-    url = shell.python(block("s3-clients", "import boto3")).strip()
+    url = shell.python(block("clients", "import boto3")).strip()
     assert (tmp_path / "copy.mp4").read_bytes() == LARGE
     context = ssl.create_default_context(cafile=shell.daemon.cert_path) if shell.daemon.secure else None
     opener = urllib.request.build_opener(
@@ -89,7 +89,7 @@ def test_boto3(fixture, request, tmp_path):
 @pytest.mark.parametrize("fixture", ["daemon", "tls_daemon"])
 def test_aws_cli(fixture, request, tmp_path):
     shell = Shell(request.getfixturevalue(fixture), tmp_path)
-    script = block("s3-clients", "aws --endpoint-url")
+    script = block("clients", "aws --endpoint-url")
     shell.run(script + "diff -r photos restored", needs="aws")
     shell.change_photos()
     output = shell.run(script)
@@ -98,7 +98,7 @@ def test_aws_cli(fixture, request, tmp_path):
 
 
 def test_rclone(shell):
-    script = "export RCLONE_VERBOSE=1\n" + block("s3-clients", "rclone sync")
+    script = "export RCLONE_VERBOSE=1\n" + block("clients", "rclone check")
     assert shell.run(script, needs="rclone").count("Copied (") == len(NAMES) + 1
     shell.change_photos()
     os.utime(shell.photos / "a0", (1e9, 1e9))
@@ -109,14 +109,14 @@ def test_rclone(shell):
 
 
 def test_restic(shell):
-    output = shell.run(block("s3-clients", "restic init") + "diff -r photos/2026 restored/photos/2026", "restic")
+    output = shell.run(block("clients", "restic init") + "diff -r photos/2026 restored/photos/2026", "restic")
     assert "no errors were found" in output
     listed = s3_client(shell.daemon).list_objects_v2(Bucket="backups")["Contents"]
     assert sum(each["Size"] for each in listed) < MIB
 
 
 def test_s3cmd(shell):
-    script = block("s3-clients", "s3cmd mb")
+    script = block("clients", "s3cmd mb")
     assert "WARNING" not in shell.run(script + "diff -r photos restored", needs="s3cmd")
     shell.change_photos()
     assert shell.run(script).count("upload: ") == 2
@@ -125,4 +125,4 @@ def test_s3cmd(shell):
 
 def test_pyarrow(shell):
     for _ in range(2):
-        assert shell.python(block("s3-clients", "import pyarrow")) == "{'amount': [20, 30], 'year': [2026, 2026]}\n"
+        assert shell.python(block("clients", "import pyarrow")) == "{'amount': [20, 30], 'year': [2026, 2026]}\n"

@@ -147,7 +147,7 @@ class BoundTests(PeerCase):
     async def test_the_commands_of_the_guide_make_certificates_that_open(self) -> None:
         """As they are written there."""
         folder = temporary_folder(self)
-        commands = block("raft", "openssl req")
+        commands = block("create", "openssl req")
         await deferToThread(
             subprocess.run, ["sh", "-e", "-c", commands], cwd=folder, check=True, capture_output=True
         )
