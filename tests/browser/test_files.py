@@ -7,7 +7,7 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.browser.samples import MARKUP_NAME, picture
-from tests.browser.screenshot import take_screenshot
+from tests.browser.screenshot import take_screenshots
 from tests.support.accessibility import assert_accessible
 from tests.support.browser import DESKTOP, PHONE, button, dialog, entry, select, sign_in, wait_for
 
@@ -398,6 +398,6 @@ def test_layout(blank, daemon, alice, home, size):
     assert_accessible(blank)
 
 
-def test_screenshot_script(browser, tmp_path):
-    take_screenshot(browser, tmp_path / "screenshot.png")
+def test_screenshot_script(browser, start_daemon, tmp_path):
+    take_screenshots(browser, start_daemon(), tmp_path / "screenshot.png")
     assert (tmp_path / "screenshot.png").read_bytes().startswith(b"\x89PNG")
