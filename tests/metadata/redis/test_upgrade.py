@@ -72,7 +72,9 @@ class UpgradeTests(OwnServerBinding, TestCase):
         await store.open()
         blobs = [make.replicated_blob(PLACES[n % 3], PLACES[(n + 1) % 3]) for n in range(files)]
         creating = [make.create(f"/d/{n % 7}/{n}", blob=blob) for n, blob in enumerate(blobs)]
-        await gatherResults([store.apply(command) for command in creating])
+        # In one burst, the commands would conflict with each other and share one deadline.
+        for command in creating:
+            await store.apply(command)
         await store.apply(make.create("/d/3/theirs", "bob", headers={"Cache-Control": "no-store"}))
         await store.apply(make.remove("/d/0/0"))
         linked = await store.get("/d/1/1")
