@@ -3,81 +3,69 @@
 from __future__ import annotations
 
 import gc
+import resource
 from collections.abc import Generator
 
 import pytest
-from twisted.trial.unittest import TestCase
+from twisted.logger import globalLogBeginner
 
-from tests import tiers
+from callfs.runtime.imports import frozen_imports
 from tests.support.examples import use_profile
 from tests.support.postgres import end_shared_servers
 
+pytest_plugins = ["tests.tiers"]
+
 use_profile()
+
+# Twisted buffers events until logging begins, which it never does here. They keep finished tests alive.
+globalLogBeginner._temporaryObserver.removeObserver(globalLogBeginner._initialBuffer)
+
+_collected_at_kib = 0
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Generator[None, object, object]:
     """Hide the collected tests from the garbage collector. They stay alive, so scanning them only wastes time."""
-    gc.disable()
+    with frozen_imports():
+        return (yield)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_teardown(item):
+    """
+    Release what a test has stored on its instance.
+
+    The instance was created during collection, so it is frozen. The garbage collector cannot break a cycle through
+    it, and each test's stores, caches and buffers would stay in memory until the end of the run.
+    """
+    instance = item.instance
     try:
         return (yield)
     finally:
-        gc.freeze()
-        gc.enable()
+        if instance is not None:
+            vars(instance).clear()
+        _collect_after_growth()
 
 
-def pytest_addoption(parser):
-    parser.addoption("--tier", choices=tiers.TIERS, help="run only this tier (see tests/tiers.py)")
-
-
-def pytest_configure(config):
-    tiers.selected = config.getoption("tier")
+def _collect_after_growth():
+    """Collect garbage at each new peak of memory. The collector counts objects, so it overlooks large buffers."""
+    global _collected_at_kib
+    peak_kib = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+    if peak_kib > _collected_at_kib + 16 * 1024:
+        _collected_at_kib = peak_kib
+        gc.collect()
 
 
 _SLOW_FIRST = ("acceptance", "browser", "simulation", "cluster", "metadata", "locks", "backends", "cli", "daemon")
 
 
 @pytest.hookimpl(tryfirst=True)
-def pytest_collection_modifyitems(config, items):
-    """Select the requested tier, and run the slowest directories first so that the workers finish together."""
-    tier = config.getoption("tier")
-    if tier is not None:
-        if config.args_source is pytest.Config.ArgsSource.TESTPATHS:
-            stale = [each for each in tiers.PATTERNS if not any(tiers.matches(item.nodeid, each) for item in items)]
-            assert not stale, f"tests/tiers.py has patterns that match no test: {stale}"
-        included = tiers.TIERS[: tiers.TIERS.index(tier) + 1]
-        config.hook.pytest_deselected(items=[item for item in items if tiers.tier_of(item.nodeid) not in included])
-        items[:] = [item for item in items if tiers.tier_of(item.nodeid) in included]
-    if tier == "full" and config.getoption("timeout") is None:
-        for item in items:
-            marker = item.get_closest_marker("timeout")
-            seconds = marker.args[0] if marker else float(config.getini("timeout"))
-            item.add_marker(pytest.mark.timeout(seconds * tiers.FULL_TIMEOUT_FACTOR), append=False)
+def pytest_collection_modifyitems(items):
+    """Run the slowest directories first, so that the workers finish together."""
     ranks = {name: rank for rank, name in enumerate(_SLOW_FIRST)}
     items.sort(
         key=lambda item: (item.path.name != "test_soak.py", ranks.get(item.nodeid.split("/")[1], len(ranks)))
     )
-
-
-@pytest.fixture(autouse=True)
-def _scale_trial_timeout(request):
-    """Trial enforces its own timeout, in addition to that of pytest."""
-    if tiers.selected == "full" and isinstance(request.instance, TestCase):
-        request.instance.timeout = request.instance.getTimeout() * tiers.FULL_TIMEOUT_FACTOR
-
-
-@pytest.fixture(scope="session", autouse=True)
-def _no_servers_in_the_fast_tier(request):
-    """Fail a fast test that needs a server or a mount, even on a machine that could provide it."""
-
-    def refuse(self, *args, **kwargs):
-        pytest.fail(f"{type(self).__name__} is not available in the fast tier; add this test to tiers.NOT_FAST")
-
-    with pytest.MonkeyPatch.context() as patch:
-        if request.config.getoption("tier") == "fast":
-            for name in ("postgres.PostgresServer", "redis.RedisServer", "s3.S3Server", "mounts.SmallDisk"):
-                patch.setattr(f"tests.support.{name}.__init__", refuse)
-        yield
 
 
 @pytest.fixture(scope="session", autouse=True)

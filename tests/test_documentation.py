@@ -82,6 +82,7 @@ def test_route_reference():
     assert not [operation for operation in ALL_OPERATIONS if " ".join(reversed(operation)) not in headings]
 
 
+@pytest.mark.tools
 def test_build(tmp_path: Path) -> None:
     """Sphinx has nothing to complain of, in the references that the program writes neither."""
     command = [sys.executable, "-m", "sphinx", "-W", "--keep-going", "-q", "-b", "dummy", "docs", str(tmp_path)]

@@ -6,11 +6,14 @@ import os
 import subprocess
 import sys
 
+import pytest
+
 from callfs.cli import main
 from tests.support.manual import ROOT
 from tests.support.published_names import commands
 
 
+@pytest.mark.tools
 def test_every_command_and_option_is_rendered():
     page = subprocess.check_output([sys.executable, ROOT / "docs/manpage.py"], text=True)
     environment = {**os.environ, "LC_ALL": "C.UTF-8", "MANWIDTH": "80"}

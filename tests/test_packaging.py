@@ -57,7 +57,7 @@ def build(kind: str, source: Path, target: Path) -> tuple[Path, str]:
 
 
 @pytest.fixture(scope="module")
-def built(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Built]:
+def built(tmp_path_factory: pytest.TempPathFactory, needs_slow: None) -> Iterator[Built]:
     """The sdist of a copy of the source; the wheel of that sdist; its installation."""
     folder = tmp_path_factory.mktemp("packaging")
     source, target, installed = folder / "source", folder / "target", folder / "installed"

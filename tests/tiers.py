@@ -1,174 +1,56 @@
 """
-The test tiers. Each tier includes the one before it.
+The pytest plugin that selects tests by their markers, and reports what a run left out.
 
-- ``fast`` (``make check``) needs no servers and no root privileges.
-- ``standard`` (``make test``) covers every feature with real servers, clients and a browser.
-- ``full`` (``make test-full``) repeats the cases on every transport, store binding and seed, and with larger data.
+=======  ====================  ==========================================================================
+Tier     Command               Tests
+=======  ====================  ==========================================================================
+core     ``make test``         Those without a marker below. They need only Python and an ordinary user.
+system   ``make test-system``  Those with a marker in :data:`SYSTEM`, except those marked ``full``.
+all                            Every test. This is the default if the command line names test files.
+full     ``make test-full``    Every test, with more transports, more seeds and larger data.
+=======  ====================  ==========================================================================
 
-A test is in the standard tier unless a pattern below says otherwise. A pattern matches the start of a node ID below
-``tests/``, and ``*`` matches any text.
+Besides its own markers, a test gets the marker ``NAME`` if one of its fixtures requests ``needs_NAME``, and the
+marker ``postgres`` or ``redis`` if it has a parameter with that value. The markers in
+:data:`CONDITIONAL` mark a part of a test or class as ``full``.
 """
 
 from __future__ import annotations
 
-import re
-import zlib
-from functools import cache
+import os
+import subprocess
+import sys
+from collections import Counter
+from pathlib import Path
 
-TIERS = ("fast", "standard", "full")
+import pytest
+from twisted.trial.unittest import TestCase
 
-selected = None
-"""The tier of this run. It is set before the tests are collected."""
-
-FAST = (
-    "backends/localfs/",
-    "backends/peer/test_registry.py",
-    "cluster/log/",
-    "cluster/snapshots/",
-    "cluster/test_applier.py",
-    "cluster/test_proposals.py",
-    "config/",
-    "daemon/",
-    "fs/",
-    "locks/test_",
-    "metadata/decisions/",
-    "metadata/raft/test_codec.py",
-    "metadata/raft/test_state_machine.py",
-    "metadata/sql/",
-    "metadata/sqlite/test_store.py::SqliteOnTmpfsTests",
-    "mutants/",
-    "raft/",
-    "runtime/",
-    "telemetry/",
-    "test_",
-    "web/",
-)
-
-NOT_FAST = (
-    "backends/localfs/test_backend.py",
-    "backends/localfs/test_disk_watch.py",
-    "backends/localfs/test_faults.py::SmallDiskTests",
-    "backends/localfs/test_files.py::DescriptorTests",
-    "backends/localfs/test_root.py::test_full",
-    "backends/localfs/test_root.py::test_read_only",
-    "cluster/log/test_writer.py::test_a_full_disk_is_waited_out",
-    "config/test_any_configuration.py",
-    "config/test_values.py::test_odd_values",
-    "fs/maintenance/test_orphans.py",
-    "fs/test_whole_tree.py",
-    "runtime/test_disk_space.py",
-    "runtime/test_sqlite_space.py",
-    "telemetry/test_dashboards.py",
-    "test_debian_scripts.py",
-    "test_documentation.py::test_build",
-    "test_manpage.py",
-    "test_packaging.py",
-    "web/http/test_channel_noise.py",
-    "web/http/test_response_bodies.py",
-    "web/http3/",
-    "web/test_any_header.py",
-)
-"""Exceptions to :data:`FAST`: tests that are slow, or that need a server or a mount."""
-
-FULL_ONLY = (
-    "manual/test_sign_in.py",
-    "acceptance/s3_api/test_clients.py::test_aws_cli",
-    "acceptance/s3_api/test_clients.py::test_restic",
-    "acceptance/s3_api/test_clients.py::test_s3cmd",
-    "acceptance/s3_api/test_multipart.py::test_a_slow_completion",
-    "acceptance/s3_api/test_multipart.py::test_killed_during_completion[write.body_complete]",
-    "acceptance/test_bucket_outages.py::TestStart::*[1]",
-    "acceptance/test_cluster_outages.py::test_outage[postgres-killed]",
-    "acceptance/test_cluster_outages.py::test_outage[redis-paused]",
-    "acceptance/test_cluster_recovery.py::test_all_nodes_lost[postgres]",
-    "acceptance/test_cluster_recovery.py::test_all_nodes_lost[redis]",
-    "acceptance/test_cluster_recovery.py::test_a_frozen_node",
-    "acceptance/test_cluster_recovery.py::test_all_metadata_lost[raft]",
-    "acceptance/test_cluster_recovery.py::test_one_disk_lost",
-    "acceptance/test_cluster_start.py::test_server_comes_later[redis]",
-    "acceptance/test_cluster_start.py::test_stop_without_server[*-paused]",
-    "acceptance/test_erasure.py::test_a_node_is_lost[postgres-True]",
-    "acceptance/test_erasure_cluster.py::test_every_pair_of_shards",
-    "acceptance/test_export.py::test_a_tree_deeper_than_any_path[postgres]",
-    "acceptance/test_export.py::test_a_tree_deeper_than_any_path[redis]",
-    "acceptance/test_files.py::TestGet::test_every_size[http-",
-    "acceptance/test_files.py::TestGet::test_every_size[http3-20000003]",
-    "acceptance/test_files.py::TestPut::test_never_a_mixture[http",
-    "acceptance/test_faults.py::TestFullDisk::test_start[1]",
-    "acceptance/test_faults.py::TestFullDisk::test_everything_on_one_disk[1]",
-    "acceptance/test_history_permissions.py::test_levels[*-append]",
-    "acceptance/test_history_permissions.py::test_levels[unrestricted",
-    "acceptance/test_history_permissions.py::test_levels[administrator",
-    "acceptance/test_history_space.py::test_a_disk_full_of_blobs",
-    "acceptance/test_history_space.py::test_a_declared_size_purges_nothing[margin]",
-    "acceptance/test_history_space.py::test_a_node_that_is_full",
-    "acceptance/test_history_space.py::test_a_peer_frees_space_for_shards",
-    "acceptance/test_history_space.py::test_a_purge_without_effect",
-    "acceptance/test_history_space.py::test_concurrent_small_writes",
-    "acceptance/test_history_space.py::test_files_that_are_too_deep",
-    "acceptance/test_history_space.py::test_inline_history_on_a_full_disk[1]",
-    "acceptance/test_history_space.py::test_postgres",
-    "acceptance/test_history_space.py::test_raft",
-    "acceptance/test_raft_faults.py::Test*::test_follower",
-    "acceptance/test_raft_members.py::test_new_node_of_a_large_store",
-    "acceptance/test_raft_partitions.py::test_follower_cut_off",
-    "acceptance/test_raft_partitions.py::test_leader_cut_off[*wards]",
-    "acceptance/test_soak.py",
-    "acceptance/test_state_machine.py::test_small_files_against_the_model[postgres]",
-    "acceptance/test_state_machine.py::test_small_files_against_the_model[redis]",
-    "acceptance/test_webhooks.py::test_another_node_takes_over",
-    "acceptance/test_worker_faults.py::test_killed_under_mixed_load[1]",
-    "backends/s3/test_servers.py::B2Tests",
-    "backends/s3/test_servers.py::GoogleTests",
-    "cli/test_cluster_setup.py::test_the_token_leaves",
-    "client/test_interruptions.py::test_pipe[tls-",
-    "client/test_large_uploads.py::test_other_content_of_the_same_time[tls-",
-    "cluster/test_node.py::InMemoryTests",
-    "manual/test_cluster_recovery.py",
-    "manual/test_cluster_setup.py::test_converting",
-    "manual/test_cluster_setup.py::test_replacing",
-    "manual/test_cluster_setup.py::test_root",
-    "manual/test_clusters.py",
-    "manual/test_containers.py::test_lost_volume",
-    "manual/test_containers.py::test_mounted_configuration",
-    "manual/test_containers.py::test_recreated_cluster",
-    "manual/test_containers.py::test_without_compose",
-    "manual/test_export.py",
-    "manual/test_one_node.py::test_troubleshooting",
-    "manual/test_recover.py::test_history",
-    "manual/test_redundancy.py",
-    "manual/test_stores.py::test_aws",
-    "manual/test_stores.py::test_migration_to_postgres",
-    "metadata/postgres/test_store.py::*::test_a_file_far_below",
-    "metadata/raft/test_cluster_in_memory.py",
-    "metadata/redis/test_trees.py::TreeTests::test_a_deep_tree_is_checked_in_little_memory",
-)
-"""Variants of tests whose other variants are in the standard tier, and tests that are slow by nature."""
-
-SAMPLED = {
-    "acceptance/s3_api/test_own_backend.py": 2,
-    "acceptance/test_cluster_sharing.py::*[postgres": 2,
-    "acceptance/test_cluster_sharing.py::*[redis": 2,
-    "backends/s3/test_servers.py::GarageTests": 2,
-    "backends/s3/test_servers.py::RcloneTests": 4,
-    "backends/s3/test_servers.py::RestartingProxyTests": 4,
-    "cluster/test_node.py::OverSocketsTests": 3,
-    "metadata/raft/test_cluster.py": 8,
-    "metadata/raft/test_shared_store.py::SharedReplicatedTests": 4,
-    "metadata/raft/test_store.py::OlderClusterTests": 2,
-    "metadata/sqlite/test_store.py::SqliteOnDiskTests": 4,
-    "metadata/test_instrumented.py::MeasuredContractTests": 8,
-    "simulation/test_seeds.py::test_seed[": 6,
+SYSTEM = {
+    "browser": "need Chromium",
+    "root": "need root privileges, mounts or namespaces",
+    "postgres": "need PostgreSQL",
+    "redis": "need Redis",
+    "moto": "need an S3 server",
+    "tools": "need other programs or libraries",
+    "slow": "take long, such as fault tests of clusters",
 }
-"""
-Further seeds, and further bindings of a suite that already runs in full on another binding.
-The standard tier runs a fixed sample of one test in this many.
-"""
+MARKERS = {"full": "repeat other tests in further variants, or take very long", **SYSTEM}
+CONDITIONAL = (
+    "full_if(**parameters): mark the cases as full in which each parameter has the given value, or one of a list",
+    "full_except(*contracts): mark the tests of a class as full, except those that it inherits from these classes",
+)
 
 FULL_TIMEOUT_FACTOR = 5
 """Timeouts detect hung tests. They are this much longer in the full tier, where tests do more work."""
 
-PATTERNS = (*FAST, *NOT_FAST, *FULL_ONLY, *SAMPLED)
+selected = None
+"""The tier of this run. It is set before the tests are collected."""
+
+_BASE_PROGRAMS = ("sh", "bash", "cat", "cp", "env", "mkdir", "rm", "tar")
+"""Programs that every Debian system has."""
+
+_LEFT_OUT = pytest.StashKey[dict]()
 
 
 def sized(usual, full):
@@ -176,20 +58,106 @@ def sized(usual, full):
     return full if selected == "full" else usual
 
 
-@cache
-def _compiled(patterns):
-    return re.compile("|".join("tests/" + ".*".join(map(re.escape, each.split("*"))) for each in patterns))
+def _requirement(name):
+    return pytest.fixture(scope="session", name=f"needs_{name}")(lambda: None)
 
 
-def matches(node_id, *patterns):
-    """Return whether any of the patterns matches a test."""
-    return _compiled(patterns).match(node_id) is not None
+globals().update({f"needs_{name}": _requirement(name) for name in SYSTEM})
 
 
-def tier_of(node_id):
-    """Return the first tier that includes a test."""
-    if matches(node_id, *FULL_ONLY):
-        return "full"
-    if any(matches(node_id, pattern) and zlib.crc32(node_id.encode()) % n for pattern, n in SAMPLED.items()):
-        return "full"
-    return "fast" if matches(node_id, *FAST) and not matches(node_id, *NOT_FAST) else "standard"
+def pytest_addoption(parser):
+    parser.addoption(
+        "--tier", choices=("core", "system", "all", "full"), help="the tests to run; see tests/tiers.py"
+    )
+
+
+def pytest_configure(config):
+    global selected
+    names_files = all(each.partition("::")[0].endswith(".py") for each in config.args)
+    selected = config.getoption("tier") or ("all" if names_files or config.getoption("markexpr") else "core")
+    for line in (*(f"{name}: tests that {meaning}" for name, meaning in MARKERS.items()), *CONDITIONAL):
+        config.addinivalue_line("markers", line)
+
+
+def pytest_itemcollected(item):
+    parameters = item.callspec.params if hasattr(item, "callspec") else {}
+    stores = {"postgres", "redis"} & {value for value in parameters.values() if isinstance(value, str)}
+    for name in SYSTEM:
+        if name in stores or f"needs_{name}" in item.fixturenames:
+            item.add_marker(name)
+    for marker in list(item.iter_markers("full_if")):
+        if all(parameters[name] in (it if isinstance(it, list) else [it]) for name, it in marker.kwargs.items()):
+            item.add_marker("full")
+    marker = item.get_closest_marker("full_except")
+    if marker and not any(hasattr(contract, item.name) for contract in marker.args):
+        item.add_marker("full")
+
+
+def _reason(item):
+    """Return the first marker that keeps a test out of the core tier, or ``core``."""
+    names = {marker.name for marker in item.iter_markers()}
+    return next((name for name in MARKERS if name in names), "core")
+
+
+def pytest_collection_modifyitems(config, items):
+    included = {"core": {"core"}, "system": SYSTEM}.get(selected, {"core", *MARKERS})
+    left_out = {item: reason for item in items if (reason := _reason(item)) not in included}
+    items[:] = [item for item in items if item not in left_out]
+    config.hook.pytest_deselected(items=list(left_out))
+    config.stash[_LEFT_OUT] = dict(Counter(left_out.values()))
+    if hasattr(config, "workeroutput"):
+        config.workeroutput["left_out"] = config.stash[_LEFT_OUT]
+    if selected == "full" and config.getoption("timeout") is None:
+        for item in items:
+            marker = item.get_closest_marker("timeout")
+            seconds = marker.args[0] if marker else float(config.getini("timeout"))
+            item.add_marker(pytest.mark.timeout(seconds * FULL_TIMEOUT_FACTOR), append=False)
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_testnodedown(node):
+    """Take the counts from a worker, because the controller of a parallel run collects no tests."""
+    if counts := getattr(node, "workeroutput", {}).get("left_out"):
+        node.config.stash[_LEFT_OUT] = counts
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_terminal_summary(terminalreporter, config):
+    if counts := config.stash.get(_LEFT_OUT, None):
+        terminalreporter.section("left out")
+        for name, meaning in {"core": "need only Python", **SYSTEM, **MARKERS}.items():
+            if name in counts:
+                command = {"core": "make test", "full": "make test-full"}.get(name, "make test-system")
+                terminalreporter.line(f"{command:<17}{counts[name]:>6} tests that {meaning}")
+
+
+def pytest_runtest_setup(item):
+    """Scale Trial's timeout, which it enforces in addition to that of pytest."""
+    if selected == "full" and isinstance(item.instance, TestCase):
+        item.instance.timeout = item.instance.getTimeout() * FULL_TIMEOUT_FACTOR
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _only_python_in_the_core_tier():
+    """Fail a core test that runs another program or gives a file away, even on a machine that allows it."""
+    popen, chown = subprocess.Popen.__init__, os.chown
+
+    def refuse(what):
+        pytest.fail(f"a core test must not {what}; give it a marker from tests/tiers.py")
+
+    def checked_popen(self, args, *more, **options):
+        program = args if isinstance(args, str | Path) else args[0]
+        if Path(program).parent != Path(sys.executable).parent and program not in _BASE_PROGRAMS:
+            refuse(f"run {program}")
+        popen(self, args, *more, **options)
+
+    def checked_chown(path, uid, gid, **options):
+        if uid not in (-1, os.geteuid()):
+            refuse("change the owner of a file")
+        chown(path, uid, gid, **options)
+
+    with pytest.MonkeyPatch.context() as patch:
+        if selected == "core":
+            patch.setattr(subprocess.Popen, "__init__", checked_popen)
+            patch.setattr(os, "chown", checked_chown)
+        yield

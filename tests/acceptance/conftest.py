@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 
+from tests import tiers
 from tests.support.daemon import Daemon
 from tests.support.http import Client
 from tests.support.postgres import shared_server as postgres_server
@@ -73,7 +74,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
         return
     name = metafunc.module.__name__.rpartition(".test_")[2]
     extra = EXTRA_TRANSPORTS.get(name, ())
-    if metafunc.config.getoption("tier") == "full":
+    if tiers.selected == "full":
         extra = ("http", "tls", "http2", "http3") if name in FULL_TIER_OVER_TLS else ("http",)
     if metafunc.definition.get_closest_marker("http1") is not None:
         extra = [each for each in extra if each not in ("http2", "http3")]
@@ -109,15 +110,15 @@ class DaemonShare:
             self._daemon.close()
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def daemon_share(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DaemonShare]:
-    """Keeps the shared daemon for the whole run."""
+    """Keeps the shared daemon for the tests of one directory. Its background jobs would slow down later ones."""
     share = DaemonShare(lambda: tmp_path_factory.mktemp("shared-daemon"))
     yield share
     share.close()
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def worker_share(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DaemonShare]:
     """Keeps the shared daemon that has several workers and speaks plain HTTP."""
     share = DaemonShare(lambda: tmp_path_factory.mktemp("workers"), workers=WORKERS)
@@ -125,7 +126,7 @@ def worker_share(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DaemonSha
     share.close()
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def secure_share(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DaemonShare]:
     """Keeps the shared daemon that speaks TLS."""
     share = DaemonShare(lambda: tmp_path_factory.mktemp("secure-daemon"), secure=True, workers=WORKERS)
@@ -177,7 +178,7 @@ def start_daemon(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Sta
 
 
 @pytest.fixture
-def redis() -> Iterator[RedisServer]:
+def redis(needs_redis: None) -> Iterator[RedisServer]:
     """A Redis server."""
     server = RedisServer().start()
     yield server

@@ -86,7 +86,7 @@ class Place:
 
 
 @pytest.fixture(scope="module")
-def servers() -> Iterator[dict[str, Any]]:
+def servers(needs_redis: None, needs_postgres: None) -> Iterator[dict[str, Any]]:
     """The database servers."""
     redis = RedisServer().start()
     with running() as postgres:
@@ -268,6 +268,7 @@ def test_killed(tmp_path: Path) -> None:
         daemon.close()
 
 
+@pytest.mark.root
 def test_backup_by_root(start_daemon: StartDaemon, tmp_path: Path) -> None:
     """What root backs up into another user's folder belongs to that user, and so does what root restores."""
     daemon, backups = start_daemon(), tmp_path / "backups"

@@ -25,7 +25,7 @@ SHUTDOWN_SECONDS = 2
 
 
 @pytest.fixture(scope="module")
-def server() -> Iterator[S3Server]:
+def server(needs_moto: None) -> Iterator[S3Server]:
     """A real S3 server."""
     server = S3Server(own=True).start()
     yield server
@@ -94,6 +94,7 @@ def s3_state(daemon: Daemon) -> Any:
 
 
 class TestStart:
+    @pytest.mark.full_if(workers=1)
     @pytest.mark.parametrize("workers", [1, 3])
     def test_local_files_meanwhile(self, start_daemon: StartDaemon, bucket: Bucket, workers: int) -> None:
         """
@@ -120,6 +121,7 @@ class TestStart:
         assert client.post("/f", b"x", "backend=s3").status == 201
         assert client.content("/f") == b"x"
 
+    @pytest.mark.full_if(workers=1)
     @pytest.mark.parametrize("workers", [1, 3])
     def test_second_copies(self, start_daemon: StartDaemon, bucket: Bucket, workers: int) -> None:
         """Copies that couldn't be made again and again are made as soon as S3 joins, not when their turn comes."""

@@ -36,7 +36,7 @@ SMALL_BUFFER_BYTES = 64 * 1024
 
 
 @pytest.fixture(scope="module")
-def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def nodes(tmp_path_factory: pytest.TempPathFactory, needs_redis: None) -> Iterator[Cluster]:
     """Three nodes; with Redis, because a node that dies there leaves locks behind."""
     with running_cluster(tmp_path_factory.mktemp("faults"), "redis", settings=SETTINGS) as cluster:
         cluster.nodes[0].keep_single_copies()

@@ -135,6 +135,8 @@ def outage(server: MetadataServer, kind: str) -> Iterator[None]:
             server.start()
 
 
+@pytest.mark.full_if(nodes="redis", kind="paused")
+@pytest.mark.full_if(nodes="postgres", kind="killed")
 @pytest.mark.parametrize("kind", ["killed", "paused"])
 def test_outage(cluster: Cluster, home: str, kind: str) -> None:
     """

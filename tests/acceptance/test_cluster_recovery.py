@@ -17,7 +17,7 @@ from tests.support.http import Client
 from tests.support.raftcluster import RaftCluster
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.timeout(140)
+pytestmark = [pytest.mark.timeout(140), pytest.mark.slow]
 SETTINGS = {
     "erasure": {"enabled": True, "data_shards": 2, "parity_shards": 1, "chunk_size": "16KiB"},
     "backend": {"inline_max_size": 0},
@@ -84,6 +84,7 @@ def shard_labels(node):
     return [label for blob in node.blobs() if isinstance(label := read_label(str(blob)), ShardLabel)]
 
 
+@pytest.mark.full_if(kind=["postgres", "redis"])
 @pytest.mark.parametrize("kind", ["raft", "postgres", "redis"])
 def test_all_nodes_lost(tmp_path, kind):
     with running(tmp_path, kind) as site:
@@ -98,6 +99,7 @@ def test_all_nodes_lost(tmp_path, kind):
         site.check(CODED | PLAIN)
 
 
+@pytest.mark.full_if(kind="raft")
 @pytest.mark.parametrize("kind", ["raft", "postgres"])
 def test_all_metadata_lost(tmp_path, kind):
     with running(tmp_path, kind) as site:
@@ -126,6 +128,7 @@ def test_all_metadata_lost(tmp_path, kind):
         site.check(CODED)
 
 
+@pytest.mark.full
 def test_a_frozen_node(tmp_path):
     with running(tmp_path, "postgres") as site:
         first, second, _ = site.nodes
@@ -136,6 +139,7 @@ def test_a_frozen_node(tmp_path):
         assert callfs("backup", "--verify", site.backups).returncode == 0
 
 
+@pytest.mark.full
 def test_one_disk_lost(tmp_path):
     with running(tmp_path, "postgres") as site:
         first, _, third = site.nodes

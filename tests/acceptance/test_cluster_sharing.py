@@ -179,6 +179,7 @@ class TestSharing:
         assert there.request("DELETE", f"/v1/files{path}", headers={"If-Match": new}).status == 204
 
 
+@pytest.mark.full_if(nodes=["postgres", "redis"])
 class TestBytesElsewhere:
     """Every node does everything with the files of every node; the bytes stay where they are."""
 
@@ -523,6 +524,7 @@ class TestRaces:
         at_once([partial(count, node.client()) for node in cluster.nodes * 2])
         assert {client.content(path) for client in cluster.clients()} == {b"24"}
 
+    @pytest.mark.full_if(nodes=["postgres", "redis"])
     def test_relocated_under_use(self, cluster: Cluster, home: str) -> None:
         """
         A file that goes from node to node while all nodes read and replace it: every reader gets one whole

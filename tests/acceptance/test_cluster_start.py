@@ -71,6 +71,7 @@ def still_waits(daemon: Daemon) -> None:
     assert stays(lambda: daemon.running and status_of(daemon, "/health/ready") == 503, for_seconds=seconds)
 
 
+@pytest.mark.full_if(kept_server="redis")
 def test_server_comes_later(start_daemon: StartDaemon, server: MetadataServer) -> None:
     """
     A daemon that is there first waits: alive, not ready, 503 to everybody, until the server is there. (A fresh
@@ -119,6 +120,7 @@ def test_stop_while_it_waits(start_daemon: StartDaemon, server: MetadataServer, 
     silent_about(daemon, server.password)
 
 
+@pytest.mark.full_if(state="paused")
 @pytest.mark.parametrize("state", ["killed", "paused"])
 def test_stop_without_server(start_daemon: StartDaemon, server: MetadataServer, state: str) -> None:
     """SIGTERM ends a daemon within ``shutdown_timeout`` although changes wait for a server that is gone."""
@@ -143,6 +145,8 @@ def test_stop_without_server(start_daemon: StartDaemon, server: MetadataServer, 
     silent_about(daemon, server.password)
 
 
+@pytest.mark.postgres
+@pytest.mark.redis
 def test_lock_server_gone(tmp_path: Path) -> None:
     """With locks in a Redis of their own: without it changes are refused in time, reads go on; it comes back."""
     metadata, locks = metadata_server("postgres"), metadata_server("redis")

@@ -160,6 +160,7 @@ def survives_a_kill(first: Daemon, second: Daemon, victim: Daemon) -> None:
     assert victim.client().content("/a") == CONTENT
 
 
+@pytest.mark.slow
 class TestThreeNodes:
     @pytest.fixture(params=KINDS)
     def cluster(self, request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Cluster]:
@@ -225,6 +226,8 @@ def clients_of(*nodes: Daemon) -> Iterator[None]:
     assert all(rounds[node] for node in nodes)
 
 
+@pytest.mark.slow
+@pytest.mark.full_if(kind="postgres", is_killed=True)
 @pytest.mark.parametrize(("kind", "is_killed"), [("postgres", True), ("postgres", False), ("raft", True)])
 def test_a_node_is_lost(request: pytest.FixtureRequest, tmp_path: Path, kind: str, is_killed: bool) -> None:
     """

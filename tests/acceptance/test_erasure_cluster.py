@@ -41,7 +41,7 @@ FAILING = (sys.executable, "-m", "tests.support.failing_daemon")
 
 
 @pytest.fixture(scope="module")
-def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[CodedFiles]:
+def shared(tmp_path_factory: pytest.TempPathFactory, needs_postgres: None) -> Iterator[CodedFiles]:
     """The cluster, with a file for each pair of nodes."""
     with running_cluster(tmp_path_factory.mktemp("six"), "postgres", settings=SETTINGS, nodes=NODES) as cluster:
         files = CodedFiles(cluster)
@@ -89,6 +89,7 @@ def in_pieces(content: bytes, go_on: threading.Event) -> Iterator[bytes]:
     yield content[100_000:]
 
 
+@pytest.mark.full
 def test_every_pair_of_shards(files: CodedFiles) -> None:
     """One deleted and one with a flipped bit, of each file on two other nodes: all are read, and made whole."""
     nodes = files.cluster.nodes

@@ -113,6 +113,7 @@ def test_the_tree(write, tmp_path):
     assert (again.returncode, f"already had {len(FILES)} files" in again.stdout) == (0, True)
 
 
+@pytest.mark.root
 def test_one_path(write, tmp_path):
     assert write(tmp_path / "directory", "--path", "a/b/").returncode == 0
     assert files_in(tmp_path / "directory").keys() == {"/large", "/medium"}
@@ -160,6 +161,7 @@ def test_an_interrupted_export_is_repeated(stopped, tmp_path):
     assert files_in(tmp_path / "out") == FILES
 
 
+@pytest.mark.root
 def test_a_file_system_that_folds_names(stopped, tmp_path):
     with exfat_disk(tmp_path) as disk:
         for _ in range(2):
@@ -231,6 +233,7 @@ def test_a_damaged_database(start_daemon, tmp_path):
     assert not (tmp_path / "escaped").exists()
 
 
+@pytest.mark.full_if(small_files=["postgres", "redis"])
 def test_a_tree_deeper_than_any_path(start_daemon, small_files, tmp_path):
     node, deep = start_daemon(small_files), "/".join(["d" * 200] * 15)
     client = node.client()
@@ -288,12 +291,14 @@ def test_a_cluster(tmp_path):
     assert list(files_in(tmp_path / "peers").values()).count(CODED["/coded/0"]) == 1
 
 
+@pytest.mark.redis
 def test_a_store_that_other_nodes_share(tmp_path):
     with running(tmp_path, "redis") as site:
         site.nodes[0].kill()
         assert "other nodes share the metadata" in succeeds(site.nodes[0], "export", str(tmp_path / "out")).stderr
 
 
+@pytest.mark.moto
 def test_content_in_s3(start_daemon, tmp_path, request):
     request.addfinalizer(end_shared_servers)
     bucket, content = Bucket("export/"), FILES["/a/b/large"]

@@ -26,7 +26,7 @@ MakeDisk = Callable[[int], SmallDisk]
 
 
 @pytest.fixture
-def make_disk(tmp_path: Path) -> Iterator[MakeDisk]:
+def make_disk(tmp_path: Path, needs_root: None) -> Iterator[MakeDisk]:
     """Makes small disks of their own."""
     disks: list[SmallDisk] = []
 
@@ -118,6 +118,7 @@ class TestFullDisk:
         eventually(lambda: alice.put("/old", b"new").status == 200, what="a write that works")
         assert alice.content("/old") == b"new"
 
+    @pytest.mark.full_if(start_daemon=1)
     @in_processes
     def test_start(self, start_daemon: StartDaemon, make_disk: MakeDisk) -> None:
         """A node starts on a full disk, says that it takes nothing, and can be used to make room."""
@@ -163,6 +164,7 @@ class TestFullDisk:
             assert alice.put(f"/new/{number}", small).status == 201
         assert alice.content("/new/0") == small
 
+    @pytest.mark.full_if(start_daemon=1)
     @in_processes
     def test_everything_on_one_disk(self, start_daemon: StartDaemon, make_disk: MakeDisk) -> None:
         """While another program keeps the disk full, deletes and reads work, and the node starts again."""

@@ -71,6 +71,8 @@ class TestGet:
         assert (answer.status, answer.body, answer["Content-Length"]) == (200, b"", "0")
         assert answer["Repr-Digest"] == digest_of(b"")
 
+    @pytest.mark.full_if(transport="http3", size=20_000_003)
+    @pytest.mark.full_if(transport="http")
     @pytest.mark.parametrize("size", [1, 4095, 65_536, 65_537, 1_048_577, 20_000_003])
     def test_every_size(self, alice: Client, home: str, size: int) -> None:
         """What was stored comes back byte by byte, small and large."""
@@ -315,6 +317,7 @@ class TestPut:
             rest = wire.read_exactly(int(head["Content-Length"]) - 100_000)
         assert beginning + rest == old
 
+    @pytest.mark.full_if(transport=["http", "http2", "http3"])
     def test_never_a_mixture(self, daemon: Daemon, home: str) -> None:
         """Readers beside a writer see one content whole, with its own length, ETag and digest."""
         writer = daemon.client()

@@ -122,6 +122,7 @@ def test_a_pipe_with_the_name_of_the_lock(tmp_path):
         refuse_reserved_names(tmp_path)
 
 
+@pytest.mark.moto
 def test_a_bucket(start_daemon, request):
     request.addfinalizer(end_shared_servers)
     bucket = Bucket("mine/")
@@ -171,6 +172,7 @@ def test_the_sqlite_database_of_the_go_server(start_daemon, tmp_path, has_log):
     assert found == files
 
 
+@pytest.mark.postgres
 def test_the_postgres_database_of_the_go_server(start_daemon):
     dsn = shared_server().new_schema()
     with shared_server().connect(dsn) as database:

@@ -363,10 +363,12 @@ class TestStore(PreservedWithDisks):
         assert old.client("session").me().user == "dana"
 
 
+@pytest.mark.slow
 class TestExport(PreservedWithDisks):
     origin = "export"
 
 
+@pytest.mark.slow
 class TestBackup(Preserved):
     origin = "backup"
 

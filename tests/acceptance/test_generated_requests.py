@@ -35,6 +35,7 @@ expected-statuses = ["4xx", "5xx"]
 """
 
 
+@pytest.mark.tools
 @pytest.mark.hypothesis
 @pytest.mark.timeout(0 if TIMES else 600)
 def test_description_holds(start_daemon: StartDaemon) -> None:

@@ -65,6 +65,8 @@ def state(admin, path):
     return history, admin.directory(path, recursive="true").json()
 
 
+@pytest.mark.full_if(caller=["unrestricted", "administrator's key"])
+@pytest.mark.full_if(level=APPEND)
 @pytest.mark.parametrize("level", [READ, APPEND, WRITE, MANAGE], ids=lambda level: level.label)
 @pytest.mark.parametrize("caller", ["restricted", "unrestricted", "owner's key", "administrator's key"])
 def test_levels(connect, alice, carol, shared, caller, level):

@@ -38,7 +38,7 @@ INLINE = {"backend": {"inline_max_size": "16KiB"}}
 
 
 @pytest.fixture
-def disk(tmp_path, request):
+def disk(tmp_path, request, needs_root):
     (tmp_path / "disk").mkdir()
     small = SmallDisk(tmp_path / "disk", getattr(request, "param", 40) * MIB)
     yield small
@@ -129,6 +129,7 @@ def test_every_front_end_frees_only_what_it_needs(start, disk):
     assert sum(event["files"] for event in events(node, "history_purged_early")) == 16 - len(remaining)
 
 
+@pytest.mark.full
 def test_concurrent_small_writes(start, disk):
     node = start(blobs_on(disk), {"server": {"workers": 2}})
     alice = node.client()
@@ -173,6 +174,7 @@ def test_a_write_that_cannot_fit_purges_nothing(start, disk):
     assert trash(alice) == ["/firm/f"]
 
 
+@pytest.mark.full_if(free_bytes=8 * MIB)
 @pytest.mark.parametrize("free_bytes", [MIB, 8 * MIB], ids=["full", "margin"])
 def test_a_declared_size_purges_nothing(start, disk, free_bytes):
     node = start(blobs_on(disk), {"server": {"workers": 2}})
@@ -214,6 +216,7 @@ def test_refused_writes_do_not_repeat_the_scan(start, disk):
     assert walks_for(30) < 150  # one scan takes 20
 
 
+@pytest.mark.full
 def test_files_that_are_too_deep_for_a_path(start, disk):
     node = start(blobs_on(disk))
     alice, long = node.client(), "/".join(["d" * 200] * 15)
@@ -272,6 +275,7 @@ def test_a_backup_pauses_the_purge(start, disk):
     assert metric(node, "callfs_history_purge_paused") == 0
 
 
+@pytest.mark.full
 def test_a_purge_without_effect_stops(start, disk):
     node = start(blobs_on(disk), {"server": {"file_op_timeout": "1s"}})
     alice = node.client()
@@ -286,6 +290,7 @@ def test_a_purge_without_effect_stops(start, disk):
     alice.stored("/new", bytes(8 * MIB))
 
 
+@pytest.mark.full_if(min_free_bytes=1)
 @pytest.mark.parametrize("min_free_bytes", [1, "1MiB"])
 def test_inline_history_on_a_full_disk(start, disk, min_free_bytes):
     node = start(
@@ -302,6 +307,7 @@ def test_inline_history_on_a_full_disk(start, disk, min_free_bytes):
     assert 0 < metric(node, PURGED, reason="metadata") < 150 * len(SMALL)
 
 
+@pytest.mark.full
 def test_a_disk_full_of_blobs_spares_history_elsewhere(start, disk):
     node = start(blobs_on(disk), database_on(disk))
     discard(node.client(), "/empty", b"")
@@ -338,6 +344,7 @@ def test_redis_at_its_memory_limit(start, redis):
     assert purged + metric(node, PURGED, reason="metadata") < 180 * len(SMALL)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("disk", [160], indirect=True)
 def test_raft_counts_free_pages(tmp_path, disk):
     settings = merged(KEEP, INLINE) | {"raft": {"data_dir": str(disk.folder / "raft")}}
@@ -355,6 +362,7 @@ def test_raft_counts_free_pages(tmp_path, disk):
         assert remaining == paths[-len(remaining) :]
 
 
+@pytest.mark.full
 def test_postgres_on_a_full_disk(start_daemon, request):
     folder = Path(tempfile.mkdtemp(prefix="callfs-small-"))
     request.addfinalizer(lambda: shutil.rmtree(folder))
@@ -431,6 +439,7 @@ def test_a_peer_frees_space_for_a_replica(cluster):
     assert "/0" not in trash(first.client())
 
 
+@pytest.mark.full
 def test_a_peer_frees_space_for_shards(cluster):
     first, _, small = cluster.nodes
     first.write_config({"erasure": {"enabled": True}})
@@ -445,6 +454,7 @@ def test_a_peer_frees_space_for_shards(cluster):
     assert small.client().content("/coded") == content
 
 
+@pytest.mark.full
 @pytest.mark.timeout(180)
 def test_a_node_that_is_full_of_history_receives_repairs(cluster):
     first, _, small = cluster.nodes

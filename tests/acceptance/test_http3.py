@@ -47,6 +47,7 @@ def ngtcp2(daemon: Daemon, url: str, *options: str) -> str:
     return ended.stderr.decode(errors="replace")
 
 
+@pytest.mark.tools
 @pytest.mark.parametrize(
     "options",
     [(), ("--tx-loss=0.02", "--rx-loss=0.02"), ("--change-local-addr=30ms",), ("--key-update=30ms",)],
@@ -62,6 +63,7 @@ def test_download(secure: Daemon, user: Client, tmp_path: Path, options: tuple[s
     assert user.request("GET", "/download/" + link.rpartition("/")[2]).status == 410
 
 
+@pytest.mark.tools
 def test_refused_upload(secure: Daemon, tmp_path: Path) -> None:
     """An upload without a key is answered before its end."""
     body = tmp_path / "body"

@@ -146,6 +146,7 @@ def test_doctor_counts_blobs_without_checksums(start_daemon: StartDaemon) -> Non
     assert "without checksums" not in callfs("doctor", "-c", str(daemon.config_path)).stdout
 
 
+@pytest.mark.redis
 def test_through_another_node(tmp_path: Path) -> None:
     """The holder verifies the data that its peer splices to the client."""
     content, damaged = os.urandom(40 * CHUNK), 30 * CHUNK
@@ -160,6 +161,7 @@ def test_through_another_node(tmp_path: Path) -> None:
         assert client.get("/f", headers={"Range": f"bytes=0-{damaged - 1}"}).body == content[:damaged]
 
 
+@pytest.mark.redis
 def test_small_files_through_another_node(tmp_path: Path) -> None:
     """Content that arrives in a batch is verified, and another copy replaces a damaged one."""
     contents = {path: os.urandom(1024) for path in ("/intact", "/damaged", "/lost")}

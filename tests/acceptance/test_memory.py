@@ -11,6 +11,8 @@ from tests.acceptance.conftest import StartDaemon
 from tests.support.daemon import Daemon
 from tests.tiers import sized
 
+pytestmark = pytest.mark.slow
+
 MIB = 1 << 20
 TRANSFERS = 8
 EACH_MIB = sized(48, 128)

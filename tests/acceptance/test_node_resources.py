@@ -10,6 +10,8 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 
+import pytest
+
 from tests.acceptance.conftest import StartDaemon
 from tests.acceptance.test_workers import workers
 from tests.support.daemon import Daemon
@@ -69,6 +71,7 @@ def test_too_few_threads_to_start(start_daemon: StartDaemon) -> None:
         assert (status, "pids.max" in log) == (1, True), log
 
 
+@pytest.mark.root
 def test_free_space_is_reserved_for_the_whole_node(start_daemon: StartDaemon, tmp_path: Path) -> None:
     """Three workers share ``min_free_bytes`` without preallocation, and killed workers hold no space."""
     (tmp_path / "disk").mkdir()

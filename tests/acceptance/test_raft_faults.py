@@ -19,6 +19,8 @@ from tests.support.stopwatch import seconds_between, seconds_since
 from tests.support.userload import ENDING, LOST, UNAVAILABLE, Stream, check_tree, refusals, said
 from tests.support.waiting import eventually, pace
 
+pytestmark = pytest.mark.slow
+
 APPLY_SECONDS = 4
 BACK_SECONDS = 3 * ELECTION_SECONDS
 """After so long without its leader the cluster serves again."""
@@ -95,6 +97,7 @@ class TestKilled:
         check_tree(cluster, home, stream)
         back_in_time(stream, survivors, killed)
 
+    @pytest.mark.full
     def test_follower(self, cluster: RaftCluster, home: str) -> None:
         """A follower is gone: at the others there isn't one error, and it catches up when it is back."""
         victim = cluster.followers()[0]
@@ -191,6 +194,7 @@ class TestFrozen:
         check_tree(cluster, home, stream)
         back_in_time(stream, survivors, frozen)
 
+    @pytest.mark.full
     def test_follower(self, cluster: RaftCluster, home: str) -> None:
         """The others don't notice; when it goes on, its first answer is up to date."""
         victim = cluster.followers()[0]

@@ -23,6 +23,8 @@ from tests.support.raftcluster import ELECTION_SECONDS, RaftCluster, running_raf
 from tests.support.raftways import DetouredRaftCluster, Weather
 from tests.support.waiting import eventually, pace
 
+pytestmark = pytest.mark.slow
+
 NODES = 5
 PAIRS = 4
 """Files of one pair are moved to one another; pairs are independent, which keeps the search for an order short."""

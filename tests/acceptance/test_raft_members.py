@@ -22,6 +22,8 @@ from tests.support.raftcluster import RaftCluster, running_raft_cluster
 from tests.support.userload import listed
 from tests.support.waiting import eventually, stays
 
+pytestmark = pytest.mark.slow
+
 ENTRIES = 2_500
 """Several times what the log keeps."""
 LARGE = 10_000
@@ -169,6 +171,7 @@ def test_new_node(cluster: RaftCluster, request: pytest.FixtureRequest) -> None:
     assert new.client().exists(f"{home}/{ENTRIES - 1:05}")
 
 
+@pytest.mark.full
 def test_new_node_of_a_large_store(tmp_path: Path, request: pytest.FixtureRequest) -> None:
     """
     A store of ten thousand entries is brought into a cluster of one, and another node joins: it gets the state, has

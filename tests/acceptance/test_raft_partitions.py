@@ -32,7 +32,7 @@ SETTINGS = {"limits": ROOMY_LIMITS, "raft": {"apply_timeout": f"{APPLY_SECONDS}s
 
 
 @pytest.fixture(scope="module")
-def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AnyCluster]:
+def nodes(tmp_path_factory: pytest.TempPathFactory, needs_root: None) -> Iterator[AnyCluster]:
     """Three daemons, each on a machine of its own if that can be."""
     folder = tmp_path_factory.mktemp("raft-partitions")
     make = SpreadRaftCluster if os.geteuid() == 0 else DetouredRaftCluster
@@ -116,6 +116,7 @@ def acknowledged(stream: Stream, node: Daemon, since: float, until: float) -> Se
     return [step for step in stream.at([node], since) if step.begun > since and step.ended < until and step.done]
 
 
+@pytest.mark.full_if(ways=["outwards", "inwards"])
 @pytest.mark.parametrize("ways", ["both", "outwards", "inwards"])
 def test_leader_cut_off(cluster: AnyCluster, home: str, ways: str) -> None:
     """
@@ -152,6 +153,7 @@ def test_leader_cut_off(cluster: AnyCluster, home: str, ways: str) -> None:
         assert not acknowledged(stream, leader, cut, healed)
 
 
+@pytest.mark.full
 def test_follower_cut_off(cluster: AnyCluster, home: str) -> None:
     """A follower is cut off: the others don't notice, also when it is back; the leader and the term stay."""
     leader, victim = cluster.leader(), cluster.followers()[0]

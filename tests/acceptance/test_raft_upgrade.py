@@ -18,6 +18,8 @@ from tests.support.daemon import SERVER, Daemon
 from tests.support.raftcluster import RaftCluster, running_raft_cluster
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.slow
+
 OLDER = (sys.executable, "-m", "tests.support.older_daemon", "1")
 FORMAT_2 = (*OLDER[:-1], "5")
 SETTINGS = {

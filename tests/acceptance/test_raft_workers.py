@@ -21,6 +21,8 @@ from tests.support.raftcluster import RaftCluster, running_raft_cluster
 from tests.support.redis import RedisServer
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.slow
+
 WORKERS = 2
 awaited = partial(eventually, within_seconds=30)
 """What the machine has to do for it may take a while: ten processes share it with the users."""

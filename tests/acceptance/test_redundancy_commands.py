@@ -13,7 +13,7 @@ from tests.support.damage import flip
 from tests.support.raftcluster import running_raft_cluster
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.timeout(120)
+pytestmark = [pytest.mark.timeout(120), pytest.mark.slow]
 CONTENT = os.urandom(10_000)
 
 

@@ -99,6 +99,7 @@ def test_a_rebuild_prefers_the_current_version(node):
         assert [client.read(each.path) for each in client.list("/recovered")] == [FILES["/d/old"]]
 
 
+@pytest.mark.postgres
 @pytest.mark.timeout(140)
 def test_a_cluster(tmp_path):
     current = os.urandom(5000)

@@ -82,7 +82,7 @@ class Tier:
 
 
 @pytest.fixture(scope="module")
-def tier() -> Iterator[Tier]:
+def tier(needs_moto: None) -> Iterator[Tier]:
     """The S3 server; its own, because it is made to fail."""
     server = S3Server(own=True).start()
     tier = Tier(server)
@@ -92,7 +92,7 @@ def tier() -> Iterator[Tier]:
 
 
 @pytest.fixture(scope="module")
-def nodes(tier: Tier, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def nodes(tier: Tier, tmp_path_factory: pytest.TempPathFactory, needs_postgres: None) -> Iterator[Cluster]:
     """
     node-1 and node-2 make second copies in the background, node-3 at once; node-4 has no disk: its files go to S3.
     Several processes serve node-1 and node-3.

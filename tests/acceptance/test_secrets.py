@@ -10,6 +10,7 @@ from pathlib import Path
 from urllib.parse import quote
 
 import click
+import pytest
 from psycopg.conninfo import make_conninfo
 
 from callfs.cli import main
@@ -61,6 +62,7 @@ def shown(daemon: Daemon, audit: Path) -> str:
     return "\n".join([command_line, *said, daemon.log_text(), audit.read_text()])
 
 
+@pytest.mark.postgres
 def test_secrets_are_shown_nowhere(start_daemon: StartDaemon, tmp_path: Path) -> None:
     """Keys, tokens, cookies and the database's odd password are in no log, answer, metric or argument."""
     server = postgres_server()

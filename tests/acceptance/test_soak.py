@@ -22,6 +22,8 @@ from tests.support.http import Client, Wire, file_target
 from tests.support.waiting import eventually, pace
 from tests.support.websocket import WebSocket, websocket_target
 
+pytestmark = pytest.mark.full
+
 MINUTES = float(os.environ.get("SOAK_MINUTES", "0"))
 STEPS = 80
 PAUSE_SECONDS = 0.5

@@ -107,6 +107,7 @@ def test_missing_checksums(start_daemon):
     )
 
 
+@pytest.mark.moto
 def test_a_bucket(start_daemon, request):
     request.addfinalizer(end_shared_servers)
     bucket = Bucket("mine/")
@@ -164,6 +165,7 @@ def test_three_nodes(tmp_path):
         finding(wait_for(asked, "unknown"), "redundancy: not checked")
 
 
+@pytest.mark.redis
 def test_a_database_server(tmp_path):
     """The database is not assessed, and its outage or that of a node without files is reported."""
     with running_cluster(tmp_path, "redis", nodes=2) as cluster:

@@ -129,6 +129,7 @@ def test_forbidden_system_calls(tmp_path: Path) -> None:
         daemon.close()
 
 
+@pytest.mark.tools
 def test_exposure() -> None:
     """systemd rates the exposure of the service below 2."""
     command = ["systemd-analyze", "security", "--offline=true", "--threshold=19", str(UNITS / "callfs.service")]
@@ -136,6 +137,7 @@ def test_exposure() -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+@pytest.mark.tools
 def test_units(tmp_path: Path) -> None:
     """systemd knows each setting of the units."""
     for name in ("callfs.service", "callfs.socket"):

@@ -180,6 +180,7 @@ class TestStorage:
             assert client.head(f"/{backend}")["X-CallFS-Backend"] == backend
             assert thumbnail(client, f"/{backend}").size == (320, 240)
 
+    @pytest.mark.moto
     def test_a_node_without_a_disk(self, start_daemon, tmp_path):
         server = shared_server()
         backend = {
@@ -197,6 +198,7 @@ class TestStorage:
         assert_is_cached(daemon, "/picture")
         assert not list(tmp_path.rglob(FILE_NAME))
 
+    @pytest.mark.redis
     def test_content_on_a_peer_that_was_unavailable(self, tmp_path):
         with running_cluster(tmp_path, "redis", nodes=2) as cluster:
             holder, other = cluster.nodes

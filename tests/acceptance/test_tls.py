@@ -131,6 +131,7 @@ class SecureCluster(Cluster):
         return Daemon(folder, settings, host=f"127.0.0.{number}", secure=True)
 
 
+@pytest.mark.redis
 def test_nodes(tmp_path: Path) -> None:
     """A node gives files of another whose certificate it trusts, and shows the secret to no other."""
     server = metadata_server("redis")

@@ -81,6 +81,7 @@ def script() -> Path:
     return package_file("tus-js-client", "4.3.1", "dist/tus.min.js")
 
 
+@pytest.mark.browser
 class TestJavaScript:
     """tus-js-client, in Chromium."""
 

@@ -67,6 +67,7 @@ def litmus(url: str, daemon: Daemon, folder: Path, tests: str = "basic copymove 
     return [run for run, passed in summaries if run == passed]
 
 
+@pytest.mark.tools
 def test_litmus(daemon: Daemon, tmp_path: Path) -> None:
     """All of them."""
     assert litmus(f"{daemon.origin}/dav/", daemon, tmp_path) == ["16", "13", "30", "41", "4"]
@@ -91,6 +92,7 @@ def nginx(server, folder):
             process.kill()
 
 
+@pytest.mark.tools
 def test_behind_a_proxy(start_daemon: StartDaemon, tmp_path: Path) -> None:
     """A prefix that a proxy takes away is in all URLs that clients get, and understood in those that they send."""
     port = free_port()
@@ -111,6 +113,7 @@ def answers(client: Client) -> bool:
         return False
 
 
+@pytest.mark.tools
 def test_cadaver(daemon: Daemon, alice: Client, home: str, tmp_path: Path) -> None:
     """A person at a command line makes a folder, puts a file there, edits its name, and gets it back."""
     (tmp_path / ".netrc").write_text(f"machine {daemon.host} login alice password {daemon.keys['alice']}\n")

@@ -280,6 +280,7 @@ def test_killed_during_a_delivery(start_daemon, receiver):
     assert not [each for each in daemon.events() if each["level"] in ("error", "critical")]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("store", ["postgres", "redis", "raft"])
 def test_another_node_takes_over(store, receiver, tmp_path):
     running = (

@@ -25,6 +25,8 @@ from tests.support.userload import REFUSED, UNSURE, asked
 from tests.support.waiting import eventually, pace
 from tests.support.websocket import WebSocket, websocket_target
 
+pytestmark = pytest.mark.slow
+
 SIZES, LARGE_BYTES = [1, 700, 20_000, 400_000], 6_000_000
 RETRY_SECONDS = 0.05
 
@@ -121,6 +123,7 @@ class User:
             assert held in wanted, f"{path}: {found} instead of versions {possible}"
 
 
+@pytest.mark.full_if(seed=1)
 @pytest.mark.parametrize("seed", [1, 2])
 def test_killed_under_mixed_load(start_daemon: StartDaemon, seed: int) -> None:
     """Whichever process is killed, and when: what was acknowledged is there, and nothing is left behind."""

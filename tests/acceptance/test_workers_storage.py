@@ -18,6 +18,8 @@ PARTS = random.Random(3).randbytes(9 << 20)
 """More than one request takes."""
 
 
+@pytest.mark.moto
+@pytest.mark.postgres
 def test_killed_under_writes(tmp_path: Path, request: pytest.FixtureRequest) -> None:
     """
     Workers that die with bytes on their way to S3 and to other nodes lose nothing that was acknowledged, and leave

@@ -6,6 +6,8 @@ import secrets
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from tests.acceptance.conftest import StartDaemon
 from tests.support.daemon import Daemon
 from tests.support.ports import free_port
@@ -31,6 +33,7 @@ def test_redis(start_daemon: StartDaemon, redis: RedisServer) -> None:
     assert redis.all_keys() == set()
 
 
+@pytest.mark.moto
 def test_node_without_a_disk(start_daemon: StartDaemon, redis: RedisServer) -> None:
     """The bucket tells whose the files are."""
     s3 = s3_server()
@@ -49,6 +52,7 @@ def test_node_without_a_disk(start_daemon: StartDaemon, redis: RedisServer) -> N
     assert redis.all_keys() == set()
 
 
+@pytest.mark.postgres
 def test_postgres(start_daemon: StartDaemon) -> None:
     """No table is made."""
     dsn = postgres_server().new_schema()

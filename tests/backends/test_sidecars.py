@@ -116,6 +116,7 @@ class DiskTests(LifeCycle, TestCase):
         assert await self.backend.read_sidecar(blob_id) is None
 
 
+@pytest.mark.moto
 class BucketTests(LifeCycle, TestCase):
     def setUp(self) -> None:
         self.backend = make_s3(self)

@@ -25,7 +25,7 @@ def transport():
 
 
 @pytest.fixture(scope="module")
-def browser():
+def browser(needs_browser):
     with chromium() as running:
         yield running
 

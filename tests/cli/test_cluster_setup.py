@@ -48,7 +48,6 @@ SHARED = {
     "s3": {"region": "eu-west-1", "managers_may_lock": True},
 }
 NOBODY = 65534
-needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 
 
 def callfs(*arguments, **options):
@@ -355,6 +354,7 @@ def test_a_supplied_key_is_not_printed(node, tmp_path, suffix):
     assert (result.exit_code, "API key" in result.output) == (0, False)
 
 
+@pytest.mark.full
 def test_the_token_leaves_the_process_list(tmp_path, node):
     first = Node(tmp_path / "first")
     with first.running("cluster", "init", *first.options):
@@ -374,7 +374,7 @@ def shared():
         yield Path(name)
 
 
-@needs_root
+@pytest.mark.root
 def test_root_gives_new_files_to_the_owner_of_the_data(shared):
     node = Node(shared / "node")
     assert callfs("cluster", "init", *node.options, "--no-start", "--data", shared / "data").exit_code == 0
@@ -382,7 +382,7 @@ def test_root_gives_new_files_to_the_owner_of_the_data(shared):
     assert (os.geteuid(), os.getegid()) == (0, 0)
 
 
-@needs_root
+@pytest.mark.root
 @pytest.mark.parametrize("link", ["data/raft", "data/inner"])
 def test_root_does_not_write_through_symlinks(shared, link):
     private = shared / "private"
@@ -395,7 +395,7 @@ def test_root_does_not_write_through_symlinks(shared, link):
     assert {path.name: path.stat().st_uid for path in private.rglob("*")} == {"state": 0, "file": 0}
 
 
-@needs_root
+@pytest.mark.root
 def test_only_a_process_of_the_owner_is_reloaded(shared, monkeypatch):
     callfs("config", "init", "--directory", shared)
     config, signalled = Node(shared).config, []

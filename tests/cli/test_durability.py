@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
+import pytest
 from click.testing import CliRunner
 
 from callfs.cli.accounts.user import user
@@ -30,6 +31,7 @@ def test_configuration(tmp_path: Path) -> None:
     assert calls.of("fsync") == [("fsync", "config.yaml"), ("fsync", ".")]
 
 
+@pytest.mark.root
 def test_configuration_on_a_full_disk(tmp_path: Path) -> None:
     """One that can't be written whole isn't left there in part, where it would be in the way."""
     disk = SmallDisk(tmp_path, 1 << 20)

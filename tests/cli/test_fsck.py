@@ -92,6 +92,7 @@ class TestAdoption:
         assert stopped.fsck("--remove-lost").returncode == 0
         assert stopped.start().client().get("/kept").status == 404
 
+    @pytest.mark.postgres
     def test_second_node_with_the_same_name(self, tmp_path: Path) -> None:
         """A running node keeps its folder, and another one is told to take a name of its own."""
         store = {"metadata_store": {"type": "postgres", "dsn": shared_server().new_schema()}}

@@ -14,6 +14,8 @@ from tests.support.daemon import Daemon
 from tests.support.ports import free_port
 from tests.support.s3 import end_shared_servers, shared_server
 
+pytestmark = pytest.mark.moto
+
 CONTENT = b"the only copy"
 
 

@@ -164,13 +164,14 @@ def shell(tmp_path: Path) -> Shell:
 
 
 @pytest.fixture
-def redis() -> Iterator[RedisServer]:
+def redis(needs_redis: None) -> Iterator[RedisServer]:
     """A Redis server."""
     server = RedisServer().start()
     yield server
     server.stop()
 
 
+@pytest.mark.postgres
 @pytest.mark.timeout(600)
 def test_round_the_circle(shell: Shell, redis: RedisServer) -> None:
     """Thousands of files and as many links go through every kind of store and come back, record by record."""

@@ -34,7 +34,7 @@ def test_pair(tmp_path: Path) -> None:
     assert (folder / "server.key").read_bytes() == before
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="gives files to other users")
+@pytest.mark.root
 @pytest.mark.parametrize(("owner", "mode", "expected"), [((0, 4242), 0o640, 0o640), ((4242, 4242), 0o604, 0o600)])
 def test_daemon_can_read_the_key(tmp_path: Path, owner: tuple[int, int], mode: int, expected: int) -> None:
     """Who may read the configuration may read the key that root makes beside it, but never everybody."""

@@ -31,6 +31,8 @@ from callfs.client.retries import Retries, may_retry
 from tests.support.daemon import Daemon
 from tests.support.tcpswitch import TcpSwitch
 
+pytestmark = pytest.mark.slow
+
 CONTENT = random.Random(61).randbytes(40_000_000)
 
 
@@ -72,6 +74,7 @@ def test_upload_begins_anew(files: Client, shaky: Client, line: TcpSwitch, home:
     assert cuts.total == len(CONTENT)
 
 
+@pytest.mark.full_if(transport="tls")
 @pytest.mark.parametrize("cut_after", [1_000_000, 20_000_000, len(CONTENT)])
 def test_pipe(files: Client, shaky: Client, line: TcpSwitch, home: str, cut_after: int) -> None:
     """What can be read only once arrives whole, although the line was cut while it came."""

@@ -12,6 +12,8 @@ from callfs.client import Client, PreconditionFailed, resumed_uploads
 from tests.client.test_interruptions import CONTENT, Interruptions
 from tests.support.tcpswitch import TcpSwitch
 
+pytestmark = pytest.mark.slow
+
 MTIME = 1_750_000_000
 
 
@@ -99,6 +101,7 @@ def test_server_without_such_uploads(files: Client, home: str, film: Path, monke
     assert files.stat(f"{home}/f").size == len(CONTENT)
 
 
+@pytest.mark.full_if(transport="tls")
 @pytest.mark.parametrize(
     ("before", "kept", "after"),
     [(b"head", slice(4, None), b""), (b"", slice(-4), b"tail"), (b"", slice(None), b"tail"), (b"", slice(-4), b"")],

@@ -8,6 +8,7 @@ import secrets
 from typing import Any
 
 import msgspec
+import pytest
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.trial.unittest import TestCase
 
@@ -536,19 +537,25 @@ class BothWays(ClusterCase):
         assert sorted(await cluster.agree()) == ["a", "b", "c", "d"]
 
 
+@pytest.mark.slow
 class OverSocketsTests(BothWays):
     """The same over TCP on loopback addresses."""
 
 
-class InMemoryTests(BothWays):
-    """The same over a network in memory."""
+class InMemoryCase(ClusterCase):
+    """Makes clusters on a network in memory."""
 
     def network(self) -> Network:
         """No sockets."""
         return Network(reactor)
 
 
-class SpeculativeTests(InMemoryTests):
+@pytest.mark.full
+class InMemoryTests(InMemoryCase, BothWays):
+    """The same over a network in memory."""
+
+
+class SpeculativeTests(InMemoryCase, BothWays):
     """The same where states say beforehand what commands come to, and apply what nobody waits for later."""
 
     def make(self, size: int = 3, **options: Any) -> Cluster:

@@ -21,6 +21,8 @@ from tests.support.ports import free_port
 from tests.support.raft import KeptState
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.slow
+
 
 class NodeProcess:
     """
@@ -171,6 +173,7 @@ def test_a_frozen_leader_is_replaced_and_comes_back(nodes: dict[str, NodeProcess
     check(nodes)
 
 
+@pytest.mark.root
 def test_a_full_disk_refuses_writes_and_keeps_reads_and_heals(tmp_path: Path) -> None:
     """A node whose disk is full takes no writes and doesn't lead; the others go on; with room it is back."""
     peers = {f"n{number}": f"127.0.0.1:{free_port()}" for number in (1, 2, 3)}
@@ -200,6 +203,7 @@ def test_a_full_disk_refuses_writes_and_keeps_reads_and_heals(tmp_path: Path) ->
         disk.close()
 
 
+@pytest.mark.root
 @pytest.mark.parametrize("how", ["full", "read-only"])
 def test_a_node_that_starts_without_room_waits_for_it(tmp_path: Path, how: str) -> None:
     """On a disk that can't be written to it neither fails nor takes part; when it can, all is as before."""

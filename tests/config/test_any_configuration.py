@@ -19,6 +19,8 @@ from callfs.config.sources import ConfigurationError
 from tests.config.support import AUTH
 from tests.support.examples import examples
 
+pytestmark = pytest.mark.slow
+
 TEXTS = st.sampled_from(
     ["", " ", "0", "-1", "5s", "1h30m", "10GiB", "1e999", "true", "info", "sqlite", "raft", "redis", "127.0.0.1:0",
      "[::1]:8443", "host:99999", ":80", "http://[", "https://a.example/b?c#d", "10.0.0.0/33", "a=b,c", "a/..",

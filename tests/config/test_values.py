@@ -323,6 +323,7 @@ ODD = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("key", list(VALUE_TYPES))
 @pytest.mark.parametrize("form", ["file", "environment"])
 def test_odd_values(key: str, form: str, folder: Folder) -> None:

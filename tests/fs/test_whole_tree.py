@@ -4,9 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from callfs.model import Placement
 from tests.fs.test_coded_content import CODED, CodedCase
 from tests.support.nodes import NODE, S3, SECOND, NodesCase
+
+pytestmark = pytest.mark.slow
 
 
 async def make_deep(case: NodesCase, **options: Any) -> None:

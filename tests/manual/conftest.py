@@ -11,7 +11,7 @@ from tests.support.namespaces import Namespace
 
 
 @pytest.fixture
-def new_machine(tmp_path_factory):
+def new_machine(tmp_path_factory, needs_root):
     """Return a function that creates a machine. Machines that are given an address can reach each other."""
     with ExitStack() as stack:
         router = stack.enter_context(closing(Namespace()))

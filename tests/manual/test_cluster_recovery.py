@@ -7,7 +7,7 @@ import pytest
 from tests.manual.test_clusters import three_nodes
 from tests.support.manual import block
 
-pytestmark = pytest.mark.timeout(400)
+pytestmark = [pytest.mark.timeout(400), pytest.mark.full]
 
 
 def test_recovery(new_machine):

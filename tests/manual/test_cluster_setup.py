@@ -107,6 +107,7 @@ def test_three_commands(new_machine):
     assert not [text for text in secrets if text in logs]
 
 
+@pytest.mark.full
 def test_replacing_a_node(new_machine):
     first, second, third = [with_package(new_machine, f"10.0.0.{number}") for number in (1, 2, 3)]
     join = printed(first.run("callfs cluster init --node-id node-3"), "cluster join")
@@ -136,6 +137,7 @@ def test_replacing_a_node(new_machine):
     new.run("callfs cluster status")
 
 
+@pytest.mark.full
 def test_converting_a_node(new_machine):
     first, second = [with_package(new_machine, f"10.0.0.{number}") for number in (1, 2)]
     first.run("systemctl start callfs; seq 100000 > file; call -T file $BASE/v1/files/file")
@@ -150,6 +152,7 @@ def test_converting_a_node(new_machine):
     assert second.read("file") == first.read("file")
 
 
+@pytest.mark.full
 def test_root_without_systemd(new_machine):
     """The node runs in the foreground as the service's user."""
     machine = new_machine("10.0.0.1").install()
@@ -158,6 +161,7 @@ def test_root_without_systemd(new_machine):
     assert machine.run("stat -c %U /proc/$!/task; find /var/lib/callfs ! -user callfs") == "callfs\n"
 
 
+@pytest.mark.full
 def test_root_with_another_data_directory(new_machine):
     machine = with_package(new_machine, "10.0.0.1")
     machine.run("systemctl start callfs")

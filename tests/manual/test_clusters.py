@@ -12,7 +12,7 @@ from tests.manual.test_stores import BUCKET, start_s3
 from tests.support.machine import CONFIG
 from tests.support.manual import block, blocks
 
-pytestmark = pytest.mark.timeout(400)
+pytestmark = [pytest.mark.timeout(400), pytest.mark.full]
 
 
 def three_nodes(new_machine, printed):

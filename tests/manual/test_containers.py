@@ -27,7 +27,7 @@ OWNER = tuple(map(int, IMAGE.user.split(":")))
 
 
 @pytest.fixture
-def host(tmp_path):
+def host(tmp_path, needs_root):
     with closing(Host(tmp_path, addresses=6)) as host:
         yield host
 
@@ -106,6 +106,7 @@ def test_one_node(host):
     assert "Clean" in host.run(block("containers", "callfs restore"))
 
 
+@pytest.mark.full
 def test_without_compose(host):
     key = printed_key(host.run(block("containers", "docker build")))
     container = host.containers["callfs"]
@@ -144,6 +145,7 @@ def test_volume_is_not_writable(host, command):
         assert "is not writable by the container's user (10001:10001)" in container.log
 
 
+@pytest.mark.full
 def test_mounted_configuration(host):
     """The volume is left to the configuration, which a signal to the container reloads."""
     data = Path(IMAGE.workdir)
@@ -190,6 +192,7 @@ def test_three_nodes(host):
     assert not [each for each in first[1:] if host.key in each.log]
 
 
+@pytest.mark.full
 def test_recreated_cluster(host):
     """The cluster forms again at new addresses, and then survives the loss of a node."""
     host.key = printed_key(host.run(block("containers", "compose.cluster.yaml up")))
@@ -203,6 +206,7 @@ def test_recreated_cluster(host):
     eventually(lambda: download(host, 8445) == README, within_seconds=30, what="a new leader")
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(("name", "port"), [("node-1", 8443), ("node-3", 8445)])
 def test_lost_volume(host, name, port):
     host.key = printed_key(host.run(block("containers", "compose.cluster.yaml up")))

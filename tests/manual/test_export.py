@@ -1,6 +1,10 @@
 """The export of files, and the restore of one path."""
 
+import pytest
+
 from tests.support.manual import block
+
+pytestmark = pytest.mark.full
 
 
 def test_export(node):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 
+import pytest
 from playwright.sync_api import sync_playwright
 
 from tests.support.browser import QUIET
@@ -11,6 +12,7 @@ from tests.support.daemon import Daemon
 from tests.support.manual import block
 
 
+@pytest.mark.browser
 def test_browser_examples(tmp_path, request):
     """The examples store, read and list files with fetch and WebSockets, from a page of the same origin."""
     program = shutil.which("chromium")

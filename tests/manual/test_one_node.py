@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 
+import pytest
 import yaml
 
 from tests.support.archives import unpack
@@ -95,6 +96,7 @@ def test_configuration_and_monitoring(machine):
     assert "callfs_ready" in machine.run(f"curl -fsS http://{target}/metrics")
 
 
+@pytest.mark.full
 def test_troubleshooting(node):
     node.client().stored("/file")
     assert "FINDING" not in node.run(block("troubleshooting", "callfs doctor"))

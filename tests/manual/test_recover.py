@@ -59,6 +59,7 @@ def test_recover_from_a_mistake(node):
     assert node.run("callfs cat /projects/report/summary.txt /projects/plan.txt") == "Summary\nThe real plan\n"
 
 
+@pytest.mark.full
 def test_history(node):
     assert re.search(r"keep +7d +/\n", node.run("callfs policy show /"))
     node.run(block("history", section="Restore a part of a directory"))

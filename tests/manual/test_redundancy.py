@@ -10,7 +10,7 @@ from tests.manual.test_clusters import nodes_on_redis, three_nodes
 from tests.manual.test_stores import BUCKET, start_s3
 from tests.support.manual import block, blocks
 
-pytestmark = pytest.mark.timeout(400)
+pytestmark = [pytest.mark.timeout(400), pytest.mark.full]
 FILES = {f"/archive/{number}": os.urandom(10_000) for number in range(6)}
 
 

@@ -4,7 +4,11 @@ from __future__ import annotations
 
 import json
 
+import pytest
+
 from tests.support.manual import block
+
+pytestmark = pytest.mark.full
 
 
 def test_sign_in(machine):

@@ -13,6 +13,7 @@ BUCKET = "example-callfs"
 NOT_INLINE = bytes(20_000)
 
 
+@pytest.mark.full
 def test_migration_to_postgres(machine):
     machine.configure({"instance_discovery": {"instance_id": "node-1"}})
     machine.configure(block("monitoring", "inline_max_size"))
@@ -66,6 +67,7 @@ def test_compatible_server(machine):
     assert "<Size>20000</Size>" in machine.run(f"curl -fsS {url}/{BUCKET}")
 
 
+@pytest.mark.full
 @pytest.mark.timeout(400)
 def test_aws(machine):
     """moto plays AWS on the machine's loopback interface. It does not enforce the policy."""

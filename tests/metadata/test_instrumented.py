@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from twisted.internet.task import Clock
 from twisted.trial.unittest import TestCase
 
@@ -11,10 +12,14 @@ from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.sqlite.store import SqliteStore
 from tests.contract.metadata import MetadataContract
 from tests.contract.metadata_base import failure
+from tests.contract.metadata_files import CreationContract
+from tests.contract.metadata_reading import ReadingContract
+from tests.contract.metadata_records import RecordContract
 from tests.metadata.sqlite.binding import TMPFS, SqliteBinding
 from tests.support.commands import Commands
 
 
+@pytest.mark.full_except(CreationContract, ReadingContract, RecordContract)
 class MeasuredContractTests(SqliteBinding, MetadataContract, TestCase):
     """A measured store is a store."""
 

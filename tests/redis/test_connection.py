@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 from typing import Any
 
+import pytest
 from twisted.internet import reactor as global_reactor
 from twisted.internet.defer import Deferred
 from twisted.internet.endpoints import TCP4ClientEndpoint
@@ -17,6 +18,7 @@ from callfs.redis.errors import Unanswered
 reactor: Any = global_reactor
 
 
+@pytest.mark.redis
 class RedisTests(TestCase):
     """A connection to a socket that is read by hand."""
 

@@ -28,7 +28,7 @@ MIB = 1 << 20
 
 
 @pytest.fixture
-def disk(tmp_path: Path) -> Iterator[SmallDisk]:
+def disk(tmp_path: Path, needs_root: None) -> Iterator[SmallDisk]:
     """A disk of 8 MiB."""
     small = SmallDisk(tmp_path, 8 * MIB)
     yield small

@@ -5,7 +5,11 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
+import pytest
+
 from callfs.runtime.file_owner import foreign_owner_warning, preserve_ownership
+
+pytestmark = pytest.mark.root
 
 ROOT, OTHER_USER = 0, 54321
 

@@ -12,6 +12,7 @@ from tests.support.full_quota import full_quota
 from tests.support.mounts import SmallDisk
 
 
+@pytest.mark.root
 def test_what_is_in_the_way_is_named(tmp_path: Path) -> None:
     """A full disk with what is free, or a read-only file system; nothing where there is room."""
     disk = SmallDisk(tmp_path, 4 << 20)

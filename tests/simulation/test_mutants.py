@@ -10,6 +10,8 @@ from callfs.raft.core import Core
 from tests.simulation.mutants import MUTANTS, first_catch, search
 from tests.simulation.simulation import Simulation
 
+pytestmark = pytest.mark.slow
+
 MAX_SECONDS = 5.0
 
 

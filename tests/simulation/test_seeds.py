@@ -1,4 +1,4 @@
-"""Raft keeps its promises in a few hundred simulations, each decided by its seed; ``make simulate`` runs more."""
+"""Raft keeps its promises in simulations, each decided by its seed; ``make simulate`` runs more."""
 
 from __future__ import annotations
 
@@ -12,8 +12,9 @@ import pytest
 from tests.simulation.campaign import run_seed
 from tests.simulation.scenario import SCENARIOS, scenario_of
 from tests.simulation.simulation import Simulation
+from tests.tiers import sized
 
-SEEDS = range(300)
+SEEDS = range(sized(50, 300))
 
 
 @pytest.mark.parametrize("seed", SEEDS)

@@ -133,6 +133,7 @@ sys.addaudithook(hook)"""
     assert remote_files(admin, top) == {}
 
 
+@pytest.mark.root
 def test_what_cannot_be_imported_is_reported_by_path(node, admin, source, top):
     write_tree(source, {"good": b"1", "locked": b"2", "shut/f": b"3", "back\\slash/f": b"4", "esc\x1b": b"5"})
     write_tree(source, {os.fsdecode(b"latin\xe9"): b"6"})
@@ -244,6 +245,7 @@ def test_dry_run_and_exclude(node, admin, source, top):
     assert local_files(source) == {"d/f.tmp": b"2", "cache/f": b"3"}
 
 
+@pytest.mark.root
 def test_overlap_is_refused(node, admin, source, tmp_path, top):
     admin.write("/so-that-blobs-exist", b"1")
     (tmp_path / "alias").symlink_to(node.root)
@@ -295,6 +297,7 @@ def test_a_quota_stops_the_import(node, admin, source, top):
     assert list(local_files(source)) == ["large"]
 
 
+@pytest.mark.postgres
 def test_the_storage_policy_applies(tmp_path, source):
     write_tree(source, FILES)
     with running_cluster(tmp_path, "postgres", nodes=2) as cluster:

@@ -124,6 +124,7 @@ def test_a_failed_removal_does_not_expose_an_earlier_move(node, admin, source, t
     assert remote_files(admin, top) == {"f": b"first"}
 
 
+@pytest.mark.root
 def test_a_fresh_file_is_kept_if_its_writers_cannot_be_detected(node, source, top):
     write_tree(source, {"old": b"1", "fresh": b"2"})
     os.utime(source / "fresh")
@@ -210,7 +211,7 @@ def test_killing_the_node(start_daemon, source, step):
 
 
 @pytest.fixture
-def xfs(tmp_path):
+def xfs(tmp_path, needs_root):
     """Yield a command prefix under which ``disk`` is an XFS file system, and the path at which the test sees it."""
     path = f"{os.environ['PATH']}:/usr/sbin"
     assert shutil.which("mkfs.xfs", path=path), "install xfsprogs with 'make servers'"

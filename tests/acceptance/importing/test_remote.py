@@ -94,7 +94,7 @@ def test_the_node_is_not_imported_into_itself(start_daemon):
 
 
 @pytest.fixture(scope="module")
-def s3():
+def s3(needs_moto):
     yield shared_server(own=True)
     end_shared_servers()
 

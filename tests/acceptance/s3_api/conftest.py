@@ -19,11 +19,9 @@ from tests.support.s3_api import RawS3, new_bucket, s3_client, s3_settings
 DOMAIN = "s3.callfs.test"
 """The domain for virtual-hosted requests to the shared daemons."""
 
-LIFECYCLE_DAY_SECONDS = 1
-
 
 def _share(factory: pytest.TempPathFactory, **options: Any) -> Iterator[DaemonShare]:
-    settings = s3_settings({"s3": {"domains": [DOMAIN], "lifecycle_day": LIFECYCLE_DAY_SECONDS}})
+    settings = s3_settings({"s3": {"domains": [DOMAIN]}})
     with closing(DaemonShare(lambda: factory.mktemp("s3"), settings, **options)) as share:
         yield share
 
@@ -35,13 +33,13 @@ def _use(share: DaemonShare, request: pytest.FixtureRequest) -> Iterator[Daemon]
     assert shared.running, f"the test ended the shared daemon:\n{shared.tail()}"
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def s3_share(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DaemonShare]:
     """Keep the shared daemon, which has two workers and uses plain HTTP."""
     yield from _share(tmp_path_factory, workers=2)
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def s3_tls_share(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DaemonShare]:
     """Keep the shared daemon that uses TLS. It is a single process."""
     yield from _share(tmp_path_factory, secure=True)

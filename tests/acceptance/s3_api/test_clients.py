@@ -86,6 +86,7 @@ def test_boto3(fixture, request, tmp_path):
         assert response.read() == LARGE
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("fixture", ["daemon", "tls_daemon"])
 def test_aws_cli(fixture, request, tmp_path):
     shell = Shell(request.getfixturevalue(fixture), tmp_path)
@@ -97,6 +98,7 @@ def test_aws_cli(fixture, request, tmp_path):
     shell.assert_stored("site")
 
 
+@pytest.mark.tools
 def test_rclone(shell):
     script = "export RCLONE_VERBOSE=1\n" + block("clients", "rclone check")
     assert shell.run(script, needs="rclone").count("Copied (") == len(NAMES) + 1
@@ -108,6 +110,7 @@ def test_rclone(shell):
     shell.assert_stored("albums")
 
 
+@pytest.mark.full
 def test_restic(shell):
     output = shell.run(block("clients", "restic init") + "diff -r photos/2026 restored/photos/2026", "restic")
     assert "no errors were found" in output
@@ -115,6 +118,7 @@ def test_restic(shell):
     assert sum(each["Size"] for each in listed) < MIB
 
 
+@pytest.mark.full
 def test_s3cmd(shell):
     script = block("clients", "s3cmd mb")
     assert "WARNING" not in shell.run(script + "diff -r photos restored", needs="s3cmd")
@@ -123,6 +127,7 @@ def test_s3cmd(shell):
     shell.assert_stored("archive")
 
 
+@pytest.mark.tools
 def test_pyarrow(shell):
     for _ in range(2):
         assert shell.python(block("clients", "import pyarrow")) == "{'amount': [20, 30], 'year': [2026, 2026]}\n"

@@ -1,23 +1,34 @@
 """Lifecycle rules. A day of the shared daemon lasts one second."""
 
+from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from email.utils import parsedate_to_datetime
 
+import pytest
 from msgspec.structs import replace
 
 from callfs.fs.buckets.lifecycle import Filter, Rule, expiry_of
 from callfs.metadata.buckets.versioning import DAY
 from callfs.metadata.history.periods import with_new_period
 from callfs.model import ROOT_INODE, InodeType
+from tests.acceptance.conftest import DaemonShare
 from tests.acceptance.test_permission_levels import call
 from tests.support.commands import Commands
-from tests.support.s3_api import new_bucket, refused, s3_client
+from tests.support.s3_api import new_bucket, refused, s3_client, s3_settings
 from tests.support.waiting import eventually
 from tests.tiers import sized
 
 PAST, FUTURE = datetime(2020, 1, 1, tzinfo=UTC), datetime(2100, 1, 1, tzinfo=UTC)
 TAG = {"Key": "kind", "Value": "log"}
 ONE_DAY = {"Expiration": {"Days": 1}}
+
+
+@pytest.fixture(scope="module")
+def s3_share(tmp_path_factory):
+    """Keep a daemon for this module only, because it scans all its buckets several times per second."""
+    settings = s3_settings({"s3": {"lifecycle_day": 1}})
+    with closing(DaemonShare(lambda: tmp_path_factory.mktemp("s3"), settings, workers=2)) as share:
+        yield share
 
 
 def set_rules(s3, bucket, *rules):

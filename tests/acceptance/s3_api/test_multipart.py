@@ -221,6 +221,7 @@ def test_parts_are_deleted(start_s3):
     eventually(lambda: len(daemon.blobs()) == 1, what="the deletion of the parts")
 
 
+@pytest.mark.full_if(step="write.body_complete")
 @pytest.mark.parametrize("step", ["write.body_complete", "write.before_command", "write.after_command"])
 def test_killed_during_completion(start_s3, step):
     daemon = start_s3()
@@ -252,7 +253,7 @@ def test_a_damaged_part_fails_the_completion(start_s3):
 
 
 @pytest.fixture
-def cluster(tmp_path):
+def cluster(tmp_path, needs_redis):
     with closing(metadata_server("redis")) as server:
         server.start()
         with closing(Cluster(tmp_path, server, nodes=0)) as cluster:
@@ -301,6 +302,7 @@ def test_a_completion_survives_a_disconnect(cluster):
     assert upload.read()["Body"].read() == FIRST
 
 
+@pytest.mark.full
 def test_a_slow_completion_sends_its_status_first(cluster):
     first, second, _ = cluster.nodes
     upload = upload_on_second_node(cluster)

@@ -19,6 +19,7 @@ from tests.support.logged import Log
 from tests.support.mounts import SmallDisk
 
 
+@pytest.mark.root
 class DiskWatchTests(TestCase):
     """A disk of 32 MiB, of which 8 are to stay free."""
 

@@ -41,6 +41,7 @@ async def write_until(backend: Any, blob_id: str, size: int, declared_size: int 
     await staged.commit()
 
 
+@pytest.mark.root
 class SmallDiskTests(TestCase):
     """A disk of 64 MiB."""
 

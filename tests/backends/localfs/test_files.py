@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 from unittest import mock
 
+import pytest
 from twisted.internet.defer import gatherResults, succeed
 from twisted.trial.unittest import TestCase
 
@@ -288,6 +289,7 @@ class FoundTests(TestCase):
 class DescriptorTests(TestCase):
     """No path leaks a file descriptor."""
 
+    @pytest.mark.root
     async def test_a_thousand_of_each(self) -> None:
         """A thousand aborted, committed, opened and missed blobs leave no descriptor open."""
         disk = SmallDisk(new_folder(self), 64 * MIB)  # in memory: a thousand real commits would take long

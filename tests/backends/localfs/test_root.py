@@ -138,6 +138,7 @@ def test_a_file(tmp_path: Path) -> None:
             root_folder(path).lock()
 
 
+@pytest.mark.root
 def test_read_only(tmp_path: Path) -> None:
     """On a read-only file system a root that was in use can be read; a new one is refused."""
     disk = SmallDisk(tmp_path, 1024 * 1024)
@@ -159,6 +160,7 @@ def test_read_only(tmp_path: Path) -> None:
         disk.close()
 
 
+@pytest.mark.root
 def test_full(tmp_path: Path) -> None:
     """So it is on a full one, whose refusal says what is free."""
     disk = SmallDisk(tmp_path, 1024 * 1024)

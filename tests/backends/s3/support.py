@@ -9,6 +9,7 @@ from collections.abc import Callable
 from typing import Any
 from urllib.parse import urlsplit
 
+import pytest
 from twisted.internet import reactor
 from twisted.trial.unittest import TestCase
 
@@ -98,6 +99,7 @@ class HastyClock:
         return list(reactor.getDelayedCalls())  # type: ignore[attr-defined]
 
 
+@pytest.mark.moto
 class FaultyServer:
     """
     To be mixed, first, with trial's ``TestCase``: a server that misbehaves as the test wants.

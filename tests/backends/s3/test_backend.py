@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from twisted.trial.unittest import TestCase
 
 from callfs.backends.interfaces import IBlobBackend
@@ -10,6 +11,7 @@ from tests.backends.s3.support import make_s3, wall_clock
 from tests.contract.backends import BlobBackendContract
 
 
+@pytest.mark.moto
 class S3BackendTests(BlobBackendContract, TestCase):
     """S3 keeps the port's promises."""
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any, ClassVar
 
+import pytest
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import TestCase
 
@@ -95,10 +96,12 @@ class R2Tests(_Server, TestCase):
     large_bytes = 65 * MIB
 
 
+@pytest.mark.full
 class B2Tests(_Server, TestCase):
     server_name = "b2"
 
 
+@pytest.mark.full
 class GoogleTests(_Server, TestCase):
     server_name = "google"
 

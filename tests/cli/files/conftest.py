@@ -56,7 +56,7 @@ def files(daemon: Daemon) -> Iterator[Client]:
 
 
 @pytest.fixture
-def exfat(tmp_path: Path) -> Iterator[Path]:
+def exfat(tmp_path: Path, needs_root: None) -> Iterator[Path]:
     """An empty file system that ignores case and has no modes."""
     with exfat_disk(tmp_path) as path:
         yield path

@@ -303,16 +303,15 @@ def test_files_of_editors(daemon: Daemon, tmp_path: Path) -> None:
     assert "remove it and log in again" in callfs("ls", environment=environment).stderr
 
 
-@pytest.mark.parametrize("command", list(COMMANDS))
-def test_commands_start_fast(command: str) -> None:
+def test_commands_start_fast() -> None:
     """A command loads nothing of the server, and no library but the one of the command line."""
     code = (
-        "import sys; from callfs.cli import main; main.get_command(None, sys.argv[1]); "
+        "import sys; from callfs.cli import main; [main.get_command(None, name) for name in sys.argv[1:]]; "
         "print(*sorted({name.split('.')[0] for name in sys.modules} - sys.stdlib_module_names)); "
         "print(*sorted(name for name in sys.modules if name.startswith('callfs.')))"
     )
     ran = subprocess.run(
-        [sys.executable, "-I", "-c", code, command], capture_output=True, text=True, check=True, timeout=60
+        [sys.executable, "-I", "-c", code, *COMMANDS], capture_output=True, text=True, check=True, timeout=60
     )
     libraries, own = ran.stdout.splitlines()
     assert {"click", "callfs"} <= set(libraries.split())

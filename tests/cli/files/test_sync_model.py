@@ -110,7 +110,7 @@ def read_remote(files: Client, path: str) -> Model:
     }
 
 
-@pytest.mark.parametrize("target_kind", ["server", "local", "exfat"])
+@pytest.mark.parametrize("target_kind", ["server", "local", pytest.param("exfat", marks=pytest.mark.root)])
 def test_against_the_model(
     run: Run, files: Client, folder: Path, home: str, target_kind: str, request: pytest.FixtureRequest
 ) -> None:

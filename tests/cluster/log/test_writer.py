@@ -446,6 +446,7 @@ def test_a_disk_that_fails_is_fatal(tmp_path: Path) -> None:
     assert len(found) % 50 == 0
 
 
+@pytest.mark.root
 def test_a_full_disk_is_waited_out(tmp_path: Path) -> None:
     """A full disk is told, nothing is called durable meanwhile, and with room again everything becomes so."""
     folder = tmp_path / "small"

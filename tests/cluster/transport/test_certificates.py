@@ -144,6 +144,7 @@ class BoundTests(PeerCase):
         await b.knows(a)
         assert await a.transport.request("b", b"this", 5) == b"answer to this"
 
+    @pytest.mark.tools
     async def test_the_commands_of_the_guide_make_certificates_that_open(self) -> None:
         """As they are written there."""
         folder = temporary_folder(self)

@@ -20,7 +20,7 @@ def clear_caches():
 
 
 @pytest.fixture(autouse=True)
-def library():
+def library(needs_tools):
     clear_caches()
     assert isal.load(), "ISA-L is missing: apt-get install libisal2"
     yield

@@ -19,6 +19,7 @@ from callfs.ids import new_blob_id, new_shard_ids
 from tests.support.engine import ALICE, DAY_SECONDS, HOUR_SECONDS, NODE, START_AT, EngineCase, Feed, started, upload
 
 
+@pytest.mark.slow
 class SweepCase(EngineCase):
     """A store of 300 files on a real disk's backend, an hour old, beside a sweep."""
 

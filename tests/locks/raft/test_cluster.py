@@ -5,6 +5,7 @@ from __future__ import annotations
 import secrets
 from typing import Any
 
+import pytest
 from twisted.internet import reactor
 from twisted.internet.defer import Deferred, gatherResults
 from twisted.trial.unittest import TestCase
@@ -15,6 +16,8 @@ from tests.cluster.nodes import until
 from tests.contract.locks import LockServiceContract
 from tests.metadata.raft.cluster import ClusterBinding
 from tests.support.clock import IdleClock
+
+pytestmark = pytest.mark.slow
 
 
 class LocksBinding(ClusterBinding):

@@ -6,6 +6,7 @@ import secrets
 import time
 from typing import Any
 
+import pytest
 from twisted.internet import reactor
 from twisted.internet.defer import CancelledError, Deferred, gatherResults
 from twisted.internet.task import Clock, deferLater
@@ -33,6 +34,7 @@ class Observer:
         self.faults.append((component, error_type))
 
 
+@pytest.mark.redis
 class NodesTests(TestCase):
     """Several services on one server, as several nodes have them."""
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import secrets
 from typing import ClassVar
 
+import pytest
 from twisted.internet import reactor
 from twisted.trial.unittest import TestCase
 
@@ -17,6 +18,7 @@ from tests.support.clock import IdleClock
 from tests.support.redis import RedisServer
 
 
+@pytest.mark.redis
 class RedisLocksTests(LockServiceContract, TestCase):
     """The locks in Redis keep the port's promises."""
 

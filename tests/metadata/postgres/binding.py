@@ -6,6 +6,7 @@ from collections.abc import Callable
 from itertools import count
 from typing import Any
 
+import pytest
 from twisted.internet import reactor
 
 from callfs.metadata.interfaces import IMetadataStore
@@ -16,6 +17,7 @@ from tests.support.postgres import PostgresServer, shared_server
 _seeds = count(1000)
 
 
+@pytest.mark.postgres
 class PostgresBinding:
     """To be mixed, first, with trial's ``TestCase``: stores in schemas of their own on a shared server."""
 

@@ -12,6 +12,8 @@ from callfs.metadata.postgres.connect_failure import is_pooler_waiting, may_conn
 from tests.support.ports import free_port
 from tests.support.postgres import shared_server
 
+pytestmark = pytest.mark.postgres
+
 
 def refuse(listener: socket.socket, code: str, message: str) -> None:
     """Answer one startup message with a fatal error."""

@@ -15,6 +15,8 @@ from tests.contract.metadata_base import failure
 from tests.metadata.postgres.binding import PostgresBinding
 from tests.support.postgres import shared_server
 
+pytestmark = pytest.mark.postgres
+
 
 @pytest.mark.parametrize(("added", "idle"), [("", 30), (" keepalives_idle=77", 77)])
 def test_keepalives(added: str, idle: int) -> None:

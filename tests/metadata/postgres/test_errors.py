@@ -9,6 +9,8 @@ from callfs.metadata.postgres.errors import lost_connection
 from tests.support.postgres import shared_server
 from tests.support.waiting import pace
 
+pytestmark = pytest.mark.postgres
+
 
 def test_ended_in_a_transaction() -> None:
     """A connection that the server ended during a transaction was lost, whatever class psycopg gives the error."""

@@ -21,6 +21,8 @@ from tests.metadata.postgres.binding import PostgresBinding
 from tests.support.commands import TO_S3, Commands
 from tests.support.postgres import shared_server
 
+pytestmark = pytest.mark.postgres
+
 APPLIED_AT = "applied_at timestamptz DEFAULT now()"
 FIRST_WITH_A_TREE = 5
 OLD_FILE = """

@@ -7,6 +7,7 @@ from contextlib import ExitStack
 from typing import Any
 
 import psycopg
+import pytest
 from twisted.internet.defer import DeferredList, gatherResults
 from twisted.logger import capturedLogs
 from twisted.trial.unittest import TestCase
@@ -18,6 +19,8 @@ from tests.contract.metadata_base import failure
 from tests.metadata.postgres.binding import PostgresBinding
 from tests.support.commands import Commands
 from tests.support.pgbouncer import pgbouncer
+
+pytestmark = pytest.mark.postgres
 
 
 class PoolerTests(PostgresBinding, TestCase):

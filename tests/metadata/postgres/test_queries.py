@@ -15,6 +15,8 @@ from callfs.metadata.postgres.migrations import migrations, prepare
 from callfs.metadata.postgres.pool import prepare_session
 from tests.support.postgres import shared_server
 
+pytestmark = pytest.mark.postgres
+
 FOLDER = "'00000000-0000-0000-0000-000000000000'"
 NAMES = "ARRAY['d', '7']"
 REQUESTS = {

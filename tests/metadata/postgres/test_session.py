@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import psycopg
+import pytest
 
 from callfs.metadata.postgres.pool import prepare_session
 from tests.support.postgres import shared_server
+
+pytestmark = pytest.mark.postgres
 
 
 def test_commits_are_synchronous_whatever_the_default():

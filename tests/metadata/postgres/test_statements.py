@@ -12,6 +12,8 @@ from callfs.metadata.postgres.errors import ConcurrentUpdate
 from callfs.metadata.postgres.statements import Statement, execute_statements
 from tests.support.postgres import shared_server
 
+pytestmark = pytest.mark.postgres
+
 TABLES = """
     CREATE TABLE parents (id int PRIMARY KEY, touched int NOT NULL DEFAULT 0);
     CREATE TABLE children (id int PRIMARY KEY, parent_id int NOT NULL REFERENCES parents (id));

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from twisted.trial.unittest import TestCase
 
 from callfs.metadata.postgres.store import PostgresStore
@@ -19,3 +20,7 @@ class PostgresTests(
 
     provider = PostgresStore
     machine_examples = 12
+
+    @pytest.mark.full
+    async def test_a_file_far_below(self):
+        await super().test_a_file_far_below()

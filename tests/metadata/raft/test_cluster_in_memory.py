@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
 from twisted.trial.unittest import TestCase
 
 from callfs.metadata.raft.store import ReplicatedStore
 from tests.contract.metadata import MetadataContract
 from tests.metadata.raft.cluster import ClusterBinding
+
+pytestmark = pytest.mark.full
 
 
 class ReplicatedInMemoryTests(ClusterBinding, MetadataContract, TestCase):

@@ -239,6 +239,7 @@ _COMING_IN = """
 """
 
 
+@pytest.mark.root
 class TestFullDisk(StateCase):
     def works(self, body: str, *arguments: object) -> None:
         """The lines go well on a disk of 4 MB."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
 from twisted.internet import reactor
 from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.task import deferLater
@@ -19,7 +20,10 @@ from callfs.telemetry.metrics import Metrics
 from tests.contract.metadata import MetadataContract
 from tests.contract.metadata_base import StoreTests, failure
 from tests.contract.metadata_contents import ContentContract
+from tests.contract.metadata_files import CreationContract
 from tests.contract.metadata_links import LinkTermsContract
+from tests.contract.metadata_reading import ListingContract, ReadingContract
+from tests.contract.metadata_records import FeedContract, RecordContract
 from tests.contract.metadata_shards import ShardRepairContract
 from tests.metadata.raft.binding import SingleLogBinding
 from tests.metadata.raft.cluster import TMPFS
@@ -81,6 +85,9 @@ class SharedBinding(SingleLogBinding):
         return store
 
 
+@pytest.mark.full_except(
+    CreationContract, ReadingContract, ListingContract, RecordContract, FeedContract, ContentContract
+)
 class SharedReplicatedTests(
     SharedBinding, MetadataContract, ContentContract, LinkTermsContract, ShardRepairContract, TestCase
 ):

@@ -264,6 +264,7 @@ _FULL_DISK_AFTERWARDS = """
 """
 
 
+@pytest.mark.root
 class TestFullDisk(StateCase):
     async def test_after_it_was_said(self) -> None:
         """Where there is no room for what was said, it comes to the same when there is."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from twisted.trial.unittest import TestCase
 
 from callfs.metadata.raft.store import ReplicatedStore
@@ -24,6 +25,7 @@ class ReplicatedTests(
     machine_examples = 5
 
 
+@pytest.mark.slow
 class OlderClusterTests(SingleLogBinding, AnyVersionContract, TestCase):
     """A node in a cluster that has members of version 1: it follows the older rules."""
 

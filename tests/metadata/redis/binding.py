@@ -6,6 +6,7 @@ import itertools
 from collections.abc import Callable
 from typing import Any, ClassVar
 
+import pytest
 from twisted.internet import reactor
 from twisted.logger import capturedLogs
 
@@ -19,6 +20,7 @@ from tests.support.redis import RedisServer
 _numbers = itertools.count()
 
 
+@pytest.mark.redis
 class RedisBinding:
     """
     To be mixed, first, with trial's ``TestCase``: one server for a class, keys of its own for each store.

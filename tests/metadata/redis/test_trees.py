@@ -135,6 +135,7 @@ class TreeTests(RedisBinding, StoreTests, TestCase):
         assert most is not None
         return int(most[1]) * 1024
 
+    @pytest.mark.full
     async def test_a_deep_tree_is_checked_in_little_memory(self) -> None:
         """The server doesn't hold the path of each directory on the way down at once."""
         await self.deep(20)

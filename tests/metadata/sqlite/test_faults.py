@@ -158,6 +158,7 @@ class KillTests(SqliteBinding, TestCase):
         assert await self.left_after_kill("metadata.after_commit") == {f"/d/{n}" for n in range(5)}
 
 
+@pytest.mark.root
 class FullDiskTests(SqliteBinding, TestCase):
     """A disk without room."""
 

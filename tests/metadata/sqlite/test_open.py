@@ -9,6 +9,7 @@ import stat
 from pathlib import Path
 from typing import Any
 
+import pytest
 from twisted.trial.unittest import TestCase
 
 from callfs.errors import MetadataUnavailable
@@ -235,6 +236,7 @@ class OpenTests(SqliteBinding, TestCase):
         user.end()
         await self.opened(self.path)
 
+    @pytest.mark.root
     async def test_a_read_only_disk(self) -> None:
         """A database that can't be written to can be read; its changes are refused with the reason."""
         disk = SmallDisk(self.folder(), 12 * 1024 * 1024)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
 from twisted.internet import reactor
 from twisted.trial.unittest import TestCase
 
@@ -15,6 +16,8 @@ from tests.contract.metadata_links import LinkTermsContract
 from tests.contract.metadata_shards import ShardRepairContract
 from tests.metadata.sqlite.binding import TMPFS, SqliteBinding
 from tests.support.commands import Commands
+
+pytestmark = pytest.mark.slow
 
 
 class SharedStoreTests(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from twisted.trial.unittest import TestCase
 
 from callfs.metadata.sqlite.store import SqliteStore
@@ -12,6 +13,7 @@ from tests.contract.metadata_shards import ShardRepairContract
 from tests.metadata.sqlite.binding import TMPFS, SqliteBinding
 
 
+@pytest.mark.full
 class SqliteOnDiskTests(
     SqliteBinding, MetadataContract, ContentContract, LinkTermsContract, ShardRepairContract, TestCase
 ):

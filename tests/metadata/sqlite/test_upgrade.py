@@ -95,6 +95,7 @@ class UpgradeTests(SqliteBinding, TestCase):
         assert (link.is_symlink(), stat.S_IMODE(path.stat().st_mode)) == (True, 0o640)
         assert len(await self.contents(path)) > 10
 
+    @pytest.mark.root
     async def test_no_room(self) -> None:
         """Where the new database doesn't fit beside the old one, the old one stays as it is."""
         disk = SmallDisk(self.folder(), 512 * 1024)

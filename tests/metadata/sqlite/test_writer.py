@@ -7,6 +7,7 @@ import threading
 from contextlib import closing
 from typing import Any
 
+import pytest
 from twisted.internet import reactor
 from twisted.internet.defer import CancelledError, Deferred, gatherResults
 from twisted.internet.task import Clock, deferLater
@@ -321,6 +322,7 @@ class FailedCommitTests(SqliteBinding, TestCase):
         await self.fails_with(MetadataUnavailable, *[sqlite3.SQLITE_IOERR_WRITE] * 4)
 
 
+@pytest.mark.root
 class DiskTests(SqliteBinding, TestCase):
     """What SQLite calls an I/O error may be a full quota or a read-only file system: the disk itself tells."""
 

@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import TypeVar
 
+import pytest
 from h2.errors import ErrorCodes
 from h2.events import DataReceived, PingAckReceived, SettingsAcknowledged
 from h2.settings import SettingCodes
@@ -75,6 +76,7 @@ class RequestTests(multiplexed.RequestTests):
 
         await self.talk_http_2(client)
 
+    @pytest.mark.tools
     async def test_curl(self) -> None:
         """A refused upload costs curl neither the answer nor the connection."""
         await self.serve(hello, secure=True)
