@@ -313,6 +313,7 @@ def test_no_backup(start_daemon: StartDaemon) -> None:
     daemon.database.unlink()
     done = daemon.fsck("--rebuild-metadata")
     assert done.returncode == 0, done.stderr
+    assert "private files are now readable by other users" in done.stderr
     # Other nodes and a bucket, whose files have no names now, don't take the new store for the old one.
     now = json.loads((daemon.root / "identity.json").read_bytes())
     assert now["store_id"] != identity["store_id"]

@@ -106,6 +106,11 @@ def _report(tree: RecoveredTree, count: int, inline_max_bytes: int) -> None:
     click.echo(f"Rebuilt the metadata of {count_text(count, 'file')}.{note if tree.unknown else ''}")
     for message in (*tree.warnings, *tree.problems):
         click.echo(message, err=True)
+    click.echo(
+        "Modes and grants were not recovered, so private files are now readable by other users. "
+        "Make them private again with 'callfs chmod' before you let those users connect.",
+        err=True,
+    )
     losses = []
     if tree.problems:
         losses.append(
