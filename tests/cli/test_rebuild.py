@@ -56,7 +56,7 @@ class Disks:
             label = ShardLabel(path, "bob", coding_id, LAYOUT, len(data), digests[0], self.now, index, digests[1])
             blobs.append(self.write(index, shard))
             write_shard_label(str(blobs[-1]), replace(label, **wrong))
-        self.checksums = encoder.result(()).checksums
+        self.checksums, self.last_label = encoder.result(()).checksums, label
         return blobs
 
     def rebuild(self):
@@ -126,6 +126,14 @@ def test_an_unlabeled_shard_is_recognized(disks):
     os.removexattr(shards[0], "user.callfs.shard")
     (record,) = disks.rebuild().values()
     assert ids(record) == {each.name for each in shards}
+
+
+def test_a_shard_that_matches_only_its_own_label_is_discarded(disks):
+    *intact, wrong = disks.shards("/a", CONTENT)
+    wrong.write_bytes(b"wrong")
+    write_shard_label(str(wrong), replace(disks.last_label, shard_sha256=hashlib.sha256(b"wrong").digest()))
+    (record,) = disks.rebuild().values()
+    assert (ids(record), disks.garbage) == ({each.name for each in intact}, {wrong.name})
 
 
 def test_too_few_shards(disks):

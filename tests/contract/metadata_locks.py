@@ -146,3 +146,5 @@ class WriteLockContract(StoreTests):
         for number in range(MAX_LOCKS_PER_USER):
             await self.apply(self.lock("/f", token=f"urn:{number}", exclusive=False))
         await self.refused(self.lock("/f", exclusive=False), InsufficientStorage)
+        await self.apply(self.make.create("/g", "bob"))
+        await self.apply(self.lock("/g", "bob"))

@@ -371,6 +371,14 @@ def test_only_the_target_is_excluded(run: Run, files: Client, home: str, exfat: 
     assert (ran.returncode != 0, ran.stderr.count("matches --exclude"), contents(exfat)) == (True, 2, before)
 
 
+def test_a_file_excluded_in_another_case_is_not_replaced(run: Run, files: Client, home: str, exfat: Path) -> None:
+    """On a target that ignores case, a pattern also protects a file from a directory of the same name."""
+    files.write(f"{home}/A.TMP/f", b"new")
+    before = contents(create(exfat, "A.TMP"))
+    ran = run("sync", "--delete", "--exclude=*.tmp", f":{home}", str(exfat), status=None)
+    assert ("--delete must keep" in ran.stderr, contents(exfat)) == (True, before)
+
+
 def test_failed_replacement_prevents_deletion(run: Run, files: Client, folder: Path, home: str) -> None:
     """A file that moved into a directory that replaces a file is not deleted until its copy has succeeded."""
     for name in ("x", "report"):
