@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import os
 import resource
 from collections.abc import Generator
 
@@ -16,6 +17,9 @@ from tests.support.postgres import end_shared_servers
 pytest_plugins = ["tests.tiers"]
 
 use_profile()
+
+# Commands that inherit this environment must buffer their output, as they do for users.
+os.environ.pop("PYTHONUNBUFFERED", None)
 
 # Twisted buffers events until logging begins, which it never does here. They keep finished tests alive.
 globalLogBeginner._temporaryObserver.removeObserver(globalLogBeginner._initialBuffer)

@@ -21,6 +21,7 @@ from __future__ import annotations
 
 import difflib
 import errno
+import os
 import sys
 from importlib import import_module
 from typing import Any
@@ -105,6 +106,15 @@ _SYNONYMS = {
 """The names that other tools use for a command."""
 
 
+def _discard_unwritable_output() -> None:
+    """Keep Python from retrying a failed write at exit, which would replace the command's exit status with 120."""
+    try:
+        if sys.stdout is not None:
+            sys.stdout.flush()
+    except OSError:
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+
+
 class LazyGroup(click.Group):
     """A group whose commands are imported when they are called."""
 
@@ -143,7 +153,12 @@ class LazyGroup(click.Group):
             if error.errno not in (errno.ENOSPC, errno.EDQUOT) or error.filename is not None:
                 raise
             click.echo(f"callfs: {os_error_text(error)}", err=True)
+            _discard_unwritable_output()
             sys.exit(1)
+        except SystemExit as end:
+            if end.code:
+                _discard_unwritable_output()
+            raise
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
         """Complete a command's name without importing them all."""
