@@ -106,7 +106,7 @@ simulate: $(VENV)/.test-installed ## simulate Raft clusters under faults, on all
 simulate-mutants: $(VENV)/.test-installed ## search for seeds that detect each Raft mutant: FIRST=0
 	$(BIN)/python -m tests.simulation --mutants --first $(FIRST)
 
-mutants: $(VENV)/.test-installed servers ## remove each check and fsync, and expect a failure: [SINCE=main] [ONLY=path] [SEARCH=minutes]
+mutants: $(VENV)/.dev-installed servers ## remove each check and fsync, and expect a failure: [SINCE=main] [ONLY=path] [SEARCH=minutes]
 	$(BIN)/python -m tests.mutants $(ONLY) $(if $(SINCE),--since $(SINCE)) $(if $(SEARCH),--minutes $(SEARCH))
 
 TIMES ?= 50

@@ -23,7 +23,7 @@ from tests.mutants.source import instrument, load
 from tests.mutants.worker import Worker, WorkerFailed
 
 PYTEST_OPTIONS = (
-    *("-q", "--tb=line", "--assert=plain", "-p", "no:cacheprovider"),
+    *("-q", "--tier=all", "--tb=line", "--assert=plain", "-p", "no:cacheprovider"),
     *(f"--ignore=tests/{name}" for name in ("browser", "manual", "mutants", "simulation")),
 )
 REPOSITORY = Path(__file__).resolve().parents[2]

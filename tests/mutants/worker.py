@@ -1,7 +1,7 @@
 """
 A pytest process that collects once, and then runs single tests on request. This module is also its plugin.
 
-The tests run in a forked child, which keeps session fixtures such as the shared daemon between requests. A child
+The tests run in a forked child, which keeps package fixtures such as the shared daemon between requests. A child
 that hangs, crashes or is left in a bad state is replaced by another fork.
 """
 
@@ -131,8 +131,10 @@ def pytest_runtestloop(session: pytest.Session) -> bool:
 def _run(item: pytest.Item, timeout: float) -> str:
     signal.signal(signal.SIGALRM, lambda *_: pytest.fail("timeout"))
     signal.setitimer(signal.ITIMER_REAL, timeout)
-    # With the session as the next item, all narrower fixtures are torn down, so none carries a mutant's effects.
-    outcomes = {report.outcome for report in runtestprotocol(item, log=False, nextitem=item.session)}
+    item.session._setupstate.teardown_exact(item)  # the previous test may have been in another package
+    # With the package as the next item, all narrower fixtures are torn down, so none carries a mutant's effects.
+    reports = runtestprotocol(item, log=False, nextitem=item.getparent(pytest.Package))
+    outcomes = {report.outcome for report in reports}
     signal.setitimer(signal.ITIMER_REAL, 0)
     vars(item).pop("_excinfo", None)  # pytest would report a unittest's further errors in its next run
     return next(each for each in ("failed", "skipped", "passed") if each in outcomes)
