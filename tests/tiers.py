@@ -146,8 +146,8 @@ def _only_python_in_the_core_tier():
         pytest.fail(f"a core test must not {what}; give it a marker from tests/tiers.py")
 
     def checked_popen(self, args, *more, **options):
-        program = args if isinstance(args, str | Path) else args[0]
-        if Path(program).parent != Path(sys.executable).parent and program not in _BASE_PROGRAMS:
+        program = Path("sh" if options.get("shell") else args if isinstance(args, str | Path) else args[0])
+        if program.parent != Path(sys.executable).parent and program.name not in _BASE_PROGRAMS:
             refuse(f"run {program}")
         popen(self, args, *more, **options)
 

@@ -221,6 +221,7 @@ def test_nothing_to_restore(start_daemon: StartDaemon, tmp_path: Path) -> None:
     assert "Deleted files were not restored" in done.stdout
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_killed(tmp_path: Path) -> None:
     """With many files a backup and a restore are killed in the middle; called again, each does all of it."""

@@ -356,6 +356,7 @@ def replay(changes):
     return tree
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("store", ["sqlite", "postgres", "redis", "raft"])
 def test_replaying_the_feed_reproduces_the_tree(store, start_daemon, tmp_path):
     with ExitStack() as stack:

@@ -29,6 +29,8 @@ from tests.support.waiting import eventually
 from tests.support.websocket import WebSocket, websocket_target
 from tests.tiers import sized
 
+pytestmark = pytest.mark.slow
+
 RAFT = "raft"
 CONTENT = random.Random(4).randbytes(300_001)
 TRACE = "4bf92f3577b34da6a3ce929d0e0e4736"

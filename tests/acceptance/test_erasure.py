@@ -188,6 +188,7 @@ class TestThreeNodes:
         eventually(lambda: client.get("/f").body == CONTENT, within_seconds=30)
 
 
+@pytest.mark.slow
 def test_with_metadata_in_a_raft_cluster(tmp_path: Path, request: pytest.FixtureRequest) -> None:
     """It is the same where the nodes keep the metadata themselves."""
     with running_raft_cluster(tmp_path, settings=CODING) as cluster:

@@ -20,6 +20,8 @@ from tests.support.mounts import SmallDisk
 from tests.support.ports import free_port
 from tests.support.waiting import eventually, stays
 
+pytestmark = pytest.mark.slow
+
 MIB = 1 << 20
 
 MakeDisk = Callable[[int], SmallDisk]

@@ -11,7 +11,6 @@ import json
 import queue
 import shutil
 import sqlite3
-import subprocess
 import threading
 from contextlib import ExitStack, closing
 from http.server import BaseHTTPRequestHandler, HTTPServer
@@ -390,9 +389,7 @@ def test_backups_without_a_node(made_on, tmp_path):
 def test_blob_labels(start_daemon, tmp_path):
     """The labels of blobs and shards suffice to rebuild lost metadata."""
     node = start_daemon(SETTINGS | {"backend": {"inline_max_size": 0}}, start=False)
-    subprocess.run(
-        ["tar", "--xattrs", "--no-same-owner", "-xf", FORMAT_3 / "sqlite.tar.xz"], cwd=tmp_path, check=True
-    )
+    unpack(FORMAT_3 / "sqlite.tar.xz", tmp_path, "--xattrs")
     (tmp_path / "node-1/root").rename(node.root)
     run("fsck", "--rebuild-metadata", "-c", node.config_path)
     with closing(node.start().client()) as alice:

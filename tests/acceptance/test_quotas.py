@@ -96,6 +96,7 @@ def test_totals_survive_a_kill(start_daemon):
     assert run(node, "callfs du -b /d").split() == ["20", "2", "files", "/d"]
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(120)
 def test_a_cluster_that_loses_each_node(tmp_path):
     with running_raft_cluster(tmp_path, settings={"server": {"workers": 2}}) as cluster:

@@ -127,6 +127,7 @@ def test_a_missing_disk(start_daemon):
     assert finding(findings, "data directory: ")["severity"] == "unknown"
 
 
+@pytest.mark.slow
 def test_three_nodes(tmp_path):
     with running_raft_cluster(tmp_path, settings={"server": {"workers": 1}}) as cluster:
         asked, other = cluster.followers()
@@ -182,6 +183,7 @@ def test_a_database_server(tmp_path):
         assert asked.client("alice").request("GET", "/v1/status").status == 403
 
 
+@pytest.mark.slow
 def test_finding_policies(start_daemon):
     node = start_daemon()
     client = node.client()

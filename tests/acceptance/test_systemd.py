@@ -114,6 +114,7 @@ def test_socket(tmp_path: Path) -> None:
         daemon.close()
 
 
+@pytest.mark.tools
 def test_forbidden_system_calls(tmp_path: Path) -> None:
     """A node works with the system calls that the unit leaves it."""
     unit = UNITS / "callfs.service"

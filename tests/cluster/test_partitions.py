@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import random
 
+import pytest
 from twisted.internet.defer import Deferred, gatherResults
 
 from callfs.errors import CallFSError, MetadataUnavailable, OutcomeUnknown
 from tests.cluster.nodes import ELECTION_SECONDS, Cluster, Place, propose_all, reactor, turns, until
 from tests.cluster.test_node import ClusterCase, failure
 from tests.support.raft import Network
+
+pytestmark = pytest.mark.slow
 
 
 class PartitionTests(ClusterCase):

@@ -20,6 +20,8 @@ from tests.support.forking import REPOSITORY, Forked, ForkServer, Process, begin
 from tests.support.forkserver import ReactorToCome
 from tests.support.waiting import eventually, stays
 
+pytestmark = pytest.mark.slow
+
 SLEEP = "import time; time.sleep(1000)"
 
 STATE = """

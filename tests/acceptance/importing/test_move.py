@@ -24,6 +24,8 @@ from tests.support.daemon import callfs
 from tests.support.damage import flip
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.slow
+
 FILES = {f"{number % 4}/{number}": os.urandom(LARGE if number % 10 == 0 else 100) for number in range(40)}
 KILLED_AT_REMOVAL = """
 import itertools
@@ -251,6 +253,7 @@ def test_reflinks(xfs, start_daemon, tmp_path):
     assert daemon.fsck("--deep").returncode == 0
 
 
+@pytest.mark.tools
 def test_a_real_tree_survives_a_killed_move_and_an_export(start_daemon, tmp_path):
     """For a larger tree, run with CALLFS_TEST_TREE=/usr/share and --timeout=900."""
     original, copy = Path(os.environ.get("CALLFS_TEST_TREE", "/usr/share/perl")), tmp_path / "copy"

@@ -11,6 +11,8 @@ from tests.support import go_server as go
 from tests.support.s3 import end_shared_servers, shared_server
 from tests.support.s3_api import s3_endpoint, s3_settings
 
+pytestmark = pytest.mark.slow
+
 GO_KEY = {"CALLFS_IMPORT_API_KEY": go.KEY}
 CORRUPTED_DOWNLOADS = """
 from callfs.client.connections import Response

@@ -15,6 +15,8 @@ from tests.support.s3_api import new_bucket, s3_client, s3_settings
 from tests.support.waiting import eventually
 from tests.tiers import sized
 
+pytestmark = pytest.mark.slow
+
 NAMES = ("a", "a-b", "a.b", "a0", "\u00e9 +")
 MARKER = None
 

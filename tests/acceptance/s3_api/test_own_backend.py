@@ -11,6 +11,8 @@ from tests.backends.s3.support import backend_of, new_prefix, wall_clock
 from tests.contract.backends import MIB, BlobBackendContract, content, get, new_id
 from tests.support.s3_api import REGION, s3_endpoint
 
+pytestmark = pytest.mark.slow
+
 
 class OwnBackendTests(BlobBackendContract, TestCase):
     provider = S3Backend

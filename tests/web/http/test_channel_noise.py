@@ -8,6 +8,7 @@ import itertools
 from typing import Any
 
 import h11
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from twisted.internet.defer import Deferred
@@ -25,6 +26,8 @@ from callfs.web.rest import RestFrontEnd
 from tests.support.examples import examples
 from tests.support.site import Counted, Routes, authenticate
 from tests.web.http.test_parser_against_h11 import mutated, mutations, requests
+
+pytestmark = pytest.mark.slow
 
 Told = tuple[str, str, bytes]
 
