@@ -161,11 +161,11 @@ $(VENV)/.run-installed: setup.cfg | $(VENV)/bin/python
 
 $(VENV)/.test-installed: setup.cfg | $(VENV)/bin/python
 	@echo "Installing CallFS and the test tools into $(VENV). This takes a minute or two."
-	$(INSTALL) -e '.[test,lint]'
+	$(INSTALL) --no-compile -e '.[test,lint]'
 	@touch $(VENV)/.run-installed $@
 
 $(VENV)/.dev-installed: setup.cfg | $(VENV)/bin/python
-	$(INSTALL) -e '.[dev]'
+	$(INSTALL) --no-compile -e '.[dev]'
 	@touch $(VENV)/.run-installed $(VENV)/.test-installed $@
 
 # With LOWEST, every runtime dependency is pinned to its lower bound in setup.cfg. uv finds compatible versions of the

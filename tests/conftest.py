@@ -60,7 +60,7 @@ def _collect_after_growth():
         gc.collect()
 
 
-_SLOW_FIRST = ("acceptance", "browser", "simulation", "cluster", "metadata", "locks", "backends", "cli", "daemon")
+_SLOW_FIRST = ("manual", "acceptance", "browser", "simulation", "cluster", "metadata", "locks", "backends", "cli")
 
 
 @pytest.hookimpl(tryfirst=True)

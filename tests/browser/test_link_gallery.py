@@ -212,13 +212,12 @@ def test_the_default_rate_limit_allows_a_large_gallery_and_seeking(blank, start_
     assert not refused
 
 
-@pytest.mark.parametrize("scheme", ["light", "dark"])
 @pytest.mark.parametrize("viewport", [DESKTOP, PHONE], ids=["desktop", "phone"])
-def test_pages_are_accessible_and_fit(browser, daemon, alice, album, viewport, scheme):
+def test_pages_are_accessible_and_fit(browser, daemon, alice, album, viewport):
     alice.stored(f"{album}/{'long' * 50}.jpg", plain())
     alice.stored(f"{album}/{'long' * 50}.wav", silence(1))
     link, limited = share(alice, album), share(alice, album, max_uses=100)
-    with window(browser, viewport=viewport, color_scheme=scheme) as page:
+    with window(browser, viewport=viewport) as page:
         for target in (link, f"{link}/#1.jpg", limited, f"{link}/1.jpg", f"{link}/4.webm"):
             page.goto(daemon.origin + target)
             assert_accessible(page)

@@ -33,6 +33,7 @@ def film(tmp_path: Path) -> Path:
     return path
 
 
+@pytest.mark.full_if(transport="tls")
 def test_through_broken_connections(
     files: Client, shaky: Client, line: TcpSwitch, home: str, film: Path, cache: Path
 ) -> None:

@@ -3,7 +3,7 @@
 from tests.support.npm import package_file
 
 # Without preload, axe does not fetch the style sheets, which the content security policy would report.
-_RUN = """async () => (await axe.run({ preload: false, resultTypes: ["violations"] })).violations
+_RUN = """async (more) => (await axe.run({ ...more, preload: false, resultTypes: ["violations"] })).violations
     .filter(({ impact }) => impact === "serious" || impact === "critical")
     .flatMap(({ id, nodes }) => nodes.map(({ html, failureSummary }) => `${id}: ${html}: ${failureSummary}`))"""
 _TOO_WIDE = """() => [document.documentElement, ...document.querySelectorAll("main, dialog > .content")]
@@ -14,8 +14,9 @@ def assert_accessible(page):
     """Assert that the page has no serious violation in light or dark mode, and does not scroll sideways."""
     if not page.evaluate("'axe' in window"):
         page.evaluate(package_file("axe-core", "4.14.1", "axe.min.js").read_text())
-    for scheme in ("dark", "light"):
+    # The schemes differ only in their colors.
+    for scheme, options in (("dark", {"runOnly": ["color-contrast", "link-in-text-block"]}), ("light", {})):
         page.emulate_media(color_scheme=scheme)
-        violations = page.evaluate(_RUN)
+        violations = page.evaluate(_RUN, options)
         assert not violations, "\n".join([f"in {scheme} mode:", *violations])
     assert not page.evaluate(_TOO_WIDE), "the page scrolls sideways"

@@ -8,6 +8,7 @@ import shutil
 import msgspec
 import pytest
 from twisted.internet import reactor
+from twisted.internet.defer import gatherResults
 
 from callfs.backends.interfaces import BlobStat, IBlobBackend
 from callfs.backends.localfs.backend import LocalBackend
@@ -33,8 +34,7 @@ class SweepCase(EngineCase):
         await super().setUp()
         self.stopping = False
         self.sweep = self.make_sweep()
-        for number in range(self.files):
-            await self.put(f"/kept/{number}", b"%d" % number)
+        await gatherResults([started(self.put(f"/kept/{n}", b"%d" % n)) for n in range(self.files)])
         self.kept = set(await self.blob_ids())
 
     def make_sweep(self) -> Sweep:
