@@ -138,7 +138,6 @@ def restart_while_writing(ledger, node, others):
             writer.result()
 
 
-@pytest.mark.full_if(kind="postgres")
 @pytest.mark.parametrize("kind", ["raft", "postgres"])
 def test_one_node_after_another(kind, tmp_path, request):
     with ExitStack() as stack:
