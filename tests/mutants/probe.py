@@ -12,6 +12,7 @@ import ipaddress
 import mmap
 import os
 import socket
+import threading
 
 VARIABLE = "MUTANT_SWITCHES"
 CAPACITY = 8192
@@ -31,6 +32,7 @@ def _map():
 
 
 _state = _map()
+_patching = threading.RLock()
 
 
 def condition(number, value, forced):
@@ -58,11 +60,12 @@ def without_fsync(function):
     """Return a variant of a function in which ``os.fsync`` does nothing."""
 
     def call(*args, **kwargs):
-        original, os.fsync = os.fsync, lambda descriptor: None
-        try:
-            return function(*args, **kwargs)
-        finally:
-            os.fsync = original
+        with _patching:
+            original, os.fsync = os.fsync, lambda descriptor: None
+            try:
+                return function(*args, **kwargs)
+            finally:
+                os.fsync = original
 
     return call
 

@@ -16,7 +16,7 @@ from typing import Literal
 REFUSAL = re.compile(
     r"PermissionDenied|AuthenticationFailed|NotSignedIn|LinkExpired|LinkUsed|\.refusal\(|_denied\(|_unknown_key"
     r"|AccessDenied|AccessForbidden|SignatureDoesNotMatch|TooSkewed|HandshakeRefused\((?!'malformed|'version)"
-    r"|Mismatch|BadDigest|Damaged|CorruptSource"
+    r"|Mismatch|BadDigest|Damaged|CorruptSource|_identity_error"
 )
 """Matches a ``raise`` statement that reports a failed check."""
 PERMITS = re.compile(
@@ -32,13 +32,15 @@ PRIVILEGED = {
 """Attributes that conditions test, each with the value that allows more."""
 LEVEL = re.compile(r"(Level\.|_)(READ|APPEND|WRITE|MANAGE)")
 MUST_MATCH = re.compile(
-    r"sha256|digest|checksum|crc|md5|fingerprint|\.(user|user_id|key_id|session_epoch)\b|nonce|azp"
+    r"sha256|digest|checksum|crc|md5|fingerprint|\.(user|user_id|key_id|session_epoch)\b|nonce|azp|issuer"
 )
 """Matches a comparison of digests or of identities."""
 CHECKER = re.compile(r"_?(check|require|verify)(_\w+)?")
 """Matches the name of a function that raises if a check fails. It counts only if it contains a check."""
 SYNC = re.compile(r"f(data)?sync|_?sync(fs|_(all|batch|directory|entries|names?|one|path|tree))?")
 SYNCHRONOUS = re.compile(r"(PRAGMA synchronous = |'synchronous_commit', ')(FULL|NORMAL|on)")
+NARROWING = ("without_admin", "without_sessions")
+"""Functions and methods that return their operand with fewer rights. Their mutants return it unchanged."""
 DURABLE_WRITES = ("replace_durably", "make_directories")
 """Functions that write and sync. Their mutants only write."""
 
@@ -197,7 +199,7 @@ def _constants(tree: ast.Module) -> dict[str, ast.expr]:
 
 
 def _expressions(function: Function, constants: dict[str, ast.expr]) -> Iterator[tuple[ast.expr, str]]:
-    """Yield the syncs, and the levels that are passed to checks, each with its replacement."""
+    """Yield the syncs, the removals of rights and the levels that are passed to checks, with replacements."""
     for node in _nodes(function):
         literal = constants.get(node.id) if isinstance(node, ast.Name) else node
         if SYNC.fullmatch(_callee(node)):
@@ -206,6 +208,8 @@ def _expressions(function: Function, constants: dict[str, ast.expr]) -> Iterator
             yield node, repr(SYNCHRONOUS.sub(r"\1off", literal.value))
         elif isinstance(node, ast.Name) and node.id in DURABLE_WRITES:
             yield node, f"_probe.without_fsync({node.id})"
+        elif _callee(node) in NARROWING:
+            yield node, ast.unparse(node.args[0] if node.args else node.func.value)
         elif _callee(node) and not re.search(r"refusal|denied|^(min|max|[A-Z].*)$", _callee(node)):
             for argument in (node.value if isinstance(node, ast.Await) else node).args:
                 if SYNC.fullmatch(_name(argument)):

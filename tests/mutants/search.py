@@ -149,7 +149,9 @@ class Search:
             if now > self.deadline or (now > end and test not in self._hints[mutant.function]):
                 continue
             self._tried[mutant].add(test)
-            if self._detects(worker, mutant, test):
+            # Among many tests, one may fail by chance. A new detection therefore has to be repeated.
+            times = 1 if test in self._hints[mutant.function] else 2
+            if all(self._detects(worker, mutant, test) for _ in range(times)):
                 self.detected[mutant] = test
                 print(f"detected  {mutant}\n          by {test}", flush=True)
                 return

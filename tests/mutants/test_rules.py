@@ -24,6 +24,7 @@ def trees(body, file="a.py"):
         ("return found == blob.sha256", {"found == blob.sha256": "True"}),
         ("return name == 'sha256'", {}),
         ("await check_owner(); check_name()", {"await check_owner()": "None"}),
+        ("without_admin(a); b.without_sessions()", {"without_admin(a)": "a", "b.without_sessions()": "b"}),
         ("os.fsync(fd)", {"os.fsync(fd)": "True"}),
         ("await in_thread(os.fsync, fd)", {"os.fsync": "lambda *_: True"}),
         ("run('PRAGMA synchronous = FULL')", {"'PRAGMA synchronous = FULL'": "'PRAGMA synchronous = off'"}),
