@@ -64,6 +64,8 @@ class NodeReports:
         """Return the report of this node."""
         context = self._context
         found = await run_checks(list(self._checks()), LOCAL_SECONDS, context.clock) if with_checks else []
+        if with_checks:
+            found += context.alarms.active.values()
         return SelfReport(context.settings.instance_id, __version__, context.now(), found)
 
     def _checks(self) -> Iterator[tuple[str, Check]]:

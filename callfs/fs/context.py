@@ -17,6 +17,7 @@ from callfs.backends.interfaces import IBlobBackend, IPeers
 from callfs.errors import BadRequest, PeerUnavailable
 from callfs.fs.erasure.damage_reports import DamageReports
 from callfs.fs.erasure.interfaces import JobRunner
+from callfs.fs.health.alarms import Alarms
 from callfs.fs.links.lifetime import LinkLifetime
 from callfs.fs.placement.cluster import Cluster
 from callfs.fs.placement.rules import backend_of
@@ -121,6 +122,7 @@ class StorageContext:
     has_disk: Callable[[], Deferred[bool]] = disk_is_present
     cache: ClusterCache = field(default_factory=ClusterCache)
     usage: UsageReader = field(default_factory=UsageReader)
+    alarms: Alarms = field(default_factory=Alarms)
 
     def own_backend(self, placement: Placement) -> IBlobBackend | None:
         """Return this node's backend for a placement, or ``None`` if it has none."""

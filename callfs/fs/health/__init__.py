@@ -6,6 +6,7 @@ knowledge is never reported as safe. ``callfs doctor`` runs the checks in its ow
 daemon is down. For ``GET /v1/status``, the main process assesses redundancy and asks each peer to check itself.
 
 - ``findings``: the result of a check, and the verdict that follows from all results
+- ``alarms``: the problems that background jobs report
 - ``machine``: checks of a node's directories, certificates and limits
 - ``store``: checks that read the metadata store
 - ``redundancy``: the findings of a redundancy assessment

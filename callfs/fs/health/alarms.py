@@ -1,0 +1,23 @@
+"""Alarms: problems that a background job has observed, such as a safety brake that stopped it."""
+
+from __future__ import annotations
+
+from callfs.fs.health.findings import Finding
+
+
+class Alarms:
+    """The active alarms of a node's main process. They are part of the node's findings until they are cleared."""
+
+    def __init__(self) -> None:
+        self.active: dict[str, Finding] = {}
+
+    def set(self, name: str, finding: Finding | None) -> None:
+        """
+        Raise or update an alarm, or clear it if ``finding`` is ``None``.
+
+        :param name: a stable identifier, which is also a metric label.
+        """
+        if finding is None:
+            self.active.pop(name, None)
+        else:
+            self.active[name] = finding
