@@ -10,6 +10,7 @@ from __future__ import annotations
 from twisted.logger import Logger
 
 from callfs.fs.context import StorageContext
+from callfs.fs.health.findings import warning
 from callfs.fs.placement.cluster_state import read_cluster, read_groups
 from callfs.metadata.records import prefix_range
 
@@ -39,7 +40,11 @@ class LostNodes:
             for node, seconds in ages.items()
             if seconds >= self._repair_delay_seconds and not await context.peers.probe(node)
         ]
+        context.alarms.set("most_nodes_lost", None)
         if 2 * len(lost) > len(ages) + 1:
+            text = f"it is suspended, because {len(lost)} of {len(ages) + 1} nodes appear to be lost"
+            step = "check this node's network, and start or drain the other nodes"
+            context.alarms.set("most_nodes_lost", warning("repair", text, step))
             context.metrics.error("repair", "most_nodes_lost")
             _log.critical(
                 "{count} of {all} nodes appear to be lost, so nothing will be rebuilt. Check whether this node is "

@@ -23,7 +23,7 @@ class Planner:
     The conditions under which layouts are planned.
 
     :param receivers: the locations that may receive new pieces.
-    :param lost: the nodes whose pieces should be replaced. A lost copy stays listed until that is possible.
+    :param lost: the nodes whose pieces should be replaced. They stay listed until that raises the tolerance.
     :param leaving: the nodes whose pieces must go, even if they cannot be replaced.
     :param slot: selects among equally good nodes.
     """
@@ -121,15 +121,28 @@ class Planner:
         candidates = self._shard_receivers(goal)
         if not candidates:
             return None
+        zone_of = self.cluster.topology.zone_of
+        wanted = self._refilled(layout, candidates, ())
+        best, kept = wanted.tolerance(zone_of), list[str]()
+        # A lost node may return, so its shards are given up only if that raises the tolerance.
+        for node in sorted(layout.intact):
+            if node in self.lost and node in self.cluster.nodes and node not in self.leaving:
+                sparing = self._refilled(layout, candidates, [*kept, node])
+                if sparing.tolerance(zone_of, self.lost) >= best:
+                    wanted, kept = sparing, [*kept, node]
+        return None if wanted == layout else wanted
+
+    def _refilled(self, layout: Layout, candidates: Sequence[str], kept: Collection[str]) -> Layout:
+        """Return a complete layout, in which only the lost nodes in ``kept`` retain their shards."""
+        spared = {node: layout.intact[node] for node in kept}
         pieces = Counter(
             {location: count for location, count in layout.intact.items() if self._is_staying(location)}
         )
-        missing = sum(shard_counts(layout.form) or ()) - pieces.total()
+        missing = sum(shard_counts(layout.form) or ()) - pieces.total() - sum(spared.values())
         pieces.update(self.cluster.spread(missing, candidates, pieces))
-        if not self.cluster.down(pieces):
+        if pieces and not self.cluster.down(pieces):
             pieces = self._better_spread(pieces, layout.needed, candidates)
-        wanted = Layout(layout.form, dict(pieces))
-        return None if wanted == layout else wanted
+        return Layout(layout.form, dict(pieces) | spared)
 
     def _shard_receivers(self, goal: Goal) -> Sequence[str]:
         if self.cluster.has_shards_in_bucket:
