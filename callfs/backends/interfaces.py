@@ -475,6 +475,13 @@ class IPeers(Interface):
             failures. If the node fails later, calls to the returned backend raise the same error.
         """
 
+    def inline_content(instance_id: str, blob_id: str) -> Deferred[bytes]:
+        """
+        Return unverified inline content from another node's copy of the metadata. It is empty if there is none.
+
+        :raises callfs.errors.PeerUnavailable: the node did not respond, or runs a version that cannot send it.
+        """
+
     def known() -> Deferred[Mapping[str, str]]:
         """
         Return the REST API base URL of every registered node, including this one, by node ID.

@@ -83,6 +83,7 @@ from callfs.web.resources.internal.cluster import ClusterResource
 from callfs.web.resources.internal.enrollment import EnrollmentResource
 from callfs.web.resources.internal.health import SelfReportResource
 from callfs.web.resources.internal.imports import ImportResource
+from callfs.web.resources.internal.inline import InlineContentResource
 from callfs.web.resources.internal.nodes import NodeResource
 from callfs.web.resources.internal.redundancy import RedundancyResource
 from callfs.web.resources.links.guard import LinkLimits, embedded_limit
@@ -292,6 +293,8 @@ def build(
     )
     reconciler: Reconciler = Reconciler(storage, config.erasure.repair_delay)
     scrubber = Scrubber(storage, scrub_settings(config))
+    if membership is not None:
+        membership.state.on_damaged_content = scrubber.inline.report
     monitor = Monitor(storage, reconciler, membership.raft.status if membership else lambda: None)
     filesystem = Filesystem(
         metadata=store,
@@ -387,6 +390,7 @@ def build(
     )
     resources.append(NodeResource(filesystem, store, partial(read_cluster, storage), reconciler.retry_now))
     resources.append(SelfReportResource(reports))
+    resources.append(InlineContentResource(store, instance_id))
     resources.append(RedundancyResource(storage, monitor, reconciler, scrubber))
     resources.append(
         ClusterResource(membership.raft, membership.tick_seconds) if membership else ClusterResource(None)

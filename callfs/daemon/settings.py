@@ -22,6 +22,7 @@ def engine_settings(config: Config) -> EngineSettings:
         replica_backend=ha.replica_backend if ha.replication_enabled else None,
         require_replica_success=ha.require_replica_success,
         erasure=_erasure_settings(config),
+        has_metadata_replica=config.raft_metadata,
         has_one_writer=config.raft_metadata or config.metadata_store.type == "sqlite",
         verify_reads=config.integrity.verify_reads,
         strict_integrity=config.integrity.strict,

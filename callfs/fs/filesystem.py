@@ -75,6 +75,10 @@ class NoPeers:
         """Fail, because there are no peers. See :meth:`IPeers.blobs`."""
         return fail(PeerUnavailable(f"unknown instance {instance_id}"))
 
+    def inline_content(self, instance_id: str, blob_id: str) -> Deferred[bytes]:
+        """Fail, because there are no peers. See :meth:`IPeers.inline_content`."""
+        return fail(PeerUnavailable(f"unknown instance {instance_id}"))
+
     def known(self) -> Deferred[Mapping[str, str]]:
         """Return only this node. See :meth:`IPeers.known`."""
         return succeed(self._known)

@@ -57,6 +57,7 @@ class EngineSettings:
     :param require_replica_success: ``ha.require_replica_success``, whether a write creates the replica
         synchronously and fails if it cannot.
     :param erasure: the erasure coding settings for new content.
+    :param has_metadata_replica: whether each node has its own copy of the metadata, as with Raft.
     :param has_one_writer: whether the metadata store applies commands serially, as SQLite and Raft do. In the other
         stores, concurrent commands for one path conflict, which a lock avoids.
     :param verify_reads: ``integrity.verify_reads``, whether content is verified as it is read.
@@ -71,6 +72,7 @@ class EngineSettings:
     replica_backend: str | None = None
     require_replica_success: bool = False
     erasure: ErasureSettings = ErasureSettings()
+    has_metadata_replica: bool = False
     has_one_writer: bool = False
     verify_reads: bool = True
     strict_integrity: bool = False

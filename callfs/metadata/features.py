@@ -23,6 +23,7 @@ class Feature(enum.IntEnum):
     COPY_TRACKING = 4
     DRAINING = 5
     FORMAT_3 = 6
+    FORMAT_4 = 7
 
 
 COMMAND_VERSION = int(max(Feature))

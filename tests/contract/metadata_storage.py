@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from callfs.errors import BadRequest, Conflict, ContentMoved, NotADirectory, PermissionDenied
 from callfs.metadata.commands import ForgetInstance, MarkDraining, QueueRepair, RegisterInstance
 from callfs.metadata.decisions.instances import draining_in
-from callfs.metadata.storage.commands import AbandonBlobs, MarkDamaged, SetDirectory, UpdateGoal
+from callfs.metadata.storage.commands import AbandonBlobs, MarkDamaged, RepairInline, SetDirectory, UpdateGoal
 from callfs.metadata.storage.layout import INDEX_PREFIX, Layout, index_record, parse_groups
 from callfs.metadata.storage.policy import NO_POLICY, StoragePolicy, own_policy, policy_of
 from callfs.metadata.storage.stored import Goal, damaged_ids, recorded, stored_of, written_at
@@ -69,6 +69,20 @@ class StorageContract(Format3Tests):
         assert await self.check_index() == 2
         await self.join("b")
         assert await self.keys(WALKS.prefix) == [WALKS.prefix + ROOT_INODE_ID]
+
+    async def test_inline_content_is_marked_and_repaired(self):
+        inode = (await self.apply(self.make.put("/f", **self.make.small(b"content")))).inode
+
+        def repair(content):
+            return RepairInline(at=1, inode_id=inode.id, blob_id=inode.blob.id, content=content)
+
+        await self.apply(repair(None))
+        await self.refused(repair(b"another"), Conflict)
+        assert await self.check_index() == 1
+        await self.apply(repair(b"content"))
+        assert (await self.store.get_content(inode.blob.id), await self.check_index()) == (b"content", 0)
+        await self.apply_all(repair(None), self.make.put("/f", **self.make.small(b"new")))
+        assert ((await self.apply(repair(b"content"))).count, await self.check_index()) == (0, 0)
 
     async def test_the_index_follows_every_change(self):
         await self.join()

@@ -4,20 +4,23 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from urllib.parse import quote
 
 from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
 from zope.interface import implementer
 
-from callfs.backends.interfaces import IBlobBackend, IPeers
+from callfs.backends.interfaces import BlobMissing, IBlobBackend, IPeers
 from callfs.backends.peer.backend import PeerBackend
 from callfs.backends.peer.circuit_breaker import BreakerSettings, CircuitBreaker
 from callfs.backends.peer.requests import PeerContext, PeerSession
+from callfs.backends.peer.responses import read_small
 from callfs.backends.peer.suspicion import FailureDetector, SuspicionTable
 from callfs.errors import CallFSError, MetadataUnavailable, PeerUnavailable
 from callfs.model import Instance
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.failure_log import log_failed
+from callfs.runtime.http.response_body import BodyFailed
 from callfs.runtime.threads import ThreadRunner
 
 ListInstances = Callable[[], Deferred[Sequence[Instance]]]
@@ -80,6 +83,15 @@ class Peers:
     @returns_deferred
     async def blobs(self, instance_id: str) -> IBlobBackend:
         return (await self._resolve(instance_id)).blobs
+
+    @returns_deferred
+    async def inline_content(self, instance_id: str, blob_id: str) -> bytes:
+        session = await self.session(instance_id)
+        try:
+            response = await session.request("open", "GET", f"/v1/internal/inline?id={quote(blob_id)}")
+            return await read_small(response, self._context.clock, self._context.timeout_seconds)
+        except (BlobMissing, BodyFailed) as error:
+            raise PeerUnavailable(f"node {instance_id} did not send the inline content") from error
 
     async def session(self, instance_id: str) -> PeerSession:
         """

@@ -19,5 +19,6 @@ SQLite and Raft, a body that arrived with its headers usually takes no lock eith
 - ``write_checks``: the checks that run before the body is read
 - ``commit``: commits new content to one or two locations, and publishes it
 - ``checksums``: the SHA-1 and MD5 checksums that are stored for ownCloud clients
+- ``inline_repair``: recovers damaged inline content from other nodes
 - ``inline``: access to content that is stored in the metadata store
 """

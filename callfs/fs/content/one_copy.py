@@ -19,7 +19,7 @@ from callfs.backends.interfaces import (
 )
 from callfs.backends.sidecars import CHUNK_BYTES, Checksums
 from callfs.errors import PeerUnavailable
-from callfs.fs.content.inline import open_inline_content
+from callfs.fs.content.inline_repair import recover
 from callfs.fs.content.verified import CopyReader, local_checksums, read_whole, stored_checksums
 from callfs.fs.context import StorageContext
 from callfs.fs.erasure.content import open_coded
@@ -63,25 +63,34 @@ async def _open(
     if isinstance(copy.placement, ErasurePlacement):
         return await open_coded(context, path, copy)
     if isinstance(copy.placement, InlinePlacement):
-        reader = await open_inline_content(context.metadata, copy.id)
-    else:
-        backend = context.own_backend(copy.placement) or await context.backend_at(copy.placement)
-        try:
-            if copy.size > CHUNK_BYTES:
-                return await _open_chunked(context, path, copy, backend)
-            content = None
-            if IBatchingBackend.providedBy(backend):
-                content = await IBatchingBackend(backend).read_batched(copy.id, copy.size)
-            reader = await (started or backend.open(copy.id)) if content is None else ContentReader(content)
-        except BlobMissing:
-            report_damaged(context, [copy.id])
-            raise
+        return await _open_inline(context, path, copy)
+    backend = context.own_backend(copy.placement) or await context.backend_at(copy.placement)
+    try:
+        if copy.size > CHUNK_BYTES:
+            return await _open_chunked(context, path, copy, backend)
+        content = None
+        if IBatchingBackend.providedBy(backend):
+            content = await IBatchingBackend(backend).read_batched(copy.id, copy.size)
+        reader = await (started or backend.open(copy.id)) if content is None else ContentReader(content)
+    except BlobMissing:
+        report_damaged(context, [copy.id])
+        raise
     _check_size(context, path, copy, reader)
     whole = reader if isinstance(reader, ContentReader) else await read_whole(reader)
     if not _is_intact(context, whole, copy):
         report_corrupt(context, path, copy)
         raise BlobDamaged
     return whole
+
+
+async def _open_inline(context: StorageContext, path: str, blob: BlobRef) -> IBlobReader:
+    if (own := await context.metadata.get_content(blob.id)) is not None:
+        if is_intact_content(context, own, blob):
+            return ContentReader(own)
+        log_corrupt(context.metrics, path, blob)
+    if (content := await recover(context, blob)) is None:
+        raise BlobMissing(blob.id) if own is None else BlobDamaged
+    return ContentReader(content)
 
 
 def _is_stored(copy: BlobRef) -> bool:

@@ -14,6 +14,10 @@ from callfs.model import BlobPlacement, Shard
 from callfs.runtime.deferreds import returns_deferred, shielded
 
 
+class ChecksumsDamaged(PeerUnavailable):
+    """A chunk that was computed from verified ones does not match its checksum in the metadata store."""
+
+
 async def rebuild(
     access: ShardAccess, content: CodedContent, targets: Mapping[int, BlobPlacement], staged: StagedShards
 ) -> tuple[Shard, ...]:
@@ -56,5 +60,5 @@ def _rebuild_chunks(
     chunks = encode([data[index] for index in range(content.placement.data_shards)], total, indexes)
     checksums = ChunkChecksums(content.checksums, total)
     if not all(checksums.is_intact(chunk, stripe, index) for index, chunk in zip(indexes, chunks, strict=True)):
-        raise PeerUnavailable("the data reconstructed from the file's shards does not match its checksums")
+        raise ChecksumsDamaged("the data reconstructed from the file's shards does not match its checksums")
     return dict(zip(indexes, chunks, strict=True))

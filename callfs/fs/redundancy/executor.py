@@ -33,6 +33,7 @@ from callfs.fs.context import StorageContext
 from callfs.fs.display import display_path, displayed, former_path
 from callfs.fs.erasure.content import rebuild_shards
 from callfs.fs.erasure.labels import label_shards_soon
+from callfs.fs.erasure.rebuild import ChecksumsDamaged
 from callfs.fs.placement.cluster import Cluster, ShardTargets
 from callfs.fs.placement.copy_blob import CorruptSource, NewContent, begin_blob, copy_blob, read_source
 from callfs.fs.placement.discard import discard_all
@@ -183,7 +184,12 @@ class _Execution:
         if counts is None:
             return NewContent(await self._copies(layout))
         if layout.form == Layout.of(self._blob).form:
-            return NewContent(replace(self._blob, shards=await self._shards(layout)))
+            try:
+                return NewContent(replace(self._blob, shards=await self._shards(layout)))
+            except ChecksumsDamaged:
+                # Recoding verifies the content by its SHA-256, and stores new checksums.
+                copied, self._new = self._new, []
+                await self._context.background.run(discard_all(self._context, copied))
         return await self._recode(layout, *counts)
 
     async def _copy(self, target: Placement, shard_targets: ShardTargets | None = None) -> NewContent:

@@ -1,9 +1,9 @@
 """
-The scrubber, the one background job that detects damage. It only sets and clears marks.
+The scrubber, the one background job that detects damage. It sets and clears marks, and repairs inline content.
 
 It takes an inventory of this node's disk at startup and hourly, and of the bucket once per pass. A slow pass
-verifies every local blob. The marked pieces of lost files are verified again whenever they change, so a restored
-blob or a remounted disk takes effect at once.
+verifies every local blob, and the inline content. The marked pieces of lost files are verified again whenever they
+change, so a restored blob or a remounted disk takes effect at once.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ from callfs.fs.erasure.labels import label_shards
 from callfs.fs.placement.cluster import responsible_node
 from callfs.fs.placement.cluster_state import read_cluster, read_groups
 from callfs.fs.placement.rules import LOCAL_BACKEND, S3_BACKEND, backend_of
+from callfs.fs.redundancy.inline_scrub import InlineScrub
 from callfs.fs.redundancy.inventory import take_inventory
 from callfs.fs.redundancy.jobs import new_job
 from callfs.fs.redundancy.marks import log_corrupt, mark
@@ -34,7 +35,7 @@ from callfs.metadata.features import Feature
 from callfs.metadata.records import SEPARATOR, prefix_range
 from callfs.metadata.storage.layout import BUCKET, UNREADABLE, Layout, location_of
 from callfs.metadata.storage.stored import damaged_ids
-from callfs.model import BlobRef, Inode, LocalPlacement, S3Placement
+from callfs.model import INLINE, BlobRef, Inode, LocalPlacement, S3Placement
 from callfs.runtime.deferreds import TaskGroup, returns_deferred
 from callfs.runtime.periodic_job import PeriodicJob
 
@@ -43,6 +44,8 @@ RECHECK_SECONDS = 10.0
 PAGE_SIZE = 100
 _PASS_OVERDUE_SECONDS = 30 * 24 * 3600.0
 """Time after which the pass counts as overdue. Its duration depends on the rate limit."""
+_ROW_BYTES = 8192
+"""The cost of listing a blob that is not on this disk, for the rate limit."""
 _MAX_REMEMBERED = 100_000
 
 _log = Logger()
@@ -75,6 +78,7 @@ class Scrubber(Service):
     def __init__(self, context: StorageContext, settings: ScrubSettings) -> None:
         self.is_checked = LOCAL_BACKEND not in context.backends
         self.on_checked: Callable[[], None] = do_nothing
+        self.inline = InlineScrub(context)
         self._context = context
         self._settings = settings
         self._own_id = context.settings.instance_id
@@ -88,7 +92,7 @@ class Scrubber(Service):
             "bucket_census", "bucket_census_failed", self.check_bucket, settings.interval_seconds
         )
         self._jobs = [self._recheck]
-        self._jobs += [self._inventory, self._pass] if LOCAL_BACKEND in context.backends else []
+        self._jobs += [self._inventory, self._pass] if LOCAL_BACKEND in context.backends else [self._pass]
         self._jobs += [self._bucket] if S3_BACKEND in context.backends else []
 
     def _new_job(self, name: str, event: str, work: Callable[[], Awaitable[None]], seconds: float) -> PeriodicJob:
@@ -144,19 +148,28 @@ class Scrubber(Service):
             await take_inventory(self._context, S3Placement(), self._bucket.should_stop)
 
     async def _minds_bucket(self) -> bool:
+        return S3_BACKEND in self._context.backends and await self._is_responsible(BUCKET)
+
+    async def _is_responsible(self, key: str) -> bool:
         live = [node.id for node in (await read_cluster(self._context)).nodes.values() if node.has_heartbeat]
-        return S3_BACKEND in self._context.backends and responsible_node(BUCKET, live) == self._own_id
+        return responsible_node(key, live) == self._own_id
 
     async def verify_disk(self) -> None:
-        """Run or resume a pass over this node's blobs."""
+        """Run or resume a pass over the local blobs, and any inline content that it is responsible for."""
         context = self._context
+        here = LocalPlacement(self._own_id) if LOCAL_BACKEND in context.backends else None
+        with_inline = context.settings.has_metadata_replica or await self._is_responsible("inline")
         after: str = await context.jobs.run(self._load_position)
-        while page := await context.metadata.list_blobs(after, PAGE_SIZE, self._own_id):
+        while page := await context.metadata.list_blobs(after, PAGE_SIZE, None if with_inline else self._own_id):
             for piece, path in page:
                 if self._pass.should_stop():
                     return
-                if path:
+                if path and piece.placement == here:
                     await self._tasks.run(self._verify(piece, self._pace))
+            if others := [(piece, path) for piece, path in page if piece.placement != here]:
+                inline = [piece for piece, path in others if path and piece.placement == INLINE]
+                await self._tasks.run(self.inline.verify(inline))
+                await self._tasks.run(self._pace(_ROW_BYTES * len(others) + sum(each.size for each in inline)))
             after = page[-1][0].id
             await context.jobs.run(self._save_position, after)
         await context.jobs.run(self._save_position, "")
@@ -220,14 +233,19 @@ class Scrubber(Service):
         context = self._context
         if not context.metadata.supports(Feature.FORMAT_3):
             return
+        await self.inline.retry(self._recheck.should_stop)
         if not self.is_checked and not self._inventory.is_busy:
             self._inventory.trigger()
         cluster, cursors = await read_cluster(context), {}
-        groups = [group for group in await read_groups(context, cluster) if group.layout.damaged]
+        # A marked inline file has no pieces at all.
+        groups = [
+            each for each in await read_groups(context, cluster) if each.layout.damaged or not each.layout.intact
+        ]
         own = {self._own_id, BUCKET} if groups and await self._minds_bucket() else {self._own_id}
         for group in groups:
             layout = group.layout
-            if own.isdisjoint(layout.damaged) or layout.tolerance(str, cluster.down(layout.intact)) != UNREADABLE:
+            is_elsewhere = bool(layout.damaged) and own.isdisjoint(layout.damaged)
+            if is_elsewhere or layout.tolerance(str, cluster.down(layout.intact)) != UNREADABLE:
                 continue
             start, end = prefix_range(group.prefix)
             rows = await context.metadata.records(self._recheck_cursors.get(group.prefix, start), end, PAGE_SIZE)
@@ -242,6 +260,8 @@ class Scrubber(Service):
     async def _recheck_file(self, inode_id: str, own: set[str]) -> None:
         context = self._context
         inode = await context.metadata.get_by_id(inode_id)
+        if inode is not None and inode.blob is not None and inode.blob.placement == INLINE:
+            await self.inline.recheck(inode.blob)
         for piece in () if inode is None or inode.blob is None else inode.blob.stored_blobs():
             if inode is None or piece.id not in damaged_ids(inode) or location_of(piece) not in own:
                 continue

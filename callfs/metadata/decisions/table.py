@@ -58,7 +58,7 @@ from callfs.metadata.decisions.instances import forget_instance, mark_draining, 
 from callfs.metadata.decisions.links import claim_link, consume_link, issue_link, revoke_link, settle_claim
 from callfs.metadata.decisions.placement.goals import set_directory, update_goal
 from callfs.metadata.decisions.placement.index import indexing
-from callfs.metadata.decisions.placement.marks import abandon_blobs, mark_damaged
+from callfs.metadata.decisions.placement.marks import abandon_blobs, mark_damaged, repair_inline
 from callfs.metadata.decisions.placement.relocate import relocate
 from callfs.metadata.decisions.placement.repair import queue_repair
 from callfs.metadata.decisions.records import write_records
@@ -70,7 +70,7 @@ from callfs.metadata.decisions.tree.rename import move
 from callfs.metadata.decisions.tree.unfinished_copies import note_copy
 from callfs.metadata.decisions.tree.write_locks import lock_path, refresh_lock, unlock_path
 from callfs.metadata.history.commands import PostponeExpiry, Purge, Restore
-from callfs.metadata.storage.commands import AbandonBlobs, MarkDamaged, SetDirectory, UpdateGoal
+from callfs.metadata.storage.commands import AbandonBlobs, MarkDamaged, RepairInline, SetDirectory, UpdateGoal
 
 _UNINDEXED: Mapping[type[Command[Any]], Callable[[Any, Facts], Decision]] = MappingProxyType(
     {
@@ -107,6 +107,7 @@ _UNINDEXED: Mapping[type[Command[Any]], Callable[[Any, Facts], Decision]] = Mapp
         SetAccess: set_access,
         UpdateGoal: update_goal,
         MarkDamaged: mark_damaged,
+        RepairInline: repair_inline,
         AbandonBlobs: abandon_blobs,
         **directories.DECISIONS,
         **settings.DECISIONS,

@@ -6,6 +6,7 @@ import hashlib
 import os
 import sqlite3
 from collections.abc import Callable
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
@@ -16,7 +17,9 @@ from zope.interface import implementer
 from callfs.cluster.interfaces import ISnapshot, SnapshotMeta
 from callfs.ids import TokenBytes
 from callfs.metadata.raft.state_files import read_meta
+from callfs.metadata.sqlite import statements
 from callfs.metadata.sqlite.database_file import DatabaseFile
+from callfs.metadata.sqlite.queries import get_content
 from callfs.runtime.durable_files import make_directories, sync_path
 
 InThread = Callable[[Callable[[], bytes]], Deferred[bytes]]
@@ -77,6 +80,29 @@ class SnapshotFile:
         """
         if self._closed and not self._reads_in_flight:
             os.close(self._descriptor)
+
+
+def verify_inline_content(received: DatabaseFile, current: DatabaseFile, busy_seconds: float) -> list[str]:
+    """
+    Return the blob IDs of the inline content that is damaged in a received snapshot. This function blocks.
+
+    The current state may have the only intact copy, which is then written into the snapshot.
+    """
+
+    def matches(content: object, sha256: bytes) -> bool:
+        return isinstance(content, bytes) and hashlib.sha256(content).digest() == sha256
+
+    with closing(received.writer(busy_seconds)) as new, closing(current.reader(may_wait=True)) as old:
+        rows = new.execute(statements.INLINE_CONTENTS)
+        damaged = {blob_id: sha256 for blob_id, sha256, content in rows if not matches(content, sha256)}
+        for blob_id, sha256 in damaged.items():
+            own = None
+            with suppress(sqlite3.DatabaseError):  # the current state may be damaged too
+                own = get_content(old, blob_id)
+            if matches(own, sha256):
+                new.execute(statements.DROP_CONTENT, (blob_id,))
+                new.execute(statements.ADD_CONTENT, (blob_id, own))
+    return list(damaged)
 
 
 class SnapshotDirectory:

@@ -11,6 +11,7 @@ from __future__ import annotations
 import hashlib
 import os
 import sqlite3
+from collections.abc import Callable
 from importlib import resources
 from pathlib import Path
 
@@ -143,10 +144,11 @@ class StateDirectory:
         """Unlock the directory."""
         self._lock.release()
 
-    def replace(self, received: Path, meta: SnapshotMeta) -> DatabaseFile:
+    def replace(self, received: Path, meta: SnapshotMeta, verify: Callable[[DatabaseFile], None]) -> DatabaseFile:
         """
         Durably make a received database the current state. The old files stay until :meth:`discard` is called.
 
+        :param verify: called with the valid database before the switch. It may repair it.
         :raises SwitchFailed: the disk failed, and either the old or the new state is current.
         :raises StateUnusable: the file is not a valid state or does not match ``meta``. Nothing has changed.
         :raises sqlite3.Error: the disk failed or is full. Nothing has changed.
@@ -158,6 +160,7 @@ class StateDirectory:
             os.replace(received, path)
             self._failpoint("arrived")
             file = self._validate(path, meta)
+            verify(file)
             sync_path(path)
             self._failpoint("recognised")
             self._prepare_pointer(name)

@@ -34,7 +34,7 @@ from callfs.errors import InsufficientStorage, MetadataUnavailable
 from callfs.ids import TokenBytes
 from callfs.metadata.features import COMMAND_VERSION
 from callfs.metadata.raft.execute import Halted, StatePart
-from callfs.metadata.raft.snapshots import SnapshotDirectory
+from callfs.metadata.raft.snapshots import SnapshotDirectory, verify_inline_content
 from callfs.metadata.raft.state_files import STATE_DIRECTORY, StateDirectory, SwitchFailed
 from callfs.metadata.raft.writer import StateWriter, are_metadata
 from callfs.metadata.sqlite.database_file import DatabaseFile
@@ -76,6 +76,7 @@ class MetadataState:
         :class:`~callfs.metadata.raft.writer.StateWriter`).
     :ivar readers: the readers for the current state, or ``None`` while a snapshot is being installed; see
         :meth:`wait_for_readers`.
+    :ivar on_damaged_content: called with the blob IDs of the inline content that a snapshot had damaged.
     """
 
     command_version = COMMAND_VERSION
@@ -117,6 +118,7 @@ class MetadataState:
         self._replacing = False
         self._waiting_for_readers: list[Deferred[Readers]] = []
         self.readers: Readers | None = None
+        self.on_damaged_content: Callable[[Sequence[str]], None] = lambda _: None
 
     @returns_deferred
     async def open(self) -> SnapshotMeta:
@@ -242,8 +244,13 @@ class MetadataState:
     @returns_deferred
     async def install(self, file: Path, meta: SnapshotMeta) -> None:
         assert self._file is not None
+        current, damaged = self._file, list[str]()
+
+        def verify(received: DatabaseFile) -> None:
+            damaged.extend(verify_inline_content(received, current, _BUSY_SECONDS))
+
         try:
-            replacement = await self._threaded(self._state_directory.replace, file, meta)
+            replacement = await self._threaded(self._state_directory.replace, file, meta, verify)
         except SwitchFailed as error:
             await self._halt(str(error))
             raise
@@ -258,6 +265,7 @@ class MetadataState:
             await self._threaded(self._state_directory.discard, old)
             await self._threaded(self._begin_writing)
             self._begin_reading()
+            self.on_damaged_content(damaged)
         except Exception as error:
             await self._halt(f"the snapshot couldn't be installed: {error}")
             raise

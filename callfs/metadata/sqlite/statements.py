@@ -140,6 +140,8 @@ RECORD_GROUPS = f"""WITH RECURSIVE found (name) AS (SELECT ({_FIRST_GROUP.format
 DELETE_RECORD = "DELETE FROM records WHERE key = ?"
 
 CONTENT = "SELECT data FROM contents WHERE blob_id = ?"
+INLINE_CONTENTS = f"""SELECT b.blob_id, b.sha256, c.data FROM blobs b LEFT JOIN contents c ON c.blob_id = b.blob_id
+    WHERE b.place = {_INLINE_PLACE}"""
 ADD_CONTENT = "INSERT INTO contents (blob_id, data) VALUES (?, ?)"
 DROP_CONTENT = "DELETE FROM contents WHERE blob_id = ?"
 

@@ -80,6 +80,26 @@ class MarkDamaged(Command[Purged], omit_defaults=True, frozen=True, kw_only=True
         return (f"inode {self.inode_id}",)
 
 
+class RepairInline(Command[Purged], frozen=True, kw_only=True, tag="repair_inline"):
+    """
+    Rewrite a file's inline content and clear its damage mark, or set the mark if ``content`` is ``None``.
+
+    The decision does not read the stored content, which differs between Raft nodes if it is damaged.
+
+    :return: 0 if the file no longer has this inline content, and otherwise 1.
+    :raises callfs.errors.Conflict: ``content`` does not match the file's digest.
+    """
+
+    inode_id: str
+    blob_id: str
+    content: bytes | None
+
+    since = Feature.FORMAT_4
+
+    def locks(self) -> tuple[str, ...]:
+        return (f"inode {self.inode_id}",)
+
+
 class AbandonBlobs(Command[None], frozen=True, kw_only=True, tag="abandon_blobs"):
     """Queue as garbage the blobs of a write that were never published and could not be deleted."""
 

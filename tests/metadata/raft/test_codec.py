@@ -46,7 +46,7 @@ from callfs.model import (
 )
 from tests.support.commands import Commands
 
-WIRE_FORMAT = "10ee660b490a924efe5892d17b38bbe230ed8bd6013356d5d9c975fa9ef716db"
+WIRE_FORMAT = "a6ebce88598382d523e3e0626ecb4e012d77bc1108490a4f37ad13541c3b42e5"
 """
 Of all kinds and their fields. When it changes, commands in the logs of older nodes mean something else, or can't be
 read. A new command declares ``since``. A new field is omitted while it is unused, and is otherwise reported by

@@ -74,7 +74,7 @@ def with_written_goal(
     """
     blob, topology = command.blob, topology_of(ancestors[0])
     if blob.placement == INLINE:
-        return inode
+        return with_stored(inode, None) if inode.headers else inode  # the replaced content may have been marked
     if command.goal is None and topology is NO_TOPOLOGY:
         return with_stored(inode, None)
     policy = policy_of(ancestors)

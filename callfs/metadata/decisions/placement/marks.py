@@ -2,20 +2,24 @@
 
 from __future__ import annotations
 
+import hashlib
+
 from msgspec.structs import replace
 
+from callfs.errors import Conflict
 from callfs.metadata.commands import Purged
-from callfs.metadata.decisions.effects import AddGarbage, ChangeInode, Decision
+from callfs.metadata.decisions.effects import AddGarbage, ChangeInode, Decision, DropContent, ReplaceCopies
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.placement.index import reindex
-from callfs.metadata.storage.commands import AbandonBlobs, MarkDamaged
-from callfs.metadata.storage.stored import stored_of, with_stored
+from callfs.metadata.storage.commands import AbandonBlobs, MarkDamaged, RepairInline
+from callfs.metadata.storage.stored import Stored, stored_of, with_stored
+from callfs.model import INLINE
 
 
 def mark_damaged(command: MarkDamaged, facts: Facts) -> Decision:
     """Decide :class:`MarkDamaged`."""
     inode = facts.inode(command.inode_id)
-    if inode is None or inode.blob is None:
+    if inode is None or inode.blob is None or inode.blob.placement == INLINE:
         return Decision(Purged(0))
     stored = stored_of(inode)
     pieces = {piece.id for piece in inode.blob.stored_blobs()}
@@ -26,6 +30,19 @@ def mark_damaged(command: MarkDamaged, facts: Facts) -> Decision:
     marked = with_stored(inode, replace(stored, damaged=tuple(sorted(damaged))))
     marked = replace(marked, generation=inode.generation + 1)
     return Decision(Purged(count), (ChangeInode(marked), *reindex(inode, marked)))
+
+
+def repair_inline(command: RepairInline, facts: Facts) -> Decision:
+    """Decide :class:`RepairInline`. An inline file is in the layout index only while it is marked."""
+    inode, content = facts.inode(command.inode_id), command.content
+    if inode is None or (blob := inode.blob) is None or (blob.id, blob.placement) != (command.blob_id, INLINE):
+        return Decision(Purged(0))
+    if content is not None and hashlib.sha256(content).digest() != blob.sha256:
+        raise Conflict("the content doesn't match the file's digest")
+    changed = with_stored(inode, Stored(damaged=(blob.id,)) if content is None else None)
+    changed = replace(changed, generation=inode.generation + 1)
+    rewrite = () if content is None else (DropContent(blob.id), ReplaceCopies(inode.id, blob, content))
+    return Decision(Purged(1), (ChangeInode(changed), *rewrite, *reindex(inode, changed)))
 
 
 def abandon_blobs(command: AbandonBlobs, _facts: Facts) -> Decision:

@@ -3,6 +3,7 @@ Routes under ``/v1/internal``, which peers and node commands call with the inter
 
 - ``blobs``: raw blob access for peers
 - ``health``: this node's checks of itself
+- ``inline``: inline content, for repairs
 - ``nodes``: node and replica administration
 - ``redundancy``: the redundancy status, and the checks before maintenance
 - ``imports``: the operations of ``callfs import``
