@@ -1,8 +1,7 @@
 """
 The lease with which a cluster backup pauses garbage collection on every node.
 
-The lease does not depend on synchronized clocks. A node deletes it after it has seen the same value for
-:data:`LEASE_SECONDS` by its own clock. Each backup has its own lease.
+Any node deletes a lease that has expired. Each backup has its own lease.
 
 A garbage collector reads its page of the queue first and the leases second, so it never deletes a blob that the
 backup's export references.
@@ -16,6 +15,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
 from callfs.errors import Conflict
+from callfs.fs.maintenance.leases import LeaseWatch
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore
@@ -52,23 +52,19 @@ class BackupLeaseWatch:
     def __init__(self, store: IMetadataStore, clock: IReactorTime) -> None:
         self._store = store
         self._clock = clock
-        self._first_seen: dict[tuple[str, int], float] = {}
+        self._watch = LeaseWatch(clock, LEASE_SECONDS)
 
     async def is_held(self, at: int) -> bool:
         """Return whether a backup holds a lease, and delete expired leases."""
         if not self._store.supports(Feature.FORMAT_3):
             return False
+        seconds = self._clock.seconds()
         leases = await BACKUP_LEASES.read_page(self._store)
-        seconds, before = self._clock.seconds(), self._first_seen
-        self._first_seen = {
-            (each.name, each.value): before.get((each.name, each.value), seconds) for each in leases
-        }
-        for each in leases:
-            if seconds >= self._first_seen[each.name, each.value] + LEASE_SECONDS:
-                with suppress(Conflict):
-                    await _write(self._store, at, each.delete())
-                    _log.warn(
-                        "a cluster backup stopped renewing its lease; garbage collection resumes",
-                        event="backup_lease_expired",
-                    )
+        for each in self._watch.expired(leases, seconds):
+            with suppress(Conflict):
+                await _write(self._store, at, each.delete())
+                _log.warn(
+                    "a cluster backup stopped renewing its lease; garbage collection resumes",
+                    event="backup_lease_expired",
+                )
         return bool(leases)

@@ -23,6 +23,7 @@ from callfs.errors import (
     ServiceUnavailable,
 )
 from callfs.fs.changes.entries import Cursor, read_after
+from callfs.fs.maintenance.leases import LeaseWatch
 from callfs.fs.usage.ledger import Ledger, RecountNeeded
 from callfs.fs.usage.records import STATE_NAME, STATES, VERSION, UsageState
 from callfs.metadata.commands import MAX_RECORD_WRITES, AddRecords, WriteRecords
@@ -128,8 +129,7 @@ class UsageJob(PeriodicService):
         self._now = now
         self._clock = clock
         self._metrics = metrics
-        self._observed = (b"", 0.0)
-        """Another node's state, and when it was first seen with work to do."""
+        self._leases = LeaseWatch(clock, LEASE_SECONDS)
         self._measured_step = -1
         """The step whose totals the gauge of the history shows."""
 
@@ -169,9 +169,7 @@ class UsageJob(PeriodicService):
     def _is_leased_to_another(self, stored: Stored[UsageState]) -> bool:
         if stored.value.holder in ("", self._instance_id):
             return False
-        if stored.data != self._observed[0]:
-            self._observed = stored.data, self._clock.seconds()
-        return self._clock.seconds() < self._observed[1] + LEASE_SECONDS
+        return not self._leases.expired([stored], self._clock.seconds())
 
     def _failed(self, error: Exception) -> None:
         self._metrics.error("usage", type(error).__name__)

@@ -1,9 +1,7 @@
 """
 Holds the delivery lease, and runs one delivery loop per webhook.
 
-The lease does not depend on synchronized clocks. A node takes it over after it has seen the same value for
-:data:`LEASE_SECONDS` by its own clock. The holder stops delivering shortly before that, counted from the start of
-its last renewal. A node that finds its own name in the lease has restarted, and continues immediately.
+The holder stops delivering shortly before another node may take over.
 """
 
 from __future__ import annotations
@@ -15,16 +13,16 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 
-from callfs.errors import CallFSError, Conflict, MetadataUnavailable, OutcomeUnknown
+from callfs.errors import CallFSError, MetadataUnavailable, OutcomeUnknown
+from callfs.fs.maintenance.leases import Lease
 from callfs.fs.webhooks.delivery import Delivery, DeliveryContext
-from callfs.fs.webhooks.records import HOOKS, LEASE_NAME, LEASES, Hook, Lease, write
+from callfs.fs.webhooks.records import HOOKS, Hook
 from callfs.metadata.features import Feature
-from callfs.metadata.records import SetRecord, Stored
+from callfs.metadata.records import Stored
 from callfs.runtime.failure_log import log_failed
 from callfs.runtime.periodic_job import PeriodicJob, PeriodicService
 
 LEASE_SECONDS = 15.0
-_RENEW_SECONDS = 5.0
 _MARGIN_SECONDS = 1.0
 _INTERVAL_SECONDS = 1.0
 _IDLE_SECONDS = 5.0
@@ -48,14 +46,19 @@ class Dispatcher(PeriodicService):
             )
         )
         self._context = context
-        self._instance_id = context.instance_id
+        self._lease = Lease(
+            context.metadata,
+            context.instance_id,
+            context.now,
+            context.clock,
+            name="webhooks",
+            lock="webhook webhooks",
+            seconds=LEASE_SECONDS,
+        )
         self._deliveries: dict[str, Delivery] = {}
         self._idle_until = 0.0
-        self._renew_after = 0.0
         self._expiry: IDelayedCall | None = None
         """Ends the deliveries when the lease runs out. It is ``None`` unless this node holds the lease."""
-        self._observed = (b"", 0.0)
-        """Another node's lease, and when that value was first seen."""
 
     def kick(self) -> None:
         """Read the webhooks soon, because they have changed."""
@@ -91,28 +94,14 @@ class Dispatcher(PeriodicService):
 
     async def _hold_lease(self) -> bool:
         """Acquire or renew the lease if necessary, and return whether this node holds it."""
-        context = self._context
-        started = context.clock.seconds()
-        if self._expiry is not None and started < self._renew_after:
-            return True
-        stored = await LEASES.read(context.metadata, LEASE_NAME)
-        if stored is not None and stored.value.holder != self._instance_id:
-            if stored.data != self._observed[0]:
-                self._observed = stored.data, context.clock.seconds()
-            if started < self._observed[1] + LEASE_SECONDS:
-                return False
-        lease = Lease(self._instance_id, context.now())
-        try:
-            await self._write(LEASES.create(LEASE_NAME, lease) if stored is None else stored.replace(lease))
-        except Conflict:
+        if not await self._lease.hold():
             return False
-        remaining = started + LEASE_SECONDS - _MARGIN_SECONDS - context.clock.seconds()
-        if remaining <= 0:
+        clock = self._context.clock
+        if (remaining := self._lease.until_seconds - _MARGIN_SECONDS - clock.seconds()) <= 0:
             return False
         if self._expiry is not None:
             self._expiry.cancel()
-        self._expiry = context.clock.callLater(remaining, self._resign)
-        self._renew_after = started + _RENEW_SECONDS
+        self._expiry = clock.callLater(remaining, self._resign)
         return True
 
     def _resign(self) -> None:
@@ -127,13 +116,7 @@ class Dispatcher(PeriodicService):
         if self._expiry is None:
             return
         self._resign()
-        stored = await LEASES.read(self._context.metadata, LEASE_NAME)
-        if stored is not None and stored.value.holder == self._instance_id:
-            with suppress(Conflict):
-                await self._write(stored.delete())
-
-    def _write(self, change: SetRecord) -> Deferred[None]:
-        return self._context.metadata.apply(write(self._context.now(), LEASE_NAME, change))
+        await self._lease.release()
 
     def _run_only(self, hooks: Sequence[Stored[Hook]]) -> None:
         """Stop and start delivery loops, so that exactly these versions of the webhooks have one."""
@@ -146,7 +129,7 @@ class Dispatcher(PeriodicService):
 
     async def _report(self, disabled: int) -> None:
         for delivery in list(self._deliveries.values()):
-            if self._context.clock.seconds() >= self._renew_after:
+            if self._lease.needs_renewal:
                 break  # the lease matters more than an exact count
             await delivery.count_backlog()
         now = self._context.now()

@@ -44,23 +44,10 @@ class Progress(msgspec.Struct, frozen=True):
     reset_at: int | None = None
 
 
-class Lease(msgspec.Struct, frozen=True):
-    """
-    The right of one node to deliver all webhooks.
-
-    :param renewed_at: makes each renewal a different value. It is never compared with another node's clock.
-    """
-
-    holder: str
-    renewed_at: int
-
-
 HOOKS = RecordKind("hook", Hook)
 PROGRESS = RecordKind("job/webhook", Progress)
-LEASES = RecordKind("job", Lease)
-LEASE_NAME = "webhooks"
 
 
 def write(at: int, name: str, *writes: SetRecord | DropRecords) -> WriteRecords:
-    """Return the command that changes the records of the webhook or lease with this name."""
+    """Return the command that changes the records of the webhook with this name."""
     return WriteRecords(at=at, lock=f"webhook {name}", writes=writes)
