@@ -9,7 +9,7 @@ from typing import Any
 from twisted.internet.defer import Deferred, gatherResults
 
 from callfs.config.schema import Config
-from callfs.daemon.process import wall_clock
+from callfs.daemon.process import CLOCK, wall_clock
 from callfs.daemon.settings import encode_secrets
 from callfs.fs.changes.feed import ChangeFeed
 from callfs.fs.changes.trimming import MAX_BYTES, MAX_ENTRIES, MAX_REDIS_BYTES, MAX_REDIS_ENTRIES, FeedTrimmer
@@ -57,7 +57,7 @@ def build_change_services(config: Config, reactor: Any, store: IMetadataStore, m
     """Build the components without starting anything."""
     feed = ChangeFeed(store, reactor)
     guard = AddressGuard(reactor, config.webhooks.allowed_networks)
-    sender = Sender(reactor, guard, _master_secrets(config), wall_clock, rfc3339)
+    sender = Sender(reactor, guard, _master_secrets(config), CLOCK.likeliest, rfc3339)
     context = DeliveryContext(
         instance_id=config.instance_discovery.instance_id,
         metadata=store,
@@ -75,7 +75,7 @@ def build_change_services(config: Config, reactor: Any, store: IMetadataStore, m
         Webhooks(store, feed, sender, wall_clock, secrets.token_bytes, dispatcher.kick),
         sender,
         dispatcher,
-        FeedTrimmer(store, max_entries, max_bytes, wall_clock, reactor, metrics),
+        FeedTrimmer(store, max_entries, max_bytes, CLOCK.earliest, reactor, metrics),
         UsageJob(config.instance_discovery.instance_id, store, wall_clock, reactor, metrics),
     )
 

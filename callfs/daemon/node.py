@@ -20,7 +20,7 @@ from callfs.daemon.http3 import alternative_service
 from callfs.daemon.links import link_resources
 from callfs.daemon.metadata import Locks, build_locks, build_store, inline_space_check
 from callfs.daemon.outages import needs_account
-from callfs.daemon.process import random_source, wall_clock
+from callfs.daemon.process import CLOCK, random_source, wall_clock
 from callfs.daemon.settings import configured_users, encode_secrets, engine_settings, load_keys, scrub_settings
 from callfs.daemon.sign_in import SignIn
 from callfs.daemon.space import build_early_purge, connect_writes
@@ -43,6 +43,7 @@ from callfs.fs.context import MAX_S3_CODED_UPLOADS, StorageContext, disk_is_pres
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.health.inspector import Inspector
 from callfs.fs.history.early_purge import EarlyPurge
+from callfs.fs.maintenance.clock import ClockWatch
 from callfs.fs.maintenance.janitor import Janitor
 from callfs.fs.placement.cluster_state import read_cluster
 from callfs.fs.placement.rules import LOCAL_BACKEND, S3_BACKEND
@@ -187,6 +188,7 @@ class Node:
     raw_store: IMetadataStore
     store: IMetadataStore
     locks: Locks
+    clock_watch: ClockWatch
     janitor: Janitor
     early_purge: EarlyPurge
     reconciler: Reconciler
@@ -236,7 +238,7 @@ def build(
     )
     disk = build_local_disk(config, reactor, pools.disk, pools.queries, metrics, wall_clock, failpoint)
     on_bucket_recovered = processes.notifier("bucket_back", lambda: reconciler.retry_now())
-    bucket = build_shared_bucket(config, reactor, pools.disk, metrics, wall_clock, on_bucket_recovered)
+    bucket = build_shared_bucket(config, reactor, pools.disk, metrics, CLOCK.likeliest, on_bucket_recovered)
     backends = {
         name: backend.blobs
         for name, backend in ((LOCAL_BACKEND, disk), (S3_BACKEND, bucket))
@@ -268,6 +270,21 @@ def build(
     certificates = Certificates(config, peer_clients, raft_tls, metrics.registry, reactor)
     locks = build_locks(config, reactor, metrics, membership, processes.locks(config))
     settings = engine_settings(config)
+    storage = StorageContext(
+        metadata=store,
+        backends=backends,
+        peers=peer_clients.peers,
+        settings=settings,
+        now=wall_clock,
+        lower_bound=CLOCK.earliest,
+        clock=reactor,
+        token_bytes=random_source(),
+        metrics=metrics,
+        failpoint=failpoint,
+        jobs=ThreadRunner(reactor, pools.disk),
+        on_replication_queued=lambda: reconciler.kick(),
+        has_disk=disk_is_present if disk is None else disk.presence.check,
+    )
     janitor = Janitor(
         metadata=store,
         backends=backends,
@@ -276,20 +293,8 @@ def build(
         clock=reactor,
         metrics=metrics,
         locks=locks.service,
-    )
-    storage = StorageContext(
-        metadata=store,
-        backends=backends,
-        peers=peer_clients.peers,
-        settings=settings,
-        now=wall_clock,
-        clock=reactor,
-        token_bytes=random_source(),
-        metrics=metrics,
-        failpoint=failpoint,
-        jobs=ThreadRunner(reactor, pools.disk),
-        on_replication_queued=lambda: reconciler.kick(),
-        has_disk=disk_is_present if disk is None else disk.presence.check,
+        earliest=storage.earliest,
+        alarms=storage.alarms,
     )
     reconciler: Reconciler = Reconciler(storage, config.erasure.repair_delay)
     scrubber = Scrubber(storage, scrub_settings(config))
@@ -302,6 +307,7 @@ def build(
         locks=locks.service,
         settings=settings,
         now=wall_clock,
+        lower_bound=CLOCK.earliest,
         clock=reactor,
         token_bytes=random_source(),
         metrics=metrics,
@@ -441,6 +447,7 @@ def build(
         raw_store=raw_store,
         store=store,
         locks=locks,
+        clock_watch=ClockWatch(storage, CLOCK),
         janitor=janitor,
         early_purge=early_purge,
         reconciler=reconciler,

@@ -17,7 +17,12 @@ from typing import Any
 from twisted.internet.interfaces import IReactorFromThreads
 
 from callfs.ids import TokenBytes
+from callfs.runtime.clock import NodeClock
 from callfs.runtime.threads import ResilientThreadPool
+
+CLOCK = NodeClock()
+"""The clock of this process. Outside a daemon it is the system clock."""
+wall_clock = CLOCK.now
 
 _RANDOM_BUFFER_BYTES = 4096
 _RESOLVER_THREADS = 10
@@ -46,11 +51,6 @@ def dual_stack() -> bool:
         # IPv6 is missing from the kernel or disabled.
         return error.errno == errno.EADDRINUSE
     return True
-
-
-def wall_clock() -> int:
-    """Return the time in microseconds since the Unix epoch."""
-    return time.time_ns() // 1000
 
 
 def random_source() -> TokenBytes:

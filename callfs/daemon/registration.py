@@ -9,10 +9,10 @@ from twisted.logger import Logger
 
 from callfs.backends.localfs.identity import Identity
 from callfs.daemon.node import Node
-from callfs.daemon.process import wall_clock
 from callfs.errors import InsufficientStorage
 from callfs.fs.maintenance.heartbeat import Heartbeat
 from callfs.metadata.storage.topology import NodeReport
+from callfs.runtime.clock import system_clock
 
 _log = Logger()
 
@@ -51,7 +51,7 @@ async def register(
         instance_id=node.instance_id,
         root_id=None if identity is None else identity.root_id,
         api_endpoint=url,
-        now=wall_clock,
+        now=system_clock,  # the other nodes need an independent witness
         clock=reactor,
         metrics=node.metrics,
         on_displaced=displaced,

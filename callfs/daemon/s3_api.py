@@ -7,7 +7,7 @@ from typing import Any
 from twisted.internet.protocol import Factory
 
 from callfs.config.schema import Config
-from callfs.daemon.process import wall_clock
+from callfs.daemon.process import CLOCK
 from callfs.daemon.tls.server_tls import HTTP1TLS, ServerTLS
 from callfs.fs.erasure.interfaces import JobRunner
 from callfs.fs.filesystem import Filesystem
@@ -36,7 +36,7 @@ class S3Api:
         tls: ServerTLS | None,
     ) -> None:
         self._services = S3Services(
-            filesystem=filesystem, settings=_settings(config), now=wall_clock, clock=reactor, jobs=jobs
+            filesystem=filesystem, settings=_settings(config), now=CLOCK.likeliest, clock=reactor, jobs=jobs
         )
         front_end = S3FrontEnd(self._services, S3Authenticator(self._services, authenticator))
         self.listener: Factory = site.add_listener(front_end, None if tls is None else HTTP1TLS(tls))

@@ -191,6 +191,8 @@ class NodeService(Service):
         await self._retry_until_available(self._check_bucket)
         await self._retry_until_available(self._register)
         await self._retry_until_available(self._identity_checks.check_advertised_url)
+        await self._retry_until_available(self._node.clock_watch.check)
+        self._node.clock_watch.startService()
         await self._remove_staged_blobs()
         await self._node.filesystem.uploads.start()
         await self._node.filesystem.accounts.forget_configured()

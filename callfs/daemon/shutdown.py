@@ -63,6 +63,7 @@ class Shutdown:
         await self._run_step("upload maintenance", node.filesystem.uploads.stop)
         jobs = {
             "the heartbeat": heartbeat,
+            "the clock check": node.clock_watch,
             "the redundancy monitor": node.monitor,
             "the scrubber": node.scrubber,
             "the reconciler": node.reconciler,

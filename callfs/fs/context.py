@@ -96,6 +96,7 @@ class StorageContext:
     :param backends: this node's backends, keyed by the names used in requests and in ``X-CallFS-Backend``.
     :param peers: the other nodes.
     :param now: a function that returns the current wall-clock timestamp.
+    :param lower_bound: the function behind :meth:`earliest`, or ``None`` if ``now`` is never in doubt.
     :param failpoint: a hook called at named points, where a test can terminate the process.
     :param background: the runner for work that must complete even if its caller is cancelled.
     :param jobs: the runner for erasure encoding and decoding.
@@ -113,6 +114,7 @@ class StorageContext:
     clock: IReactorTime
     token_bytes: TokenBytes
     metrics: Metrics
+    lower_bound: Callable[[], int] | None = None
     failpoint: Failpoint = no_failpoint
     background: BackgroundTasks = field(default_factory=BackgroundTasks)
     jobs: JobRunner = field(default_factory=SynchronousRunner)
@@ -123,6 +125,10 @@ class StorageContext:
     cache: ClusterCache = field(default_factory=ClusterCache)
     usage: UsageReader = field(default_factory=UsageReader)
     alarms: Alarms = field(default_factory=Alarms)
+
+    def earliest(self) -> int:
+        """Return a time that has certainly been reached. Only this may decide that data has expired."""
+        return (self.lower_bound or self.now)()
 
     def own_backend(self, placement: Placement) -> IBlobBackend | None:
         """Return this node's backend for a placement, or ``None`` if it has none."""

@@ -7,6 +7,7 @@ Low-level building blocks that the rest of CallFS runs on.
 ``ipc.py``                Types for calls between the processes of a node
 ``imports.py``            Excludes imported modules from garbage collection
 ``batching.py``           Collects work into batches
+``clock.py``              The node's wall clock
 ``cores.py``              Counts the CPU cores that this process may use
 ``http/``                 The HTTP client
 ``periodic_job.py``       Background jobs, with a watchdog for overdue runs

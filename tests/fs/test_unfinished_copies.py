@@ -37,7 +37,7 @@ class TestUnfinishedCopies(EngineCase):
 
     async def clean(self) -> int:
         """Have another node look for what is left of copies."""
-        return await remove_abandoned(self.store, self.now, 0)
+        return await remove_abandoned(self.store, self.now, self.now(), 0)
 
     async def noted(self) -> int:
         """How many copies are noted."""

@@ -59,8 +59,8 @@ class Clients:
             return self._random.choice(sorted(self.contents))
         return f"{self._random.choice(DIRECTORIES)}/f{self._random.randrange(3)}"
 
-    def _data(self):
-        return self._random.randbytes(self._random.choice(SIZES))
+    def _data(self, size=None):
+        return self._random.randbytes(size or self._random.choice(SIZES))
 
     async def _result(self, task):
         """Return the result of a request, or its error if that is one that a client can be given."""
@@ -70,6 +70,10 @@ class Clients:
             if not isinstance(result, CallFSError):
                 raise result
         return result
+
+    async def run(self, work):
+        """Run a request that must succeed."""
+        assert not isinstance(await self._result(_start(work)), Exception)
 
     def _in_background(self, node, work):
         self._tasks.append((node.server, _start(work)))
@@ -163,9 +167,9 @@ class Clients:
             await uploads.receive(ADMIN, upload.id, 0, MemoryBody(data[:middle]))
             await uploads.receive(ADMIN, upload.id, middle, MemoryBody(data[middle:]), length=len(data))
 
-    async def write(self, path=None, **options):
+    async def write(self, path=None, size=None, **options):
         way = self._random.choice(("in memory", "streamed", "without a length", "resumable", "deferred"))
-        await self._put(self._node(), path or self._path(), self._data(), way, **options)
+        await self._put(self._node(), path or self._path(), self._data(size), way, **options)
 
     async def write_pinned(self):
         random, (data_shards, parity_shards) = self._random, self._random.choice(PROFILES)

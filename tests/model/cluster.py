@@ -13,13 +13,16 @@ from zope.interface import directlyProvides, implementer, providedBy
 from callfs.backends.interfaces import IBlobReader, IPartialUpload, IPeers, IStagedBlob
 from callfs.fs.context import StorageContext
 from callfs.fs.filesystem import Filesystem
+from callfs.fs.maintenance.clock import ClockWatch
 from callfs.fs.maintenance.heartbeat import Heartbeat
 from callfs.fs.maintenance.janitor import Janitor
 from callfs.fs.redundancy.reconciler import Reconciler
 from callfs.fs.redundancy.scrubber import Scrubber
 from callfs.fs.settings import EngineSettings, ErasureSettings, JanitorSettings
 from callfs.locks.local import LocalLocks
+from callfs.metadata.interfaces import StoredFile
 from callfs.metadata.storage.topology import NodeReport
+from callfs.runtime.clock import NodeClock
 from tests.model.disks import Disk, PartialUploads
 from tests.model.scheduler import Scheduler, State
 from tests.support.engine import START_AT, USERS
@@ -53,6 +56,32 @@ class _Scheduled:
         return _Scheduled(result, self._submit) if is_handle else result
 
 
+class _Replica:
+    """A node's copy of the metadata. As with Raft, its inline content can be damaged on that node alone."""
+
+    def __init__(self, store, node):
+        self._store, self._node = store, node
+
+    def __getattr__(self, name):
+        return getattr(self._store, name)
+
+    def _stored(self, blob_id, content):
+        return (
+            bytes([content[0] ^ 1]) + content[1:] if content and blob_id in self._node.damaged_inline else content
+        )
+
+    async def get_content(self, blob_id):
+        return self._stored(blob_id, await self._store.get_content(blob_id))
+
+    async def get_with_content(self, *arguments):
+        found = await self._store.get_with_content(*arguments)
+        return found and StoredFile(found.inode, found.content and self._stored(found.inode.blob.id, found.content))
+
+    async def get_likely_chain(self, *arguments, **options):
+        chain, content = await self._store.get_likely_chain(*arguments, **options)
+        return chain, content and self._stored(chain[-1].blob.id, content)
+
+
 class _NoMetrics:
     def __getattr__(self, name):
         return lambda *args, **kwargs: None
@@ -67,6 +96,10 @@ class _Peers:
     def blobs(self, instance_id):
         node = self._cluster.all_nodes[instance_id]
         return succeed(_Scheduled(node.disk, partial(self._submit, node, node.server)))
+
+    def inline_content(self, instance_id, blob_id):
+        node = self._cluster.all_nodes[instance_id]
+        return self._submit(node, node.server, partial(_Replica(self._cluster.store, node).get_content, blob_id))
 
     def _submit(self, node, host, function):
         def suspect_if_silent(failure):
@@ -110,7 +143,7 @@ class Process:
         self.cluster, self.node = cluster, node
         self.services = []
         self.parts = cluster.parts_of(node) | {
-            "metadata": self.scheduled(cluster.observed_store),
+            "metadata": self.scheduled(_Replica(cluster.observed_store, node)),
             "backends": {
                 name: self.scheduled(disk, cluster.bucket_server if disk is cluster.bucket else None)
                 for name, disk in cluster.backends_of(node).items()
@@ -141,7 +174,10 @@ class Daemon(Process):
     def __init__(self, cluster, node):
         super().__init__(cluster, node)
         parts = self.parts | {"on_replication_queued": lambda: self.reconciler.kick()}
-        context = StorageContext(**parts)
+        clock = NodeClock(lambda: cluster.now() + node.clock_error, lambda: cluster.now() - START_AT)
+        parts |= {"now": clock.now, "lower_bound": clock.earliest}
+        self.context = context = StorageContext(**parts)
+        self.clock_watch = ClockWatch(context, clock)
         self.reconciler = Reconciler(context, REPAIR_DELAY_SECONDS)
         self.scrubber = Scrubber(context, FAST_SCRUB)
         common = {name: parts[name] for name in ("metadata", "now", "clock", "metrics")}
@@ -152,11 +188,16 @@ class Daemon(Process):
             zone=node.zone,
             report=self._report,
             on_displaced=cluster.log,
-            **common,
+            **common | {"now": clock.system},
         )
         self.scrubber.on_checked = self.heartbeat.beat_soon
-        settings = JanitorSettings(instance_id=node.id, garbage_delay_seconds=10.0, copies_interval_seconds=3600.0)
-        self.janitor = Janitor(backends=context.backends, settings=settings, **common)
+        settings = JanitorSettings(
+            instance_id=node.id,
+            garbage_delay_seconds=10.0,
+            copies_interval_seconds=3600.0,
+            link_purge_interval_seconds=30.0,
+        )
+        self.janitor = Janitor(backends=context.backends, settings=settings, earliest=clock.earliest, **common)
         self.filesystem = Filesystem(
             locks=cluster.locks,
             link_secrets=(b"a secret of the links",),
@@ -173,8 +214,9 @@ class Daemon(Process):
 
     async def start(self):
         await self.heartbeat.register()
+        await self.clock_watch.check()
         self.node.server = self
-        self.services = [self.heartbeat, self.scrubber, self.reconciler, self.janitor]
+        self.services = [self.clock_watch, self.heartbeat, self.scrubber, self.reconciler, self.janitor]
         for service in self.services:
             service.startService()
 
@@ -184,10 +226,13 @@ class Node:
     A machine.
 
     :ivar server: the daemon that last accepted requests.
+    :ivar clock_error: how far its system clock is ahead, in microseconds.
+    :ivar damaged_inline: the IDs of the inline content that is damaged in its copy of the metadata.
     """
 
     def __init__(self, name, zone, disk):
         self.id, self.zone, self.disk = name, zone, disk
+        self.clock_error, self.damaged_inline = 0, set()
         self.server = SimpleNamespace(state=State.DEAD, crash=lambda: None)
 
     @property
@@ -230,7 +275,8 @@ class Cluster:
         self._settings = {
             "erasure": self.erasure,
             "garbage_delay_seconds": 10.0,
-            "inline_max_size": random.choice((0, 0, 64)),
+            "inline_max_size": random.choice((0, 64)),
+            "has_metadata_replica": True,
             "has_one_writer": random.random() < 0.5,
             "replica_backend": "s3" if self.bucket and random.random() < 0.3 else None,
             "require_replica_success": random.random() < 0.5,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from tests.model.bad_year import BadYear
 from tests.model.clients import Clients
 from tests.model.cluster import REPAIR_DELAY_SECONDS, Cluster
 from tests.model.faults import Faults
@@ -26,6 +27,7 @@ class History:
         self._properties = cluster.observed_store = Properties(cluster)
         self._faults = faults = Faults(cluster, self._properties)
         self._clients = clients = Clients(cluster, self._properties, faults, directory)
+        self._bad_year = bad_year = BadYear(cluster, self._properties, faults, clients)
         self._weights = {
             clients.write: 22,
             clients.write_pinned: 4,
@@ -52,6 +54,9 @@ class History:
             faults.heal: 6,
             faults.replace_disk: 2,
             faults.damage_piece: 4,
+            bad_year.long_outage: 2,
+            bad_year.wrong_clock: 2,
+            bad_year.damage_inline: 4,
             self._damage_and_read: 4,
             self._damage_and_lower_policy: 3,
             self._add_node: 1,
@@ -75,6 +80,7 @@ class History:
             await clients.end_drain()
             await self._settle()
             self._properties.tampered.clear()
+            await self._bad_year.check_periods()
             for path in clients.contents:
                 await clients.read(path)
         assert list(await cluster.store.verify()) == []

@@ -20,8 +20,9 @@ from callfs.errors import OutcomeUnknown
 from callfs.fs.redundancy.assessment import Condition, file_tolerance
 from callfs.fs.redundancy.status import read_status
 from callfs.metadata.commands import CreateFile, PutFile, Relocate
+from callfs.metadata.decisions.instances import draining_in
 from callfs.metadata.records import prefix_range
-from callfs.metadata.storage.commands import SetDirectory, UpdateGoal
+from callfs.metadata.storage.commands import RepairInline, SetDirectory, UpdateGoal
 from callfs.metadata.storage.layout import INDEX_PREFIX, index_record
 from tests.model.cluster import THRESHOLD
 from tests.model.oracle import (
@@ -147,6 +148,9 @@ class Properties:
             self._policies[result.id] = kept | {name: value for name, value in fields.items() if value is not None}
         elif isinstance(command, CreateFile | PutFile) and pieces_of(command.blob):
             await self._check_write(result.inode)
+        elif isinstance(command, RepairInline) and command.content is not None:
+            for node in self._cluster.all_nodes.values():
+                node.damaged_inline.discard(command.blob_id)
         elif isinstance(command, Relocate):
             await self._check_relocation(command, before, result.inode)
         return result
@@ -176,6 +180,15 @@ class Properties:
         assert self.tolerance(after) >= min(floor, self.tolerance(before, staying)), (
             f"the relocation of {describe(before)} to {describe(after)} lowered its tolerance"
         )
+        disks, kept = self.disks(), {piece.id for piece in pieces_of(after.blob)}
+        gone = set(command.gone_nodes) - draining_in(await self._store.get("/"))
+        dropped = [each for each in pieces_of(before.blob) if holder_of(each) in gone and each.id not in kept]
+        is_repair = is_coded(before.blob) and before.blob.id == after.blob.id and not self._is_tampered(before)
+        if is_repair and any(intact_data(piece, disks) is not None for piece in dropped):
+            others = [node for node in self._cluster.nodes.values() if node.id not in command.gone_nodes]
+            assert self.tolerance(after, others) > self.tolerance(before, others), (
+                f"the repair of {describe(before)} gave up an intact shard for nothing"
+            )
 
     def copying(self):
         """Return a number that grows whenever content is stored or relocated."""

@@ -22,6 +22,7 @@ from callfs.backends.localfs.sidecar_files import write_sidecar
 from callfs.backends.localfs.staged_file import Disk
 from callfs.backends.sidecars import BlobHasher
 from callfs.errors import InternalError
+from callfs.runtime.clock import TOLERANCE
 from callfs.runtime.durable_files import replace_durably
 from callfs.runtime.written_file import WrittenFile
 
@@ -77,7 +78,7 @@ class PartialFile:
                 if reserved and self._disk.allocator.reserve(fd, reserved):
                     self._release(reserved)
             with _opened(self.log_path, _CREATE_FLAGS) as fd:
-                self.changed_at = _write_line(fd, self._first_line())
+                self.changed_at = _write_line(fd, self._first_line(), self._disk.now())
             self._disk.directory_sync.sync(self._directory)
         except BaseException:
             with contextlib.suppress(OSError):
@@ -202,7 +203,7 @@ class PartialFile:
                 raise
             self._disk.failpoint("upload.synced")
             with _opened(self.log_path, _OPEN_FLAGS | os.O_APPEND) as fd:
-                self.changed_at = _write_line(fd, b"%d" % self._written)
+                self.changed_at = _write_line(fd, b"%d" % self._written, self._disk.now())
             with self._hash_lock:
                 self.durable_bytes = self._written
                 if self._hashed == self.durable_bytes:
@@ -294,7 +295,7 @@ def _opened(path: str, flags: int) -> Iterator[int]:
         os.close(fd)
 
 
-def _write_line(fd: int, line: bytes) -> int:
+def _write_line(fd: int, line: bytes, now: int) -> int:
     """
     Append a line to a log durably, and return the log's new modification timestamp.
 
@@ -307,5 +308,7 @@ def _write_line(fd: int, line: bytes) -> int:
     except OSError:
         os.ftruncate(fd, end)
         raise
+    if os.fstat(fd).st_mtime_ns // 1000 < now - TOLERANCE:  # a slow system clock would make the upload expire early
+        os.utime(fd, ns=(now * 1000, now * 1000))
     os.fdatasync(fd)
     return os.fstat(fd).st_mtime_ns // 1000

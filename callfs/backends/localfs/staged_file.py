@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from callfs.backends.interfaces import CommittedBlob, Hasher
 from callfs.backends.localfs.disk import FreeSpace, Reservation
@@ -15,6 +15,7 @@ from callfs.backends.localfs.sidecar_files import write_sidecar
 from callfs.backends.localfs.system_calls import Allocator
 from callfs.backends.sidecars import BlobHasher
 from callfs.errors import BlobTaken, InsufficientStorage
+from callfs.runtime.clock import system_clock
 from callfs.runtime.failpoints import Failpoint
 
 _CREATE_FLAGS = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC | os.O_NOFOLLOW
@@ -39,7 +40,9 @@ class Disk:
         space: FreeSpace,
         allocator: Allocator,
         failpoint: Failpoint,
+        now: Callable[[], int] = system_clock,
     ) -> None:
+        self.now = now
         self.layout = layout
         self.directory_sync = directory_sync
         self.space = space

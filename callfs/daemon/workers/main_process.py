@@ -11,6 +11,7 @@ from twisted.internet.defer import Deferred, DeferredList, DeferredSemaphore
 
 from callfs.backends.localfs.reservations import SLOT_BYTES, ReservationTable
 from callfs.backends.peer.suspicion import TABLE_BYTES, SuspicionTable
+from callfs.daemon.process import CLOCK
 from callfs.daemon.workers.channel import Channel
 from callfs.daemon.workers.cluster import cluster_handlers
 from callfs.daemon.workers.datagrams import PortConnectionTracker
@@ -20,6 +21,7 @@ from callfs.daemon.workers.requests import ForwardedRequestHandler
 from callfs.daemon.workers.semaphore import WorkerPermits
 from callfs.fs.context import Semaphore
 from callfs.metadata.sqlite.store import SqliteStore
+from callfs.runtime.clock import SHARED_BYTES
 from callfs.runtime.deferreds import returns_deferred, with_timeout
 from callfs.runtime.ipc import IpcHandlers, Procedure
 from callfs.runtime.shared_memory import shared_memory
@@ -51,7 +53,8 @@ class MainProcessModel(ProcessModel):
         self.reservations = ReservationTable(reservations)
         suspected = shared_memory("callfs-suspected", TABLE_BYTES)
         self.suspected = SuspicionTable(suspected)
-        self.memory = (self._tables, reservations, suspected)
+        CLOCK.share(clock := shared_memory("callfs-clock", SHARED_BYTES))
+        self.memory = (self._tables, reservations, suspected, clock)
         self.serving: list[Channel] = []
         self._next_table = iter(range(_RATE_LIMIT_COUNT))
         self._listeners: dict[str, Callable[[], None]] = {}

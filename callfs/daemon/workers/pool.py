@@ -15,7 +15,6 @@ from twisted.python.failure import Failure
 
 from callfs.config.rules import worker_count
 from callfs.config.schema import AUTO, Config
-from callfs.daemon.process import wall_clock
 from callfs.daemon.workers.bucket import initial_bucket_events, publish_bucket_events
 from callfs.daemon.workers.channel import Channel, connect, pack
 from callfs.daemon.workers.command_link import CommandReceiver
@@ -29,6 +28,7 @@ from callfs.daemon.workers.staged_cleanup import collect_staged_blobs, schedule_
 from callfs.daemon.workers.stores import ConnectionBudget, StoreShare, with_connections
 from callfs.errors import MetadataUnavailable, StartupError
 from callfs.metadata.sqlite.store import SqliteStore
+from callfs.runtime.clock import system_clock
 from callfs.runtime.cores import usable_cores
 from callfs.runtime.deferreds import Signal, returns_deferred, with_timeout
 from callfs.telemetry.log import LogObserver
@@ -213,7 +213,7 @@ class WorkerPool(MainProcessModel):
                 pid=worker.pid,
             )
             if self._node.disk is not None:
-                schedule_cleanup(self._node.disk.raw_backend, self._reactor, wall_clock())
+                schedule_cleanup(self._node.disk.raw_backend, self._reactor, system_clock())
             if self._node.site.handoff is not None:
                 delay_seconds = 0.0 if worker.pid else _REPLACEMENT_DELAY_SECONDS
                 self._reactor.callLater(delay_seconds, self._replace, worker.port)

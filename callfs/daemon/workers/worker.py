@@ -21,7 +21,7 @@ from callfs.backends.peer.suspicion import SuspicionTable
 from callfs.config.schema import Config
 from callfs.daemon.metadata import build_store
 from callfs.daemon.node import Node, build
-from callfs.daemon.process import install_resolver_pool, prepare_reactor, raise_file_limit
+from callfs.daemon.process import CLOCK, install_resolver_pool, prepare_reactor, raise_file_limit
 from callfs.daemon.reloading import apply_config
 from callfs.daemon.shutdown import Shutdown
 from callfs.daemon.workers.body_writer import CANCEL_WRITE, WRITE, BodyWriter
@@ -228,7 +228,9 @@ class Worker:
     @returns_deferred
     async def _start(self, startup_args: bytes) -> bytes:
         workers, config, bucket_events, store, slot = unpack(startup_args)
-        limits, reservations, suspected, *link = self._shared
+        limits, reservations, suspected, clock, *link = self._shared
+        CLOCK.share(clock)
+        os.close(clock)
         self._config = config
         self._observer = standard_output()
         self._apply_log_settings(config)
@@ -332,7 +334,7 @@ def run_worker(channel_descriptor: int, clients_descriptor: int, shared: Sequenc
     Run a worker until the main process stops it or exits.
 
     :param shared: the descriptors that all processes of the node share: the rate limit tables, the disk
-        space reservations and the suspected nodes. With an SQLite writer, this worker's command link follows.
+        space reservations, the suspected nodes and the clock. With an SQLite writer, the command link follows.
     """
     from twisted.internet import reactor
 

@@ -192,7 +192,7 @@ class Keys:
             expires_at = now + SESSION_SECONDS * MICROSECONDS
             new = new_key(context, name, verified, _session_prefix(expires_at) + context.token_bytes(8).hex())
             key = replace(new.key, expires_at=expires_at, session_epoch=verified.session_epoch)
-            expired: Write = DropRecords(SESSIONS.prefix, SESSIONS.prefix + _session_prefix(now))
+            expired: Write = DropRecords(SESSIONS.prefix, SESSIONS.prefix + _session_prefix(context.earliest()))
             return Change(NewKey(new.id, key, new.token), (expired, SESSIONS.create(new.id, key)), False)
 
         return await commit(context, plan)
@@ -205,7 +205,7 @@ class Keys:
         """Return the IDs of a user's keys, without the expired ones if another key needs their place."""
         keys = account.user.keys
         if len(keys) >= MAX_KEYS:
-            now = self._context.now()
+            now = self._context.earliest()
             keys = tuple(each.name for each in await self._read(account.user) if not each.value.is_expired(now))
         if len(keys) >= MAX_KEYS:
             raise Conflict(f"{account.name} already has {MAX_KEYS} keys; revoke one first")

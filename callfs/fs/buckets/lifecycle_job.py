@@ -21,7 +21,7 @@ from callfs.fs.buckets.pages import KeyRange
 from callfs.fs.buckets.service import Buckets
 from callfs.fs.buckets.version_listing import Entry, version_cursor
 from callfs.fs.context import microseconds
-from callfs.fs.history.expiry import MAX_CLOCK_JUMP
+from callfs.fs.maintenance.leases import Lease
 from callfs.fs.redundancy.jobs import new_job
 from callfs.metadata.buckets.multipart import key_of
 from callfs.metadata.buckets.settings import BUCKET_SETTINGS, record_name
@@ -45,16 +45,9 @@ _log = Logger()
 
 
 class _State(msgspec.Struct, frozen=True):
-    """
-    The progress of the job.
-
-    :param began_at: the start of the last complete pass.
-    :param leased_until: the time until which other nodes leave the current pass to ``holder``.
-    """
+    """The start of the last complete pass."""
 
     began_at: int = 0
-    holder: str = ""
-    leased_until: int = 0
 
 
 _STATES = RecordKind("job", _State)
@@ -77,51 +70,43 @@ class LifecycleJob(PeriodicService):
         self._day = microseconds(day_seconds)
         self._period = DAY if self._day == DAY else max(1, self._day // _PASSES_PER_SHORT_DAY)
         seconds = min(_CHECK_SECONDS, max(0.1, day_seconds / _PASSES_PER_SHORT_DAY))
-        self._lease = microseconds(max(_MIN_LEASE_SECONDS, _LEASE_INTERVALS * seconds))
-        self._state: Stored[_State] | None = None
+        self._lease = Lease(
+            context.metadata,
+            context.settings.instance_id,
+            context.now,
+            context.clock,
+            name="lifecycle-lease",
+            lock=SETTING,
+            seconds=max(_MIN_LEASE_SECONDS, _LEASE_INTERVALS * seconds),
+        )
         super().__init__(new_job(context, "lifecycle", "lifecycle", "lifecycle_failed", self._run, seconds))
 
     async def _run(self) -> None:
-        metadata, now, prefix = self._context.metadata, self._context.now(), record_name(SETTING, "")
+        metadata, now, prefix = self._context.metadata, self._context.earliest(), record_name(SETTING, "")
         if not metadata.supports(Feature.FORMAT_3) or not await BUCKET_SETTINGS.read_page(
             metadata, prefix, limit=1
         ):
             return
-        self._state = await _STATES.read(metadata, SETTING)
-        state = _State() if self._state is None else self._state.value
-        if state.began_at // self._period == now // self._period:
-            return
-        # A lease that ends too far in the future comes from a wrong clock.
-        if state.holder != self._context.settings.instance_id and now < state.leased_until < now + DAY:
-            raise HandledByAnotherNode
-        if state.began_at and now - state.began_at > MAX_CLOCK_JUMP:
-            text = (
-                "lifecycle rules are skipped for a day, because the last pass was {days} days ago; check the clock"
-            )
-            _log.warn(text, event="lifecycle_paused", days=(now - state.began_at) // DAY)
-            await self._store(_State(began_at=now))
+        state = await _STATES.read(metadata, SETTING)
+        if state is not None and state.value.began_at // self._period == now // self._period:
             return
         await self._renew()
+        if days := (self._context.now() - now) // DAY:
+            text = "lifecycle rules lag by {days} days, because the time is in doubt; check the clock"
+            _log.warn(text, event="lifecycle_paused", days=days)
         async for record in BUCKET_SETTINGS.read_all(metadata, prefix):
             with suppress(_Interrupted):
                 await self._apply(record)
             if self.job.should_stop():
                 return
-        await self._store(_State(began_at=now))
+        write = _STATES.create(SETTING, _State(now)) if state is None else state.replace(_State(now))
+        with suppress(Conflict):  # another node has made the same pass
+            await metadata.apply(WriteRecords(at=self._context.now(), lock=SETTING, writes=(write,)))
+        await self._lease.release()
 
     async def _renew(self) -> None:
-        state, now = _State() if self._state is None else self._state.value, self._context.now()
-        holder = self._context.settings.instance_id
-        if state.holder != holder or state.leased_until - now < self._lease // 2:
-            await self._store(_State(state.began_at, holder, now + self._lease))
-
-    async def _store(self, state: _State) -> None:
-        write = _STATES.create(SETTING, state) if self._state is None else self._state.replace(state)
-        try:
-            await self._context.metadata.apply(WriteRecords(at=self._context.now(), lock=SETTING, writes=(write,)))
-        except Conflict:
-            raise HandledByAnotherNode from None
-        (self._state,) = _STATES.decode([(write.key, write.new or b"")])
+        if not await self._lease.hold():
+            raise HandledByAnotherNode
 
     async def _apply(self, record: Stored[bytes]) -> None:
         context, lifecycle = self._context, Lifecycle.decode(record.value)
@@ -184,7 +169,7 @@ class _BucketPass:
         self._rules = rules
         self._day = day
         self._step = step
-        self._now = buckets.context.now()
+        self._now = buckets.context.earliest()
         self._expired = self._refused = 0
 
     async def run(self) -> None:

@@ -138,7 +138,7 @@ class Versions:
 
         def command(at: int) -> DeleteObject:
             return DeleteObject(
-                at=at,
+                at=at if version_id is None else context.earliest(),  # a retention period may still apply
                 principal=principal,
                 path=path,
                 parent_ids=() if version_id is None else context.parent_ids(path),
@@ -166,7 +166,7 @@ class Versions:
     ) -> Inode:
         """Apply :class:`SetVersionAttributes`."""
         command = SetVersionAttributes(
-            at=self._context.now(),
+            at=self._context.now() if period is UNSET else self._context.earliest(),
             principal=principal,
             path=path,
             version_id=version_id,

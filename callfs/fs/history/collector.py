@@ -30,6 +30,7 @@ async def purge_expired(context: StorageContext, stopping: Callable[[], bool]) -
     expiry = Expiry(
         context.metadata,
         context.now,
+        context.earliest,
         context.clock,
         garbage_delay=context.garbage_not_before(0),
         on_purged=lambda: batches.append(None),

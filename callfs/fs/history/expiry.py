@@ -3,51 +3,28 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
 
-import msgspec
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
-from twisted.logger import Logger
 
 from callfs import paths
-from callfs.errors import Conflict
-from callfs.metadata.commands import WriteRecords
 from callfs.metadata.features import Feature
 from callfs.metadata.history.commands import PostponeExpiry, Purge, PurgeReason
 from callfs.metadata.history.items import BY_EXPIRY, FIRM_PATH, retained_of
 from callfs.metadata.history.policy import SECOND, own_history
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.metadata.records import RecordKind, SetRecord
 from callfs.model import Inode
 
-MAX_CLOCK_JUMP = 7 * 86_400 * SECOND
-PAUSE = 86_400 * SECOND
-"""How long expiry pauses after a larger jump, so that an operator can correct the clock."""
-
-_RECORD_INTERVAL = 3600 * SECOND
 BATCH_SIZE = 20
 _WALK_PAGE_SIZE = 100
 """These sizes keep each step as short as a few writes."""
-
-_log = Logger()
-
-
-class _Clock(msgspec.Struct, frozen=True):
-    """A recent time, and the time at which the clock was last found to have jumped."""
-
-    seen_at: int
-    jumped_at: int | None = None
-
-
-_CLOCKS = RecordKind("job", _Clock)
-_CLOCK_NAME = "history"
 
 
 class Expiry:
     """
     The expiry job. It pauses after each step for as long as the step took.
 
+    :param earliest: see :meth:`callfs.fs.context.StorageContext.earliest`.
     :param garbage_delay: how long blobs that are not on a local disk outlive their item, in microseconds.
     :param on_purged: called when there may be new garbage or removed trees.
     :param stopping: returns whether to stop.
@@ -57,6 +34,7 @@ class Expiry:
         self,
         metadata: IMetadataStore,
         now: Callable[[], int],
+        earliest: Callable[[], int],
         clock: IReactorTime,
         garbage_delay: int,
         on_purged: Callable[[], None],
@@ -64,6 +42,7 @@ class Expiry:
     ) -> None:
         self._metadata = metadata
         self._now = now
+        self._earliest = earliest
         self._clock = clock
         self._garbage_delay = garbage_delay
         self._on_purged = on_purged
@@ -75,9 +54,7 @@ class Expiry:
         after = None
         while self._metadata.supports(Feature.FORMAT_3) and not self._stopping():
             self._step_began_seconds = self._clock.seconds()
-            page, now = await BY_EXPIRY.read_page(self._metadata, "", after, BATCH_SIZE), self._now()
-            if after is None and await self._is_paused(now, has_history=bool(page)):
-                return
+            page, now = await BY_EXPIRY.read_page(self._metadata, "", after, BATCH_SIZE), self._earliest()
             due = [record.value for record in page if int(record.name[:16], 16) <= now]
             # A firm period overrides the policies of subdirectories.
             trees = [path for path, is_directory in due if is_directory and paths.parent(path) != FIRM_PATH]
@@ -90,30 +67,6 @@ class Expiry:
                 return
             after = page[-1].name
             await self._pause()
-
-    async def _is_paused(self, now: int, has_history: bool) -> bool:
-        """Record the time, and return whether the clock has recently jumped forward."""
-        stored = await _CLOCKS.read(self._metadata, _CLOCK_NAME)
-        if stored is None or not has_history:
-            if stored is not None or has_history:
-                await self._write(stored.delete() if stored else _CLOCKS.create(_CLOCK_NAME, _Clock(now)))
-            return False
-        seen_at, jumped_at = stored.value.seen_at, stored.value.jumped_at
-        if now - seen_at > MAX_CLOCK_JUMP:
-            jumped_at = now
-            _log.warn(
-                "the clock is {days} days ahead of the last run, so the history does not expire for one day; check "
-                "the clock, unless all nodes were stopped for that long",
-                event="history_expiry_paused",
-                days=(now - seen_at) // PAUSE,
-            )
-        if abs(now - seen_at) > _RECORD_INTERVAL:
-            await self._write(stored.replace(_Clock(now, jumped_at)))
-        return jumped_at is not None and abs(now - jumped_at) < PAUSE
-
-    async def _write(self, change: SetRecord) -> None:
-        with suppress(Conflict):  # another node came first
-            await self._metadata.apply(WriteRecords(at=self._now(), lock=_CLOCK_NAME, writes=(change,)))
 
     async def _spare_longer_keeps(self, path: str) -> bool:
         """
@@ -144,7 +97,7 @@ class Expiry:
 
     async def _unexpired_directories(self, top: Inode) -> dict[str, int]:
         """Return the expiry of the topmost directories in a tree whose own ``keep`` has not elapsed, by path."""
-        retained_at, now, found, after = retained_of(top).at, self._now(), dict[str, int](), ""
+        retained_at, now, found, after = retained_of(top).at, self._earliest(), dict[str, int](), ""
         while not self._stopping():
             page = await self._metadata.walk_below(top.id, after, _WALK_PAGE_SIZE)
             for inode, keep in _with_keep(page):

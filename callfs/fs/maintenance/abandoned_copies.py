@@ -29,9 +29,11 @@ async def copy_leases(metadata: IMetadataStore) -> dict[str, int]:
     return {**copies_in((await metadata.get_chain(paths.ROOT))[0]), **leases}
 
 
-async def remove_abandoned(metadata: IMetadataStore, now: Callable[[], int], garbage_delay: int) -> int:
+async def remove_abandoned(
+    metadata: IMetadataStore, now: Callable[[], int], due_at: int, garbage_delay: int
+) -> int:
     """
-    Remove the temporary directories of copies whose lease has expired.
+    Remove the temporary directories of copies whose lease had expired by ``due_at``.
 
     Only directories whose inode IDs are recorded in a lease are considered, because a name alone proves nothing. A
     directory that its user has renamed is treated as an ordinary directory.
@@ -40,7 +42,7 @@ async def remove_abandoned(metadata: IMetadataStore, now: Callable[[], int], gar
     :return: the number of directories removed.
     """
     removed, leases = 0, await copy_leases(metadata)
-    for inode_id in [inode_id for inode_id, ends_at in leases.items() if ends_at <= now()]:
+    for inode_id in [inode_id for inode_id, ends_at in leases.items() if ends_at <= due_at]:
         inode = await metadata.get_by_id(inode_id)
         if inode is not None and has_temporary_name(inode.path) and not paths.is_hidden(inode.path):
             at = now()

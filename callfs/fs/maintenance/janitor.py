@@ -15,6 +15,7 @@ from callfs.backends.interfaces import IBlobBackend
 from callfs.errors import ResourceLocked
 from callfs.fs import write_locks
 from callfs.fs.context import microseconds
+from callfs.fs.health.alarms import Alarms
 from callfs.fs.history.expiry import Expiry
 from callfs.fs.maintenance.abandoned_copies import remove_abandoned
 from callfs.fs.maintenance.garbage import GarbageQueue
@@ -53,6 +54,7 @@ class Janitor(Service):
     :param locks: the lock service that serializes sweeps of shared storage. If ``None``, shared storage is not
         swept.
     :param now: a function that returns the current wall-clock timestamp.
+    :param earliest: see :meth:`callfs.fs.context.StorageContext.earliest`. It defaults to ``now``.
     :param clock: the clock that schedules the jobs.
     """
 
@@ -66,7 +68,11 @@ class Janitor(Service):
         clock: IReactorTime,
         metrics: Metrics,
         locks: ILockService | None = None,
+        earliest: Callable[[], int] | None = None,
+        alarms: Alarms | None = None,
     ) -> None:
+        self._earliest = earliest or now
+        self._alarms = alarms or Alarms()
         self._metadata = metadata
         self._locks = locks
         self._settings = settings
@@ -86,6 +92,7 @@ class Janitor(Service):
         expiry = Expiry(
             metadata,
             now,
+            self._earliest,
             clock,
             microseconds(settings.garbage_delay_seconds),
             self._collect,
@@ -173,7 +180,7 @@ class Janitor(Service):
 
     def _staging_job(self, name: str, backend: IBlobBackend) -> PeriodicJob:
         async def remove_stale() -> None:
-            before_at = self._now() - microseconds(self._settings.staged_age_seconds)
+            before_at = self._earliest() - microseconds(self._settings.staged_age_seconds)
             self._metrics.staged_removed(name, await backend.remove_stale_staged(before_at))
 
         return self._job(f"staging_{name}", remove_stale, self._settings.staging_interval_seconds)
@@ -188,6 +195,8 @@ class Janitor(Service):
             clock=self._clock,
             metrics=self._metrics,
             stopping=lambda: sweeping.should_stop(),
+            earliest=self._earliest,
+            alarms=self._alarms,
         )
         interval_seconds = self._settings.sweep_interval_seconds
         restoring = self._job(
@@ -259,16 +268,16 @@ class Janitor(Service):
 
     async def _remove_copies(self) -> None:
         delay = microseconds(self._settings.garbage_delay_seconds)
-        if await remove_abandoned(self._metadata, self._now, delay):
+        if await remove_abandoned(self._metadata, self._now, self._earliest(), delay):
             self.kick()
 
     async def _delete_expired_locks(self) -> None:
-        await write_locks.delete_expired(self._metadata, self._now())
+        await write_locks.delete_expired(self._metadata, self._earliest())
 
     async def _purge_links(self) -> None:
         purged = _LINK_PURGE_BATCH_SIZE
         while purged == _LINK_PURGE_BATCH_SIZE and not self._links.should_stop():
-            at = self._now()
+            at = self._earliest()
             result = await self._metadata.apply(
                 PurgeLinks(
                     at=at,

@@ -28,6 +28,8 @@ from twisted.logger import Logger, LogLevel
 from callfs.backends.interfaces import BlobMissing, BlobStat, IBlobBackend
 from callfs.errors import CallFSError
 from callfs.fs.context import microseconds
+from callfs.fs.health.alarms import Alarms
+from callfs.fs.health.findings import warning
 from callfs.fs.settings import JanitorSettings
 from callfs.ids import UploadCount, blob_created_at, is_blob_id
 from callfs.metadata.commands import Condemn, ForgetCondemned
@@ -188,6 +190,7 @@ class Sweep:
 
     :param backend: a backend that only this node writes to, or a shared backend whose sweep lock this node holds.
     :param now: a function that returns the current wall-clock timestamp.
+    :param earliest: see :meth:`callfs.fs.context.StorageContext.earliest`. It defaults to ``now``.
     :param clock: the clock that measures the time between passes.
     :param stopping: a function, called between pages, that returns whether to stop.
     """
@@ -202,7 +205,11 @@ class Sweep:
         clock: IReactorTime,
         metrics: Metrics,
         stopping: Callable[[], bool],
+        earliest: Callable[[], int] | None = None,
+        alarms: Alarms | None = None,
     ) -> None:
+        self._earliest = earliest or now
+        self._alarms = alarms or Alarms()
         self._backend = backend
         self._metadata = metadata
         self._settings = settings
@@ -227,6 +234,9 @@ class Sweep:
         self._metrics.sweep_passed(found.orphaned_blob_count, self._backend.name)
         verdict = check_orphan_ratio(found.examined, found.orphaned_upload_count)
         self._metrics.sweep_alarm(verdict is Verdict.ALARM, self._backend.name)
+        text = f"it is suspended, because {found.orphaned_upload_count} of {found.examined} blobs are unreferenced"
+        finding = warning(f"orphan sweep of {self._backend.name}", text, "run callfs fsck for details")
+        self._alarms.set(f"sweep_{self._backend.name}", finding if verdict is Verdict.ALARM else None)
         if verdict is not Verdict.OK:
             self._seen = {}
             self._report_suspended(verdict, found)
@@ -247,7 +257,7 @@ class Sweep:
         await restore_referenced(self._backend, self._metadata, self._metrics)
 
     async def _scan(self) -> _Pass:
-        before_at = self._now() - microseconds(self._settings.sweep_grace_seconds)
+        before_at = self._earliest() - microseconds(self._settings.sweep_grace_seconds)
         found = _Pass(self._seen, self._clock.seconds())
         async for page in blob_pages(self._backend):
             if self._stopping():
@@ -301,11 +311,11 @@ class Sweep:
         time after it was condemned.
         """
         retention = microseconds(self._settings.quarantine_seconds)
-        purged = await self._backend.purge_set_aside(self._now() - retention)
+        purged = await self._backend.purge_set_aside(self._earliest() - retention)
         if purged:
             self._metrics.sweep_blobs("purged", purged)
             _log.info("deleted {count} blobs whose quarantine had expired", event="sweep_purged", count=purged)
-        await self._metadata.apply(ForgetCondemned(at=self._now(), before_at=self._now() - 2 * retention))
+        await self._metadata.apply(ForgetCondemned(at=self._now(), before_at=self._earliest() - 2 * retention))
 
 
 async def condemn_and_quarantine(

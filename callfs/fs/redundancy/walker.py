@@ -44,7 +44,9 @@ async def update_goals(context: StorageContext, files: Sequence[Inode], replica:
     count = 0
     for start in range(0, len(files), _BATCH_SIZE):
         commands = [
-            context.metadata.apply(UpdateGoal(at=context.now(), inode_id=file.id, path=file.path, replica=replica))
+            context.metadata.apply(
+                UpdateGoal(at=context.earliest(), inode_id=file.id, path=file.path, replica=replica)
+            )
             for file in files[start : start + _BATCH_SIZE]
         ]
         count += sum(result.count for result in await gather_all(commands))
@@ -100,7 +102,7 @@ class Walker:
         if directory is None or (is_tiering and not s3_after):
             return await self._write(walk.delete())
         due_at = walk.value.at + microseconds(min(s3_after, TIERING_SECONDS))
-        if is_tiering and not walk.value.after and context.now() < due_at:
+        if is_tiering and not walk.value.after and context.earliest() < due_at:
             return False
         page = await context.metadata.walk_below(directory.id, walk.value.after, PAGE_SIZE)
         try:
@@ -109,7 +111,7 @@ class Walker:
             return False  # the paths are out of date, so the next run repeats the page
         if len(page) == PAGE_SIZE:
             return await self._write(walk.replace(replace(walk.value, after=page[-1].path)))
-        await self._write(walk.replace(Walk(context.now())) if is_tiering else walk.delete())
+        await self._write(walk.replace(Walk(context.earliest())) if is_tiering else walk.delete())
         return False
 
     async def _update(self, directory: Inode, page: Sequence[Inode]) -> None:
@@ -137,7 +139,7 @@ class Walker:
         if chain[-1].id != file.parent_id:
             raise Conflict("a directory was moved during the walk")
         policy = policy_of([*chain, file])  # a retained file has its own
-        return with_current_goal(file, policy, topology_of(chain[0]), self._context.now()) != file
+        return with_current_goal(file, policy, topology_of(chain[0]), self._context.earliest()) != file
 
     async def _write(self, change: SetRecord) -> bool:
         """Save the progress, unless the walk has been restarted or advanced in the meantime."""

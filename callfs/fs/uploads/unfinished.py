@@ -128,7 +128,7 @@ class UnfinishedUploads:
                 _log.failure(
                     "the stored state of upload {id} cannot be decoded", event="upload_unreadable", id=content.id
                 )
-                if content.changed_at + self._expiry < self.context.now():
+                if content.changed_at + self._expiry < self.context.earliest():
                     await content.remove()
         self._expiry_job.start(immediately=True)
 
@@ -489,7 +489,7 @@ class UnfinishedUploads:
 
     async def _remove_expired(self) -> None:
         assert self._contents is not None
-        now = self.context.now()
+        now = self.context.earliest()
         for upload in list(self._open.values()):
             if await self._is_orphaned(upload.plan):
                 with suppress(ResourceLocked):  # the next run tries again

@@ -1,0 +1,59 @@
+"""A node's wall clock, which follows the system clock as far as :mod:`callfs.fs.maintenance.clock` trusts it."""
+
+from __future__ import annotations
+
+import mmap
+import time
+from collections.abc import Callable
+
+TOLERANCE = 60_000_000
+"""The difference, in microseconds, up to which two clocks agree."""
+SHARED_BYTES = 16
+
+
+def system_clock() -> int:
+    """Return the operating system's time in microseconds since the Unix epoch."""
+    return time.time_ns() // 1000
+
+
+def _uptime() -> int:
+    return time.clock_gettime_ns(time.CLOCK_BOOTTIME) // 1000
+
+
+class NodeClock:
+    """
+    A clock that ignores steps of the system clock until :meth:`set` accepts them.
+
+    An *offset* is the difference between a time and the uptime. Without any, this is the system clock.
+
+    :param uptime: a clock that cannot be set, and that includes the time in which the machine was suspended.
+    """
+
+    def __init__(self, system: Callable[[], int] = system_clock, uptime: Callable[[], int] = _uptime) -> None:
+        self.system = system
+        self.uptime = uptime
+        self._offsets = memoryview(bytearray(SHARED_BYTES)).cast("q")
+
+    def share(self, descriptor: int) -> None:
+        """Keep the offsets in :data:`SHARED_BYTES` of memory that the node's processes share."""
+        self._offsets = memoryview(mmap.mmap(descriptor, 0)).cast("q")
+
+    def set(self, earliest: int, latest: int) -> None:
+        """Set the offsets between which the true time lies."""
+        self._offsets[0], self._offsets[1] = earliest, latest
+
+    def now(self) -> int:
+        """Return the time for timestamps. In doubt it is the latest possible, so that no period starts early."""
+        return self._read(self._offsets[1])
+
+    def earliest(self) -> int:
+        """Return a time that has certainly been reached. Only this may decide that data has expired."""
+        return self._read(self._offsets[0])
+
+    def likeliest(self) -> int:
+        """Return the time for signatures, which other machines compare with their own clocks."""
+        return self.now() if self._offsets[0] == self._offsets[1] else self.system()
+
+    def _read(self, offset: int) -> int:
+        system, steady = self.system(), self.uptime() + offset
+        return steady if offset and abs(system - steady) > TOLERANCE else system
