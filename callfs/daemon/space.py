@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -14,6 +14,7 @@ from twisted.internet.defer import Deferred, succeed
 
 from callfs.backends.localfs.backup_hold import is_holding
 from callfs.backends.localfs.disk import FreeSpace
+from callfs.backends.localfs.extents import shared_bytes
 from callfs.config.schema import Config, ServerConfig
 from callfs.daemon.storage import LocalDisk
 from callfs.daemon.workers.processes import ProcessModel
@@ -49,6 +50,7 @@ class _BlobDisk:
     """See :class:`callfs.fs.history.disk_purge.LocalSpace`."""
 
     space: FreeSpace
+    blob_path: Callable[[str], str]
     jobs: ThreadRunner
 
     @property
@@ -63,6 +65,12 @@ class _BlobDisk:
     def measure(self) -> Deferred[tuple[int, int]]:
         """See :meth:`FreeSpace.measure`."""
         return self.jobs.run(self.space.measure)
+
+    def shared_bytes(self, files: Sequence[Mapping[str, int]]) -> Deferred[list[int]]:
+        """Return the space that deleting the blobs of each file would not free."""
+        return self.jobs.run(
+            lambda: [sum(shared_bytes(self.blob_path(each), size) for each, size in file.items()) for file in files]
+        )
 
     def is_holding(self) -> Deferred[bool]:
         """Return whether a backup retains the blobs that are deleted."""
@@ -96,7 +104,7 @@ def build_early_purge(
 
     vacuum = getattr(store, "vacuum", lambda: succeed(None))
     tools = StoreTools(measure=measure_store, vacuum=vacuum, trim_feed=trim_feed)
-    blob_disk = None if disk is None else _BlobDisk(disk.raw_backend.space, jobs)
+    blob_disk = None if disk is None else _BlobDisk(disk.raw_backend.space, disk.raw_backend.blob_path, jobs)
     return EarlyPurge(context, users, blob_disk, tools, lambda urgent: jobs.run(thumbnails.release_space, urgent))
 
 

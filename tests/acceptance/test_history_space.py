@@ -8,7 +8,7 @@ import shutil
 import subprocess
 import tempfile
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import ExitStack, closing
 from http.client import HTTPConnection
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -275,19 +275,32 @@ def test_a_backup_pauses_the_purge(start, disk):
     assert metric(node, "callfs_history_purge_paused") == 0
 
 
-@pytest.mark.full
 def test_a_purge_without_effect_stops(start, disk):
+    """Open descriptors hold the blobs. Like a ZFS snapshot, they do not show before the purge."""
     node = start(blobs_on(disk), {"server": {"file_op_timeout": "1s"}})
     alice = node.client()
-    paths = [discard(alice, f"/{number}") for number in range(10)]
-    shutil.copytree(disk.inside / "root/blobs", disk.inside / "snapshot", copy_function=os.link)
-    disk.fill(leave_bytes=MIB)
-    assert alice.put("/new", bytes(8 * MIB)).refused(503, "SERVICE_UNAVAILABLE")
-    eventually(lambda: metric(node, "callfs_history_purge_paused"), what="the alert")
-    assert alice.put("/new", bytes(8 * MIB)).refused(503, "SERVICE_UNAVAILABLE")
-    assert trash(alice) == paths[2:]
-    shutil.rmtree(disk.inside / "snapshot")
+    paths = [discard(alice, f"/{number}", bytes(4 * MIB)) for number in range(6)]
+    with ExitStack() as snapshot:
+        for blob in (disk.inside / "root/blobs").glob("*/*"):
+            snapshot.enter_context(blob.open("rb"))
+        disk.fill(leave_bytes=6 * MIB)
+        for _ in range(4):
+            assert alice.put("/new", bytes(6 * MIB)).refused(503, "SERVICE_UNAVAILABLE")
+            eventually(lambda: metric(node, "callfs_history_purge_paused"), within_seconds=20, what="the alert")
+        assert trash(alice) == paths[1:]
     alice.stored("/new", bytes(8 * MIB))
+
+
+def test_history_that_frees_nothing_is_spared(start, disk):
+    node = start(blobs_on(disk))
+    alice = node.client()
+    paths = [discard(alice, f"/{number}", bytes(2 * MIB)) for number in range(4)]
+    shutil.copytree(disk.inside / "root/blobs", disk.inside / "snapshot", copy_function=os.link)
+    discard(alice, "/newest", bytes(4 * MIB))
+    disk.fill(leave_bytes=MIB)
+    alice.stored("/new", bytes(3 * MIB))
+    assert tus.create(alice, 3 * MIB, path="/more").refused(507, "INSUFFICIENT_STORAGE")
+    assert (trash(alice), metric(node, "callfs_history_purge_paused")) == (paths, 1)
 
 
 @pytest.mark.full_if(min_free_bytes=1)

@@ -18,6 +18,7 @@ from callfs.fs.history.space_requests import Resource, SpaceRequests
 from callfs.fs.history.store_purge import StoreSpace, StoreTools
 from callfs.fs.placement.cluster import Cluster, NodeState
 from callfs.fs.placement.new_content import _ordered_nodes
+from callfs.fs.redundancy.executor import layout_of
 from callfs.fs.redundancy.rebalancing import excess_bytes
 from callfs.fs.settings import EngineSettings
 from callfs.fs.usage.records import STATE_NAME, STATES
@@ -32,6 +33,7 @@ from callfs.runtime.periodic_job import PeriodicJob
 from callfs.telemetry.metrics import Metrics
 from tests.fs.test_history_usage import HistoryCase
 from tests.support.engine import ADMIN, ALICE, BOB, NODE, SECOND
+from tests.support.nodes import NodesCase
 
 KIB, MIB, GIB = 1 << 10, 1 << 20, 1 << 30
 FILE = 64 * KIB
@@ -52,6 +54,9 @@ class Disk:
 
     async def measure(self):
         return self.size - sum(blob.size for blob in await self.backend.list_blobs()), 0
+
+    def shared_bytes(self, files):
+        return succeed([0] * len(files))
 
     def low_bytes(self):
         return succeed(self.low)
@@ -187,6 +192,20 @@ class TestDisk(PurgeCase):
         await self.purge._run()
         assert await self.items() == 10
 
+    async def test_the_largest_holder_gives_way_first(self):
+        async def held_by(user):
+            return [each.owner for each in await self.store.list_children(HISTORY_ID)].count(user)
+
+        await self.advance(5)
+        for _ in range(6):
+            await self.put("/job", bytes(8 * FILE), BOB)
+            await self.filesystem.remove(BOB, "/job")
+        await self.disk.leave(MIB)
+        assert await self.ask(Resource.DISK, 32 * FILE)
+        assert (await held_by("alice"), await held_by("bob")) == (10, 2)
+        assert await self.ask(Resource.DISK, 58 * FILE)
+        assert await self.items() == 0
+
     async def test_refusals_apply_no_commands(self):
         await self.disk.leave(0)
         assert not await self.ask(Resource.DISK)
@@ -208,6 +227,47 @@ class TestDisk(PurgeCase):
         waiting = Deferred.fromCoroutine(requests.free_inline_space())
         self.clock.advance(5)
         assert self.successResultOf(waiting) is False
+
+
+class TestCluster(NodesCase):
+    """A foreign file has filled the first of three disks."""
+
+    is_new_store = True
+
+    async def fill_and_purge(self, others_free=GIB, **policy):
+        """Run the background purge, and return the layouts of the six items in the history that remain."""
+        self.addCleanup(task.deferLater, reactor, 0)
+        await self.store.apply(SetDirectory(at=self.now(), principal=ADMIN, path="/", history=HistoryPolicy(3600)))
+        await self.set_policy(**policy)
+        for number in range(6):
+            await self.put_at(NODE, f"/{number}", bytes(FILE), declared_size=FILE)
+            await self.filesystem.remove(ALICE, f"/{number}")
+        await self.heartbeat(report=NodeReport(others_free, GIB))
+        self.disk = Disk(self.backend)
+        await self.disk.leave(2 * MIB - 2 * FILE)
+        self.patch(PeriodicJob, "should_stop", lambda job: False)
+        tools = StoreTools(measure=lambda: succeed(None), vacuum=None, trim_feed=None)
+        context = self.context_of(clock=reactor, metrics=Metrics())
+        self.purge = EarlyPurge(context, self.filesystem.users, self.disk, tools)
+        await self.purge._run()
+        return await self.layouts()
+
+    async def layouts(self):
+        return [layout_of(item).intact for item in await self.store.list_children(HISTORY_ID)]
+
+    async def test_copies_move_instead(self):
+        layouts = await self.fill_and_purge()
+        assert ([len(each) for each in layouts], sum(NODE in each for each in layouts)) == ([2] * 6, 4)
+        async for _ in SpaceRequests(self.purge.handle, reactor, 60).attempts(Resource.DISK, MIB + FILE):
+            break
+        assert sorted(NODE in each for each in await self.layouts()) == [False] * 3 + [True] * 3
+
+    async def test_shards_that_cannot_move_stay_while_writes_can_go_elsewhere(self):
+        assert await self.fill_and_purge(shards="4+2", shards_from=1) == [dict.fromkeys(self.nodes, 2)] * 6
+        assert self.purge.reclaimable_bytes == 0
+
+    async def test_history_gives_way_if_all_nodes_are_full(self):
+        assert len(await self.fill_and_purge(others_free=MIB)) == 4
 
 
 class TestQuota(PurgeCase):

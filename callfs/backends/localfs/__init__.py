@@ -10,6 +10,7 @@ The backend that stores blobs on the local disk.
 ``syncfs.py``           Flushes many files with one ``syncfs`` call
 ``partial_uploads.py``  Storage for resumable uploads
 ``partial_file.py``     The data file and log of one resumable upload
+``extents.py``          Finds the space that a blob shares with other files
 ``reader.py``           Reads open blobs
 ``layout.py``           The layout of the data directory, and blob listings
 ``labels.py``           Extended attributes that record which file a blob belongs to

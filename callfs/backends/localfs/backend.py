@@ -96,6 +96,7 @@ class LocalBackend:
         self._directory_sync = directory_sync
         self._layout = BlobLayout(root, directory_sync)
         self.space = FreeSpace(str(root), min_free_bytes)
+        self.blob_path = self._layout.blob_path
         self._disk = Disk(self._layout, directory_sync, self.space, Allocator(linux_calls), failpoint, now)
         self._commits = GroupCommitter(reactor, self._jobs, SyncfsFlusher(str(root), linux_calls))
         self._opener = CachedOpener(linux_calls)

@@ -116,6 +116,7 @@ class FreeSpace:
             self._table.reserve(wanted_bytes)
         # Another process may have passed the first check at the same time. At least one of the two notices here.
         if table.held_since(mark) > available:
+            self.refund(wanted_bytes)
             self.release(wanted_bytes)
             raise ReservationRefused(wanted_bytes)
 
@@ -159,11 +160,17 @@ class FreeSpace:
         raise no_space_error() from None
 
     def measure(self) -> tuple[int, int]:
-        """Return the unreserved free bytes, and a running total of all reservations. This call blocks."""
+        """Return the unreserved free bytes, and a running total of the space that uploads took. This blocks."""
         mark = self._table.mark()
         free = free_bytes(Path(self.directory))
         held = self._table.held_since(mark)
-        return free - held, mark + held
+        return free - held, mark + held - self._table.refunded()
+
+    def refund(self, count: int) -> None:
+        """Record that an upload is about to give back space, which the early purge must not take for its gain."""
+        if count:
+            with self._lock:
+                self._table.refund(count)
 
     def release(self, reserved_bytes: int) -> None:
         """Release reserved space, because it is now written or allocated, or is no longer needed."""

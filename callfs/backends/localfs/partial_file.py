@@ -133,7 +133,9 @@ class PartialFile:
         self._release_unused()
         if self._length is not None and self._written < self._length:
             with contextlib.suppress(FileNotFoundError), _opened(self.path, _OPEN_FLAGS) as fd:
-                os.ftruncate(fd, os.fstat(fd).st_size)  # frees the blocks beyond the end
+                status = os.fstat(fd)
+                self.space.refund(max(0, status.st_blocks * 512 - status.st_size))
+                os.ftruncate(fd, status.st_size)  # frees the blocks beyond the end
 
     def reserve_ahead(self, wanted_bytes: int = _RESERVE_STEP_BYTES // 2) -> bool:
         """Reserve a step for the next writes, unless the full length is reserved. Return whether they fit."""
@@ -151,6 +153,7 @@ class PartialFile:
     def _release_unused(self) -> None:
         """Release the rest of the current step, because more data may not arrive for a long time."""
         if self.reserves_in_steps:
+            self.space.refund(self._reserved_bytes)
             self._release(self._reserved_bytes)
 
     def append(self, data: bytes, hashers: Sequence[Hasher]) -> None:
@@ -268,6 +271,9 @@ class PartialFile:
         """
         Remove the data and the log. The log is removed last, so that an interrupted removal is detected later.
         """
+        with contextlib.suppress(FileNotFoundError):
+            status = os.stat(self.path)  # a second link means that it has become a blob
+            self.space.refund(self._reserved_bytes + (status.st_blocks * 512 if status.st_nlink == 1 else 0))
         self._release(self._reserved_bytes)
         for path in (self.path, self.log_path):
             with contextlib.suppress(FileNotFoundError):

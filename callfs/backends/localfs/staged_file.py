@@ -194,6 +194,7 @@ class StagedFile:
     def finish(self) -> CommittedBlob:
         """Close the file, which is now on stable storage, write its sidecar, and return the committed blob."""
         fd, self._fd = self.fd, None
+        self._refund(self._size)
         self._release(self._reserved_bytes)
         with contextlib.suppress(OSError):
             os.close(fd)
@@ -207,6 +208,7 @@ class StagedFile:
 
         :raises OSError: the file cannot be unlinked. The next startup removes it.
         """
+        self._refund(0)
         self._release(self._reserved_bytes)
         if self._fd is None:
             return
@@ -248,6 +250,10 @@ class StagedFile:
             with contextlib.suppress(InsufficientStorage):
                 return self._reserve(_RESERVE_STEP_BYTES)
         return self._reserve(missing)
+
+    def _refund(self, occupied_bytes: int) -> None:
+        self.space.refund(self._allowed_bytes - occupied_bytes)
+        self._allowed_bytes = 0
 
     def _release(self, reserved_bytes: int) -> None:
         """Release reserved bytes that have been written or are no longer needed."""

@@ -9,6 +9,7 @@ The history of deleted and overwritten content; see :mod:`callfs.metadata.histor
 - ``early_purge``: the service that purges history before it expires if space is short
 - ``disk_purge``, ``store_purge``, ``quota_purge``: its rules for a disk, the metadata store and quotas
 - ``candidates``: finds the files for them
+- ``evacuation``: moves them to other nodes instead, if possible
 - ``collector``: first deletes what cannot be restored anyway
 - ``pacing``: makes background purges give way to writes
 - ``purge_pause``: pauses the early purge while it frees no space

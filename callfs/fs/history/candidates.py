@@ -1,5 +1,8 @@
 """
-Finds, counts and purges the files of the ordinary history whose purge would relieve one shortage, oldest first.
+Finds, counts and purges the files of the ordinary history whose purge would relieve one shortage.
+
+A purge takes the oldest files of the largest *holders*, the users who wrote them. It spares a user who holds less
+than half as much as the largest, so that one user's churn does not destroy the history of the others.
 
 Each scan resumes where it stopped, so repeated calls read only new items. A scan misses what changes behind it,
 such as a piece that moves to this node. The scans therefore start over at times, and less often if they are slow.
@@ -7,10 +10,11 @@ such as a piece that moves to this node. The scans therefore start over at times
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from dataclasses import dataclass, field, replace
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from dataclasses import dataclass, field
 from functools import partial
-from typing import Literal, NamedTuple
+from typing import Literal, NamedTuple, TypeVar
 
 from twisted.logger import Logger
 
@@ -18,6 +22,7 @@ from callfs.fs.context import StorageContext, microseconds
 from callfs.fs.tree_walk import with_deep_descendants
 from callfs.metadata.history.commands import MAX_PURGE_PATHS, Destroyed, Purge, PurgeReason
 from callfs.metadata.history.items import retained_of
+from callfs.metadata.quotas import writer_of
 from callfs.model import HISTORY_ID, Inode
 from callfs.paths import ELLIPSIS, is_too_long, name
 
@@ -37,6 +42,7 @@ _ENTRIES_PER_CALL = 1000
 _FINISHED = "\U0010ffff"
 
 _log = Logger()
+T = TypeVar("T")
 
 
 class _Entry(NamedTuple):
@@ -48,7 +54,13 @@ class _Entry(NamedTuple):
 
     item: Inode
     position: str
+    inode: Inode
     weight: int
+
+    @property
+    def holder(self) -> str:
+        """The user against whom the entry counts."""
+        return writer_of(self.inode) or self.inode.owner
 
     @property
     def path(self) -> str:
@@ -63,12 +75,22 @@ class _Scan:
 
     :param after: the version up to which all items are finished.
     :param positions: the last visited position in later items, by version.
-    :param weight: the weight of the visited entries.
+    :param weight: the weight of the visited entries. ``by_holder`` divides it.
+    :param shared: their further space, which a purge would not free.
     """
 
     after: str = ""
     positions: dict[str, str] = field(default_factory=dict)
     weight: int = 0
+    by_holder: Counter[str] = field(default_factory=Counter)
+    shared: int = 0
+
+    def add(self, item: Inode, position: str, inode: Inode, size: int, shared: int) -> _Entry:
+        """Count an entry, and return it."""
+        entry = _Entry(item, position, inode, size - shared)
+        self.weight, self.shared = self.weight + entry.weight, self.shared + shared
+        self.by_holder[entry.holder] += entry.weight
+        return entry
 
     def has_visited(self, entry: _Entry) -> bool:
         """Return whether the scan has passed an entry."""
@@ -76,16 +98,30 @@ class _Scan:
         return version <= self.after or entry.position <= self.positions.get(version, "")
 
 
+async def _nothing_shared(inodes: Sequence[Inode]) -> Sequence[int]:
+    return [0] * len(inodes)
+
+
 class Candidates:
     """
     The files of the ordinary history that have a weight. Only one method may run at a time.
 
-    :param weigh: returns how much of the short resource the purge of an inode would free.
+    :param weigh: returns how much of the short resource an inode occupies.
+    :param find_shared: returns the part of that which stays occupied after a purge. The rest is the weight.
     :ivar weight: the total weight as of the last finished count, less what has been purged here since.
     """
 
-    def __init__(self, context: StorageContext, reason: Reason, weigh: Callable[[Inode], int]) -> None:
+    def __init__(
+        self,
+        context: StorageContext,
+        reason: Reason,
+        weigh: Callable[[Inode], int],
+        find_shared: Callable[[Sequence[Inode]], Awaitable[Sequence[int]]] = _nothing_shared,
+    ) -> None:
         self.weight = 0
+        self._find_shared = find_shared
+        self._by_holder = Counter[str]()
+        """The weights as of the last finished count, which stand in while a long count is in progress."""
         self._context = context
         self._reason = reason
         self._weigh = weigh
@@ -93,9 +129,21 @@ class Candidates:
         self._restart()
 
     def _restart(self) -> None:
-        self._counted, self._purged = _Scan(), _Scan()
+        self._counted, self._purged, self._offered = _Scan(), _Scan(), _Scan()
+        self._spared: set[str] = set()
+        """The holders whose files the scan of the purge passes over."""
         self._started_seconds = self._context.clock.seconds()
         self._busy_seconds = 0.0
+
+    @property
+    def shared(self) -> int:
+        """The counted space that a purge would not free."""
+        return self._counted.shared
+
+    async def unoffered(self) -> AsyncIterator[tuple[Inode, int]]:
+        """Yield the entries, with their weights, that no call has yielded since the scans started over."""
+        async for entry in self._advance(self._offered):
+            yield entry.inode, entry.weight
 
     def refresh(self, max_age_seconds: float = _MAX_AGE_SECONDS) -> None:
         """Start the scans over if they are older than this, unless that would keep the store busy."""
@@ -109,14 +157,14 @@ class Candidates:
         async for _ in self._advance(self._counted):
             if not (remaining := remaining - 1):
                 return False
-        self.weight = self._counted.weight
+        self.weight, self._by_holder = self._counted.weight, self._counted.by_holder.copy()
         return True
 
     async def suffice(self, wanted: int) -> bool:
         """Return whether the total weight is at least ``wanted``."""
         if await self._reaches(self._counted, wanted):
             # The count includes items that have since expired or been restored.
-            recount = replace(self._purged, positions=dict(self._purged.positions), weight=0)
+            recount = _Scan() if self._spared else _Scan(self._purged.after, dict(self._purged.positions))
             if await self._reaches(recount, wanted):
                 return True
             self._counted = recount
@@ -132,17 +180,26 @@ class Candidates:
 
     async def purge(self, wanted: int) -> int | None:
         """
-        Purge the oldest files until their weight reaches ``wanted``, but only for a short time.
+        Purge files until their weight reaches ``wanted``, but only for a short time.
 
         :return: the purged weight, or ``None`` if the history has no more such files.
         """
         batch: list[_Entry] = []
         visited = total = 0
+        holders = await self._choose_holders()
+        largest = max(holders.values(), default=0)
         try:
             async for entry in self._advance(self._purged):
-                visited, total = visited + 1, total + entry.weight
-                if entry.weight:
+                visited += 1
+                if entry.weight and 2 * max(holders[entry.holder], entry.weight) < largest:
+                    self._spared.add(entry.holder)
+                elif entry.weight and entry.holder not in self._spared:
                     batch.append(entry)
+                    total += entry.weight
+                    holders[entry.holder] -= entry.weight
+                    largest = max(holders.values())
+                    if any(holders[each] >= largest for each in self._spared):
+                        break
                 if total >= wanted or len(batch) == MAX_PURGE_PATHS or visited == _ENTRIES_PER_CALL:
                     break
             if batch:
@@ -150,7 +207,25 @@ class Candidates:
         except Exception:
             self._restart()  # the scan has passed entries that may still exist
             raise
-        return total if visited else None
+        if visited or not self._spared:
+            return total if visited else None
+        # The other holders have nothing left. Their counts included items that have expired or been restored.
+        for counts in (self._by_holder, self._counted.by_holder):
+            for holder in counts.keys() - self._spared:
+                del counts[holder]
+        self._purged, self._spared = _Scan(), set()
+        return 0
+
+    async def _choose_holders(self) -> Counter[str]:
+        """Return the weight of each holder, and rewind the purge if it has spared the now largest."""
+        if self._reason == "quota":
+            return Counter()  # all candidates are one user's
+        await self.count()
+        holders = self._by_holder | self._counted.by_holder
+        largest = max(holders.values(), default=0)
+        if any(holders[each] >= largest for each in self._spared):
+            self._purged, self._spared = _Scan(), set()
+        return holders
 
     def report(self, **fields: str) -> None:
         """Log what has been purged since the last report, if anything."""
@@ -167,7 +242,11 @@ class Candidates:
 
     async def _destroy(self, batch: Sequence[_Entry]) -> None:
         """Purge some entries, and then the trees in which no file remains."""
-        self._counted.weight -= sum(entry.weight for entry in batch if self._counted.has_visited(entry))
+        for entry in batch:
+            self._by_holder[entry.holder] -= entry.weight
+            if self._counted.has_visited(entry):
+                self._counted.weight -= entry.weight
+                self._counted.by_holder[entry.holder] -= entry.weight
         self.weight = max(0, self.weight - sum(entry.weight for entry in batch))
         trees = {entry.item.id: entry for entry in batch if entry.item.is_directory}
         if files := [entry.path for entry in batch if entry.position != _FINISHED or not entry.item.is_directory]:
@@ -192,8 +271,8 @@ class Candidates:
         return await self._context.metadata.apply(command)
 
     async def _has_file(self, tree: Inode, after: str) -> bool:
-        async for inode in self._descendants(tree, after, page_size=20):
-            if not inode.is_directory or is_too_long(inode.path):
+        async for page in self._descendants(tree, after, page_size=20):
+            if any(not inode.is_directory or is_too_long(inode.path) for inode in page):
                 return True
         return False
 
@@ -202,26 +281,30 @@ class Candidates:
         context, after = self._context, scan.after
         settled_at = context.now() - _SETTLED
         while items := await self._timed(partial(context.metadata.list_children, HISTORY_ID, after, _PAGE_SIZE)):
-            for item in items:
+            for item, item_shared in await self._with_shared(items):
                 after = name(item.path)
-                async for inode in self._descendants(item, scan.positions.get(after, "")):
-                    weight = await self._weigh_descendant(inode)
-                    scan.positions[after], scan.weight = inode.path, scan.weight + weight
-                    yield _Entry(item, inode.path, weight)
+                async for page in self._descendants(item, scan.positions.get(after, "")):
+                    for inode, shared in await self._with_shared(page):
+                        size = await self._weigh_descendant(inode)
+                        scan.positions[after] = inode.path
+                        yield scan.add(item, inode.path, inode, size, shared)
                 is_new = scan.positions.pop(after, "") != _FINISHED
                 if retained_of(item).at < settled_at:
                     scan.after = after
                 else:
                     scan.positions[after] = _FINISHED
                 if is_new:
-                    scan.weight += (weight := self._weigh(item))
-                    yield _Entry(item, _FINISHED, weight)
+                    yield scan.add(item, _FINISHED, item, self._weigh(item), item_shared)
 
-    async def _descendants(self, item: Inode, after: str, page_size: int = _PAGE_SIZE) -> AsyncIterator[Inode]:
+    async def _with_shared(self, page: Sequence[Inode]) -> Iterable[tuple[Inode, int]]:
+        return zip(page, await self._timed(partial(self._find_shared, page)), strict=True)
+
+    async def _descendants(
+        self, item: Inode, after: str, page_size: int = _PAGE_SIZE
+    ) -> AsyncIterator[Sequence[Inode]]:
         while item.is_directory and after != _FINISHED:
             page = await self._timed(partial(self._context.metadata.walk_below, item.id, after, page_size))
-            for inode in page:
-                yield inode
+            yield page
             after = page[-1].path if page else _FINISHED
 
     async def _weigh_descendant(self, inode: Inode) -> int:
@@ -232,7 +315,7 @@ class Candidates:
             return 0
         return sum([self._weigh(each) async for each in with_deep_descendants(self._context.metadata, [inode])])
 
-    async def _timed(self, read: Callable[[], Awaitable[Sequence[Inode]]]) -> Sequence[Inode]:
+    async def _timed(self, read: Callable[[], Awaitable[T]]) -> T:
         began_seconds = self._context.clock.seconds()
         page = await read()
         self._busy_seconds += self._context.clock.seconds() - began_seconds

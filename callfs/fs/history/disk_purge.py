@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Mapping, Sequence
 from functools import partial
 from typing import Protocol
 
 from callfs.fs.context import StorageContext
 from callfs.fs.history.candidates import Candidates
 from callfs.fs.history.collector import Collector, Missing
+from callfs.fs.history.evacuation import Evacuation
 from callfs.fs.history.pacing import Pacer
 from callfs.fs.history.purge_pause import SETTLE_SECONDS, PurgePause
 from callfs.fs.history.space_requests import Verdict
@@ -33,17 +34,28 @@ class LocalSpace(Protocol):
         """Return the space that the background purge keeps free."""
 
     def measure(self) -> Awaitable[tuple[int, int]]:
-        """Return the free bytes that are not reserved, and a running total of all reservations."""
+        """Return the free bytes that are not reserved, and a running total of the space that uploads took."""
+
+    def shared_bytes(self, files: Sequence[Mapping[str, int]]) -> Awaitable[Sequence[int]]:
+        """Return the space that deleting each file would not free. A file is given as the sizes of its blobs."""
 
     def is_holding(self) -> Awaitable[bool]:
         """Return whether a backup retains the blobs that are deleted."""
 
 
 class DiskPurge:
-    """The purge for this node's disk. Its methods must run under the pacer's lock."""
+    """
+    The purge for this node's disk. Its methods must run under the pacer's lock.
+
+    :ivar is_sparing: whether the disk is left without its margin, because new files can go to other nodes.
+    """
 
     def __init__(self, context: StorageContext, disk: LocalSpace, pacer: Pacer, collector: Collector) -> None:
-        self.candidates = Candidates(context, "disk", self._weight)
+        self.candidates = Candidates(
+            context, "disk", lambda inode: sum(self._blobs(inode).values()), self._find_shared
+        )
+        self.is_sparing = False
+        self._evacuation = Evacuation(context, pacer)
         self.min_free_bytes = disk.min_free_bytes
         self._context = context
         self._disk = disk
@@ -55,9 +67,14 @@ class DiskPurge:
         """The amount purged since the last check of the effect, and the measurement before that."""
         self._purged_seconds = -math.inf
 
-    def _weight(self, inode: Inode) -> int:
+    def _blobs(self, inode: Inode) -> dict[str, int]:
+        """Return the space that each of a file's blobs takes on this disk."""
         pieces = () if inode.blob is None else inode.blob.stored_blobs()
-        return sum(each.size + -each.size % _BLOCK_BYTES for each in pieces if each.placement == self._here)
+        return {each.id: each.size + -each.size % _BLOCK_BYTES for each in pieces if each.placement == self._here}
+
+    async def _find_shared(self, inodes: Sequence[Inode]) -> Sequence[int]:
+        files = [self._blobs(inode) for inode in inodes]
+        return await self._disk.shared_bytes(files) if any(files) else [0] * len(files)
 
     async def free(self, free_bytes: int) -> Verdict:
         """Purge until the disk has this much free, or purge nothing if that cannot be reached."""
@@ -66,6 +83,8 @@ class DiskPurge:
             return Verdict.REFUSED
         if not self._collector.has_history:
             return Verdict.GRANTED
+        if (lacking := await self._collector.collect(missing, is_urgent=True)) > 0:
+            await self._evacuate(lacking)
         verdict = await self._purge(missing)
         # Another job or node may have turned the history into garbage meanwhile.
         if verdict is Verdict.REFUSED and await self._collector.collect(missing, is_urgent=True) <= 0:
@@ -85,12 +104,17 @@ class DiskPurge:
             await self._pause.check(await self.is_backup_running())
         low, began_at = await self._disk.low_bytes(), self._context.now()
         if (lacking := await self._collector.collect(partial(self._missing, low))) <= 0:
+            self.is_sparing = False
             return Verdict.GRANTED
         if (delayed := await self._collector.delayed_bytes(began_at)) >= lacking:
             return Verdict.LATER
+        self.is_sparing = await self._evacuation.can_write_elsewhere(await self._margin())
+        self.candidates.refresh(_MAX_REFUSAL_AGE_SECONDS)
+        if await self._evacuate(lacking - delayed) or self.is_sparing:
+            return Verdict.LATER
         await self.count()
         # Space below min_free_bytes is of no use to a write.
-        if not await self.candidates.suffice(max(0, lacking - delayed - (low - self.min_free_bytes)) + 1):
+        if not await self._suffices(max(0, lacking - delayed - (low - self.min_free_bytes)) + 1):
             return Verdict.REFUSED
         return await self._purge(partial(self._missing, low - delayed))
 
@@ -104,6 +128,21 @@ class DiskPurge:
         """Return whether deleting blobs frees no space because of a backup."""
         return await self._disk.is_holding() or await self._collector.is_paused()
 
+    async def _margin(self) -> int:
+        return max(0, await self._disk.low_bytes() - self.min_free_bytes)
+
+    async def _evacuate(self, wanted: int) -> int:
+        if await self.is_backup_running():
+            return 0
+        return await self._evacuation.move(self.candidates, wanted, await self._margin())
+
+    async def _suffices(self, wanted: int) -> bool:
+        if await self.candidates.suffice(wanted):
+            return True
+        if self.candidates.weight + self.candidates.shared >= wanted:
+            self._pause.report_futile()
+        return False
+
     async def _missing(self, free_bytes: int) -> int:
         return free_bytes - (await self._disk.measure())[0]
 
@@ -113,7 +152,7 @@ class DiskPurge:
             return lacking <= 0
         self.candidates.refresh(_MAX_REFUSAL_AGE_SECONDS)
         # Another job or node may turn the history into garbage during the scan.
-        return await self.candidates.suffice(lacking) or await self._history_needed(missing) <= 0
+        return await self._suffices(lacking) or await self._history_needed(missing) <= 0
 
     async def _history_needed(self, missing: Missing) -> int:
         """Collect what is due, and return the missing bytes that the delayed garbage does not cover."""
@@ -148,9 +187,11 @@ class DiskPurge:
                 break
             self._unchecked_bytes += weight
             self._purged_seconds = self._context.clock.seconds()
+        if self._unchecked_bytes >= step and verdict is Verdict.GRANTED:  # the space may have come from elsewhere
+            await self._pause.expect(partial(self._gain_since, self._baseline), self._unchecked_bytes)
         self._unchecked_bytes = 0  # an interrupted run keeps them
         return verdict
 
     async def _gain_since(self, baseline: int) -> int:
-        # The reservations are added so that concurrent uploads do not hide the gain.
+        # Concurrent uploads must not hide the gain, and aborted ones must not fake it.
         return sum(await self._disk.measure()) - baseline

@@ -4,8 +4,8 @@ Purges ordinary history before it expires, while this node's disk, the metadata 
 A periodic job keeps a margin free, so that writes rarely wait. A write that still lacks space sends a request,
 which interrupts the job. Both use up garbage and expired items before they touch anything that can be restored.
 
-The purge first checks that the history suffices. It then proceeds in growing steps, each of which must show up as
-free space.
+The purge first checks that the history suffices, and moves what it can to other nodes. It then proceeds in growing
+steps, each of which must show up as free space.
 """
 
 from __future__ import annotations
@@ -75,8 +75,8 @@ class EarlyPurge(PeriodicService):
 
     @property
     def reclaimable_bytes(self) -> int:
-        """An estimate of the space that ordinary history occupies on this node's disk."""
-        return 0 if self._disk is None else self._disk.candidates.weight
+        """An estimate of the space that ordinary history occupies on this node's disk, and would give up."""
+        return 0 if self._disk is None or self._disk.is_sparing else self._disk.candidates.weight
 
     @returns_deferred
     async def handle(self, data: bytes) -> bytes:

@@ -9,12 +9,14 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from callfs.fs.context import StorageContext
+from callfs.fs.health.findings import warning
 from callfs.fs.history.candidates import Reason
 
 SETTLE_SECONDS = 6.0
 """How long a file system may take to report freed space. ZFS takes up to five seconds."""
 _POLL_SECONDS = 0.05
 _MIN_PAUSE_SECONDS = 60.0
+_FUTILE_ALERT_SECONDS = 1800.0
 _MAX_PAUSE_SECONDS = 86_400.0
 
 _log = Logger()
@@ -35,6 +37,7 @@ class PurgePause:
         self._reason = reason
         self.is_alerting = False
         self._until_seconds = -math.inf
+        self._futile_until_seconds = -math.inf
         self._pause_seconds = _MIN_PAUSE_SECONDS
         self._has_space_appeared: Callable[[], Awaitable[bool]] | None = None
         context.metrics.history_purge_paused(reason, False)
@@ -44,8 +47,13 @@ class PurgePause:
         if self._has_space_appeared is not None and await self._has_space_appeared():
             self._until_seconds, self._has_space_appeared = self._context.clock.seconds(), None
         is_paused = is_backup_running or self._context.clock.seconds() < self._until_seconds
-        self._alert(is_paused, "a backup is running")
+        self._alert(is_paused or self._context.clock.seconds() < self._futile_until_seconds, "a backup is running")
         return is_paused
+
+    def report_futile(self) -> None:
+        """Alert for a while, because a purge was needed but would not have freed the space."""
+        self._futile_until_seconds = self._context.clock.seconds() + _FUTILE_ALERT_SECONDS
+        self._alert(True, "snapshots, clones or hard links hold its content; add space, or delete them")
 
     async def expect(self, gain: Callable[[], Awaitable[int]], purged_bytes: int) -> bool:
         """Wait for a purge to show a gain in space, and return whether it did. If not, pause."""
@@ -62,6 +70,7 @@ class PurgePause:
                 self._has_space_appeared = has_space_appeared
                 return False
             await deferLater(clock, _POLL_SECONDS)
+        self._futile_until_seconds = -math.inf
         self._pause_seconds, self._has_space_appeared = _MIN_PAUSE_SECONDS, None
         return True
 
@@ -77,7 +86,12 @@ class PurgePause:
         self._alert(True, "the last purge freed nothing; add space, or delete snapshots")
 
     def _alert(self, is_paused: bool, cause: str = "") -> None:
-        if is_paused and not self.is_alerting:
+        alarm = f"{self._reason}_purge_paused"
+        if not is_paused:
+            self._context.alarms.set(alarm, None)
+        elif not self.is_alerting:
+            text = f"{self._reason} space is low, but the early purge is paused"
+            self._context.alarms.set(alarm, warning("history", text, cause))
             _log.error(
                 "{reason} space is low, but the early purge of history is paused: {cause}",
                 event="history_purge_paused",

@@ -204,7 +204,7 @@ class StorePurge:
             pass
         purged = await step(partial(self._any.purge, wanted)) or 0
         with suppress(InsufficientStorage):  # a part may be enough
-            while purged < wanted and (weight := await step(partial(self._any.purge, wanted - purged))):
+            while purged < wanted and (weight := await step(partial(self._any.purge, wanted - purged))) is not None:
                 purged += weight
         await self._tools.vacuum()
         self._freed_seconds = self._context.clock.seconds()

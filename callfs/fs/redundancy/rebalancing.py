@@ -40,6 +40,20 @@ def bytes_to_move(cluster: Cluster) -> dict[str, int]:
     return {node: wanted[node] for node, excess in excess_bytes(cluster, START_ABOVE).items() if excess > 0}
 
 
+def layout_without(
+    cluster: Cluster, node: str, layout: Layout, goal: Goal, receivers: Collection[str], slot: int
+) -> Layout | None:
+    """Return an equally tolerant layout of the same form without a node, unless the file is pinned."""
+    if goal.is_pinned or node not in layout.intact:
+        return None
+    wanted = Planner(cluster=cluster, receivers=receivers, leaving=(node,), slot=slot).plan(layout, goal)
+    if wanted is None or wanted.form != layout.form or sum(wanted.intact.values()) < sum(layout.intact.values()):
+        return None
+    zone_of, down = cluster.topology.zone_of, cluster.down(layout.intact)
+    is_worse = any(wanted.tolerance(zone_of, gone) < layout.tolerance(zone_of, gone) for gone in ((), down))
+    return None if is_worse else wanted
+
+
 class Rebalancer:
     """Moves pieces off this node's disk. Pinned files and files without a policy stay."""
 
@@ -106,17 +120,12 @@ class Rebalancer:
         self, cluster: Cluster, layout: Layout, goal: Goal, inode: Inode | None = None, failed: Collection[str] = ()
     ) -> Layout | None:
         """Return an equally tolerant layout without this node, for a group or for one of its files."""
-        if goal.survive is None or goal.is_pinned or self._own_id not in layout.intact:
+        if goal.survive is None or self._own_id not in layout.intact:
             return None
         size = 0 if inode is None else inode.size * layout.intact[self._own_id] // layout.needed
         receivers = [
             node for node in cluster.receivers(size) if self._room.get(node, 0) >= size and node not in failed
         ]
         slot = 0 if inode is None else slot_of(inode.id)
-        wanted = Planner(cluster=cluster, receivers=receivers, leaving=(self._own_id,), slot=slot).plan(
-            layout, goal
-        )
-        if wanted is None or wanted.form != layout.form or wanted.intact.keys() <= layout.intact.keys():
-            return None
-        zone_of = cluster.topology.zone_of
-        return None if wanted.tolerance(zone_of) < layout.tolerance(zone_of) else wanted
+        wanted = layout_without(cluster, self._own_id, layout, goal, receivers, slot)
+        return None if wanted is None or wanted.intact.keys() <= layout.intact.keys() else wanted

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from callfs.backends.localfs.extents import shared_bytes
 from tests.acceptance.importing.conftest import (
     LARGE,
     MTIME_NS,
@@ -276,3 +277,12 @@ def _described(root):
     return {
         name: (hash(data), (root / name).stat().st_mtime_ns // 1000) for name, data in local_files(root).items()
     }
+
+
+def test_the_early_purge_knows_what_a_clone_shares(xfs):
+    source, clone, size = xfs[1] / "source", xfs[1] / "clone", 1 << 20
+    source.write_bytes(os.urandom(size))
+    subprocess.run(["cp", "--reflink=always", source, clone], check=True)
+    assert shared_bytes(str(clone), size) == size
+    os.truncate(source, size // 4)
+    assert shared_bytes(str(clone), size) == size // 4
