@@ -279,17 +279,16 @@ class TestVisibility(HistoryCase):
 
 class TestExpiry(HistoryCase):
     async def run_janitor(self, days=0.0):
-        """Let some days pass, of which the janitor sees at most six at a time."""
-        for step in [6] * int(days // 6) + [days % 6]:
-            await self.advance(step * DAY)
-            await self.run_once()
+        await self.advance(days * DAY)
+        await self.run_once()
 
-    async def run_once(self):
+    async def run_once(self, earliest=None):
         janitor = Janitor(
             metadata=self.store,
             backends={"localfs": self.backend},
             settings=JanitorSettings(instance_id=NODE),
             now=self.now,
+            earliest=earliest,
             clock=self.clock,
             metrics=self.metrics,
         )
@@ -323,15 +322,14 @@ class TestExpiry(HistoryCase):
         assert (await self.history.restore(ALICE, "/d")).is_partial
         assert await self.content("/d/way/month/year/f") == b"/d/way/month/year/f"
 
-    async def test_a_jump_of_the_clock_pauses_expiry(self):
+    async def test_a_time_in_doubt_expires_nothing(self):
         await self.put("/f")
         await self.remove("/f")
-        await self.run_once()
+        certain_at = self.now()
         await self.advance(365 * DAY)
-        await self.run_janitor()
-        await self.run_janitor(0.9)
+        await self.run_once(lambda: certain_at)
         assert len(await self.blob_ids()) == 1
-        await self.run_janitor(0.2)
+        await self.run_once()
         assert await self.blob_ids() == []
 
 

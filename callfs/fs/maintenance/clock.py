@@ -117,7 +117,8 @@ class ClockWatch(PeriodicService):
             self._own, self._own_since = own, uptime
         peers = self._peer_offsets(others, self._anchor or own, uptime)
         accepted, previous = majority(own, self._anchor, peers), self._anchor or self._floor
-        has_lasted = uptime - self._own_since >= min(
+        alone_since = max([self._own_since, *(each.uptime for each in self._heartbeats.values())])
+        has_lasted = uptime - alone_since >= min(
             abs(own - previous), MAX_DOUBT if own > previous else MAX_DOUBT_BACKWARD
         )
         if accepted is None and not peers and (has_lasted or _agree(own, previous)):

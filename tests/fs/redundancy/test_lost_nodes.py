@@ -39,13 +39,11 @@ class TestLostNodes(CodedCase):
         await self.pass_time(DELAY_SECONDS - 60, NODE, SECOND)
         assert await self.on_third() == self.before
         await self.pass_time(180, NODE, SECOND)
-        assert await self.on_third() == set()
         assert await self.layout_of("/whole/0") == {NODE: 1, SECOND: 1}
-        assert await self.layout_of("/coded/0") == {NODE: 3, SECOND: 3}
-        assert sum(self.counts[name].of["replicated", "made"] for name in (NODE, SECOND)) == 6
-        self.network.down = set()
-        await self.pass_time(120, NODE, SECOND, THIRD)
         assert await self.layout_of("/coded/0") == {NODE: 2, SECOND: 2, THIRD: 2}
+        assert sum(self.counts[name].of["replicated", "made"] for name in (NODE, SECOND)) == 3
+        self.network.down = {SECOND}  # this would have destroyed three shards each on two nodes
+        assert await self.read_at(NODE, "/coded/0") == CONTENT
 
     async def test_a_node_that_only_cannot_reach_the_store_is_not_lost(self):
         self.start(NODE, SECOND)

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+from twisted.internet.defer import succeed
+
 from callfs.errors import ContentLost
 from callfs.fs.context import StorageContext
 from callfs.fs.placement.cluster_state import read_cluster
@@ -122,6 +124,17 @@ class TestRepair(CodedCase):
         assert (found.coded, found.damaged, found.queued, found.lost) == (1, 1, 1, ())
         await self.reconcile()
         await self.whole()
+
+    async def test_damaged_chunk_checksums_are_replaced(self):
+        old, get_content = await self.blob_of("/f"), self.store.get_content
+        damaged = bytes(4) + (await get_content(old.id))[4:]
+        self.patch(
+            self.store, "get_content", lambda each: succeed(damaged) if each == old.id else get_content(each)
+        )
+        assert await self.read_at(NODE, "/f") == CONTENT
+        await self.reconcile()
+        assert (await self.blob_of("/f")).id != old.id
+        assert (await self.read_at(NODE, "/f"), await self.marks_of("/f")) == (CONTENT, set())
 
     async def test_too_many_are_lost(self) -> None:
         """Nothing of the file is touched."""

@@ -20,6 +20,7 @@ from callfs.metadata.raft.codec import decode_outcome, encode_command
 from callfs.metadata.raft.execute import METADATA
 from callfs.metadata.raft.state_machine import MetadataState
 from callfs.metadata.sqlite import queries
+from callfs.metadata.sqlite.queries import get_content
 from callfs.model import Inode
 from callfs.raft.membership import NO_MEMBERSHIP
 from tests.metadata.raft.binding import SingleLogBinding
@@ -284,6 +285,19 @@ class TestSnapshots(StateCase):
         other = await self.opened(place)
         assert await self.paths(other) == ["/f", "/g"]
         assert len(list((place / "state").glob("state-*.sqlite3"))) == 1
+
+    async def test_damaged_inline_content_does_not_replace_an_intact_copy(self):
+        old, new = (self.make.create(path, **self.make.small(b"precious")) for path in ("/old", "/new"))
+        await self.current.apply([step(3, 1, old)])
+        other, reported = await self.opened(self.folder()), []
+        other.on_damaged_content = reported.extend
+        await other.install(*await self.copy_of(self.current))
+        await self.current.apply([step(4, 2, new)])
+        received, meta = await self.copy_of(self.current)
+        received.write_bytes(received.read_bytes().replace(b"precious", b"precioux"))
+        await other.install(received, meta)
+        assert sorted(reported) == sorted([old.blob.id, new.blob.id])
+        assert await other.readers.inline(get_content, old.blob.id) == b"precious"
 
     async def test_moment(self) -> None:
         """A copy is what the state was when it was asked for, whatever comes after."""
