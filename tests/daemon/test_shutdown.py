@@ -54,6 +54,7 @@ class TestTakingDown(SynchronousTestCase):
             early_purge=SimpleNamespace(stopService=self.step("early purge")),
             janitor=SimpleNamespace(stopService=self.step("janitor")),
             lifecycle=SimpleNamespace(stopService=self.step("lifecycle")),
+            clock_watch=None,
             disk=SimpleNamespace(
                 blobs=place("localfs"),
                 root=SimpleNamespace(unlock=self.step("unlock")),

@@ -292,7 +292,13 @@ class Properties:
             return "its copy in S3 is missing or surplus"
         on_disks = len([holder for holder in holders if holder is not None])
         wanted = int(goal["replica"] == "localfs") if goal["form"] == "s3" else target + 1
-        return None if on_disks == wanted or goal["survive"] is None else f"it should have {wanted} copies on disks"
+        # Copies that the policy asks for stay even if the cluster has since lost a zone.
+        allowed = wanted if goal["form"] == "s3" else (goal["survive"] or 0) + 1
+        return (
+            None
+            if wanted <= on_disks <= allowed or goal["survive"] is None
+            else f"it should have {wanted} copies on disks"
+        )
 
     def check_backup(self, generation, lost, directory):
         """Restore the disks of all nodes from a backup, and check every file that it does not list as lost."""
