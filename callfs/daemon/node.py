@@ -43,6 +43,7 @@ from callfs.fs.context import MAX_S3_CODED_UPLOADS, StorageContext, disk_is_pres
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.health.inspector import Inspector
 from callfs.fs.history.early_purge import EarlyPurge
+from callfs.fs.history.held_retention import guarded_apply
 from callfs.fs.maintenance.clock import ClockWatch
 from callfs.fs.maintenance.janitor import Janitor
 from callfs.fs.placement.cluster_state import read_cluster
@@ -264,6 +265,7 @@ def build(
     if raw_store is None:
         raw_store = membership.store() if membership else build_store(*store_args, failpoint)
     store = instrumented_store(raw_store, metrics.metadata_query, reactor.seconds)
+    store.apply = guarded_apply(store, CLOCK)  # type: ignore[method-assign,assignment]
     space_requests = connect_writes(config, reactor, processes, store, disk, lambda: early_purge)
     peer_clients = build_peer_clients(config, reactor, pools.disk, metrics, store.instances, processes.suspected)
     raft_tls = None if membership is None else membership.tls

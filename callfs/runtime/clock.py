@@ -42,6 +42,11 @@ class NodeClock:
         """Set the offsets between which the true time lies."""
         self._offsets[0], self._offsets[1] = earliest, latest
 
+    @property
+    def is_in_doubt(self) -> bool:
+        """Whether the earliest and the latest possible time differ."""
+        return self._offsets[0] != self._offsets[1]
+
     def now(self) -> int:
         """Return the time for timestamps. In doubt it is the latest possible, so that no period starts early."""
         return self._read(self._offsets[1])
@@ -52,7 +57,7 @@ class NodeClock:
 
     def likeliest(self) -> int:
         """Return the time for signatures, which other machines compare with their own clocks."""
-        return self.now() if self._offsets[0] == self._offsets[1] else self.system()
+        return self.system() if self.is_in_doubt else self.now()
 
     def _read(self, offset: int) -> int:
         system, steady = self.system(), self.uptime() + offset

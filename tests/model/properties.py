@@ -186,7 +186,10 @@ class Properties:
         is_repair = is_coded(before.blob) and before.blob.id == after.blob.id and not self._is_tampered(before)
         if is_repair and any(intact_data(piece, disks) is not None for piece in dropped):
             others = [node for node in self._cluster.nodes.values() if node.id not in command.gone_nodes]
-            assert self.tolerance(after, others) > self.tolerance(before, others), (
+            own_zones = {node.id: node.id for node in others}
+            old, new = (true_tolerance(each.blob, self.disks(others), own_zones) for each in (before, after))
+            gains_node = new > old and self.tolerance(after) >= self.tolerance(before)
+            assert gains_node or self.tolerance(after, others) > self.tolerance(before, others), (
                 f"the repair of {describe(before)} gave up an intact shard for nothing"
             )
 

@@ -88,7 +88,8 @@ class LifecycleJob(PeriodicService):
         ):
             return
         state = await _STATES.read(metadata, SETTING)
-        if state is not None and state.value.began_at // self._period == now // self._period:
+        possible = range(now // self._period, self._context.now() // self._period + 1)
+        if state is not None and state.value.began_at // self._period in possible:
             return
         await self._renew()
         if days := (self._context.now() - now) // DAY:

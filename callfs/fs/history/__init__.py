@@ -6,6 +6,7 @@ The history of deleted and overwritten content; see :mod:`callfs.metadata.histor
 - ``cursors``: encrypts positions in the history
 - ``rollback``: returns a directory to an earlier time
 - ``expiry``: the job that purges expired items
+- ``held_retention``: protects firm retention while the time is in doubt
 - ``early_purge``: the service that purges history before it expires if space is short
 - ``disk_purge``, ``store_purge``, ``quota_purge``: its rules for a disk, the metadata store and quotas
 - ``candidates``: finds the files for them

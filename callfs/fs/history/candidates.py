@@ -186,7 +186,8 @@ class Candidates:
         """
         batch: list[_Entry] = []
         visited = total = 0
-        holders = await self._choose_holders()
+        if (holders := await self._choose_holders()) is None:
+            return 0
         largest = max(holders.values(), default=0)
         try:
             async for entry in self._advance(self._purged):
@@ -216,11 +217,12 @@ class Candidates:
         self._purged, self._spared = _Scan(), set()
         return 0
 
-    async def _choose_holders(self) -> Counter[str]:
-        """Return the weight of each holder, and rewind the purge if it has spared the now largest."""
+    async def _choose_holders(self) -> Counter[str] | None:
+        """Return each holder's weight once it is known, and rewind the purge if it has spared the now largest."""
         if self._reason == "quota":
             return Counter()  # all candidates are one user's
-        await self.count()
+        if not await self.count() and not self._by_holder:
+            return None
         holders = self._by_holder | self._counted.by_holder
         largest = max(holders.values(), default=0)
         if any(holders[each] >= largest for each in self._spared):

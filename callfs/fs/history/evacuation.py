@@ -12,9 +12,11 @@ from callfs.fs.context import StorageContext
 from callfs.fs.history.candidates import Candidates
 from callfs.fs.history.pacing import Pacer
 from callfs.fs.placement.cluster import Cluster, slot_of
-from callfs.fs.placement.cluster_state import read_cluster, read_root
+from callfs.fs.placement.cluster_state import read_cluster, read_groups, read_root
 from callfs.fs.redundancy.executor import Change, change_layout, layout_of
+from callfs.fs.redundancy.planner import Planner
 from callfs.fs.redundancy.rebalancing import layout_without
+from callfs.metadata.storage.layout import Group
 from callfs.metadata.storage.policy import own_policy
 from callfs.metadata.storage.stored import stored_of
 from callfs.metadata.storage.topology import NodeReport
@@ -37,10 +39,19 @@ class Evacuation:
         """The space that each other node had in its last report, less what was moved there since."""
 
     async def can_write_elsewhere(self, margin: int) -> bool:
-        """Return whether the other nodes have room for new files with the redundancy that ``/`` asks for."""
-        topology = (await self._survey(margin)).topology
-        zones = {topology.zone_of(node) for node, room in self._room.items() if room > 0}
-        return bool(zones) and len(zones) > topology.target(own_policy(await read_root(self._context)).survive or 0)
+        """Return whether the other nodes have room for new files, and no file needs this disk for its target."""
+        cluster = await self._survey(margin)
+        topology, others = cluster.topology, [node for node, room in self._room.items() if room > 0]
+        survive = own_policy(await read_root(self._context)).survive or 0
+        if len(set(map(topology.zone_of, others))) <= topology.target(survive):
+            return False
+
+        def reachable(group: Group, receivers: Collection[str]) -> int:
+            layout = Planner(cluster=cluster, receivers=receivers).plan(group.layout, group.goal) or group.layout
+            return min(layout.tolerance(topology.zone_of), topology.target(group.goal.survive))
+
+        groups = await read_groups(self._context, cluster)
+        return all(reachable(each, others) >= reachable(each, [*others, self._own_id]) for each in groups)
 
     async def move(self, candidates: Candidates, wanted: int, margin: int) -> int:
         """Move files until their weight reaches ``wanted``, and return the weight that was moved."""

@@ -112,8 +112,8 @@ class Expiry:
 
     async def _purge(self, hidden_paths: Sequence[str]) -> None:
         if hidden_paths:
-            at = self._now()
-            not_before_at = at + self._garbage_delay
+            at = self._earliest()
+            not_before_at = self._now() + self._garbage_delay
             await self._metadata.apply(
                 Purge(
                     at=at,

@@ -123,13 +123,27 @@ class ClockWatch(PeriodicService):
         )
         if accepted is None and not peers and (has_lasted or _agree(own, previous)):
             accepted = own
-        possible = [own, *peers, *([previous] if self._anchor or not peers else [])]
-        earliest, latest = (min(possible), max(possible)) if accepted is None else (accepted, accepted)
+        if accepted is None:
+            possible = [own, *self._plausible(peers, own), *([previous] if self._anchor or not peers else [])]
+            earliest, latest = min(possible), max(possible)
+        else:
+            # The anchor drifts with the system clock, so it cannot overrule the only peer about what has expired.
+            is_confirmed = any(_agree(accepted, each) for each in peers)
+            earliest, latest = accepted if is_confirmed else min([accepted, *peers]), accepted
         self._anchor = accepted or self._anchor
         clock.set(earliest, latest)
-        self._report(own, earliest, latest, is_downtime=self._anchor is None and not peers)
+        self._report(own, earliest, latest, is_downtime=self._anchor is None and not peers and own == latest)
         is_ahead = accepted is None and own > earliest
-        await self._save(_Saved(uptime + earliest, self._own_since + self._own if is_ahead else None))
+        if accepted is not None or is_ahead:
+            await self._save(
+                _Saved(uptime + (accepted or earliest), self._own_since + self._own if is_ahead else None)
+            )
+
+    def _plausible(self, peers: Sequence[int], own: int) -> Sequence[int]:
+        """Omit the peers that are far ahead, unless the saved time shows that this node is behind."""
+        return (
+            peers if own < self._floor - TOLERANCE else [each for each in peers if each < own + 2 * _SAVE_INTERVAL]
+        )
 
     async def _load(self, others: Sequence[Instance]) -> None:
         """Find the time that had certainly been reached before this start."""
@@ -143,7 +157,7 @@ class ClockWatch(PeriodicService):
             self._own_since -= system - saved.jumped_at  # a restart does not end the doubt
         elif not others and system - known_at <= MAX_DOWNTIME:
             known_at = system
-        self._floor = min(known_at, system) - uptime
+        self._floor = max(min(known_at, system), saved.seen_at if saved else 0) - uptime
 
     def _peer_offsets(self, others: Sequence[Instance], expected: int, uptime: int) -> list[int]:
         """Return the offsets of the nodes that are sending heartbeats."""

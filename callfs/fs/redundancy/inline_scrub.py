@@ -14,7 +14,7 @@ from callfs.fs.health.findings import Finding, Verdict
 from callfs.fs.redundancy.marks import log_corrupt
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import INLINE, BlobRef
-from callfs.runtime.deferreds import gather_all
+from callfs.runtime.deferreds import gather_all, returns_deferred
 from callfs.runtime.quantities import count_text
 
 _MAX_PENDING = 100_000
@@ -35,12 +35,21 @@ class InlineScrub:
         metadata = self._context.metadata
         for start in range(0, len(blobs), _CONCURRENT_READS):
             batch = blobs[start : start + _CONCURRENT_READS]
-            contents = await gather_all([metadata.get_content(blob.id) for blob in batch])
+            contents = await gather_all([self._read(blob) for blob in batch])
             for blob, content in zip(batch, contents, strict=True):
                 if not is_intact(content, blob) and (inode := await metadata.get_by_blob(blob.id)) is not None:
                     if blob.id not in damaged_ids(inode):
                         log_corrupt(self._context.metrics, await display_path(metadata, inode.path), blob)
                     await self._repair(blob.id)
+
+    @returns_deferred
+    async def _read(self, blob: BlobRef) -> bytes | None:
+        """Return stored content. A row that stays unreadable while the store responds counts as damaged."""
+        for _ in range(2):
+            with suppress(CallFSError):
+                return await self._context.metadata.get_content(blob.id)
+            await self._context.metadata.get_by_blob(blob.id)
+        return None
 
     async def recheck(self, blob: BlobRef) -> None:
         """Clear the mark of a lost file if this node has its content after all."""
@@ -70,7 +79,7 @@ class InlineScrub:
         finding = Finding(
             "inline content",
             f"{count_text(len(self._pending), 'small file')} damaged in the metadata, and not repaired yet",
-            "start or upgrade the other nodes; the events blob_checksum_mismatch name the files",
+            "start or upgrade any other nodes, and run callfs fsck; the log names the files",
             Verdict.AT_RISK,
         )
         context.alarms.set("inline_damaged", finding if self._pending else None)

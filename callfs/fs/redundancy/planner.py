@@ -121,16 +121,21 @@ class Planner:
         candidates = self._shard_receivers(goal)
         if not candidates:
             return None
-        zone_of = self.cluster.topology.zone_of
-        wanted = self._refilled(layout, candidates, ())
-        best, kept = wanted.tolerance(zone_of), list[str]()
+        lost = sorted(layout.intact.keys() & self.cluster.nodes.keys() & (set(self.lost) - set(self.leaving)))
+        wanted = self._refilled(layout, candidates, lost)
         # A lost node may return, so its shards are given up only if that raises the tolerance.
-        for node in sorted(layout.intact):
-            if node in self.lost and node in self.cluster.nodes and node not in self.leaving:
-                sparing = self._refilled(layout, candidates, [*kept, node])
-                if sparing.tolerance(zone_of, self.lost) >= best:
-                    wanted, kept = sparing, [*kept, node]
+        for count in reversed(range(len(lost))):
+            if self._survives_more(replaced := self._refilled(layout, candidates, lost[:count]), wanted):
+                wanted = replaced
         return None if wanted == layout else wanted
+
+    def _survives_more(self, new: Layout, old: Layout) -> bool:
+        """Compare without the lost nodes. A gain in nodes counts too, unless it costs a zone if they return."""
+        zone_of = self.cluster.topology.zone_of
+        gains_zone, gains_node = (
+            new.tolerance(by, self.lost) > old.tolerance(by, self.lost) for by in (zone_of, str)
+        )
+        return gains_zone or (gains_node and new.tolerance(zone_of) >= old.tolerance(zone_of))
 
     def _refilled(self, layout: Layout, candidates: Sequence[str], kept: Collection[str]) -> Layout:
         """Return a complete layout, in which only the lost nodes in ``kept`` retain their shards."""

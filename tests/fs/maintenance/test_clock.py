@@ -2,11 +2,15 @@
 
 from dataclasses import replace
 
+from callfs.errors import ServiceUnavailable
 from callfs.fs.health.alarms import Alarms
+from callfs.fs.history.held_retention import guarded_apply
 from callfs.fs.maintenance.clock import ClockWatch
-from callfs.metadata.commands import RegisterInstance
+from callfs.metadata.commands import RegisterInstance, Remove
+from callfs.metadata.history.policy import HistoryPolicy
+from callfs.metadata.storage.commands import SetDirectory
 from callfs.runtime.clock import NodeClock
-from tests.support.engine import SECOND, START_AT, EngineCase
+from tests.support.engine import ADMIN, SECOND, START_AT, EngineCase
 
 DAY = 86_400
 
@@ -73,6 +77,36 @@ class TestClock(EngineCase):
         self.peers, self.error = (0,), 4 * DAY
         await self.start()
         assert await self.after() == await self.after(2 * DAY) == await self.after() == (0, 4 * DAY, True)
+
+    async def test_a_fast_peer_does_not_take_over_a_restarted_node(self):
+        await self.start()
+        self.peers = (400 * DAY,)
+        assert await self.start() == await self.after() == (0, 0, False)
+
+    async def test_drift_from_the_only_peer_expires_nothing(self):
+        self.peers = (0,)
+        await self.start()
+        for self.error in (50, 100, 150):
+            await self.after()
+        assert await self.after() == (0, 150, True)
+
+    async def test_a_node_that_starts_behind_its_last_run_continues_from_there(self):
+        await self.start()
+        self.error = -400 * DAY
+        assert await self.start() == await self.start() == (-400 * DAY, 0, True)
+
+    async def test_a_pending_end_of_firm_retention_waits_for_a_certain_time(self):
+        await self.put("/firm/f")
+        for policy in (HistoryPolicy(DAY, firm=True), HistoryPolicy(0, firm=False)):
+            await self.store.apply(SetDirectory(at=self.time(), principal=ADMIN, path="/firm", history=policy))
+        await self.start()
+        self.error = 4 * DAY
+        await self.after()
+        apply = guarded_apply(self.store, self.node_clock)
+        removal = Remove(at=self.node_clock.now(), principal=ADMIN, path="/firm/f", garbage_not_before_at=0)
+        await self.refused(ServiceUnavailable, apply(removal))
+        await self.after(DAY)
+        await apply(removal)
 
     async def test_a_correction_of_most_clocks_is_accepted(self):
         self.peers, self.error = (DAY, DAY), DAY

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -103,3 +104,13 @@ def test_background_copies_leave_room_for_uploads():
         return NodeState(id="a", report=NodeReport(free << 30, used << 30)).accepts_background()
 
     assert [accepts(11, 89), accepts(9, 91), accepts(21, 979), accepts(19, 981)] == [True, False, True, False]
+
+
+@pytest.mark.parametrize(("zones", "lost", "is_replaced"), [("xxxxxxxx", "a", True), ("xxyyzz", "ab", False)])
+def test_shards_of_lost_nodes_are_replaced_for_a_gain_that_costs_no_zone(zones, lost, is_replaced):
+    topology = Topology(dict(zip("abcdefgh", zones, strict=False)))
+    nodes = {name: NodeState(id=name, is_up=name not in lost) for name in topology.zones}
+    state = Cluster(nodes=nodes, topology=topology)
+    planner = Planner(cluster=state, receivers=state.receivers(), lost=set(lost))
+    wanted = planner.plan(Layout("4+2", dict.fromkeys("abcdef", 1)), Goal(1, "4+2"))
+    assert (wanted is not None and "a" not in wanted.intact) == is_replaced

@@ -1,0 +1,40 @@
+"""Keeps a pending reduction of firm retention from taking effect while the time is in doubt."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TypeVar
+
+from twisted.internet.defer import Deferred
+
+from callfs import paths
+from callfs.errors import ServiceUnavailable
+from callfs.metadata.commands import Command
+from callfs.metadata.history.policy import own_history
+from callfs.metadata.interfaces import IMetadataStore
+from callfs.runtime.clock import NodeClock
+from callfs.runtime.deferreds import returns_deferred
+
+R = TypeVar("R")
+
+_RETRY_AFTER_SECONDS = 30.0
+
+
+def guarded_apply(store: IMetadataStore, clock: NodeClock) -> Callable[[Command[R]], Deferred[R]]:
+    """
+    Return a replacement for ``store.apply`` that refuses changes in a directory whose protection may have ended.
+
+    A command has only one timestamp, the latest possible, by which its decision would find the protection over.
+    """
+    apply: Callable[[Command[R]], Deferred[R]] = store.apply
+
+    @returns_deferred
+    async def check_and_apply(command: Command[R]) -> R:
+        for top in {paths.ROOT + each.split("/")[1] for each in command.locks() if each.startswith(paths.ROOT)}:
+            directory = await store.get(top)
+            if directory is not None and clock.earliest() < own_history(directory).held_until <= command.at:
+                text = "firm retention may still apply here, because the time is in doubt; check the node's clock"
+                raise ServiceUnavailable(text, _RETRY_AFTER_SECONDS)
+        return await apply(command)
+
+    return lambda command: check_and_apply(command) if clock.is_in_doubt else apply(command)
