@@ -206,7 +206,7 @@ class S3Backend:
             except S3Fault as error:
                 raise PeerUnavailable(advice(error, self._settings)) from error
             found += [each.key for each in page.objects if not keys.is_own(each.key) and not each.key.endswith("/")]
-            if len(found) >= limit or not page.truncated or not page.objects:
+            if len(found) >= limit or not page.truncated:
                 break
             after = page.objects[-1].key
             ranges = (keys.blobs, keys.quarantine, keys.sidecars)
@@ -360,7 +360,7 @@ class S3Backend:
                 blob_id = self._keys.blob_id(item.key)
                 if blob_id is not None:
                     found.append(_stat(blob_id, item))
-            if not page.truncated or not page.objects:
+            if not page.truncated:
                 break
             start_after = page.objects[-1].key
         return found

@@ -172,6 +172,13 @@ class S3Unreachable(S3Fault):
     """The response is missing or incomplete, so it is unknown whether the request was executed."""
 
 
+class IncompleteListing(S3Unreachable):
+    """A listing is truncated, and its continuation is missing or repeats an earlier one."""
+
+    def __init__(self, operation: str) -> None:
+        super().__init__(f"{operation}: the listing is incomplete, because the server does not send its next page")
+
+
 class ForeignReply(S3Unreachable):
     """
     Something other than S3 responded, such as a proxy that cannot reach it.

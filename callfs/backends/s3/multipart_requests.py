@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from twisted.internet.defer import Deferred, DeferredList, DeferredSemaphore, FirstError, gatherResults
 from twisted.logger import Logger
 
-from callfs.backends.s3.errors import Cause, S3Fault, S3Refusal, S3Unreachable
+from callfs.backends.s3.errors import Cause, IncompleteListing, S3Fault, S3Refusal, S3Unreachable
 from callfs.backends.s3.objects import S3Objects, body_parser, check_empty, stored_etag
 from callfs.backends.s3.parts import MIN_PART_BYTES, CopyLimits, copy_ranges
 from callfs.backends.s3.reader import SequentialRead
@@ -177,7 +177,10 @@ class S3Multipart:
                 raise
             for upload in page.uploads:
                 yield upload
-            markers = page.next_markers or markers
+            if page.next_markers is None:
+                return
+            markers = page.next_markers
+        raise IncompleteListing("ListMultipartUploads")
 
     async def _last_written_at(self, upload: ListedUpload) -> int | None:
         """
@@ -185,7 +188,9 @@ class S3Multipart:
         """
         times = [] if upload.initiated_at is None else [upload.initiated_at]
         marker, seen = "0", set[str]()
-        while marker and marker not in seen:
+        while True:
+            if not marker or marker in seen:
+                raise IncompleteListing("ListParts")
             seen.add(marker)
             query = [("uploadId", upload.upload_id), ("part-number-marker", marker)]
             request = S3Request(operation="ListParts", method="GET", key=upload.key, query=query)
@@ -196,7 +201,9 @@ class S3Multipart:
                     break
                 raise
             times += page.modified_at
-            marker = page.next_marker or ""
+            if page.next_marker is None:
+                break
+            marker = page.next_marker
         return max(times, default=None)
 
     @returns_deferred

@@ -9,7 +9,7 @@ from email.utils import parsedate_to_datetime
 from typing import TypeVar
 
 from callfs.backends.s3.client import S3Client, read_all
-from callfs.backends.s3.errors import ForeignReply, S3Refusal, S3Unreachable
+from callfs.backends.s3.errors import ForeignReply, IncompleteListing, S3Refusal, S3Unreachable
 from callfs.backends.s3.request import Content, RetryPolicy, S3Request, S3Response, has_s3_headers
 from callfs.backends.s3.settings import S3Settings
 from callfs.backends.s3.transport import StreamingResponse
@@ -173,6 +173,8 @@ class S3Objects:
         """
         List a page of the objects under a prefix, in the bytewise order of their keys.
 
+        A truncated page is never empty, so the caller can continue after its last key.
+
         :param start_after: the key after which to start, or an empty string for the first page.
         :param limit: the page size, at most 1,000.
         :param policy: the retry policy. Defaults to the read policy.
@@ -187,8 +189,10 @@ class S3Objects:
             query.append(("start-after", start_after))
         policy = policy or self.client.read_policy
         page, tokens = await self._page(query, policy), set[str]()
-        while page.truncated and not page.objects and page.next_token and page.next_token not in tokens:
+        while page.truncated and not page.objects:
             # S3 does not guarantee that a truncated page contains any entries.
+            if not page.next_token or page.next_token in tokens:
+                raise IncompleteListing("ListObjectsV2")
             tokens.add(page.next_token)
             page = await self._page([*query, ("continuation-token", page.next_token)], policy)
         if start_after and page.objects and page.objects[0].key <= start_after:

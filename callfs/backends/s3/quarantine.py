@@ -42,8 +42,7 @@ class S3Quarantine:
 
     async def restore(self, blob_id: str) -> None:
         """Undo :meth:`add`. It is not an error if the blob is not quarantined."""
-        page = await self._objects.list(f"{self._keys.quarantine}{blob_id}/")
-        keys = [found.key for found in page.objects if self._keys.parse_quarantine_key(found.key) is not None]
+        keys = [key async for _, key in self._walk("", f"{blob_id}/")]
         if not keys:
             return
         await self._copier.copy(keys[-1], self._keys.blob(blob_id))
@@ -81,14 +80,14 @@ class S3Quarantine:
             await self._objects.delete(key)
         return 1
 
-    async def _walk(self, start_after: str) -> AsyncIterator[tuple[BlobStat, str]]:
+    async def _walk(self, start_after: str, prefix: str = "") -> AsyncIterator[tuple[BlobStat, str]]:
         """Yield every copy with its key, ordered by ID and then by time."""
         while True:
-            page = await self._objects.list(self._keys.quarantine, start_after, LIST_PAGE_SIZE)
+            page = await self._objects.list(self._keys.quarantine + prefix, start_after, LIST_PAGE_SIZE)
             for item in page.objects:
                 parsed = self._keys.parse_quarantine_key(item.key)
                 if parsed is not None:
                     yield BlobStat(id=parsed[0], size=item.size, modified_at=parsed[1]), item.key
-            if not page.truncated or not page.objects:
+            if not page.truncated:
                 return
             start_after = page.objects[-1].key

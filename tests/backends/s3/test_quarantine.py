@@ -237,6 +237,31 @@ class ListTests(FaultyServer, TestCase):
         self.faulty.on("GET .*list-type", asked_for(lambda raw: raw.replace(b"continuation-token=b&", b"")))
         assert await listed(backend) == [blob_id]
 
+    async def test_a_truncated_listing_that_cannot_be_continued(self) -> None:
+        await self.begin()
+        backend = self.backend()
+        await put(backend, b"x")
+        for more, requests in (
+            ("<NextMarker>a</NextMarker>", 1),
+            ("<NextContinuationToken>a</NextContinuationToken>", 2),
+        ):
+            body = f"<ListBucketResult><IsTruncated>true</IsTruncated>{more}</ListBucketResult>".encode()
+            self.faulty.on("GET .*list-type", reply(200, body=body), times=requests)
+            await self.assertFailure(Deferred.fromCoroutine(listed(backend)), PeerUnavailable)
+
+    async def test_truncated_listings_abort_no_upload(self) -> None:
+        """The missing page may have a part that was just written."""
+        await self.begin()
+        backend, client = self.backend(), self.server.client()
+        client.create_multipart_upload(Bucket=self.server.bucket, Key=S3Keys(self.prefix).blob(new_id()))
+        for request, tag in (
+            ("GET .*uploadId", "ListPartsResult"),
+            ("GET .*[?&]uploads", "ListMultipartUploadsResult"),
+        ):
+            self.faulty.on(request, reply(200, body=f"<{tag}><IsTruncated>true</IsTruncated></{tag}>".encode()))
+            await self.assertFailure(backend.remove_stale_staged(1 << 60), PeerUnavailable)
+        assert await backend.remove_stale_staged(1 << 60) == 1
+
     async def test_another_order(self) -> None:
         """A server that doesn't go on behind the key that it is told is given up, and not asked for ever."""
         await self.begin()
