@@ -1,8 +1,13 @@
-"""A loopback mock of the original CallFS server in Go: no paging, entity tags or digests."""
+"""
+A loopback mock of the original CallFS server in Go: no paging, ranges, entity tags or digests.
+
+Like the original, it finds ``+,=:@&$;`` only if they are sent unescaped, and ignores case in a listing's directory.
+"""
 
 from __future__ import annotations
 
 import json
+import re
 import threading
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -20,11 +25,13 @@ class _Handler(BaseHTTPRequestHandler):
         route, _, path = target.removeprefix("/v1/").partition("/")
         if self.headers["Authorization"] != f"Bearer {KEY}":
             self._send(401, {"code": "AUTHENTICATION_FAILED", "message": "authentication failed"})
+        elif re.search("%(2B|2C|3D|3A|40|26|24|3B)", urlsplit(self.path).path, re.IGNORECASE):
+            self._send(404, {"code": "FILE_NOT_FOUND", "message": "not found"})
         elif path in self.server.limited_once:
             self.server.limited_once.remove(path)
             self._send(429, {"code": "RATE_LIMIT_EXCEEDED", "message": "too many requests"})
         elif route == "directories":
-            items = [self._item(each) for each in files if each.rpartition("/")[0] == path]
+            items = [self._item(each) for each in files if each.rpartition("/")[0].lower() == path.lower()]
             listing = {"path": f"/{path}", "type": "directory", "recursive": False, "count": len(items)}
             self._send(200, listing | {"items": items or None})
         elif path in self.server.truncated:

@@ -154,6 +154,8 @@ class BatchJob:
         if existing is None:
             self._copy(entry, None, directory, origin)
             return
+        if existing.size == entry.size and existing.mtime != entry.mtime:
+            entry = run.source.with_exact_mtime(entry)
         wanted = replace(entry, mode=plan.mode_for(entry, directory.is_exposed))
         if plan.must_copy(path, wanted, existing, origin, run.owner(entry), run.options, lambda: self._hash(entry)):
             self._copy(entry, existing, directory, origin)

@@ -11,23 +11,29 @@ import botocore.config
 import botocore.exceptions
 import botocore.session
 import urllib3.exceptions
+from msgspec.structs import replace
 
 from callfs.backends.s3.settings import S3Keys
 from callfs.cli.files.failures import Skipped, UsageFailure
 from callfs.cli.files.trees import join
+from callfs.cli.importing.bucket_attributes import original_mtime, stored_attributes
+from callfs.cli.importing.bucket_listing import list_bucket, name_of, with_collisions
 from callfs.cli.importing.source import Content, Source, SourceEntry
 from callfs.client import CallFSError, ConnectionFailed, ContentChanged
 from callfs.client.values import to_microseconds
 from callfs.config.schema import BackendConfig
-from callfs.errors import BadRequest
-from callfs.metadata import user_attributes
-from callfs.web.s3.attributes import STORED_HEADERS, as_ascii
 from callfs.web.semantics import representation
 
 _GENERIC_TYPES = ("application/octet-stream", "binary/octet-stream")
 _OWN_SETTINGS = ("AWS_ACCESS_KEY_ID", "AWS_PROFILE", "AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3")
 _MAX_CONNECTIONS = 65
 _UNREACHABLE = (botocore.exceptions.EndpointConnectionError, botocore.exceptions.ConnectTimeoutError)
+_ARCHIVE_CLASSES = ("GLACIER", "DEEP_ARCHIVE")
+_ARCHIVED = "skipped because it is archived; restore it with `aws s3api restore-object`, and run the command again"
+
+
+class _Object(SourceEntry, frozen=True):
+    storage_class: str | None = None
 
 
 class BucketSource(Source):
@@ -45,7 +51,12 @@ class BucketSource(Source):
         self._may_be_object = bool(prefix) and not prefix.endswith("/")
         self._backend = backend
         with _translated():
-            self._client = _create_client(backend, ca_file)
+            session = botocore.session.Session()
+            self._client, self._gzip_client = (_create_client(session, backend, ca_file) for _ in range(2))
+        # The header is added after signing, because Google rewrites it.
+        self._gzip_client.meta.events.register(
+            "before-send", lambda request, **_: request.headers.update({"Accept-Encoding": "gzip"})
+        )
 
     @property
     def endpoint(self) -> str:
@@ -84,52 +95,83 @@ class BucketSource(Source):
 
     def _first(self, prefix: str) -> Mapping[str, Any] | None:
         with _translated():
-            pages = self._client.get_paginator("list_objects_v2").paginate(
-                Bucket=self.bucket, Prefix=prefix, PaginationConfig={"PageSize": 1}
-            )
-            return next((found for page in pages for found in page.get("Contents", ())), None)
+            return next(list_bucket(self._client, Bucket=self.bucket, Prefix=prefix, MaxKeys=1), None)
 
     def children(self, directory: SourceEntry) -> Iterator[SourceEntry]:
         prefix = join(self._key(directory.path), "")
         with _translated():
-            paginator = self._client.get_paginator("list_objects_v2")
-            for page in paginator.paginate(Bucket=self.bucket, Prefix=prefix, Delimiter="/"):
-                for found in page.get("Contents", ()):
-                    # An empty object that is named like its directory only marks that directory.
-                    if found["Key"] != prefix or found["Size"]:
-                        yield _entry(join(directory.path, found["Key"][len(prefix) :]), found)
-                for found in page.get("CommonPrefixes", ()):
-                    yield SourceEntry(join(directory.path, found["Prefix"][len(prefix) : -1]), True)
+            listing = list_bucket(self._client, Bucket=self.bucket, Prefix=prefix, Delimiter="/")
+            # An empty object that is named like its directory only marks that directory.
+            items = (each for each in listing if each.get("Key") != prefix or each["Size"])
+            for found, collides in with_collisions(items):
+                name = name_of(found)[len(prefix) :]
+                if collides:
+                    error = Skipped("skipped because a directory has the same name; rename the object")
+                    yield SourceEntry(join(directory.path, name), error=error)
+                elif "Key" in found:
+                    yield _entry(join(directory.path, name), found)
+                else:
+                    yield SourceEntry(join(directory.path, name[:-1]), True)
+
+    def _head(self, file: SourceEntry) -> Any:
+        with _translated():
+            return self._client.head_object(Bucket=self.bucket, Key=self._key(file.path))
+
+    def with_exact_mtime(self, file: SourceEntry) -> SourceEntry:
+        mtime = original_mtime(self._head(file))
+        return file if mtime is None else replace(file, mtime=mtime)
+
+    def check_readable(self, file: SourceEntry) -> None:
+        if isinstance(file, _Object) and file.storage_class in (*_ARCHIVE_CLASSES, "INTELLIGENT_TIERING"):
+            head = self._head(file)
+            is_archived = file.storage_class in _ARCHIVE_CLASSES or head.get("ArchiveStatus")
+            if is_archived and 'ongoing-request="false"' not in head.get("Restore", ""):
+                raise Skipped(_ARCHIVED)
 
     @contextmanager
     def open(self, file: SourceEntry) -> Iterator[Content]:
         arguments = {"Bucket": self.bucket, "Key": self._key(file.path)}
         with _translated():
             response = self._client.get_object(**arguments)
+            # Accepting gzip in every request would let a proxy compress the other objects.
+            if _was_decompressed(response, file.size):
+                response["Body"].close()
+                response = self._gzip_client.get_object(**arguments)
         with closing(response["Body"]) as body:
 
             def read(size: int) -> bytes:
                 with _translated():
                     return bytes(body.read(size))
 
+            def read_tags() -> dict[str, str]:
+                with _translated():
+                    tags = self._client.get_object_tagging(**arguments)["TagSet"]
+                return {tag["Key"]: tag["Value"] for tag in tags}
+
+            if "LastModified" not in response:
+                raise Skipped("skipped because the server sent no readable Last-Modified header")
+            mtime, modified_at = original_mtime(response), to_microseconds(response["LastModified"])
             # A listing may have fractions of a second, which the header lacks.
-            if abs(to_microseconds(response["LastModified"]) - (file.mtime or 0)) >= 1_000_000:
+            if file.mtime != mtime and abs(modified_at - (file.mtime or 0)) >= 1_000_000:
                 raise ContentChanged("changed during the import; run the command again")
             content_type = representation.storable_content_type(response.get("ContentType"))
-            headers, omitted = None, None
-            try:
-                headers = _stored_headers(response, {})
-                if response.get("TagCount"):
-                    with _translated():
-                        tags = self._client.get_object_tagging(**arguments)["TagSet"]
-                    headers = _stored_headers(response, {tag["Key"]: tag["Value"] for tag in tags})
-            except (BadRequest, PermissionError) as error:
-                omitted = Skipped(f"imported without its {'metadata' if headers is None else 'tags'}: {error}")
-            yield Content(file, read, None if content_type in _GENERIC_TYPES else content_type, headers, omitted)
+            yield Content(
+                file if mtime is None else replace(file, mtime=mtime),
+                read,
+                None if content_type in _GENERIC_TYPES else content_type,
+                *stored_attributes(response, read_tags),
+            )
 
 
-def _create_client(backend: BackendConfig, ca_file: str | None) -> Any:
-    settings: dict[str, Any] = {}
+def _was_decompressed(response: Mapping[str, Any], size: int) -> bool:
+    """Return whether the server may have decompressed an object, as Google Cloud Storage does."""
+    is_gzip = response["ResponseMetadata"]["HTTPHeaders"].get("x-goog-stored-content-encoding") == "gzip"
+    return not response.get("ContentEncoding") and (is_gzip or response.get("ContentLength") != size)
+
+
+def _create_client(session: Any, backend: BackendConfig, ca_file: str | None) -> Any:
+    # Unlike the AWS tools, botocore reads only AWS_DEFAULT_REGION.
+    settings: dict[str, Any] = {"region_name": os.environ.get("AWS_REGION") or None}
     options: dict[str, Any] = {"retries": {"mode": "standard"}, "max_pool_connections": _MAX_CONNECTIONS}
     if backend.s3_bucket_name is not None and not any(os.environ.get(name) for name in _OWN_SETTINGS):
         settings = {"endpoint_url": backend.s3_endpoint, "region_name": backend.s3_region}
@@ -138,22 +180,12 @@ def _create_client(backend: BackendConfig, ca_file: str | None) -> Any:
             settings["aws_access_key_id"] = backend.s3_access_key.reveal()
             settings["aws_secret_access_key"] = backend.s3_secret_key.reveal()
     config = botocore.config.Config(**options)
-    return botocore.session.Session().create_client("s3", config=config, verify=ca_file, **settings)
+    return session.create_client("s3", config=config, verify=ca_file, **settings)
 
 
 def _entry(path: str, found: Mapping[str, Any]) -> SourceEntry:
-    return SourceEntry(path, False, found["Size"], to_microseconds(found["LastModified"]))
-
-
-def _stored_headers(response: Mapping[str, Any], tags: Mapping[str, str]) -> dict[str, str]:
-    sent = response["ResponseMetadata"]["HTTPHeaders"]
-    stored = {
-        name.lower(): representation.storable_header(name, sent[name.lower()])
-        for name in STORED_HEADERS
-        if sent.get(name.lower())
-    }
-    metadata = {key: as_ascii(value) for key, value in response.get("Metadata", {}).items()}
-    return stored | user_attributes.to_headers(tags, metadata)
+    mtime = to_microseconds(found["LastModified"])
+    return _Object(path, False, found["Size"], mtime, storage_class=found.get("StorageClass"))
 
 
 @contextmanager
@@ -166,6 +198,8 @@ def _translated() -> Iterator[None]:
     except _UNREACHABLE as error:
         raise ConnectionFailed(str(error), sent=False) from None
     except botocore.exceptions.ClientError as error:
+        if error.response.get("Error", {}).get("Code") == "InvalidObjectState":
+            raise Skipped(_ARCHIVED) from None
         status = error.response.get("ResponseMetadata", {}).get("HTTPStatusCode")
         raise {403: PermissionError, 404: FileNotFoundError}.get(status, CallFSError)(str(error)) from None
     except (botocore.exceptions.BotoCoreError, urllib3.exceptions.HTTPError) as error:

@@ -56,7 +56,7 @@ def import_tree(
         users = {ROOT_USER, *(user.id for user in client.users())}
         if options.owner is not None and options.owner not in users:
             raise UsageFailure(f"there is no user {options.owner}; `callfs user list` shows the users")
-        run = ImportRun(source, node, path, default_owner, options, failures, ProgressMeter())
+        run = ImportRun(source, node, path, default_owner, options, failures, ProgressMeter(), users)
         run.meter.shows_partial_totals = False  # the walk is only a few batches ahead
         is_complete = False
         try:
@@ -65,9 +65,16 @@ def import_tree(
             is_complete = True
         finally:
             click.echo(_summary(run, is_complete))
-    if unknown := sorted(run.owners - users):
-        names = ", ".join(unknown[:_MAX_LISTED_OWNERS]) + (", ..." if unknown[_MAX_LISTED_OWNERS:] else "")
-        failures.note(f"some owners are not users of this node; add them with `callfs user add`: {names}")
+    for owners, text in (
+        (run.owners - users, "some owners are not users of this node; add them with `callfs user add`"),
+        (
+            run.replaced_owners,
+            f"some owners have invalid or reserved names, so new copies belong to {default_owner}",
+        ),
+    ):
+        if owners:
+            more = ", ..." if len(owners) > _MAX_LISTED_OWNERS else ""
+            failures.note(f"{text}: {', '.join(sorted(owners)[:_MAX_LISTED_OWNERS])}{more}")
 
 
 def _resolve_destination(node: Node, source: Source, root: SourceEntry, destination: str) -> tuple[str, str]:

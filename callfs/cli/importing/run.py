@@ -18,6 +18,8 @@ from callfs.cli.files.progress import ProgressMeter
 from callfs.cli.importing.node import Node
 from callfs.cli.importing.plan import ImportOptions
 from callfs.cli.importing.source import Source, SourceEntry
+from callfs.errors import BadRequest
+from callfs.fs.accounts.records import check_name
 
 
 class Stopped(Exception):
@@ -31,10 +33,12 @@ class ImportRun:
 
     :param destination: the canonical path of the copy of the source's root.
     :param default_owner: the owner of entries for which neither the options nor the source name one.
+    :param users: the users of the node.
     :param totals: the ``copied``, ``replaced``, ``unchanged`` and ``removed`` files, ``bytes`` and ``errors``.
     :param failed_directories: the directories that could not be created, by path in the source.
     :param reported: the paths in the source that errors were reported for.
     :param owners: the owners of the new entries.
+    :param replaced_owners: the owners in the source that cannot become users of the node.
     """
 
     source: Source
@@ -44,10 +48,12 @@ class ImportRun:
     options: ImportOptions
     failures: Failures
     meter: ProgressMeter
+    users: set[str]
     totals: Counter[str] = field(default_factory=Counter)
     failed_directories: set[str] = field(default_factory=set)
     reported: set[str] = field(default_factory=set)
     owners: set[str] = field(default_factory=set)
+    replaced_owners: set[str] = field(default_factory=set)
     stopped: threading.Event = field(default_factory=threading.Event)
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
@@ -57,7 +63,14 @@ class ImportRun:
 
     def owner(self, entry: SourceEntry) -> str:
         """Return the owner of an entry's copy."""
-        return self.options.owner or entry.owner or self.default_owner
+        owner = self.options.owner or entry.owner or self.default_owner
+        if self.source.has_foreign_owners and owner != self.default_owner and owner not in self.users:
+            try:
+                check_name("user", owner)
+            except BadRequest:
+                self.replaced_owners.add(owner)
+                return self.default_owner
+        return owner
 
     def origin(self, entry: SourceEntry) -> bytes:
         """Return the hash that identifies a file of the source in later runs."""

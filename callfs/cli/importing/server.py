@@ -37,6 +37,8 @@ from callfs.web.semantics import representation
 KEY_VARIABLE = "CALLFS_IMPORT_API_KEY"
 _TIMEOUT_SECONDS = 60.0
 _ROUTES = ("/v1/files/", "/v1/directories/")
+_UNESCAPED = "/+,=:@&$;"
+"""The Go server finds a name with these characters only if they are not percent-encoded."""
 
 
 class _Item(msgspec.Struct):
@@ -45,7 +47,7 @@ class _Item(msgspec.Struct):
     mode: Annotated[str, msgspec.Meta(pattern="^[0-7]{1,6}$")]
     mtime: Annotated[datetime, msgspec.Meta(tz=True)]
     size: Annotated[int, msgspec.Meta(ge=0)] = 0
-    owner: Annotated[str, msgspec.Meta(pattern="^[A-Za-z0-9._@-]{0,64}$")] = ""
+    owner: str = ""
 
 
 class _Page(msgspec.Struct):
@@ -55,6 +57,7 @@ class _Page(msgspec.Struct):
 
 class _Named(msgspec.Struct):
     name: str
+    path: str = ""
 
 
 def split_url(url: str) -> tuple[str, str]:
@@ -78,6 +81,8 @@ def split_url(url: str) -> tuple[str, str]:
 
 class ServerSource(Source):
     """A tree on a server, as far as an API key can read it."""
+
+    has_foreign_owners = True
 
     def __init__(self, url: str, path: str, key: str, tls: ssl.SSLContext | None) -> None:
         if not (key.isascii() and key.isprintable()):
@@ -113,10 +118,10 @@ class ServerSource(Source):
     def _list(self, path: str, relative: str) -> Iterator[SourceEntry]:
         query = {"limit": str(PAGE_ENTRIES)}
         while True:
-            body = self._get(f"/v1/directories{quote(path)}?{urlencode(query)}").read()
+            body = self._get(f"/v1/directories{quote(path, _UNESCAPED)}?{urlencode(query)}").read()
             try:
                 page = msgspec.json.decode(body, type=_Page)
-                entries = [_entry(item, relative) for item in page.items or ()]
+                entries = [_entry(item, relative) for item in page.items or () if _is_in(item, path)]
             except (msgspec.DecodeError, UnicodeDecodeError):
                 raise NotCallFS(f"{self._connections.url} did not send a CallFS directory listing") from None
             yield from entries
@@ -128,7 +133,7 @@ class ServerSource(Source):
 
     @contextmanager
     def open(self, file: SourceEntry) -> Iterator[Content]:
-        with closing(self._get(f"/v1/files{quote(self._absolute(file.path))}")) as response:
+        with closing(self._get(f"/v1/files{quote(self._absolute(file.path), _UNESCAPED)}")) as response:
             headers, digest, expected = response.headers, hashlib.sha256(), None
             if "Repr-Digest" in headers:  # the response describes exactly the version that it carries
                 now = from_headers(file.path, headers)
@@ -144,7 +149,12 @@ class ServerSource(Source):
                     data = bytes(memoryview(buffer)[: response.readinto(memoryview(buffer))])
                 except ConnectionFailed as error:
                     # This is how a server reports a damaged file, which must not stop the import.
-                    raise CallFSError(f"skipped because the download failed: {error}") from None
+                    failure = CallFSError(f"skipped because the download failed: {error}")
+                    if "Repr-Digest" not in headers:
+                        failure.add_note(
+                            "the Go server cuts downloads after 30 s by default, so raise its write_timeout"
+                        )
+                    raise failure from None
                 digest.update(data)
                 if not data and expected not in (None, digest.digest()):
                     raise ContentDamaged("skipped because the download does not match the server's checksum")
@@ -175,6 +185,12 @@ class ServerSource(Source):
             if isinstance(error.__cause__, ssl.SSLCertVerificationError):
                 raise CallFSError(f"{error}; to trust a private CA, use --ca-file") from None
             raise
+
+
+def _is_in(raw: msgspec.Raw, directory: str) -> bool:
+    """Return whether a listed item belongs to a directory. The Go server also lists ``/Docs/a`` for ``/docs``."""
+    path = msgspec.json.decode(raw, type=_Named).path
+    return not path or path.strip("/").rpartition("/")[0] == directory.strip("/")
 
 
 def _entry(raw: msgspec.Raw, directory: str) -> SourceEntry:

@@ -79,11 +79,13 @@ class Source(ABC):
     :ivar verb: the first word of the summary.
     :ivar batch_size: the number of small files that one thread reads in sequence.
     :ivar may_be_destination: whether the source could be a mount of the node's own tree.
+    :ivar has_foreign_owners: whether the owners are another server's users, whose names may be impossible here.
     """
 
     verb = "Imported"
     batch_size = 16
     may_be_destination = False
+    has_foreign_owners = False
 
     @abstractmethod
     def locate(self, path: str) -> str:
@@ -104,6 +106,10 @@ class Source(ABC):
     @abstractmethod
     def open(self, file: SourceEntry) -> AbstractContextManager[Content]:
         """Open a file."""
+
+    def with_exact_mtime(self, file: SourceEntry) -> SourceEntry:
+        """Return a file with the modification time that :meth:`open` reports, if listings have another one."""
+        return file
 
     def check_readable(self, file: SourceEntry) -> None:  # noqa: B027 - optional
         """Raise the error that :meth:`open` would raise, if that is cheap to find out."""

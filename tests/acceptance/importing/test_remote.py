@@ -36,10 +36,11 @@ def test_the_go_server(node, admin, top):
     attributes = {"closed": {"mode": "0700", "owner": "bob"}, "large": {"mode": "0664"}}
     with go.go_server(deep | files | {"closed": None, "hollow": None}, attributes) as server:
         done = importing(node, server.url, top, **GO_KEY)
-        assert done.stderr.endswith("`callfs user add`: api-user-0\n")
+        assert done.stderr.endswith("belong to root: api-user-0\n")
+        assert "user add" not in done.stderr
         assert {name: admin.read(f"{top}/{name}") for name in files} == files
         text, closed = admin.stat(f"{top}/d/a b%.txt"), admin.stat(f"{top}/closed")
-        assert (text.owner, text.content_type) == ("api-user-0", "text/plain")
+        assert (text.owner, text.content_type) == ("root", "text/plain")
         assert text.mtime == closed.mtime == datetime.fromisoformat(go.MTIME)
         assert (closed.owner, closed.mode, admin.stat(f"{top}/large").mode) == ("bob", 0o700, 0o664)
         server.files["large"] = b"replaced"
@@ -48,6 +49,24 @@ def test_the_go_server(node, admin, top):
         )
         importing(node, f"{server.url}/v1/files/closed/f", f"{top}/single", **GO_KEY)
         assert admin.stat(f"{top}/single").is_private, "its directory in the source is private"
+
+
+def test_names_on_the_go_server(node, admin, top):
+    files = {"a+b/+,=:@&$; ?#%2B": b"1", "docs/lower": b"2", "Docs/upper": b"3", "docs/f": b"4", "Docs/f": b"55"}
+    with go.go_server(files | dict.fromkeys(("a+b", "docs", "Docs"))) as server:
+        importing(node, server.url, top, **GO_KEY)
+    assert remote_files(admin, top) == files
+
+
+def test_owners_on_the_go_server(start_daemon):
+    daemon = start_daemon({"auth": {"api_keys": ["the-first-key-of-the-old-server"]}})
+    owners = {"d": "Build Bot", "d/known": "api-user-0", "d/reserved": "api-user-1", "d/new": "dana"}
+    attributes = {path: {"owner": owner} for path, owner in owners.items()}
+    with go.go_server(dict.fromkeys(owners, b"") | {"d": None}, attributes) as server, client_of(daemon) as client:
+        done = importing(daemon, server.url, daemon.client("alice").made("/in"), **GO_KEY)
+        assert [client.stat(f"/in/{path}").owner for path in owners] == ["alice", "api-user-0", "alice", "dana"]
+    assert "belong to alice: Build Bot, api-user-1\n" in done.stderr
+    assert "`callfs user add`: dana\n" in done.stderr
 
 
 def test_a_faulty_server(node, admin, top):
@@ -62,6 +81,7 @@ def test_a_faulty_server(node, admin, top):
         server.truncated, server.limited_once = {"cut"}, ["good"]
         done = importing(node, "--owner", "alice", server.url, top, status=1, **GO_KEY)
         assert len(done.stderr.splitlines()) == 5
+        assert "raise its write_timeout" in done.stderr
         assert remote_files(admin, top) == {"good": b"content"}
         assert "rejects the API key" in importing(node, server.url, top, status=4, CALLFS_IMPORT_API_KEY="x").stderr
         assert "does not exist" in importing(node, f"{server.url}/missing", top, status=3, **GO_KEY).stderr
@@ -84,7 +104,9 @@ def test_a_current_server(node, admin, start_daemon, top):
     entry = admin.stat(f"{top}/tagged")
     assert (entry.owner, entry.content_type, entry.tags, entry.metadata) == ("alice", "x/y", {"k": "v"}, {"a": "b"})
     assert node.client().get(f"{top}/tagged")["Cache-Control"] == "max-age=5"
+    alice.stored("/d/+,=:@&$;/+,=:@&$;", b"2")
     assert "2 unchanged" in importing(node, *trusting, f"{old.origin}/d", top, **key).stdout
+    assert admin.read(f"{top}/+,=:@&$;/+,=:@&$;") == b"2"
 
 
 def test_the_node_is_not_imported_into_itself(start_daemon):

@@ -1,0 +1,92 @@
+"""Imports from S3 servers that differ from moto."""
+
+import gzip
+from datetime import datetime
+
+import pytest
+
+from tests.acceptance.importing.conftest import importing, remote_files
+from tests.support.foreign_bucket import MODIFIED, REGION, foreign_bucket
+
+pytestmark = pytest.mark.slow
+
+URL = "s3://bucket"
+FILES = dict.fromkeys(("a", "b/1", "b/2", "b/3", "c", "d", "e"), b"content")
+
+
+@pytest.mark.parametrize(
+    ("element", "parameter"),
+    [("NextContinuationToken", "continuation-token"), ("NextMarker", "marker"), (None, "marker")],
+)
+def test_every_page_is_imported(node, admin, top, element, parameter):
+    with foreign_bucket(FILES, element=element, parameter=parameter) as server:
+        importing(node, URL, top, **server.environment)
+    assert remote_files(admin, top) == FILES
+
+
+@pytest.mark.parametrize("element", ["NextContinuationToken", "NextMarker"])
+def test_a_listing_that_cannot_be_continued_fails(node, top, element):
+    with foreign_bucket(FILES, element=element, parameter=None) as server:
+        assert "listing is incomplete" in importing(node, URL, top, status=1, **server.environment).stderr
+
+
+@pytest.mark.parametrize("page_size", [1, 1000])
+def test_a_directory_wins_over_an_object_of_its_name(node, admin, top, page_size):
+    files = dict.fromkeys(("d/f", *(f"d-{number}" for number in range(20))), b"content")
+    with foreign_bucket(files | {"d": b"object"}, page_size=page_size) as server:
+        done = importing(node, "--jobs", "1", URL, top, status=1, **server.environment)
+    assert remote_files(admin, top) == files
+    assert "1 error" in done.stdout
+
+
+def test_region(node, admin, top):
+    with foreign_bucket({"a": b"1"}) as server:
+        importing(node, URL, top, **server.environment | {"AWS_REGION": REGION, "AWS_DEFAULT_REGION": "us-east-1"})
+    assert remote_files(admin, top) == {"a": b"1"}
+
+
+def test_the_stored_bytes_are_imported(node, admin, top):
+    files = {"packed": gzip.compress(b"text" * 100), "plain": b"text"}
+    with foreign_bucket(files, {"packed": {"Content-Encoding": "gzip"}}) as server:
+        importing(node, URL, top, **server.environment)
+    assert remote_files(admin, top) == files
+    assert node.client().get(f"{top}/packed")["Content-Encoding"] == "gzip"
+
+
+def test_an_unusable_header_costs_only_itself(node, admin, top):
+    usable = {"Content-Disposition": 'attachment; filename="Grüße 1.pdf"', "x-amz-meta-a": "b"}
+    with foreign_bucket({"f": b"1"}, {"f": {"Content-Language": "ü", "x-amz-meta-a+b": "c"} | usable}) as server:
+        done = importing(node, URL, top, status=1, **server.environment)
+    assert "without its header Content-Language, metadata a+b:" in done.stderr
+    assert admin.stat(f"{top}/f").metadata == {"a": "b"}
+    assert (
+        node.client().get(f"{top}/f")["Content-Disposition"]
+        == "attachment; filename*=UTF-8''Gr%C3%BC%C3%9Fe%201.pdf"
+    )
+
+
+def test_the_modification_time_of_rclone(node, admin, top):
+    old = "2001-09-09T01:46:40.123456Z"
+    times = {"1000000000.123456789": old, old: old, "nan": MODIFIED, "999999999999": MODIFIED}
+    with foreign_bucket(dict.fromkeys(times, b"1"), {each: {"x-amz-meta-mtime": each} for each in times}) as server:
+        for options, downloads in (((), 4), ((), 4), (("--checksum",), 8)):
+            importing(node, *options, URL, top, **server.environment)
+            assert len(server.downloads) == downloads
+            for name, time in times.items():
+                assert admin.stat(f"{top}/{name}").mtime == datetime.fromisoformat(time)
+        server.objects[old], server.headers[old] = b"2", {"x-amz-meta-mtime": "5"}
+        importing(node, URL, top, **server.environment)
+    assert admin.read(f"{top}/{old}") == b"2"
+
+
+def test_archived_objects(node, admin, top):
+    headers = {
+        "cold": {"x-amz-storage-class": "DEEP_ARCHIVE"},
+        "restoring": {"x-amz-storage-class": "GLACIER", "x-amz-restore": 'ongoing-request="true"'},
+        "restored": {"x-amz-storage-class": "GLACIER", "x-amz-restore": 'ongoing-request="false"'},
+        "instant": {"x-amz-storage-class": "GLACIER_IR"},
+    }
+    with foreign_bucket(dict.fromkeys(headers, b"1"), headers) as server:
+        for options in (("--dry-run",), ()):
+            assert importing(node, *options, URL, top, status=1, **server.environment).stderr.count("archived") == 2
+    assert set(remote_files(admin, top)) == {"restored", "instant"}
