@@ -40,6 +40,11 @@ def _find(client: Client, name: str) -> Webhook:
     return found[0]
 
 
+def _warn_if_disabled(hook: Webhook) -> None:
+    if hook.state == "disabled":
+        click.echo(f"The webhook is still disabled; 'callfs webhook enable {hook.id}' resumes it.", err=True)
+
+
 def _print(hook: Webhook) -> None:
     fields = asdict(hook) | {"created_at": utc_time(hook.created_at)}
     if hook.secret is None:
@@ -101,8 +106,7 @@ def test_command(name: str, server: str) -> None:
         if not result.delivered:
             raise CallFSError(result.error)
         click.echo(f"The receiver accepted the test message with status {result.status}.")
-        if hook.state == "disabled":
-            click.echo(f"The webhook is still disabled; 'callfs webhook enable {hook.id}' resumes it.", err=True)
+        _warn_if_disabled(hook)
 
 
 @webhook.command(epilog=STATUS_HELP)
@@ -112,6 +116,18 @@ def enable(name: str, server: str) -> None:
     """Resume a webhook that its receiver disabled with status 410, or retry a failing one immediately."""
     with connected("webhook enable", server) as client:
         client.enable_webhook(_find(client, name).id)
+
+
+@webhook.command(epilog=STATUS_HELP)
+@click.argument("name", metavar="ID|URL")
+@server_options
+def skip(name: str, server: str) -> None:
+    """Drop the message that the receiver keeps rejecting, so that the later ones are sent."""
+    with connected("webhook skip", server) as client:
+        hook = _find(client, name)
+        skipped = client.skip_webhook_message(hook.id)
+        click.echo(printable(f"Skipped the message: {skipped.kind} {skipped.path}"))
+        _warn_if_disabled(hook)
 
 
 @webhook.command(epilog=STATUS_HELP)

@@ -96,7 +96,7 @@ from callfs.client.policies import Policy, PolicyPreview
 from callfs.client.sign_in import Login
 from callfs.client.usage import HistoryUsage, Usage, UsageByUser
 from callfs.client.values import Entry, Link, OwnLink, Stored, UnfinishedUpload, User
-from callfs.client.webhooks import Webhook, WebhookTest
+from callfs.client.webhooks import SkippedMessage, Webhook, WebhookTest
 
 __all__ = [
     "Access",
@@ -165,6 +165,7 @@ __all__ = [
     "ServiceUnavailable",
     "ShardNotFound",
     "SharedDirectory",
+    "SkippedMessage",
     "Stored",
     "Unavailable",
     "UnfinishedUpload",

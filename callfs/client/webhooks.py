@@ -52,6 +52,18 @@ class WebhookTest:
     error: str | None
 
 
+@dataclass(frozen=True, slots=True)
+class SkippedMessage:
+    """
+    A webhook message that is no longer delivered.
+
+    :ivar kind: the kind of the change, or ``reset``.
+    """
+
+    kind: str
+    path: str
+
+
 def parse_webhook(item: Mapping[str, Any]) -> Webhook:
     """Parse the description of a webhook."""
     return Webhook(
@@ -95,6 +107,15 @@ class WebhookMethods(BaseClient):
         """Resume a disabled webhook, or retry a failing one immediately."""
         target = f"{_WEBHOOKS}/{quote(webhook_id, safe='')}/enable"
         self._execute(Request(method="POST", target=target, repeatable=True))
+
+    def skip_webhook_message(self, webhook_id: str) -> SkippedMessage:
+        """
+        Drop the message whose delivery has failed, so that the later ones are sent.
+
+        :raises Conflict: no message has failed.
+        """
+        response = self._json(Request(method="POST", target=f"{_WEBHOOKS}/{quote(webhook_id, safe='')}/skip"))
+        return SkippedMessage(response["kind"], response["path"])
 
     def remove_webhook(self, webhook_id: str) -> None:
         """Remove a webhook. Its undelivered changes are not sent."""

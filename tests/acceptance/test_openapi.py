@@ -38,6 +38,7 @@ DOCUMENTED = {
     "/v1/webhooks/{id}": {"delete"},
     "/v1/webhooks/{id}/test": {"post"},
     "/v1/webhooks/{id}/enable": {"post"},
+    "/v1/webhooks/{id}/skip": {"post"},
     "/v1/history/{path}": {"get", "head", "post", "delete"},
     "/v1/rollback/{path}": {"post"},
     "/v1/policy/{path}": {"get", "patch"},

@@ -13,7 +13,7 @@ import pytest
 from standardwebhooks import WebhookVerificationError
 
 from callfs.cli.tls import self_signed_pair
-from callfs.client import BadRequest, Client, NotFound
+from callfs.client import BadRequest, Client, Conflict, NotFound
 from tests.acceptance.conftest import DaemonShare, shown_on_failure
 from tests.support.cluster import running_cluster
 from tests.support.daemon import callfs
@@ -143,6 +143,25 @@ def test_disabled_by_410(node, admin, receiver):
     assert [each.summary for each in receiver.requests] == ["created /gone", "created /gone", "created /gone/a"]
 
 
+def test_retry_after_and_skip(admin, receiver):
+    receiver.status, receiver.headers["Retry-After"] = 429, "600"
+    hook = admin.add_webhook(receiver.url, "/skip")
+    admin.write("/skip/a", b"")
+    wait_state(admin, "failing", 2)
+    receiver.status = 204
+    with closing(Receiver()) as other:
+        other.status = 429
+        admin.add_webhook(other.url, "/skip-not")
+        admin.mkdir("/skip-not")
+        eventually(lambda: len(other.requests) > 1, what="the retry of a later message without Retry-After")
+    skipped = admin.skip_webhook_message(hook.id)
+    assert (skipped.kind, skipped.path) == ("created", "/skip")
+    receiver.wait_for("created /skip/a")
+    assert [each.summary for each in receiver.requests] == ["created /skip", "created /skip/a"]
+    with pytest.raises(Conflict, match="no failed message"):
+        admin.skip_webhook_message(hook.id)
+
+
 def test_removed_webhook_gets_nothing(admin, receiver):
     hook = admin.add_webhook(receiver.url + "/removed", "/removed")
     admin.add_webhook(receiver.url, "/removed")
@@ -153,7 +172,7 @@ def test_removed_webhook_gets_nothing(admin, receiver):
     admin.write("/removed/b", b"")
     receiver.wait_for("created /removed/b")
     assert [each.target for each in receiver.requests[2:]] == ["/hook", "/hook"]
-    for action in (admin.remove_webhook, admin.enable_webhook, admin.test_webhook):
+    for action in (admin.remove_webhook, admin.enable_webhook, admin.test_webhook, admin.skip_webhook_message):
         for name in (hook.id, "\0"):
             with pytest.raises(NotFound):
                 action(name)
@@ -181,7 +200,7 @@ def test_bad_urls(admin):
 def test_only_administrators(node, admin, receiver):
     hook = admin.add_webhook(receiver.url, "/unused")
     requests = [("GET", ""), ("POST", ""), ("DELETE", f"/{hook.id}")]
-    for method, suffix in [*requests, ("POST", f"/{hook.id}/test"), ("POST", f"/{hook.id}/enable")]:
+    for method, suffix in [*requests, *(("POST", f"/{hook.id}/{each}") for each in ("test", "enable", "skip"))]:
         body = json.dumps({"url": receiver.url}).encode() if (method, suffix) == ("POST", "") else None
         assert node.client("alice").request(method, f"/v1/webhooks{suffix}", body).refused(403, "PERMISSION_DENIED")
     assert ([each.id for each in admin.webhooks()], receiver.requests) == ([hook.id], [])
@@ -206,6 +225,9 @@ def test_commands(node, admin, receiver, tmp_path):
     receiver.status = 500
     assert "status 500" in run("test", listed["id"], status=1)
     assert "administrator" in run("list", user="alice", status=4)
+    admin.mkdir("/inbox")
+    wait_state(admin, "failing", 1)
+    assert run("skip", listed["id"]) == "Skipped the message: created /inbox\n"
     run("enable", listed["id"])
     run("remove", listed["id"])
     assert "no such webhook" in run("remove", listed["id"], status=3)

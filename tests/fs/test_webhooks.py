@@ -21,7 +21,7 @@ from callfs.fs.webhooks.delivery import DeliveryContext
 from callfs.fs.webhooks.dispatcher import LEASE_SECONDS, Dispatcher
 from callfs.fs.webhooks.records import PROGRESS, Hook, write
 from callfs.fs.webhooks.registry import MAX_HOOKS, Webhooks
-from callfs.fs.webhooks.sender import TIMEOUT_SECONDS, Outcome, Sender
+from callfs.fs.webhooks.sender import TIMEOUT_SECONDS, Outcome, Sender, retry_after_seconds
 from callfs.fs.webhooks.signing import fingerprint
 from callfs.telemetry.metrics import Metrics
 from tests.support.engine import ADMIN, EngineCase
@@ -150,6 +150,46 @@ class TestDelivery(EngineCase):
         await self.run_for(1)
         assert self.sent() == ["api: test", "one: created /a"]
 
+    async def test_retry_after(self):
+        self.outcome = Outcome(429, "busy", 7)
+        await self.add()
+        await self.put("/a")
+        await self.start("one")
+        await self.run_for(8)
+        first, second = (seconds for _, _, seconds in self.attempts)
+        assert second - first == 7
+
+    async def test_skip_drops_only_a_message_that_has_failed(self):
+        self.outcome = Outcome(400, "rejected")
+        hook = await self.add()
+        await self.put("/a")
+        await self.put("/b")
+        await self.start("one")
+        await self.run_for(25)
+        self.attempts.clear()
+        assert await self.webhooks.skip(hook.id) == ("created", "/a")
+        with pytest.raises(Conflict):
+            await self.webhooks.skip(hook.id)
+        self.outcome = Outcome(204, None)
+        await self.run_for(20)
+        assert self.sent() == ["one: created /b"]
+
+    async def test_skip_after_the_cursor_expired(self):
+        self.outcome = Outcome(400, "rejected")
+        hook = await self.add()
+        await self.put("/lost")
+        await self.put("/lost-too")
+        await self.start("one")
+        await self.trim()
+        with pytest.raises(Conflict, match="webhook enable"):
+            await self.webhooks.skip(hook.id)
+        await self.webhooks.enable(hook.id)
+        await self.run_for(1)
+        await self.put("/later")
+        assert await self.webhooks.skip(hook.id) == ("reset", "/")
+        await self.run_for(1)
+        assert self.sent()[-1] == "one: created /later"
+
     async def test_one_node_delivers_and_another_takes_over(self):
         await self.add()
         await self.start("one")
@@ -231,6 +271,23 @@ def test_private_addresses_need_an_allowed_network(address):
 @pytest.mark.parametrize("address", [PUBLIC, "2606:2800:220:1::1", f"64:ff9b::{PUBLIC}"])
 def test_public_addresses(address):
     assert is_allowed(ip_address(address), [])
+
+
+@pytest.mark.parametrize(
+    ("text", "seconds"),
+    [
+        ("120", 120),
+        ("Thu, 01 Jan 1970 00:01:00 GMT", 50),
+        ("9" * 400, 86400),
+        ("", 0),
+        ("-1", 0),
+        ("nan", 0),
+        ("²", 0),
+    ],
+    ids=lambda value: str(value)[:9],
+)
+def test_forms_of_retry_after(text, seconds):
+    assert retry_after_seconds(text, 10_000_000) == seconds
 
 
 class TestGuard(SynchronousTestCase):

@@ -13,6 +13,7 @@ from urllib.parse import quote, urlencode
 from standardwebhooks import Webhook
 from twisted.internet.defer import Deferred, fail
 
+from tests.support.http import AWKWARD_HEADERS
 from tests.support.waiting import eventually
 
 LOOPBACK = {"webhooks": {"allowed_networks": ["127.0.0.1"]}}
@@ -120,6 +121,7 @@ class Receiver:
     def __init__(self, tls=None):
         self.status = 204
         self.endless = False
+        self.headers = dict(AWKWARD_HEADERS)
         self.requests = []
         self._closed = threading.Event()
         receiver = self
@@ -135,6 +137,8 @@ class Receiver:
                 with suppress(OSError):
                     self.send_response(status)
                     self.send_header("Location", "/redirected")
+                    for name, value in receiver.headers.items():
+                        self.send_header(name, value)
                     self.end_headers()
                     while receiver.endless and not receiver._closed.is_set():
                         self.wfile.write(bytes(4096))

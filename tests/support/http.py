@@ -17,6 +17,9 @@ from types import TracebackType
 from typing import Any
 from urllib.parse import quote, urlencode
 
+AWKWARD_HEADERS = {"Set-Cookie": "name=J\xfcrgen", "Content-Security-Policy": "x" * 20_000}
+"""Response headers of real web applications, which Twisted's client and treq reject by default."""
+
 Address = tuple[str, int]
 Body = bytes | Iterable[bytes] | None
 

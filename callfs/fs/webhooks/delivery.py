@@ -166,7 +166,7 @@ class Delivery:
                     webhook=name,
                     reason=outcome.error,
                 )
-            await deferLater(context.clock, delay)
+            await deferLater(context.clock, max(delay, outcome.retry_after_seconds))
             delay = min(delay * _RETRY_FACTOR, MAX_RETRY_SECONDS)
         if progress.error is not None:
             _log.info("webhook {webhook} works again", event="webhook_recovered", webhook=name)

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 
 from msgspec.structs import replace
+from twisted.logger import Logger
 
 from callfs.errors import Conflict, CursorExpired, NotFound
 from callfs.fs.changes.entries import Cursor, latest_cursor
 from callfs.fs.changes.feed import ChangeFeed
+from callfs.fs.changes.view import Event
 from callfs.fs.webhooks.records import HOOKS, PROGRESS, READER, Hook, Progress, write
 from callfs.fs.webhooks.sender import Outcome, Sender
 from callfs.fs.webhooks.signing import fingerprint, secret_text, signing_key
@@ -24,6 +27,7 @@ MAX_HOOKS = 100
 
 _ID = re.compile(r"[0-9a-f]{16}")
 _COUNTED_PAGES = 3
+_log = Logger()
 
 
 @dataclass(frozen=True)
@@ -47,7 +51,7 @@ class Webhooks:
     Every method raises :class:`callfs.errors.ServiceUnavailable` while a Raft cluster is being upgraded. Those that
     take an ID raise :class:`callfs.errors.NotFound` if it is unknown.
 
-    :param on_change: called after a webhook was added, enabled or removed.
+    :param on_change: called after a webhook was added, changed or removed.
     """
 
     def __init__(
@@ -123,6 +127,44 @@ class Webhooks:
                 continue
             self._on_change()
             return
+
+    async def skip(self, hook_id: str) -> tuple[str, str]:
+        """
+        Drop the message whose delivery has failed, and return its kind and path. A disabled webhook stays disabled.
+
+        :raises Conflict: no message has failed, or the delivery has moved on meanwhile.
+        """
+        stored = await self._find(hook_id)
+        hook, progress = stored.value, await PROGRESS.read(self._metadata, hook_id)
+        if progress is None or progress.value.error is None:
+            raise Conflict("this webhook has no failed message to skip")
+        kind, path, cursor = "reset", hook.path, Cursor.parse(progress.value.cursor)
+        if progress.value.reset_at is None:
+            event = await self._next_event(path, cursor)
+            kind, path, cursor = event.kind, event.path, event.cursor
+        writes = stored.replace(replace(hook, revision=hook.revision + 1)), progress.replace(Progress(str(cursor)))
+        try:
+            await self._metadata.apply(write(self._now(), hook_id, *writes))
+        except Conflict:
+            raise Conflict("nothing was skipped, because the webhook's state has just changed") from None
+        _log.warn(
+            "webhook {webhook} skipped a message: {kind} {path}",
+            event="webhook_skipped",
+            webhook=hook_id,
+            kind=kind,
+            path=path,
+        )
+        self._on_change()
+        return kind, path
+
+    async def _next_event(self, path: str, cursor: Cursor) -> Event:
+        with suppress(CursorExpired):
+            page = await self._feed.read(READER, path, cursor)
+            while page.more and not page.events:
+                page = await self._feed.read(READER, path, page.cursor)
+            if page.events:
+                return page.events[0]
+        raise Conflict("the failed message has left the change feed; `callfs webhook enable` sends a reset instead")
 
     async def remove(self, hook_id: str) -> None:
         """Remove a webhook. A request that is in flight may still arrive."""

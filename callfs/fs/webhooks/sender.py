@@ -6,6 +6,7 @@ import re
 from base64 import b64encode
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from email.utils import mktime_tz, parsedate_tz
 from typing import Any
 from urllib.parse import unquote_to_bytes, urlsplit
 
@@ -17,8 +18,7 @@ from twisted.internet.protocol import Protocol
 from twisted.python.failure import Failure
 from twisted.web.client import Agent, BrowserLikePolicyForHTTPS
 from twisted.web.http_headers import Headers
-from twisted.web.iweb import IAgent, IBodyProducer, IResponse
-from zope.interface import implementer
+from twisted.web.iweb import IResponse
 
 from callfs import __version__
 from callfs.errors import BadRequest
@@ -34,11 +34,13 @@ from callfs.fs.webhooks.signing import signature_headers, signing_key
 from callfs.runtime.deferreds import with_timeout
 from callfs.runtime.http.connections import Connections
 from callfs.runtime.http.errors import explain, was_cancelled
+from callfs.runtime.http.treq_agent import TreqAgent
 
 MAX_URL_LENGTH = 2000
 TIMEOUT_SECONDS = 15.0
 """The time from the start of a request to its response headers."""
 
+_MAX_RETRY_AFTER_SECONDS = 24 * 3600.0
 _BODY_SECONDS = 1.0
 _MAX_BODY_BYTES = 64 * 1024
 _URL_CHARACTERS = re.compile(r"[A-Za-z0-9._~:/?\[\]@!$&'()*+,;=%-]+")
@@ -52,10 +54,23 @@ class Outcome(msgspec.Struct, frozen=True):
     :param status: the receiver's HTTP status, or ``None`` if there was no response.
     :param error: the reason for the failure, or ``None`` on success. It never contains the URL's path, query or
         credentials.
+    :param retry_after_seconds: the delay that the receiver has requested.
     """
 
     status: int | None
     error: str | None
+    retry_after_seconds: float = 0.0
+
+
+def retry_after_seconds(text: str, now: int) -> float:
+    """Return the delay in a ``Retry-After`` header, up to a day, or 0 if the header is invalid."""
+    seconds = 0.0
+    with suppress(ValueError, OverflowError):
+        if text.isdecimal():
+            seconds = float(text)
+        elif (date := parsedate_tz(text)) is not None:
+            seconds = mktime_tz(date) - now / 1_000_000
+    return min(max(seconds, 0.0), _MAX_RETRY_AFTER_SECONDS)
 
 
 def host_of(url: str) -> str:
@@ -83,20 +98,6 @@ class _GuardedConnections(Connections):
 
     def tcp_endpoint(self, host: str, port: int) -> IStreamClientEndpoint:
         return GuardedEndpoint(self._reactor, self._guard, host, port)
-
-
-@implementer(IAgent)
-class _FixedUrl:
-    """An agent that requests one URL exactly as given. treq rejects IPv6 addresses and host names with ``_``."""
-
-    def __init__(self, agent: Agent, url: str) -> None:
-        self._agent = agent
-        self._url = url.encode()
-
-    def request(
-        self, method: bytes, uri: bytes, headers: Headers | None = None, bodyProducer: IBodyProducer | None = None
-    ) -> Deferred[IResponse]:
-        return self._agent.request(method, self._url, headers, bodyProducer)
 
 
 class _BodyDiscarder(Protocol):
@@ -176,7 +177,7 @@ class Sender:
             )
         body = msgspec.json.encode({"type": data["kind"], "timestamp": data["time"], "data": data})
         try:
-            status = await self._post(hook.url, signature_headers(key, message_id, self._now(), body), body)
+            response = await self._post(hook.url, signature_headers(key, message_id, self._now(), body), body)
         except AddressRefused as error:
             return Outcome(None, str(error))
         except TimeoutError:
@@ -185,12 +186,15 @@ class Sender:
             if was_cancelled(error):
                 raise CancelledError from error
             return Outcome(None, f"no response from the receiver: {explain(error).text}")
+        status = response.code
         if 200 <= status < 300:
             return Outcome(status, None)
         advice = "; redirects are not followed" if 300 <= status < 400 else ""
-        return Outcome(status, f"the receiver responded with status {status}{advice}")
+        retry_after = response.headers.getRawHeaders(b"retry-after", [b""])[0].decode("latin-1")
+        delay = retry_after_seconds(retry_after, self._now())
+        return Outcome(status, f"the receiver responded with status {status}{advice}", delay)
 
-    async def _post(self, url: str, headers: dict[str, str], body: bytes) -> int:
+    async def _post(self, url: str, headers: dict[str, str], body: bytes) -> IResponse:
         # Imported lazily because it is slow to load and most nodes have no webhooks.
         from treq.client import HTTPClient
 
@@ -201,8 +205,7 @@ class Sender:
             credentials = unquote_to_bytes(userinfo if ":" in userinfo else f"{userinfo}:")
             headers["Authorization"] = f"Basic {b64encode(credentials).decode()}"
         url = parts._replace(netloc=authority, path=parts.path or "/").geturl()
-        # A client keeps the cookies that it receives, so each request gets a new one.
-        request = HTTPClient(_FixedUrl(self._agent, url)).post(
+        request = HTTPClient(TreqAgent(self._agent, url.encode())).post(
             "http://unused.invalid/",
             data=body,
             headers=Headers({name: [value] for name, value in headers.items()}),
@@ -210,7 +213,7 @@ class Sender:
             unbuffered=True,
             reactor=self._reactor,
         )
-        response: Any = await request.addTimeout(TIMEOUT_SECONDS, self._reactor, _timed_out)
+        response: IResponse = await request.addTimeout(TIMEOUT_SECONDS, self._reactor, _timed_out)
         # Bypass treq's decompression, which could turn a few bytes into gigabytes.
         while hasattr(response, "original"):
             response = response.original
@@ -218,9 +221,9 @@ class Sender:
         response.deliverBody(discarder)
         with suppress(TimeoutError):
             await with_timeout(discarder.done, _BODY_SECONDS, self._reactor, TimeoutError)
-        return int(response.code)
+        return response
 
 
-def _timed_out(_result: object, _seconds: float) -> None:
+def _timed_out(_result: object, _seconds: float) -> IResponse:
     """Replace the various errors with which a cancelled request fails."""
     raise TimeoutError

@@ -6,6 +6,7 @@ The HTTP/1 client for S3 and for other nodes. It wraps Twisted's agent and strea
 ``connections.py``    Opens and aborts connections
 ``request_body.py``   Streaming request bodies
 ``response_body.py``  Response bodies with back-pressure
+``treq_agent.py``     Adapts the agent for treq
 ``errors.py``         Errors for requests that got no response
 ====================  ==========================================
 """

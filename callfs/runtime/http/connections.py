@@ -27,6 +27,7 @@ from zope.interface import implementer
 T = TypeVar("T")
 
 _READ_BYTES = 256 * 1024
+_MAX_HEADER_BYTES = 256 * 1024
 _ATTEMPT_DELAY_SECONDS = 0.1
 
 
@@ -49,6 +50,13 @@ class _Connection(ProtocolWrapper):
     def connectionMade(self) -> None:
         self.factory.connections.open.add(self)
         super().connectionMade()  # type: ignore[no-untyped-call]
+
+    def dataReceived(self, data: bytes) -> None:
+        protocol: Any = self.wrappedProtocol
+        # Twisted has no public way to accept a header of over 16 KiB. Without the private name, that limit applies.
+        if (parser := getattr(protocol, "_parser", None)) is not None:
+            parser.MAX_LENGTH = _MAX_HEADER_BYTES
+        protocol.dataReceived(data)
 
     def connectionLost(self, reason: Failure = Failure(ConnectionDone())) -> None:
         self.disconnecting = 1

@@ -50,6 +50,7 @@ CHANGE_SCHEMAS: dict[str, Schema] = {
     "NewWebhook": object_schema(_WEBHOOK_FIELDS | {"secret": text("The signing secret. It is shown only once.")}),
     "Webhook": object_schema(_WEBHOOK_FIELDS),
     "Webhooks": object_schema({"webhooks": {"type": "array", "items": ref("Webhook")}}),
+    "SkippedMessage": object_schema({"kind": {"type": "string"}, "path": {"type": "string"}}),
     "WebhookTest": object_schema(
         {
             "delivered": boolean("Whether the receiver responded with a 2xx status."),
@@ -99,6 +100,15 @@ CHANGE_OPERATIONS: dict[tuple[str, str], Operation] = {
         description="If the receiver accepts the message, a failing webhook is retried immediately.",
         results={"200": ("The outcome, which may be a failure.", json_content(ref("WebhookTest")))},
         errors=("400", "403", "404"),
+        path_description=_ID,
+    ),
+    (f"{_WEBHOOK}/skip", "POST"): Operation(
+        id="skipWebhookMessage",
+        tag="changes",
+        summary="Drop the message whose delivery has failed, for administrators only",
+        description="Delivery continues with the next message, unless the webhook is disabled.",
+        results={"200": ("The message that was dropped.", json_content(ref("SkippedMessage")))},
+        errors=("400", "403", "404", "409", "504"),
         path_description=_ID,
     ),
     (f"{_WEBHOOK}/enable", "POST"): Operation(

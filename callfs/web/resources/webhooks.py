@@ -25,7 +25,7 @@ class _Order(msgspec.Struct):
 
 
 class WebhookResource:
-    """The routes that add, list, test, enable and remove webhooks."""
+    """The routes that manage webhooks."""
 
     router = Klein()
 
@@ -66,6 +66,13 @@ class WebhookResource:
         """Resume a disabled webhook, or retry a failing one immediately."""
         await self._webhooks.enable(await _webhook_id(request))
         return Response(status=204)
+
+    @route(router, "/v1/webhooks/{id}/skip", methods=("POST",))
+    async def skip(self, request: Request) -> Response:
+        """Drop the message whose delivery has failed, and describe it."""
+        kind, path = await self._webhooks.skip(await _webhook_id(request))
+        request.audit.path = path
+        return json_response(request, {"kind": kind, "path": path})
 
 
 def _require_administrator(request: Request) -> None:
