@@ -111,6 +111,12 @@ class OidcConfig:
     create_users: Flag = False
     name_claim: Annotated[str, Text()] = "preferred_username"
     groups_claim: Annotated[str, Text()] = "groups"
+    groups_filter: Annotated[tuple[str, ...], ListOf(Text())] = ("*",)
+    allowed_groups: Annotated[tuple[str, ...], ListOf(Text())] = ()
+    allowed_domains: Annotated[
+        tuple[str, ...], ListOf(Matching(r"[A-Za-z0-9.-]+", "a domain like example.org"))
+    ] = ()
+    userinfo: Flag = True
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -86,6 +86,13 @@ auth:
     #create_users: false
     #name_claim: preferred_username
     #groups_claim: groups
+    # The provider's groups that become groups here
+    #groups_filter: ["*"]
+    # If set, only people in one of these groups, and with a verified address in one of these domains, can sign in
+    #allowed_groups: []
+    #allowed_domains: []
+    # Fetch the claims that the ID token lacks
+    #userinfo: true
 
 log:
   # debug, info, warn or error

@@ -94,6 +94,20 @@ def test_changing_a_password(node, admin):
     assert [login(node, "dana", f"the {each} one").status for each in ("first", "second")] == [401, 201]
 
 
+def test_removing_a_password_ends_sessions(node, admin):
+    admin.set_password("bob", "long enough")
+    session = login(node, "bob", "long enough").json()["key"]
+    assert call(node, "DELETE", "users/bob/password", node.keys["carol"]).status == 204
+    assert call(node, "GET", "whoami", session).status == 401
+
+
+def test_enabling_a_user_does_not_revive_sessions(node, provider):
+    session = through(provider, node, sub="p", preferred_username="paul").json()["key"]
+    for is_disabled in (True, False):
+        assert call(node, "PATCH", "users/paul", node.keys["carol"], is_disabled=is_disabled).status == 200
+    assert call(node, "GET", "whoami", session).status == 401
+
+
 def test_who_may_manage_credentials(node):
     limited = call(node, "POST", "keys", node.keys["bob"], level="write").json()["key"]
     for key, method, route, body in (
@@ -136,6 +150,37 @@ def test_a_name_never_selects_an_account(node, provider, admin):
     for name in ("carol", "root", "former", "not a name", None):
         refused = through(provider, node, sub="it's me", preferred_username=name)
         assert (refused.status, "callfs user identity NAME 'it'" in refused.json()["message"]) == (403, True), name
+
+
+def test_refusals_name_the_remedy(node, provider, admin):
+    for claims, status, remedy in (
+        ({"groups": [str(number) for number in range(65)]}, 409, "auth.oidc.groups_filter"),
+        ({"_claim_names": {"groups": "src1"}}, 409, "only the groups that are assigned"),
+        ({"preferred_username": None, "email": "gail@example.org"}, 403, "auth.oidc.name_claim"),
+    ):
+        refused = through(provider, node, **{"sub": "g", "preferred_username": "gail"} | claims)
+        assert (refused.status, remedy in refused.json()["message"]) == (status, True), remedy
+    assert "gail" not in [user.id for user in admin.users()]
+
+
+def test_admission_and_the_group_filter(provider, start_daemon):
+    rules = {"allowed_domains": ["Example.org"], "allowed_groups": ["staff"], "groups_filter": ["files-*"]}
+    node = start_daemon(settings(provider, create_users=True, name_claim="email", **rules))
+    groups = ["staff", "files-a", *map(str, range(150))]
+    person = {"email": "gail@example.ORG", "email_verified": True, "groups": groups}
+    session = through(provider, node, **person).json()["key"]
+    assert call(node, "GET", "me", session).json()["groups"] == ["oidc:files-a"]
+    for change, setting in (
+        ({"sub": "new", "email": "gail@not-example.org"}, "allowed_domains"),
+        ({"email": "example.org"}, "allowed_domains"),
+        ({"email": None}, "allowed_domains"),
+        ({"email_verified": "false"}, "allowed_domains"),
+        ({"email_verified": None}, "allowed_domains"),
+        ({"groups": "staff-not"}, "allowed_groups"),
+        ({"sub": "new", "groups": None}, "allowed_groups"),
+    ):
+        refused = through(provider, node, **person | change)
+        assert (refused.status, setting in refused.json()["message"]) == (403, True), change
 
 
 def test_state_binds_the_browser(node, provider):

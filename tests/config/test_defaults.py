@@ -33,7 +33,8 @@ integrity: {verify_reads: true, strict: false}
 limits: {link_generate_rate: 100, link_generate_burst: 20, download_rate: 10, download_burst: 5, auth_failures: 10,
   max_link_expiry: 8760h, max_retention: 87672h, max_connections: 10000}
 auth: {oidc: {issuer: null, client_id: null, client_secret: null, name: single sign-on, scopes: [profile, email],
-  create_users: false, name_claim: preferred_username, groups_claim: groups}}
+  create_users: false, name_claim: preferred_username, groups_claim: groups, groups_filter: ["*"],
+  allowed_domains: [], allowed_groups: [], userinfo: true}}
 webhooks: {allowed_networks: []}
 s3: {listen_addr: null, domains: [], region: us-east-1, signature_v2: true, managers_may_lock: false,
   lifecycle_day: 24h}

@@ -7,6 +7,7 @@ Signing in to the web UI. Each method yields a session, which is a key that last
 - ``oidc_routes``: ``/v1/oidc``, and the routes that attach identities
 - ``provider``: the client of the OpenID Connect provider
 - ``id_tokens``: verifies the provider's ID tokens
+- ``claims``: decides who is admitted, and with which groups
 - ``identities``: maps an ID token to a user
 - ``attempts``: rate limits, logging and the response of a sign-in
 

@@ -12,13 +12,17 @@ from msgspec.structs import replace
 from callfs.config.schema import OidcConfig
 from callfs.errors import BadRequest, Conflict, PermissionDenied
 from callfs.fs.accounts.groups import with_groups
-from callfs.fs.accounts.records import OIDC_PREFIX, Identity, User, check_name, is_oidc_group
+from callfs.fs.accounts.records import Identity, User, check_name, is_oidc_group
 from callfs.fs.filesystem import Filesystem
+from callfs.web.login.claims import check_admitted, groups_of
 
 
 def with_claimed_groups(name: str, user: User, claimed: list[str]) -> User:
     """Return a record whose ``oidc:`` groups are exactly ``claimed``. Its other groups stay."""
-    return with_groups(name, user, [*(each for each in user.groups if not is_oidc_group(each)), *claimed])
+    try:
+        return with_groups(name, user, [*(each for each in user.groups if not is_oidc_group(each)), *claimed])
+    except Conflict as error:
+        raise Conflict(f"{error.message}; an administrator can select fewer with auth.oidc.groups_filter") from None
 
 
 class Identities:
@@ -32,15 +36,16 @@ class Identities:
         """
         Return the name and the record of the user who has signed in, after updating their ``oidc:`` groups.
 
-        :raises PermissionDenied: no user has this identity, and none can be created.
+        :raises PermissionDenied: the person is not admitted, or has no user and none can be created.
         :raises Conflict: the user would be in too many groups.
         """
-        identity, groups = Identity(issuer, claims["sub"]), _groups(claims.get(settings.groups_claim))
+        check_admitted(claims, settings)
+        identity, groups = Identity(issuer, claims["sub"]), groups_of(claims, settings)
         name = await self._accounts.find(identity)
         if name is None:
             if not settings.create_users:
                 raise _unknown(identity, "you have no account on this server")
-            name = await self._create(identity, claims.get(settings.name_claim), settings.name_claim)
+            name = await self._create(identity, claims.get(settings.name_claim), settings.name_claim, groups)
         user = await self._users.record(name)
 
         def update(current: User) -> User:
@@ -53,13 +58,16 @@ class Identities:
             raise _unknown(identity, "you have no account on this node")
         return name, user
 
-    async def _create(self, identity: Identity, name: object, claim: str) -> str:
+    async def _create(self, identity: Identity, name: object, claim: str, groups: list[str]) -> str:
         """Create a restricted user, and return their name."""
         name = name if isinstance(name, str) else ""
         try:
             check_name("user", name)
         except BadRequest as error:
-            raise _unknown(identity, f"the claim {claim} is missing or unusable: {error.message}") from None
+            problem = f"unusable: {error.message}" if name else "missing"
+            advice = "auth.oidc.name_claim can select another, such as email"
+            raise _unknown(identity, f"the claim {claim} is {problem} ({advice})") from None
+        with_claimed_groups(name, User(id="", created_at=0), groups)  # refuse before an account exists
         with suppress(Conflict):  # a concurrent sign-in may have created the user
             await self._accounts.add(
                 name,
@@ -71,14 +79,6 @@ class Identities:
         if created is None:
             raise _unknown(identity, f"the user name {name} is taken")
         return created
-
-
-def _groups(claim: object) -> list[str]:
-    """Return the groups in a claim, which is a list of names or one name. Unusable names are ignored."""
-    names = (
-        OIDC_PREFIX + each for each in (claim if isinstance(claim, list) else [claim]) if isinstance(each, str)
-    )
-    return [each for each in names if is_oidc_group(each)]
 
 
 def _unknown(identity: Identity, problem: str) -> PermissionDenied:

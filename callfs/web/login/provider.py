@@ -22,7 +22,9 @@ from callfs.config.schema import OidcConfig
 from callfs.errors import AuthenticationFailed, ServiceUnavailable
 from callfs.runtime.http.connections import Connections
 from callfs.runtime.http.errors import explain, was_cancelled
+from callfs.runtime.http.treq_agent import TreqAgent
 from callfs.web.login import id_tokens
+from callfs.web.login.claims import is_complete, with_user_info
 
 T = TypeVar("T")
 
@@ -67,11 +69,13 @@ class _Discovery(msgspec.Struct, frozen=True):
     authorization_endpoint: str
     token_endpoint: str
     jwks_uri: str
+    userinfo_endpoint: str | None = None
     token_endpoint_auth_methods_supported: tuple[str, ...] = ("client_secret_basic",)
 
 
 class _Tokens(msgspec.Struct, frozen=True):
     id_token: str | None = None
+    access_token: str = ""
     error: str = "no ID token"
 
 
@@ -117,7 +121,7 @@ class Provider:
 
     async def redeem(self, flow: Flow, code: str) -> dict[str, Any]:
         """
-        Exchange an authorization code for the verified claims of an ID token.
+        Exchange an authorization code for the verified claims of an ID token, completed from UserInfo.
 
         :raises AuthenticationFailed: the provider refuses the code, or the token is not valid.
         """
@@ -139,7 +143,15 @@ class Provider:
             raise AuthenticationFailed(f"the identity provider refused the sign-in: {tokens.error[:64]}")
         # The keys are not cached, so a new key works and a withdrawn one stops working immediately.
         keys = (await self._fetch(discovery.jwks_uri, _KeySet)).keys
-        return id_tokens.verify(tokens.id_token, keys, discovery.issuer, self._client_id, flow.nonce)
+        claims = id_tokens.verify(tokens.id_token, keys, discovery.issuer, self._client_id, flow.nonce)
+        url = discovery.userinfo_endpoint
+        if not url or not self.settings.userinfo or is_complete(claims, self.settings):
+            return claims
+        if not is_secure_url(url):
+            raise _unavailable(url, "the UserInfo endpoint does not use https://")
+        # A failure ends the sign-in, because the user would otherwise lose their groups.
+        info = await self._fetch(url, dict[str, Any], headers={"Authorization": f"Bearer {tokens.access_token}"})
+        return with_user_info(claims, info)
 
     async def _discover(self) -> _Discovery:
         if self._discovery is None or self._reactor.seconds() > self._discovered_at + _DISCOVERY_SECONDS:
@@ -186,7 +198,7 @@ class Provider:
         from treq import collect
         from treq.client import HTTPClient
 
-        response: Any = await HTTPClient(Agent.usingEndpointFactory(self._reactor, connections)).request(
+        response: Any = await HTTPClient(TreqAgent(Agent.usingEndpointFactory(self._reactor, connections))).request(
             "GET" if form is None else "POST",
             url,
             data=form,

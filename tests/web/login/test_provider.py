@@ -25,8 +25,8 @@ class TestProvider(TestCase):
         self.addCleanup(self.mock.close)
         self.client = self.new_client()
 
-    def new_client(self, secret=CLIENT_SECRET):
-        settings = OidcConfig(client_id=CLIENT_ID, client_secret=Secret(secret))
+    def new_client(self, secret=CLIENT_SECRET, **settings):
+        settings = OidcConfig(client_id=CLIENT_ID, client_secret=Secret(secret), **settings)
         return Provider(reactor, self.mock.url, settings, "https://files.example/")
 
     async def sign_in(self, flow=FLOW, **token):
@@ -43,6 +43,36 @@ class TestProvider(TestCase):
 
     async def test_secret_in_the_form(self):
         self.mock.discovery["token_endpoint_auth_methods_supported"] = ["client_secret_post"]
+        assert (await self.sign_in())["sub"] == "1"
+
+    async def test_user_info_completes_the_token(self):
+        claims = await self.sign_in(groups=["a"], preferred_username="x", in_token={"preferred_username": "erin"})
+        assert (claims["groups"], claims["preferred_username"]) == (["a"], "erin")
+
+    async def test_user_info_does_not_verify_another_address(self):
+        claims = await self.sign_in(email="a@own.example", email_verified=True, in_token={"email": "a@x.example"})
+        assert (claims["email"], claims.get("email_verified")) == ("a@x.example", None)
+
+    async def test_user_info_of_another_person(self):
+        for info in ({"sub": "2"}, {}):
+            self.mock.overrides = {"/userinfo": (200, info)}
+            with pytest.raises(AuthenticationFailed, match="another person"):
+                await self.sign_in()
+
+    async def test_user_info_needs_a_secure_url(self):
+        with (
+            patch.object(provider, "is_secure_url", lambda url: "userinfo" not in url),
+            pytest.raises(ServiceUnavailable),
+        ):
+            await self.sign_in()
+
+    async def test_without_user_info(self):
+        self.mock.overrides = {"/userinfo": (500, {})}
+        assert (await self.sign_in(in_token={"groups": [], "preferred_username": "erin"}))["groups"] == []
+        self.client = self.new_client(userinfo=False)
+        assert (await self.sign_in())["sub"] == "1"
+        del self.mock.discovery["userinfo_endpoint"]
+        self.client = self.new_client()
         assert (await self.sign_in())["sub"] == "1"
 
     async def test_invalid_tokens(self):
@@ -77,6 +107,8 @@ class TestProvider(TestCase):
             (DISCOVERY, (302, discovery)),
             (DISCOVERY, (200, b"<html>")),
             ("/token", (500, {})),
+            ("/userinfo", (401, {"sub": "1"})),
+            ("/userinfo", (200, [])),
             ("/jwks", (200, {"keys": 1})),
         ):
             self.mock.overrides, self.client = {path: response}, self.new_client()

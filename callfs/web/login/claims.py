@@ -1,0 +1,81 @@
+"""Decides from a person's claims whether they may sign in, and which groups they get."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from fnmatch import fnmatchcase
+from typing import Any
+
+from callfs.config.schema import OidcConfig
+from callfs.errors import AuthenticationFailed, Conflict, PermissionDenied
+from callfs.fs.accounts.records import OIDC_PREFIX, is_oidc_group
+
+Claims = Mapping[str, Any]
+
+
+def is_complete(claims: Claims, settings: OidcConfig) -> bool:
+    """Return whether an ID token has every claim that the settings use."""
+    used = (
+        (settings.name_claim, settings.create_users),
+        (settings.groups_claim, settings.groups_filter or settings.allowed_groups),
+        ("email", settings.allowed_domains),
+        ("email_verified", settings.allowed_domains),
+    )
+    return all(name in claims for name, is_used in used if is_used)
+
+
+def with_user_info(claims: Claims, info: Claims) -> dict[str, Any]:
+    """
+    Add the missing claims of an ID token from a UserInfo response (OpenID Connect Core 1.0, section 5.3.2).
+
+    :raises AuthenticationFailed: the response has another subject.
+    """
+    if info.get("sub") != claims["sub"]:
+        raise AuthenticationFailed("the identity provider's UserInfo response describes another person")
+    merged = {**info, **claims}
+    if claims.get("email") != info.get("email"):  # the flag applies only to the address that came with it
+        merged["email_verified"] = (claims if "email" in claims else info).get("email_verified")
+    return merged
+
+
+def check_admitted(claims: Claims, settings: OidcConfig) -> None:
+    """
+    Check that a person may sign in.
+
+    :raises PermissionDenied: their domain or their groups are not allowed.
+    """
+    if settings.allowed_domains:
+        domains = tuple(f"@{domain.lower()}" for domain in settings.allowed_domains)
+        if not str(claims.get("email")).lower().endswith(domains):
+            raise PermissionDenied("you have no e-mail address in one of this server's auth.oidc.allowed_domains")
+        if claims.get("email_verified") not in (True, "true"):
+            raise PermissionDenied(
+                "the identity provider has not verified your e-mail address, as auth.oidc.allowed_domains requires"
+            )
+    if settings.allowed_groups and set(settings.allowed_groups).isdisjoint(_claimed_groups(claims, settings)):
+        raise PermissionDenied("you are not a member of one of this server's auth.oidc.allowed_groups")
+
+
+def groups_of(claims: Claims, settings: OidcConfig) -> list[str]:
+    """Return the ``oidc:`` groups that match the filter. Unusable names are ignored."""
+    return [
+        OIDC_PREFIX + name
+        for pattern in settings.groups_filter
+        for name in _claimed_groups(claims, settings)
+        if fnmatchcase(name, pattern) and is_oidc_group(OIDC_PREFIX + name)
+    ]
+
+
+def _claimed_groups(claims: Claims, settings: OidcConfig) -> list[str]:
+    """
+    Return the names in the groups claim, which is a list or one name.
+
+    :raises Conflict: the provider has replaced the claim with a reference, as Entra ID does above 200 groups.
+    """
+    claim, references = claims.get(settings.groups_claim), claims.get("_claim_names")
+    if claim is None and isinstance(references, dict) and settings.groups_claim in references:
+        raise Conflict(
+            "the identity provider left out your groups, because you have too many; an administrator can make it "
+            "send only the groups that are assigned to this application"
+        )
+    return [each for each in (claim if isinstance(claim, list) else [claim]) if isinstance(each, str)]
