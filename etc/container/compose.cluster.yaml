@@ -4,6 +4,8 @@ name: callfs-cluster
 x-node: &node
   build: ../..
   restart: unless-stopped
+  # Unlike the default driver, this one rotates the log.
+  logging: {driver: local}
   # Longer than server.shutdown_timeout, so that requests in flight can finish.
   stop_grace_period: 45s
   read_only: true

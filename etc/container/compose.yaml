@@ -16,6 +16,8 @@ services:
     volumes:
       - data:/var/lib/callfs
     restart: unless-stopped
+    # Unlike the default driver, this one rotates the log.
+    logging: {driver: local}
     # Longer than server.shutdown_timeout, so that requests in flight can finish.
     stop_grace_period: 45s
     read_only: true

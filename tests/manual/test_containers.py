@@ -157,9 +157,15 @@ def test_mounted_configuration(host):
     assert not (host.path("data") / "config.yaml").exists()
     key = new_key()
     config.write_text(re.sub(r'admin: ".*"', f'admin: "{key}"', config.read_text()))
-    container.signal(signal.SIGHUP)
+    host.run(block("containers", "kill -HUP"))
     eventually(lambda: "reloaded" in container.log, what="the reload")
     assert container.client(key).names("/") == []
+
+
+def test_logs_rotate():
+    for service in (SERVICE, *services("compose.cluster.yaml").values()):
+        assert service["logging"] == {"driver": "local"}
+    assert "--log-driver local" in block("containers", "docker build")
 
 
 def test_volume_has_other_files(host):

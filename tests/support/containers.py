@@ -61,13 +61,13 @@ done
 
 _SERVICE_KEYS = {
     *("container_name", "command", "environment", "ports", "volumes", "user", "read_only", "tmpfs"),
-    *("build", "image", "pull_policy", "restart", "stop_grace_period", "security_opt"),  # accepted and ignored
+    *("build", "image", "pull_policy", "restart", "stop_grace_period", "security_opt", "logging"),  # ignored
 }
 
 _RUN_OPTIONS = argparse.ArgumentParser()
 for _name in ("--detach", "--rm"):
     _RUN_OPTIONS.add_argument(_name, action="store_true")
-for _name in ("--name", "--restart", "--stop-timeout", "--volumes-from"):
+for _name in ("--name", "--restart", "--stop-timeout", "--log-driver", "--volumes-from"):
     _RUN_OPTIONS.add_argument(_name)
 for _name, _key in (("--publish", "ports"), ("--volume", "volumes")):
     _RUN_OPTIONS.add_argument(_name, dest=_key, action="append", default=[])
