@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import configparser
 import os
 import re
@@ -12,6 +13,7 @@ import tarfile
 import zipfile
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
+from importlib.metadata import packages_distributions
 from pathlib import Path
 
 import pytest
@@ -126,15 +128,39 @@ def test_installed_node_serves_a_file(built: Built, tmp_path: Path, launcher: tu
         daemon.close()
 
 
+def requirements() -> dict[str, Requirement]:
+    configuration = configparser.ConfigParser()
+    configuration.read(SOURCE / "setup.cfg")
+    needed = [Requirement(line) for line in configuration["options"]["install_requires"].split("\n") if line]
+    return {canonicalize_name(each.name): each for each in needed}
+
+
+def test_every_imported_distribution_is_declared() -> None:
+    modules = set()
+    for name in in_source(IN_THE_WHEEL):
+        for node in ast.walk(ast.parse((SOURCE / name).read_text())) if name.endswith(".py") else ():
+            if isinstance(node, ast.Import):
+                modules |= {alias.name for alias in node.names}
+            elif isinstance(node, ast.ImportFrom) and not node.level:
+                modules.add(node.module)
+    packages = {name.partition(".")[0] for name in modules} - {"callfs", "_typeshed", *sys.stdlib_module_names}
+    assert "twisted" in packages
+    declared, providers = set(requirements()), packages_distributions()
+    assert not {name for name in packages if declared.isdisjoint(map(canonicalize_name, providers.get(name, ())))}
+
+
+@pytest.mark.parametrize("name", ["aioquic", "twisted", "txredisapi"])
+def test_libraries_whose_private_names_are_used_have_an_upper_bound(name: str) -> None:
+    assert "<" in {each.operator for each in requirements()[name].specifier}
+
+
 def test_debian_package_has_what_is_needed() -> None:
     """What the Debian package brings is of the versions that setup.cfg asks for; else run debian/lock."""
     brought = dict(
         re.findall(r"^([\w.-]+)==(\S+)", (SOURCE / "debian" / "requirements.txt").read_text(), re.MULTILINE)
     )
     versions = {canonicalize_name(name): version for name, version in brought.items()}
-    configuration = configparser.ConfigParser()
-    configuration.read(SOURCE / "setup.cfg")
-    needed = [Requirement(line) for line in configuration["options"]["install_requires"].split("\n") if line]
+    needed = requirements().values()
     assert len(needed) > 10
     for each in needed:
         version = versions.get(canonicalize_name(each.name), "")
