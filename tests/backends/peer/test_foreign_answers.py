@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from typing import Any
 
+import pytest
 from twisted.logger import LogLevel
 
 from callfs.errors import PeerUnavailable
@@ -31,6 +32,29 @@ class StrangeAnswerTests(PeerFaultCase):
         blobs = await self.scripted(script)
         await self.assertFailure(blobs.open(new_id()), PeerUnavailable)
         assert self.reasons() == ["identity"]
+
+    async def refused_by_every_kind_of_request(self: Any, head: str, reason: str) -> None:
+        def script(script: Script) -> None:
+            script.wire.write(f"HTTP/1.1 {head}\r\nContent-Length: 0\r\n\r\n".encode())
+
+        for send in (
+            lambda session: session.request("open", "GET", "/x"),
+            lambda session: session.forward("GET", "/x", {}, None),
+            lambda session: session.get("open", "/x"),
+        ):
+            blobs = await self.scripted(script)
+            with pytest.raises(PeerUnavailable):
+                await send(blobs._peer)
+        assert self.reasons() == [reason] * 3
+
+    async def test_success_from_another_node(self: Any) -> None:
+        await self.refused_by_every_kind_of_request("200 OK\r\nX-CallFS-Instance-ID: node-9", "identity")
+
+    async def test_success_without_a_node_id(self: Any) -> None:
+        await self.refused_by_every_kind_of_request("200 OK", "answer")
+
+    async def test_the_right_node_rejects_the_secret(self: Any) -> None:
+        await self.refused_by_every_kind_of_request(f"401 No\r\nX-CallFS-Instance-ID: {THERE}", "credentials")
 
     async def test_not_ready(self: Any) -> None:
         """What a node says that still starts, or a proxy whose node is down, is worth a warning, and passes."""
