@@ -1,5 +1,7 @@
 """The browser, and the daemons and clients of the acceptance tests."""
 
+import ssl
+
 import pytest
 
 from callfs.client import Client
@@ -21,7 +23,8 @@ from tests.support.browser import chromium, sign_in, window
 
 @pytest.fixture
 def transport():
-    return "workers"
+    """Chromium negotiates HTTP/2 with the shared daemon. Tests that start their own also cover HTTP/1."""
+    return "tls"
 
 
 @pytest.fixture(scope="module")
@@ -48,5 +51,7 @@ def page(blank, daemon, home):  # noqa: F811
 @pytest.fixture
 def admin(daemon):  # noqa: F811
     """A ``callfs.client.Client`` of carol, the administrator."""
-    with Client(daemon.origin, daemon.keys["carol"]) as client:
+    with Client(
+        daemon.origin, daemon.keys["carol"], tls=ssl.create_default_context(cafile=daemon.cert_path)
+    ) as client:
         yield client

@@ -57,7 +57,7 @@ def test_transfers_over_http2(browser, start_daemon, tmp_path):
     """The browser uploads more than the largest receive window, and makes more requests than there are streams."""
     daemon, content = start_daemon(secure=True), os.urandom(20 << 20)
     (tmp_path / "large").write_bytes(content)
-    with window(browser, ignore_https_errors=True) as page:
+    with window(browser) as page:
         open_empty(page, daemon.origin, daemon, "/")
         assert page.evaluate("performance.getEntriesByType('navigation')[0].nextHopProtocol") == "h2"
         page.set_input_files("#pick-files", str(tmp_path / "large"))
@@ -95,7 +95,7 @@ def test_upload_resumes_after_an_outage(blank, daemon, alice, home, tmp_path):
     (tmp_path / "film").write_bytes(content)
     line = TcpSwitch(daemon.port)
     try:
-        open_empty(blank, f"http://127.0.0.1:{line.port}", daemon, home)
+        open_empty(blank, f"https://127.0.0.1:{line.port}", daemon, home)
         blank.set_input_files("#pick-files", str(tmp_path / "film"))
         line.down()
         blank.wait_for_selector("text=Waiting for the connection")
@@ -120,7 +120,7 @@ def test_round_trip(blank, daemon, nobody, home, folder, tmp_path):
         route.continue_()
 
     try:
-        open_empty(blank, f"http://127.0.0.1:{line.port}", daemon, home)
+        open_empty(blank, f"https://127.0.0.1:{line.port}", daemon, home)
         blank.route("**/v1/uploads/*", cut_before_each_chunk)
         blank.set_input_files("#pick-folder", str(folder))
         for count in (1, 2):

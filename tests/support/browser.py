@@ -45,7 +45,7 @@ def chromium():
 def window(browser, **options):
     """Open a page in a new profile. An uncaught error or a violation of the content security policy fails."""
     errors = []
-    with browser.new_context(**{"viewport": DESKTOP, **options}) as context:
+    with browser.new_context(**{"viewport": DESKTOP, "ignore_https_errors": True, **options}) as context:
         context.set_default_timeout(WAIT_MS)
         context.on("weberror", lambda error: errors.append(str(error.error)))
         context.on("console", lambda line: errors.append(line.text) if "Security Policy" in line.text else None)

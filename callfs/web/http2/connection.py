@@ -45,7 +45,7 @@ from callfs.web.http2.session import (
     WindowUpdated,
 )
 from callfs.web.http2.windows import ReceiveWindows
-from callfs.web.streams.flood import MAX_OVERHEAD_FRAMES, MAX_RESETS, FloodGuard
+from callfs.web.streams.flood import MAX_LATE_RESETS, MAX_OVERHEAD_FRAMES, MAX_RESETS, FloodGuard
 from callfs.web.streams.request import request_head
 from callfs.web.streams.reset import ResetReason
 from callfs.web.streams.stream import MAX_STREAMS, Stream
@@ -99,6 +99,7 @@ class HTTP2Connection(Protocol):
         self._is_flush_scheduled = False
         self._socket: Any = None
         self._resets = FloodGuard(MAX_RESETS)
+        self._has_too_many_resets = False
         self._overhead_frames = FloodGuard(MAX_OVERHEAD_FRAMES)
         self._final_goaway_call: Any = None
         self._final_goaway_sent = False
@@ -161,7 +162,11 @@ class HTTP2Connection(Protocol):
 
     def _close_if_done(self) -> None:
         if self._state is State.DRAINING and self._final_goaway_call is None and not self._streams:
-            self._close()
+            # The earlier GOAWAY had no error code, so that a browser repeats its refused requests.
+            if self._has_too_many_resets:
+                self._close_with_error(ErrorCode.ENHANCE_YOUR_CALM)
+            else:
+                self._close()
 
     def _close(self) -> None:
         """Close the connection once all output has been sent, or when the write timeout expires."""
@@ -224,11 +229,8 @@ class HTTP2Connection(Protocol):
 
     def _request_received(self, event: RequestReceived) -> Stream | None:
         stream_id, has_body = event.stream_id, event.has_body
-        if self._final_goaway_sent:
-            # The client retries this request on another connection, so serving it here would execute it twice.
-            self.reset(stream_id, ResetReason.REFUSED)
-            return None
-        if len(self._streams) >= MAX_STREAMS:
+        # After GOAWAY, the client retries the request on another connection, so serving it would execute it twice.
+        if self._final_goaway_sent or len(self._streams) >= MAX_STREAMS:
             self.reset(stream_id, ResetReason.REFUSED)
             self._count_reset()
             return None
@@ -268,8 +270,16 @@ class HTTP2Connection(Protocol):
         self._close_if_done()
 
     def _count_reset(self) -> None:
-        if self._resets.count(self._context.clock.seconds()):
+        if not self._resets.count(self._context.clock.seconds()):
+            return
+        if self._has_too_many_resets:
             self._close_with_error(ErrorCode.ENHANCE_YOUR_CALM)
+            return
+        self._has_too_many_resets, self._resets = True, FloodGuard(MAX_LATE_RESETS)
+        self._state = State.DRAINING
+        if self._final_goaway_call is not None:
+            self._final_goaway_call.cancel()
+        self._send_final_goaway()
 
     def _count_overhead_frame(self) -> None:
         if self._overhead_frames.count(self._context.clock.seconds()):

@@ -113,6 +113,7 @@ class Session:
         self._recently_reset: deque[int] = deque(maxlen=MAX_STREAMS + MAX_RESETS)
         """The streams that this side reset. Their frames may still be in flight, and are ignored (section 5.1)."""
         self._has_settings = False
+        self._goaway_stream_id = UINT31
         self._initial_send_window = self._send_window = INITIAL_WINDOW_BYTES
         self._received_bytes = 0
         """The number of flow-controlled bytes received since the connection's window was last refilled."""
@@ -283,7 +284,8 @@ class Session:
 
     def send_goaway(self, last_stream_id: int, error: ErrorCode = ErrorCode.NO_ERROR) -> None:
         """Send GOAWAY. Streams up to ``last_stream_id`` can still be completed (section 6.8)."""
-        self._send_frame(frames.GOAWAY, 0, 0, last_stream_id.to_bytes(4) + error.to_bytes(4))
+        self._goaway_stream_id = min(self._goaway_stream_id, last_stream_id)  # it must never increase
+        self._send_frame(frames.GOAWAY, 0, 0, self._goaway_stream_id.to_bytes(4) + error.to_bytes(4))
 
     def _send_frame(self, kind: int, flags: int, stream_id: int, payload: bytes | memoryview) -> None:
         header = frame_header(kind, flags, stream_id, len(payload))

@@ -37,7 +37,7 @@ from callfs.web.http.request_head import MAX_HEAD_BYTES
 from callfs.web.http3.datagrams import Address, Datagram
 from callfs.web.http3.library import HeadersTooLong, ServerH3Connection
 from callfs.web.http3.quic import ServerQuicConnection, delivered, unsent_bytes
-from callfs.web.streams.flood import MAX_RESETS, FloodGuard
+from callfs.web.streams.flood import MAX_LATE_RESETS, MAX_RESETS, FloodGuard
 from callfs.web.streams.request import request_head
 from callfs.web.streams.reset import ResetReason
 from callfs.web.streams.stream import MAX_STREAMS, Stream
@@ -104,6 +104,7 @@ class HTTP3Connection:
         self._is_pumping = False
         self._acknowledged = Signal()
         self._resets = FloodGuard(MAX_RESETS)
+        self._has_too_many_resets = False
         self._final_goaway_call: IDelayedCall | None = None
         self._awaiting_final_acks = False
         self._timer: IDelayedCall | None = None
@@ -152,7 +153,7 @@ class HTTP3Connection:
             return
         responses, rest = self._quic.undelivered
         if not responses and not rest:
-            self._close(ErrorCode.H3_NO_ERROR)
+            self._close(ErrorCode.H3_EXCESSIVE_LOAD if self._has_too_many_resets else ErrorCode.H3_NO_ERROR)
         elif not self._awaiting_final_acks:
             self._awaiting_final_acks = True
             self._write_timer.start(
@@ -258,7 +259,7 @@ class HTTP3Connection:
 
     def _new_stream(self, stream_id: int, *, has_body: bool) -> Stream | None:
         sender = self._quic.sender(stream_id)
-        if len(self._streams) >= MAX_STREAMS or sender is None:
+        if len(self._streams) >= MAX_STREAMS or sender is None or self._has_too_many_resets:
             self.reset(stream_id, ResetReason.REFUSED)
             self._count_reset()
             return None
@@ -295,8 +296,16 @@ class HTTP3Connection:
             stream.lost()
 
     def _count_reset(self) -> None:
-        if self._resets.count(self._context.clock.seconds()):
+        if not self._resets.count(self._context.clock.seconds()):
+            return
+        if self._has_too_many_resets:
             self._close(ErrorCode.H3_EXCESSIVE_LOAD)
+            return
+        self._has_too_many_resets, self._resets = True, FloodGuard(MAX_LATE_RESETS)
+        self._state = State.DRAINING
+        if self._final_goaway_call is not None:
+            self._final_goaway_call.cancel()
+        self._send_final_goaway()
 
     def _send_keepalive(self) -> None:
         if self._streams:

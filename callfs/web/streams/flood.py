@@ -6,8 +6,12 @@ WINDOW_SECONDS = 10.0
 MAX_RESETS = 100
 """
 The maximum number of stream resets per window, since each wastes work (Rapid Reset, CVE-2023-44487). Some resets
-are legitimate: media players cancel requests when seeking.
+are legitimate: media players cancel requests when seeking, and a browser cancels all images of a page that it
+leaves. Beyond the limit, a connection therefore accepts no more requests, but completes those in flight.
 """
+
+MAX_LATE_RESETS = 200
+"""The maximum number of further resets per window, for requests in flight. Beyond it, the connection is closed."""
 
 MAX_OVERHEAD_FRAMES = 1000
 """The maximum number of frames per window that cost work but carry no data: SETTINGS, PING and empty DATA."""

@@ -243,3 +243,27 @@ def test_header_encoding(blocks: list[tuple[int | None, list[tuple[str, str]]]])
         decoded = decoder.decode(encoder.encode(fields), raw=True)
         assert decoded == [(name.encode(), value.encode("latin-1")) for name, value in fields]
         assert b"set-cookie" not in dict(decoder.header_table.dynamic_entries)
+
+
+@pytest.mark.parametrize("resets", [150, 400])
+def test_rapid_resets_during_an_upload(resets: int) -> None:
+    """No request starts beyond the limit. The upload completes unless the client ignores GOAWAY."""
+    started = []
+
+    async def counted(request: Request) -> Response:
+        started.append(request)
+        return await echo(request)
+
+    peer = Peer(Site(counted))
+    peer.send(peer.headers(1))
+    for stream_id in range(3, 3 + 2 * resets, 2):
+        peer.send(peer.headers(stream_id))
+        peer.send(RstStreamFrame(stream_id))
+    peer.send(DataFrame(1, b"upload", flags=["END_STREAM"]))
+    assert len(started) == 102
+    assert [(each.last_stream_id, each.error_code) for each in peer.received(GoAwayFrame)] == [
+        (203, 0),
+        (203, CALM),
+    ]
+    assert [each.data for each in peer.received(DataFrame)] == ([b"upload"] if resets == 150 else [])
+    assert peer.transport.disconnecting

@@ -392,6 +392,32 @@ class LimitTests(SiteCase):
 
         assert await self.talk_http_3(client) == ErrorCode.H3_EXCESSIVE_LOAD
 
+    async def test_a_running_request_survives_many_resets(self) -> None:
+        """The connection accepts no more requests, but completes the upload."""
+        bodies = []
+
+        async def reads(request: Request) -> Response:
+            bodies.append(await request.body.read(100))
+            return Response()
+
+        await self.serve(reads, http_3=True)
+
+        def client(wire: HTTP3Wire) -> int | None:
+            upload = wire.begin("PUT", FILE, KEY, ends=False)
+            with contextlib.suppress(EOFError, H3Error, ConnectionError):
+                for _ in range(150):
+                    stream = wire.begin("PUT", FILE, KEY, ends=False)
+                    try:
+                        wire.request("GET", "/health", {}, None)
+                    finally:
+                        wire.http.terminate_request(stream)
+            wire.send(upload, b"upload", ends=True)
+            wait_for_end(wire)
+            return wire.ended.error_code if wire.ended else None
+
+        assert await self.talk_http_3(client) == ErrorCode.H3_EXCESSIVE_LOAD
+        assert bodies == [b"upload"]
+
     async def test_requests_at_a_time(self) -> None:
         """A request counts until its exchange has ended, though the client has taken it back."""
         stubborn: list[Deferred[None]] = []

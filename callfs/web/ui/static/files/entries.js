@@ -15,6 +15,22 @@ const CAPTION_HEIGHT = 30;
 const EXTRA_ROWS = 2;
 // Browsers limit the height of an element. Beyond this, one pixel of scrolling moves the entries further.
 const MAX_HEIGHT = 15_000_000;
+const MAX_LOADING_IMAGES = 8;
+
+// Images take turns, so that one that is scrolled past is never requested. Canceling its request instead would reset
+// an HTTP/2 stream, and servers and proxies treat many resets as an attack.
+const waitingImages = new Map();
+const loadingImages = new Set();
+
+function loadImages() {
+  for (const [image, src] of waitingImages) {
+    if (loadingImages.size >= MAX_LOADING_IMAGES) return;
+    waitingImages.delete(image);
+    loadingImages.add(image);
+    image.onload = image.onerror = () => loadingImages.delete(image) && loadImages();
+    image.src = src;
+  }
+}
 
 /** The thumbnail of an image, or the icon for any other entry and for an image that has none. */
 export function Thumbnail({ entry }) {
@@ -24,10 +40,12 @@ export function Thumbnail({ entry }) {
   const src = kindOf(entry) === "image" && may("read", entry) && urlOf(entry.path, { thumbnail: 320, etag: entry.etag }).href;
   useLayoutEffect(() => {
     const element = image.current;
-    // Cancel the download of an image that has been scrolled past.
-    return () => element?.complete || element?.removeAttribute("src");
+    if (!element) return;
+    waitingImages.set(element, src);
+    loadImages();
+    return () => waitingImages.delete(element);
   }, [src]);
-  const picture = src && src !== failed && html`<img key=${src} ref=${image} src=${src} alt="" onError=${() => setFailed(src)} />`;
+  const picture = src && src !== failed && html`<img key=${src} ref=${image} alt="" onError=${() => setFailed(src)} />`;
   return html`<span class="thumbnail">${picture || html`<${Icon} name=${iconOf(entry)} />`}</span>`;
 }
 
