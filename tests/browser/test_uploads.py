@@ -138,6 +138,7 @@ def test_round_trip(blank, daemon, nobody, home, folder, tmp_path):
         line.down()
     assert nobody.request("GET", link).body == (folder / "film.mp4").read_bytes()
     server = {"CALLFS_CLIENT_URL": daemon.origin, "CALLFS_CLIENT_KEY": daemon.keys["alice"]}
+    server["CALLFS_CLIENT_CA_FILE"] = str(daemon.cert_path)
     synced = callfs("sync", f":{home}/holiday", str(tmp_path / "back"), environment=server)
     assert synced.returncode == 0, synced.stderr
     assert contents(tmp_path / "back") == contents(folder)
