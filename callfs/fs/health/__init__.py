@@ -7,6 +7,7 @@ daemon is down. For ``GET /v1/status``, the main process assesses redundancy and
 
 - ``findings``: the result of a check, and the verdict that follows from all results
 - ``alarms``: the problems that background jobs report
+- ``last_backup``: the record that a verified backup leaves on its node
 - ``machine``: checks of a node's directories, certificates and limits
 - ``store``: checks that read the metadata store
 - ``redundancy``: the findings of a redundancy assessment

@@ -1,0 +1,69 @@
+"""
+The record of the last verified backup that was made on a node. Everything in this module blocks.
+
+It is a hidden file beside the node's data, so that a backup can write it without the daemon or a quorum.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from pathlib import Path
+from typing import Literal, get_args
+
+import msgspec
+
+from callfs.config.schema import Config
+from callfs.runtime.durable_files import replace_durably
+
+Scope = Literal["node", "cluster"]
+
+
+class LastBackup(msgspec.Struct, frozen=True, kw_only=True):
+    """
+    A complete backup whose content was verified.
+
+    :param at: when the backup was made, in microseconds since the epoch.
+    :param destination: the absolute path of the backup.
+    :param omits_s3: whether the store had content only in S3 that the backup lacks.
+    """
+
+    at: int
+    store_id: str
+    scope: Scope
+    destination: str
+    omits_s3: bool = False
+
+
+def record_directory(config: Config) -> Path | None:
+    """Return the directory of the records, or ``None`` if the node keeps neither content nor metadata on a disk."""
+    if config.backend.localfs_root_path is not None:
+        return config.backend.localfs_root_path
+    path = config.metadata_path
+    return path if path is None or config.raft_metadata else path.parent
+
+
+def record_backup(config: Config, backup: LastBackup) -> None:
+    """
+    Record a backup that has just been made. It replaces the previous record of its scope.
+
+    :raises OSError: the record cannot be written, for example on a read-only disk. The backup is still valid.
+    """
+    if (directory := record_directory(config)) is None:
+        return
+    status = directory.stat()
+    owner = (status.st_uid, status.st_gid) if os.geteuid() == 0 and status.st_uid != 0 else None
+    printable = os.fsencode(backup.destination).decode(errors="replace")
+    data = msgspec.json.encode(msgspec.structs.replace(backup, destination=printable))
+    replace_durably(directory / f".last-{backup.scope}-backup", data, 0o644, owner)
+
+
+def read_backups(config: Config, store_id: str) -> list[LastBackup]:
+    """Return the last backup of each scope. Unreadable records and those of other stores do not count."""
+    found = []
+    if (directory := record_directory(config)) is not None:
+        for scope in get_args(Scope):
+            with suppress(OSError, ValueError, msgspec.MsgspecError):
+                data = (directory / f".last-{scope}-backup").read_bytes()
+                found.append(msgspec.json.decode(data, type=LastBackup))
+    return [each for each in found if each.store_id == store_id]
