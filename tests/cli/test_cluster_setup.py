@@ -536,3 +536,36 @@ def test_a_node_that_responds_is_not_replaced(member):
     known.running.clear()
     with pytest.raises(SetupFailed, match="already running"):
         known.check("first", replace=True)
+
+
+def test_the_zone(member, node):
+    assert node.configure(member.url, member.token(), "--zone", "rack 1").exit_code == 2
+    for zone in ("rack-1", "rack-2"):
+        assert node.configure(member.url, member.token(), "--zone", zone).exit_code == 0
+        assert node.config.instance_discovery.zone == zone
+    result = callfs("cluster", "init", *member.options, "--zone", "other", "--no-start")
+    assert (result.exit_code, "set instance_discovery.zone" in result.stderr) == (1, True)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(180)
+def test_a_node_from_an_old_snapshot_gets_advice_that_works(tmp_path):
+    first, second, third = (Node(tmp_path / name) for name in "abc")
+    data, join = third.directory / "data", ("cluster", "join", first.url)
+    with (
+        first.running("cluster", "init", *first.options, "--node-id", "a"),
+        second.running(*join, *second.options, "--node-id", "b", CALLFS_JOIN_TOKEN=first.token()),
+    ):
+        join = (*join, *third.options, "--node-id", "c")
+        with third.running(*join, CALLFS_JOIN_TOKEN=first.token()):
+            pass
+        shutil.copytree(data, tmp_path / "snapshot")
+        with third.running(*join):
+            pass
+        shutil.rmtree(data)
+        (tmp_path / "snapshot").rename(data)
+        with third.running(*join, "--replace", until=f"move {data}/raft elsewhere") as process:
+            assert process.wait(60) == 1
+        (data / "raft").rename(tmp_path / "old")
+        with third.running(*join, "--replace"):
+            assert "3 voters" in third.log.read_text()

@@ -85,6 +85,7 @@ def join_command(
     address: HostPort | None,
     raft_port: int | None,
     node_id: str | None,
+    zone: str | None,
     directory: Path | None,
     data: Path | None,
     no_start: bool,
@@ -113,7 +114,7 @@ def join_command(
     if url is not None:
         if any((leader, raft_addr, api_endpoint, internal_secret)):
             raise click.UsageError("--leader, --raft-addr, --api-endpoint and --internal-secret do not take URL.")
-        options = NodeOptions(address, raft_port, node_id, data)
+        options = NodeOptions(address, raft_port, node_id, data, zone)
         join_with_token(
             url,
             options,
@@ -124,7 +125,7 @@ def join_command(
             force=force,
             no_start=no_start,
         )
-    elif leader is None or any((token, token_file, replace, address, raft_port, directory, data, no_start)):
+    elif leader is None or any((token, token_file, replace, address, raft_port, zone, directory, data, no_start)):
         raise click.UsageError(
             "Specify the URL of a member, as in the command that 'callfs cluster token' prints. Use --leader only "
             "for a manually configured node, and without the options that set up a node."

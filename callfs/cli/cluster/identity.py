@@ -31,6 +31,7 @@ class NodeOptions:
     raft_port: int | None
     node_id: str | None
     data: Path | None
+    zone: str | None = None
 
     def match(self, config: Config) -> bool:
         """Return whether a configuration has the values of all options that were given."""
@@ -38,6 +39,7 @@ class NodeOptions:
             (self.address is None or config.advertise_url == f"https://{self.address}")
             and (self.raft_port is None or config.raft_advertise_addr.endswith(f":{self.raft_port}"))
             and self.node_id in (None, config.raft_node_id)
+            and self.zone in (None, config.instance_discovery.zone)
             and (self.data is None or self.data.absolute() == config.backend.localfs_root_path)
         )
 
@@ -53,6 +55,7 @@ class NodeIdentity:
     node_id: str
     address: HostPort
     raft_port: int
+    zone: str | None = None
 
     def settings(self) -> dict[str, Any]:
         """Return the settings that differ between nodes, by full key."""
@@ -68,6 +71,8 @@ class NodeIdentity:
             "raft.bind_addr": str(HostPort(host if is_loopback else everywhere, self.raft_port)),
             "raft.advertise_addr": str(HostPort(host, self.raft_port)),
         }
+        if self.zone is not None:
+            settings["instance_discovery.zone"] = self.zone
         # Nodes on one machine cannot share the default metrics port.
         return settings | ({"metrics.listen_addr": ""} if is_loopback else {})
 

@@ -83,6 +83,11 @@ def node_options(function: F) -> F:
         ),
         click.option("--node-id", metavar="ID", help="ID of this node. A new node defaults to its host name."),
         click.option(
+            "--zone",
+            metavar="NAME",
+            help="Zone of this node. Nodes that can fail together, as on one machine, need the same zone.",
+        ),
+        click.option(
             "--directory",
             type=directory,
             help="Directory for config.yaml and the certificates. Defaults to that of the existing configuration, "
@@ -106,6 +111,7 @@ def init_command(
     address: HostPort | None,
     raft_port: int | None,
     node_id: str | None,
+    zone: str | None,
     directory: Path | None,
     data: Path | None,
     no_start: bool,
@@ -124,7 +130,7 @@ def init_command(
     if token_file == "-":  # noqa: S105 - a file name
         raise click.UsageError("To print only a token, run 'callfs cluster token --token-file -' afterwards.")
     with reporting("init"):
-        files, options = NodeFiles(config_path(), directory), NodeOptions(address, raft_port, node_id, data)
+        files, options = NodeFiles(config_path(), directory), NodeOptions(address, raft_port, node_id, data, zone)
         daemon = Daemon(files.path)
         config = _reusable_config(files, options)
         is_new = config is None
@@ -359,11 +365,12 @@ def _ca_fingerprint(config: Config) -> str:
 
 
 def _identity(options: NodeOptions, address: HostPort) -> NodeIdentity:
-    if options.node_id is not None and re.fullmatch(r"[A-Za-z0-9._-]{1,64}", options.node_id) is None:
-        raise click.BadParameter("use 1 to 64 of A-Z a-z 0-9 . _ -", param_hint="--node-id")
+    for option, value in (("--node-id", options.node_id), ("--zone", options.zone)):
+        if value is not None and re.fullmatch(r"[A-Za-z0-9._-]{1,64}", value) is None:
+            raise click.BadParameter("use 1 to 64 of A-Z a-z 0-9 . _ -", param_hint=option)
     if address.port == (options.raft_port or RAFT_PORT):
         raise click.UsageError("The API and Raft need different ports; change --address or --raft-port.")
-    return NodeIdentity(options.node_id or default_node_id(), address, options.raft_port or RAFT_PORT)
+    return NodeIdentity(options.node_id or default_node_id(), address, options.raft_port or RAFT_PORT, options.zone)
 
 
 def _reusable_config(files: NodeFiles, options: NodeOptions) -> Config | None:
@@ -378,6 +385,8 @@ def _reusable_config(files: NodeFiles, options: NodeOptions) -> Config | None:
     if not has_joined(config):
         require_mounted(config)
         return config if options.match(config) and not files.pending.exists() else None
+    if not options.match(config) and replace(options, zone=None).match(config):
+        raise SetupFailed(f"to change a member's zone, set instance_discovery.zone in {files.path} and restart it")
     if not options.match(config):
         raise SetupFailed(
             f"this machine is already node {config.raft_node_id} at {config.advertise_url}, and the options differ "

@@ -25,6 +25,7 @@ from callfs.cli.running_daemon import running_pid
 from callfs.client.daemon import DaemonFailure
 from callfs.config.files import SYSTEM_FILE
 from callfs.config.schema import Config
+from callfs.raft.membership import NO_DISK
 
 _UNIT_DIRECTORIES = ("/etc/systemd/system", "/lib/systemd/system", "/usr/lib/systemd/system")
 _STATE_DIRECTORY = Path("/var/lib/callfs")
@@ -164,6 +165,11 @@ def _wait_until_ready(config: Config, join: Callable[[], object] | None, timeout
                 f"node {view.node_id} has no cluster metadata; run 'callfs cluster join URL', with --replace if "
                 "its disk was lost"
             )
+        if view is not None and join is None and _is_disowned(config, view):
+            raise SetupFailed(
+                f"the cluster rejects node {view.node_id}, because its disk was rolled back to an earlier state. "
+                f"Stop it, move {config.raft.data_dir} elsewhere, and run 'callfs cluster join URL --replace'"
+            )
         if (waited := time.monotonic() - started) > timeout_seconds:
             raise SetupFailed(
                 f"the node is not ready yet: {obstacle}\nCheck its log (journalctl -u callfs), and run this "
@@ -171,3 +177,16 @@ def _wait_until_ready(config: Config, join: Callable[[], object] | None, timeout
             )
         # The daemon logs every request, and may wait hours for a quorum.
         time.sleep(min(_MIN_POLL_SECONDS + waited / 20, _MAX_POLL_SECONDS))
+
+
+def _is_disowned(config: Config, view: NodeView) -> bool:
+    """Return whether the leader has invalidated this node's disk. The node itself is not told."""
+    for member in view.members:
+        if member.node_id != view.node_id and member.node_id not in view.unreachable:
+            with suppress(DaemonFailure):
+                status = connect(config, member.api_endpoint, _PROBE_TIMEOUT_SECONDS).get(f"{ROUTES}/status")
+                if status["role"] == "leader":
+                    return (view.node_id, NO_DISK) in [
+                        (each["node_id"], each["disk_id"]) for each in status["members"]
+                    ]
+    return False

@@ -30,9 +30,15 @@ from callfs.errors import CannotTakePart
 
 _REFUSALS = {
     "certificate verify failed": (
-        "its certificate has expired, or wasn't issued by a CA in this node's raft.tls_ca_file"
+        "its certificate wasn't issued by a CA in this node's raft.tls_ca_file, or has expired or is not yet valid "
+        "by this node's clock"
     ),
-    "alert certificate expired": "it refuses this node's certificate (raft.tls_cert_file), which has expired",
+    "alert certificate expired": (
+        "it refuses this node's certificate (raft.tls_cert_file), which has expired, unless its clock is wrong"
+    ),
+    "alert bad certificate": (
+        "it refuses this node's certificate (raft.tls_cert_file); check whether its clock is behind"
+    ),
     "alert unknown ca": (
         "it refuses this node's certificate (raft.tls_cert_file), which wasn't issued by a CA that it trusts"
     ),

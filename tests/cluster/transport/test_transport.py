@@ -508,7 +508,8 @@ class TLSTests(PeerCase):
         good = await self.peer("a", tls=authority.tls("a"))
         authority.valid_days = -1
         expired = await self.peer("b", tls=authority.tls("b"))
-        why = "its certificate has expired, or wasn't issued by a CA in this node's raft.tls_ca_file"
+        why = "its certificate wasn't issued by a CA in this node's raft.tls_ca_file, or has expired"
+        why += " or is not yet valid by this node's clock"
         own = "it refuses this node's certificate (raft.tls_cert_file), which has expired"
         with logged("raft_certificate_refused") as lines:
             good.transport.set_peers({"b": expired.address})
