@@ -50,14 +50,16 @@ _USED_WHEN: Mapping[str, tuple[str, Callable[[Config], bool]]] = {
     "integrity.strict": ("integrity.verify_reads is true", lambda config: config.integrity.verify_reads),
     "erasure.min_file_size": ("erasure.automatic is true", lambda config: config.erasure.automatic),
     "s3.": ("s3.listen_addr is set", lambda config: config.s3.listen_addr is not None),
-    "erasure.": ("erasure.enabled is true", lambda config: config.erasure.enabled),
+    # The other erasure settings also apply to replicas, or to the shards that a policy asks for.
+    "erasure.data_shards": ("erasure.enabled is true", lambda config: config.erasure.enabled),
+    "erasure.parity_shards": ("erasure.enabled is true", lambda config: config.erasure.enabled),
 }
 """The condition under which each key or key prefix has an effect. The first match applies."""
 
-_EXEMPT_FROM_UNUSED_WARNING = ("raft.data_dir", "erasure.shard_path")
+_EXEMPT_FROM_UNUSED_WARNING = ("raft.data_dir",)
 """
-Keys that are exempt from the unused-option warning. The first is only a location, and its default is relative to a
-directory that is not known here. The second has its own warning.
+Keys that are exempt from the unused-option warning. This one is only a location, and its default is relative to a
+directory that is not known here.
 """
 
 

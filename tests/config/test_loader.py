@@ -392,6 +392,8 @@ IDLE_STORES = ["metadata_store.dsn", "metadata_store.pool_size", "metadata_store
         ("metadata_store: {redis_key_prefix: 'x:'}", ["metadata_store.redis_key_prefix"]),
         ("dlm: {redis_addr: 'r:1'}", ["dlm.redis_addr"]),
         ("backend: {s3_region: eu-west-1}", ["backend.s3_region"]),
+        ("erasure: {repair_delay: 1h, scrub_rate: 1MiB, scrub_interval: 1h, chunk_size: 64KiB}", []),
+        ("erasure: {data_shards: 3}", ["erasure.data_shards"]),
     ],
 )
 def test_idle_keys_warn(folder: Folder, text: str, idle: list[str]) -> None:
