@@ -8,7 +8,7 @@ daemon's imports.
 - ``node``, ``policy``, ``redundancy/``, ``replication``, ``erasure``, ``cluster/``: manage a running cluster
 - ``backups/``, ``fsck/``, ``metadata/``: back up, check and migrate the data
 - ``importing/``, ``exporting/``: bring ordinary files in and out
-- ``doctor``, ``healthcheck``, ``where``: diagnose problems
+- ``status``, ``doctor``, ``healthcheck``, ``where``: diagnose problems
 - ``files/``: ``callfs ls``, ``get``, ``put``, ``sync`` and the other file commands, for any server
 - ``certificates``: creates the keys and certificates of ``tls`` and ``cluster/``
 - ``quotas``: the quota options of ``policy`` and ``user``
@@ -61,6 +61,7 @@ COMMANDS = {
     "key": ("callfs.cli.accounts.key", "key", "Manage API keys with limits: create, list, revoke."),
     "webhook": ("callfs.cli.webhook", "webhook", "Post changes to other services: add, list, test, remove."),
     "where": ("callfs.cli.where", "where", "Show where a file is stored, or which file owns a blob."),
+    "status": ("callfs.cli.status", "status", "Check whether the data is safe."),
     "doctor": ("callfs.cli.doctor", "doctor", "Diagnose problems and suggest fixes."),
     "completion": ("callfs.cli.completion", "completion", "Print a shell completion script."),
     "tls": ("callfs.cli.tls", "tls", "Create a self-signed certificate for HTTPS."),
@@ -77,6 +78,7 @@ _SETUP_COMMANDS = (
     "key",
     "webhook",
     "tls",
+    "status",
     "doctor",
     "healthcheck",
     "completion",

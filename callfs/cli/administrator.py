@@ -27,7 +27,8 @@ def server_options(function: F) -> F:
     return config_option(option(function))
 
 
-def _uses_configuration(server: str) -> bool:
+def uses_configuration(server: str) -> bool:
+    """Return whether a command addresses the daemon of a configuration instead of a saved server."""
     if config_path() is not None:
         if server:
             raise UsageFailure("specify either --config or --server, not both")
@@ -46,7 +47,7 @@ def connected(command: str, server: str, advice: str = _ADVICE) -> Iterator[Clie
     :param advice: added to the message if a server denies permission.
     """
     with report_failures(command):
-        if _uses_configuration(server):
+        if uses_configuration(server):
             with local_client(load_configuration(config_path(), warn=False).config) as client:
                 yield client
         else:

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from email.utils import parsedate_to_datetime
 from typing import Any
 
 import click
@@ -17,29 +15,37 @@ from zope.interface import implementer
 from callfs.backends.localfs.fsync import DirectoryFsync
 from callfs.backends.localfs.layout import BlobLayout
 from callfs.backends.localfs.sidecar_files import read_sidecar
-from callfs.cli.connect import TIMEOUT_SECONDS, connect
+from callfs.cli.administrator import local_client
+from callfs.cli.connect import connect
+from callfs.cli.files.common import printable
 from callfs.cli.options import config_option, config_path, load_configuration
-from callfs.cli.redundancy.report import all_findings, fetch_status, poll
+from callfs.cli.redundancy.report import subject_of
 from callfs.cli.running_daemon import running_pid
+from callfs.cli.status import PROBE_TIMEOUT_SECONDS, TIMEOUT_SECONDS, explain_failure, settled
 from callfs.cli.store_job import CommandFailed, run_with_store
+from callfs.client import CallFSError as ClientError
 from callfs.client.daemon import DaemonFailure
 from callfs.config.schema import Config
 from callfs.daemon.foreign_files import bucket_notice, data_directory_notice
 from callfs.daemon.process import wall_clock
 from callfs.daemon.storage import build_shared_bucket
 from callfs.errors import CallFSError, StartupError
-from callfs.fs.health.findings import Finding, warning
+from callfs.fs.context import MICROSECONDS
+from callfs.fs.health.findings import Finding, Verdict, warning
 from callfs.fs.health.machine import check_machine
-from callfs.fs.health.redundancy import check_capacity
-from callfs.fs.health.store import check_checksums, check_clock, check_heartbeat, describe_history, node_subject
+from callfs.fs.health.store import (
+    check_checksums,
+    check_clock,
+    check_heartbeat,
+    check_responding,
+    describe_history,
+    node_subject,
+)
 from callfs.metadata.go_server import GoServerDatabase
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import Instance, LocalPlacement, S3Placement
+from callfs.runtime.quantities import count_text
 from callfs.telemetry.metrics import Metrics
-
-_PROBE_TIMEOUT_SECONDS = 5.0
-_SETTLE_SECONDS = 3
-"""How long to wait for an incomplete assessment, which is normal just after a start."""
 
 
 @click.command()
@@ -52,6 +58,9 @@ def doctor() -> None:
     daemon, the other nodes and their clocks, and the redundancy of all files. Also shows the size of the history,
     and files in the data directory or the bucket that CallFS does not serve.
 
+    The output includes the findings of `callfs status`. Those marked NOTE, such as a single disk or an old backup,
+    do not affect the exit status.
+
     The command changes nothing and can run while the daemon is running. Run it as the daemon's user, so that it
     checks that user's permissions and quotas.
 
@@ -59,14 +68,14 @@ def doctor() -> None:
     """
     loaded = load_configuration(config_path(), warn=False)
     config: Config = loaded.config
-    problems = 0
+    problems: list[str] = []
 
     def show(findings: Iterable[Finding]) -> None:
-        nonlocal problems
         for each in findings:
-            mark = "FINDING" if each.is_problem else "ok     "
+            mark = "NOTE   " if each.is_advisory else "FINDING" if each.is_problem else "ok     "
             click.echo(f"{mark} {each.subject}" + (f": {each.line}" if each.line else ""))
-            problems += each.is_problem
+            if mark == "FINDING":
+                problems.append(each.subject)
 
     show(_to_findings("configuration", loaded.warnings))
     show(check_machine(config, running_pid(config)))
@@ -102,11 +111,9 @@ def doctor() -> None:
                 show(_to_findings("S3", warnings))
         show(warning("foreign files", notice) for notice in notices if notice)
         show(checksums + history)
-        node_findings = list(check_nodes(config, nodes))
-        show(node_findings)
-        show(check_redundancy(config, is_explained=any(each.is_problem for each in node_findings)))
+        show(check_daemon(config, nodes, set(problems)))
         if problems:
-            raise CommandFailed(f"{problems} finding{'s' if problems > 1 else ''}")
+            raise CommandFailed(count_text(len(problems), "finding"))
 
     run_with_store("doctor", job, read_only=True)
 
@@ -119,43 +126,50 @@ async def check_local_checksums(config: Config, store: IMetadataStore) -> list[F
     return await check_checksums(config, store, disk, lambda blob_id: succeed(read_sidecar(layout, blob_id)))
 
 
-def check_nodes(config: Config, nodes: list[Instance]) -> Iterator[Finding]:
-    """Contact the local daemon and all other nodes, and compare their clocks with the local clock."""
-    if running_pid(config) is None and config.backend.localfs_root_path is not None:
-        step = "run systemctl start callfs and check journalctl -u callfs"
-        yield warning("daemon", "not running on this machine", step)
-    for node in nodes:
-        if silence := check_heartbeat(node, wall_clock()):
-            yield silence
-            continue
-        try:
-            # Other nodes must be able to verify the certificate. A single node may trust its own.
-            client = connect(config, node.api_endpoint, _PROBE_TIMEOUT_SECONDS, own_certificate=len(nodes) == 1)
-            client.get("/v1/internal/nodes")
-        except DaemonFailure as failure:
-            yield warning(node_subject(node), str(failure))
-            continue
-        yield check_clock(
-            node, parsedate_to_datetime(client.date).timestamp() - time.time() if client.date else 0.0
-        )
-
-
-def check_redundancy(config: Config, is_explained: bool) -> list[Finding]:
+def check_daemon(config: Config, nodes: list[Instance], reported: set[str]) -> Iterator[Finding]:
     """
-    Report the local daemon's assessment, full disks, and zones that Raft depends on.
+    Report the daemon's assessment. If it has none, contact the other nodes directly.
 
-    :param is_explained: whether another finding already explains why the daemon might not respond.
+    :param reported: the subjects of the problems that this process has already found on this node.
     """
-    if running_pid(config) is None and config.backend.localfs_root_path is not None:
-        return []
+    own_id = config.instance_discovery.instance_id
     try:
-        client = connect(config, timeout_seconds=_PROBE_TIMEOUT_SECONDS if is_explained else TIMEOUT_SECONDS)
-        status = fetch_status(client)
-        if status["incomplete"]:
-            status = poll(lambda: fetch_status(client), lambda each: not each["incomplete"], _SETTLE_SECONDS)
+        with local_client(config, TIMEOUT_SECONDS) as client:
+            findings = settled(client.status)["findings"]
+    except ClientError as error:
+        yield explain_failure(config, error)
+        yield from (check_node(config, node, False) for node in nodes if node.id != own_id)
+        return
+    yield from (check_node(config, node, len(nodes) == 1) for node in nodes if node.id == own_id)
+    for each in findings:
+        is_problem = each["severity"] not in ("ok", "info") or bool(each.get("alarm"))
+        if each["node"] == own_id and each["subject"] in reported:
+            continue
+        if is_problem or (each["node"] is None and each["subject"] != "history"):
+            # An older daemon does not mark its advisory findings.
+            is_limitation = each["severity"] == "warning" and each["subject"] in ("redundancy", "metadata")
+            step = f"\n        Next step: {printable(each['next_step'])}" if each["next_step"] else ""
+            yield Finding(
+                printable(subject_of(each)),
+                printable(each["text"]) + step,
+                verdict=Verdict.NEEDS_ATTENTION if is_problem else Verdict.SAFE,
+                is_advisory=each.get("advisory", is_limitation),
+            )
+
+
+def check_node(config: Config, node: Instance, is_alone: bool) -> Finding:
+    """Contact a node at its advertised URL, and compare its clock with the local clock."""
+    try:
+        # Other nodes must be able to verify the certificate. A single node may trust its own.
+        client = connect(config, node.api_endpoint, PROBE_TIMEOUT_SECONDS, own_certificate=is_alone)
+        report = client.get("/v1/internal/self-report")
     except DaemonFailure as failure:
-        return [warning("redundancy", f"not assessed: {failure}")]
-    return _to_findings("redundancy", all_findings(status)) + check_capacity(status)
+        silence = None if failure.code else check_heartbeat(node, wall_clock())
+        return silence or warning(node_subject(node), str(failure))
+    skew_seconds = (report["at"] - wall_clock()) / MICROSECONDS
+    if node.id != config.instance_discovery.instance_id:  # a stopped Raft member has outdated heartbeats
+        return check_clock(node, skew_seconds)
+    return check_responding(node, skew_seconds, wall_clock())
 
 
 def _to_findings(subject: str, warnings: Sequence[str]) -> list[Finding]:

@@ -20,6 +20,7 @@ The package depends only on the standard library and imports no server code.
 ``webhooks.py``          :class:`Webhook`, :class:`WebhookTest` and their methods
 ``policies.py``          :class:`Policy`, :class:`PolicyPreview` and their methods
 ``history.py``           The trash, versions and rollback: :class:`HistoryItem` and its methods
+``status.py``            The health of the server and its nodes
 ``usage.py``             :class:`Usage`, :class:`UsageByUser` and their methods
 ``accounts.py``          Users, groups and keys: :class:`Account`, :class:`Key` and their methods
 ``sign_in.py``           Passwords and identities: :class:`Login` and its methods

@@ -8,6 +8,7 @@ from callfs.client.grants import GrantMethods
 from callfs.client.history import HistoryMethods
 from callfs.client.links import LinkMethods
 from callfs.client.sign_in import SignInMethods
+from callfs.client.status import StatusMethods
 from callfs.client.usage import UsageMethods
 from callfs.client.webhooks import WebhookMethods
 from callfs.client.writes import WriteMethods
@@ -23,6 +24,7 @@ class Client(
     SignInMethods,
     GrantMethods,
     UsageMethods,
+    StatusMethods,
 ):
     """
     A client for one server and one API key. It can be shared between threads.

@@ -277,10 +277,11 @@ class ErasureConfig:
 
 @dataclass(frozen=True, kw_only=True)
 class IntegrityConfig:
-    """The ``integrity`` section: verification of content as it is read."""
+    """The ``integrity`` section: verification of content as it is read, and the age of backups."""
 
     verify_reads: Flag = True
     strict: Flag = False
+    max_backup_age: Annotated[float, Duration(allow_zero=True)] = 48 * 3600.0
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import math
 import os
 from collections.abc import Awaitable, Callable, Iterator, Mapping
-from typing import Any
+from functools import partial
+from typing import Any, TypeVar
 
 import msgspec
 from twisted.internet.defer import Deferred, DeferredLock
@@ -20,7 +22,8 @@ from callfs.errors import PeerUnavailable
 from callfs.fs.context import StorageContext
 from callfs.fs.health.findings import Finding, Verdict, warning
 from callfs.fs.health.inspector import LOCAL_SECONDS, Check, SelfReport, run_checks
-from callfs.fs.health.machine import check_machine
+from callfs.fs.health.last_backup import LastBackup, read_backups, record_directory
+from callfs.fs.health.machine import check_machine, machine_id
 from callfs.fs.health.store import check_checksums
 from callfs.model import Instance, LocalPlacement, S3Placement
 from callfs.runtime.deferreds import with_timeout
@@ -30,6 +33,10 @@ from callfs.runtime.threads import ThreadRunner
 from callfs.web.resources.internal.health import SELF_REPORT
 
 Parts = Mapping[str, Mapping[str, Any]]
+T = TypeVar("T")
+
+_PROBE_SECONDS = 240.0
+_SCAN_SECONDS = 6 * 3600.0
 
 
 class NodeReports:
@@ -59,32 +66,58 @@ class NodeReports:
         self._jobs = jobs
         self._readiness = readiness
         self._machine_lock = DeferredLock()
+        self._machine = machine_id()
+        self._results: dict[str, tuple[float, list[Finding]]] = {}
 
-    async def own(self, with_checks: bool) -> SelfReport:
-        """Return the report of this node."""
-        context = self._context
-        found = await run_checks(list(self._checks()), LOCAL_SECONDS, context.clock) if with_checks else []
+    async def own(self, with_checks: bool, cached: bool = False) -> SelfReport:
+        """Return the report of this node. With ``cached``, it may reuse recent results."""
+        context, config, found = self._context, self.loaded.config, []
+        backups: list[LastBackup] | None = None
+
+        async def find_backups() -> list[Finding]:
+            nonlocal backups
+            if record_directory(config) is not None:
+                backups = await self._run_blocking(read_backups, config, context.metadata.store_id)
+            return []
+
         if with_checks:
-            found += context.alarms.active.values()
-        return SelfReport(context.settings.instance_id, __version__, context.now(), found)
+            checks = [(name, self._recent(name, check, age * cached)) for name, check, age in self._checks()]
+            found = await run_checks([("backups", find_backups()), *checks], LOCAL_SECONDS, context.clock)
+            found += context.alarms.findings()
+        return SelfReport(context.settings.instance_id, __version__, context.now(), found, self._machine, backups)
 
-    def _checks(self) -> Iterator[tuple[str, Check]]:
-        config, store = self.loaded.config, self._context.metadata
-        yield "directories and certificates", self._check_machine()
-        yield "metadata store and backends", self._check_components()
+    async def _recent(self, subject: str, check: Callable[[], Check], max_age_seconds: float) -> list[Finding]:
+        """Return the last result of a check if it is recent and conclusive. Otherwise run the check."""
+        now = self._context.clock.seconds()
+        at, found = self._results.get(subject, (-math.inf, []))
+        if not 0 <= now - at < max_age_seconds or any(each.verdict is Verdict.UNKNOWN for each in found):
+            found = await check()
+            self._results[subject] = now, found
+        return found
+
+    def _checks(self) -> Iterator[tuple[str, Callable[[], Check], float]]:
+        """Yield each check with its subject, and the time for which the background assessment reuses its result."""
+        config = self.loaded.config
+        census = partial(check_checksums, config, self._context.metadata)
+        yield (
+            "directories and certificates",
+            partial(self._run_blocking, _check_machine, self.loaded),
+            _PROBE_SECONDS,
+        )
+        yield "metadata store and backends", self._check_components, _PROBE_SECONDS
         # Counting takes seconds, and otherwise cannot find a problem.
         if config.integrity.strict and self._disk is not None:
             placement = LocalPlacement(config.instance_discovery.instance_id)
-            yield "checksums", check_checksums(config, store, placement, self._disk.raw_backend.read_sidecar)
-        if self._bucket is not None and self._bucket.gate.is_open:
-            yield "foreign files in S3", self._check_bucket(self._bucket)
+            yield "checksums", partial(census, placement, self._disk.raw_backend.read_sidecar), _SCAN_SECONDS
+        if (bucket := self._bucket) is not None and bucket.gate.is_open:
+            yield "foreign files in S3", partial(self._check_bucket, bucket), _SCAN_SECONDS
             if config.integrity.strict:
-                yield "checksums", check_checksums(config, store, S3Placement(), self._bucket.bucket.read_sidecar)
+                yield "checksums in S3", partial(census, S3Placement(), bucket.bucket.read_sidecar), _SCAN_SECONDS
 
-    async def _check_machine(self) -> list[Finding]:
-        """Run the blocking checks. The lock keeps a hung disk from occupying more than one thread."""
+    async def _run_blocking(self, check: Callable[..., T], *arguments: Any) -> T:
+        """Run a blocking check. The lock keeps a hung disk from occupying more than one thread."""
         async with self._machine_lock:
-            return await self._jobs.run(_check_machine, self.loaded)
+            return await self._jobs.run(check, *arguments)
 
     async def _check_bucket(self, bucket: SharedBucket) -> list[Finding]:
         return _foreign_files(await bucket_notice(self.loaded, bucket))
@@ -101,10 +134,13 @@ class NodeReports:
         }
         return [_component(subject, state) for subject, state in states.items() if state is not None]
 
-    async def of_peer(self, node: Instance, with_checks: bool, timeout_seconds: float) -> SelfReport:
+    async def of_peer(
+        self, node: Instance, with_checks: bool, timeout_seconds: float, cached: bool = False
+    ) -> SelfReport:
         """Request the report of another node. A failure does not affect the routing of other requests."""
         base = self.loaded.config.instance_discovery.peer_endpoints.get(node.id, node.api_endpoint).rstrip("/")
-        request = self._fetch(f"{base}{SELF_REPORT}?checks={str(with_checks).lower()}", timeout_seconds)
+        query = f"checks={with_checks}&cached={cached}".lower()
+        request = self._fetch(f"{base}{SELF_REPORT}?{query}", timeout_seconds)
         report = await with_timeout(
             Deferred.fromCoroutine(request),
             timeout_seconds,

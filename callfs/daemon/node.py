@@ -42,6 +42,8 @@ from callfs.fs.buckets.lifecycle_job import LifecycleJob
 from callfs.fs.context import MAX_S3_CODED_UPLOADS, StorageContext, disk_is_present
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.health.inspector import Inspector
+from callfs.fs.health.stored_alarms import CorruptionAlarm
+from callfs.fs.health.watch import StatusWatch
 from callfs.fs.history.early_purge import EarlyPurge
 from callfs.fs.history.held_retention import guarded_apply
 from callfs.fs.maintenance.clock import ClockWatch
@@ -196,6 +198,7 @@ class Node:
     scrubber: Scrubber
     monitor: Monitor
     reports: NodeReports
+    status_watch: StatusWatch
     changes: ChangeServices
     filesystem: Filesystem
     thumbnail_generator: Generator
@@ -376,6 +379,12 @@ def build(
     policies = Policies(storage, int(config.limits.max_retention))
     queries = ThreadRunner(reactor, pools.queries)
     reports = NodeReports(config, storage, disk, bucket, peer_clients.client, queries, readiness)
+    inspector = Inspector(
+        storage, reports, monitor.raft_status, config.metadata_store.type, config.integrity.max_backup_age
+    )
+    metrics.error_listeners["blob_checksum_mismatch"] = partial(
+        reactor.callFromThread, CorruptionAlarm(storage).report
+    )
     thumbnail_generator = build_generator(thumbnail_cache, reactor, filesystem)
     resources = _resources(
         config,
@@ -394,7 +403,7 @@ def build(
         changes,
         authenticator,
         sign_in,
-        Inspector(storage, reports, monitor.raft_status, config.metadata_store.type),
+        inspector,
     )
     resources.append(NodeResource(filesystem, store, partial(read_cluster, storage), reconciler.retry_now))
     resources.append(SelfReportResource(reports))
@@ -456,6 +465,7 @@ def build(
         scrubber=scrubber,
         monitor=monitor,
         reports=reports,
+        status_watch=StatusWatch(storage, inspector),
         changes=changes,
         filesystem=filesystem,
         thumbnail_generator=thumbnail_generator,

@@ -202,6 +202,7 @@ class NodeService(Service):
         self._node.reconciler.startService()
         self._node.scrubber.startService()
         self._node.monitor.startService()
+        self._node.status_watch.startService()
         self._node.changes.start()
         self._node.early_purge.startService()
         if self._node.lifecycle is not None:
@@ -424,6 +425,7 @@ class NodeService(Service):
         if self._awaiting_bucket is not None:
             await self._awaiting_bucket
         self._checks.stop_monitoring()
+        self._node.status_watch.stopService()
         await gatherResults([maybeDeferred(port.stopListening) for port in self._ports])
         await shutdown.run(self._heartbeat)
         if self._http_3_port is not None:

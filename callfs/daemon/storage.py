@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import os
 import random
 import secrets
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred
@@ -142,7 +144,13 @@ def build_local_disk(
         raw_backend=blobs,
         blobs=instrumented_backend(blobs, metrics.backend_operation, time.monotonic),
         growing=blobs.partial_uploads,
-        watch=DiskWatch(blobs.space, jobs=ThreadRunner(reactor, queries), clock=reactor, metrics=metrics),
+        watch=DiskWatch(
+            blobs.space,
+            jobs=ThreadRunner(reactor, queries),
+            clock=reactor,
+            metrics=metrics,
+            store_file=_reserve_file(config),
+        ),
     )
 
 
@@ -223,3 +231,10 @@ def build_peer_clients(
         jobs=ThreadRunner(reactor, pool),
     )
     return PeerClients(peers=peers, client=client)
+
+
+def _reserve_file(config: Config) -> Path | None:
+    """Return the space reserve of a local metadata store. Unlike the database, it can be opened at any time."""
+    if (path := config.metadata_path) is None:
+        return None
+    return path / "reserve" if config.raft_metadata else Path(f"{os.path.realpath(path)}-reserve")

@@ -34,7 +34,7 @@ def _cgroups(process: Path) -> Iterator[Path]:
         _, controllers, path = line.split(":", 2)
         if not controllers or "cpu" in controllers.split(","):
             paths["cgroup" if controllers else "cgroup2"] = PurePosixPath(path)
-    for _, root, mount_point, kind, options in read_mounts(process / "mountinfo"):
+    for _, root, mount_point, kind, options, *_ in read_mounts(process / "mountinfo"):
         if kind in paths and (kind == "cgroup2" or "cpu" in options):
             # In a container, the path may be the host's, with only the innermost cgroup mounted.
             inside = paths[kind].relative_to(root) if paths[kind].is_relative_to(root) else PurePosixPath()

@@ -54,6 +54,19 @@ def disk_state(directory: Path) -> DiskState:
     return DiskState.WRITABLE
 
 
+def refuses_writes(file: Path) -> bool:
+    """
+    Return whether the file system of an existing file has stopped accepting writes. Nothing is written.
+
+    After an error, ext4 and XFS refuse writes although ``statvfs`` does not report them as read-only.
+    """
+    try:
+        os.close(os.open(file, os.O_WRONLY | os.O_NONBLOCK | os.O_CLOEXEC))
+    except OSError as error:
+        return error.errno in (errno.EROFS, errno.EIO)
+    return False
+
+
 def free_bytes(directory: Path) -> int:
     """Return the bytes available to non-root users on the disk of ``directory``, ignoring quotas."""
     status = os.statvfs(directory)

@@ -13,7 +13,7 @@ FSTAB = Path("/etc/fstab")
 MOUNTED = Path("/proc/self/mountinfo")
 
 _MOUNT_LINE = re.compile(
-    rb"^(\d+) [^ ]+ [^ ]+ ([^ ]+) ([^ ]+) .*? - ([^ ]+) [^ ]* (.*)$", re.MULTILINE
+    rb"^(\d+) [^ ]+ ([^ ]+) ([^ ]+) ([^ ]+) .*? - ([^ ]+) ([^ ]*) (.*)$", re.MULTILINE
 )  # see proc(5)
 _MOUNT_ID = re.compile(rb"^mnt_id:\s*(\d+)$", re.MULTILINE)
 _ESCAPED = re.compile(rb"\\([0-7]{3})")
@@ -26,6 +26,8 @@ class Mount(NamedTuple):
     :param root: the directory of the file system that appears at ``point``.
     :param kind: the file system type, such as ``ext4``.
     :param options: the options of the file system.
+    :param device: its device number, such as ``8:1``.
+    :param source: the name of its device or dataset.
     """
 
     id: int
@@ -33,23 +35,38 @@ class Mount(NamedTuple):
     point: Path
     kind: str
     options: list[str]
+    device: str
+    source: Path
 
 
 def read_mounts(mountinfo: Path = MOUNTED) -> list[Mount]:
     """Return the entries of a ``mountinfo`` file, or none if it is unreadable. Names may have any encoding."""
     return [
-        Mount(int(number), _unescaped(root), _unescaped(point), os.fsdecode(kind), os.fsdecode(options).split(","))
-        for number, root, point, kind, options in _MOUNT_LINE.findall(_read(mountinfo))
+        Mount(
+            int(number),
+            _unescaped(root),
+            _unescaped(point),
+            os.fsdecode(kind),
+            os.fsdecode(options).split(","),
+            device.decode(),
+            _unescaped(source),
+        )
+        for number, device, root, point, kind, source, options in _MOUNT_LINE.findall(_read(mountinfo))
     ]
 
 
 def file_system_type(path: str, mountinfo: Path = MOUNTED) -> str:
     """Return the Linux file system type of a path, such as ``ext4``, or ``unknown`` if it cannot be determined."""
+    return mount.kind if (mount := mount_of(path, mountinfo)) else "unknown"
+
+
+def mount_of(path: str, mountinfo: Path = MOUNTED) -> Mount | None:
+    """Return the mount that contains a path, if it can be determined."""
     resolved, mount_id = Path(os.path.realpath(path)), _mount_id(path)
     mounts = [each for each in read_mounts(mountinfo) if resolved.is_relative_to(each.point)]
     # The ID is exact even if one mount hides another. Without it, use the last mount at the longest prefix.
     mounts.sort(key=lambda each: (each.id == mount_id, len(each.point.parts)))
-    return mounts[-1].kind if mounts else "unknown"
+    return mounts[-1] if mounts else None
 
 
 def _mount_id(path: str) -> int | None:

@@ -6,7 +6,7 @@ Every label has a small, fixed set of values: routes are labeled by their patter
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Mapping
 from typing import Literal
 
 from prometheus_client import Gauge
@@ -32,10 +32,15 @@ LOCK_BUCKETS = (0.0001, 0.0005, 0.001, 0.005, 0.01, 0.05, 0.1, 0.5, 1, 5, 10)
 
 
 class Metrics(MetricRegistry):
-    """All metrics of a node. The methods are safe to call from any thread."""
+    """
+    All metrics of a node. The methods are safe to call from any thread.
+
+    :ivar error_listeners: the function to call when an error is counted, by error type.
+    """
 
     def __init__(self) -> None:
         super().__init__()
+        self.error_listeners: dict[str, Callable[[], object]] = {}
         self._create_request_metrics()
         self._create_storage_metrics()
         self._create_maintenance_metrics()
@@ -226,6 +231,15 @@ class Metrics(MetricRegistry):
             "1 while a background job is long overdue to finish.",
             "name",
         )
+        self._verdict = self._gauges("callfs_status_verdict", "1 for the verdict of callfs status.", "verdict")
+        self._needs_action = self._gauge("callfs_status_needs_action", "1 while callfs status exits with status 1.")
+        self._alarms = self._gauges(
+            "callfs_alarm", "1 while an alarm of this node or of the cluster is active.", "name", "severity"
+        )
+        self._last_backup = self._gauge(
+            "callfs_last_backup_timestamp_seconds",
+            "Unix time of the last verified backup of the whole store, or 0.",
+        )
         self._ready = self._gauge("callfs_ready", "1 while the node is ready.")
         self._info = Gauge(
             "callfs_build_info", "Build information; always 1.", ["version", "instance_id"], registry=self.registry
@@ -346,6 +360,8 @@ class Metrics(MetricRegistry):
         :param error_type: an error code or the name of an exception class, never a message.
         """
         self._errors[component, error_type].inc()
+        if listener := self.error_listeners.get(error_type):
+            listener()
 
     # Garbage collection and the orphan sweep
 
@@ -464,6 +480,18 @@ class Metrics(MetricRegistry):
         self._history_bytes["firm",].set(firm_bytes)
 
     # The node
+
+    def status(self, verdicts: Mapping[str, bool], needs_action: bool, backup_seconds: float) -> None:
+        """Set the result of an assessment. ``verdicts`` says for each verdict whether it applies."""
+        for verdict, applies in verdicts.items():
+            self._verdict[verdict,].set(applies)
+        self._needs_action.set(needs_action)
+        self._last_backup.set(backup_seconds)
+
+    def alarms(self, active: Collection[tuple[str, str]]) -> None:
+        """Set the name and severity of each active alarm, and clear all others."""
+        for labels in {*self._alarms, *active}:
+            self._alarms[labels].set(labels in active)
 
     def job_finished(self, name: str) -> None:
         """Record that a run of a background job has just finished."""

@@ -231,6 +231,8 @@ integrity:
   #verify_reads: true
   # Return 503 for ranges of large files that have no checksums yet
   #strict: false
+  # callfs status raises an alarm if the last verified backup is older; 0 turns that off
+  #max_backup_age: 48h
 
 # Rates are in requests per second per client address
 limits:

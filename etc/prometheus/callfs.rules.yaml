@@ -23,6 +23,23 @@ groups:
           summary: "{{ $labels.instance }} is not ready"
           description: "Request /health/ready to see which component is unavailable, and callfs doctor to diagnose it."
 
+      - alert: CallFSAlarm
+        # The severity label comes from the metric. Every node reports the cluster's alarms.
+        expr: max by (job, name, severity) (callfs_alarm) > 0
+        for: 5m
+        annotations:
+          summary: "The alarm {{ $labels.name }} is active"
+          description: "Run callfs status to see the node, the cause and the next step."
+
+      - alert: CallFSNeedsAction
+        # This covers every problem that has no rule of its own.
+        expr: max by (job) (callfs_status_needs_action) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "The status has reported a problem for an hour"
+          description: "Run callfs status to see the node, the cause and the next step."
+
       - alert: CallFSServerErrors
         expr: sum by (instance) (rate(callfs_http_requests_total{status_code=~"5.."}[5m])) > 0.1
         for: 5m

@@ -54,7 +54,7 @@ def metrics_of(daemon: Daemon) -> str:
     return answer.body.decode()
 
 
-def value(daemon: Daemon, name: str, **labels: str) -> float:
+def value(daemon: Daemon, name: str, /, **labels: str) -> float:
     """The sum of all samples of that name that have these labels."""
     found = samples(metrics_of(daemon))
     return sum(number for sample, its, number in found if sample == name and labels.items() <= its.items())

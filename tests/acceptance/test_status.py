@@ -3,19 +3,25 @@
 import json
 import os
 import signal
+import sys
+import time
 
 import pytest
 from jsonschema import validate
 
 from callfs import __version__
 from callfs.client import Client
+from callfs.config.loader import load
+from callfs.fs.health.last_backup import LastBackup, record_backup
 from callfs.fs.redundancy.policies import SEARCH_PAGE_SIZE
 from callfs.web.openapi.document import ALL_OPERATIONS
 from callfs.web.openapi.policy import POLICY_SCHEMAS
 from callfs.web.openapi.status import STATUS_SCHEMAS
 from tests.acceptance.test_backup import command
+from tests.acceptance.test_metrics import value
 from tests.cli.test_fsck_bucket import Bucket
 from tests.support.cluster import instance_of, running_cluster
+from tests.support.daemon import callfs
 from tests.support.damage import flip, sidecar_path
 from tests.support.raftcluster import running_raft_cluster
 from tests.support.s3 import end_shared_servers
@@ -46,6 +52,14 @@ def finding(findings, text):
     found = [each for each in findings if text in f"{each['subject']}: {each['text']}"]
     assert found, findings
     return found[0]
+
+
+def alarms(node):
+    """Return the names of the active alarms, after checking that the metrics agree."""
+    findings = get(node, "/v1/status")["findings"]
+    names = {each["alarm"] for each in findings if each["node"] in (None, instance_of(node))} - {None}
+    assert all(value(node, "callfs_alarm", name=name) for name in names)
+    return names
 
 
 def set_policy(node, path, **parts):
@@ -155,6 +169,8 @@ def test_three_nodes(tmp_path):
         assert finding(wait_for(asked, "needs_attention"), "holiday.jpg")["node"] == name
         foreign.unlink()
 
+        assert command(asked, "status").returncode == 0
+
         other.signal(signal.SIGSTOP)
         assert get(asked, "/v1/status")["verdict"] in ("at_risk", "unknown")
         assert finding(wait_for(asked, "at_risk"), f"node {name} at")["severity"] == "unknown"
@@ -164,6 +180,13 @@ def test_three_nodes(tmp_path):
 
         leader.kill()
         finding(wait_for(asked, "unknown"), "redundancy: not checked")
+        printed = command(asked, "doctor").stdout
+        assert "not all nodes have reported" in printed
+        assert ("has no quorum" in printed, "cannot reach the daemon" in printed) == (True, False), printed
+        asked.kill()
+        cluster.wait_listening(asked.launch())
+        done = command(asked, "status")
+        assert (done.returncode, "has no quorum" in done.stdout) == (1, True), done.stdout
 
 
 @pytest.mark.redis
@@ -202,3 +225,87 @@ def test_finding_policies(start_daemon):
     second = get(node, f"/v1/policies?cursor={first['next_cursor']}")
     assert second == {"policies": [{"path": "/z", "sets": ["others_may_create"]}]}
     assert node.client("carol").request("GET", "/v1/policies?cursor=x").status == 400
+
+
+@pytest.mark.slow
+def test_the_command(start_daemon):
+    node = start_daemon()
+    wait_for(node, "no_redundancy")
+    config = load(node.config_path, {}, node.folder).config
+    store_id = json.loads((node.root / "identity.json").read_text())["store_id"]
+
+    def record(destination, days=0):
+        at = int(time.time() - days * 86_400) * 10**6
+        record_backup(config, LastBackup(at=at, store_id=store_id, scope="node", destination=destination))
+
+    def expect(name, status, *texts):
+        done = command(node, name)
+        assert (done.returncode, all(text in done.stdout for text in texts)) == (status, True), done
+
+    def remote(user):
+        return callfs(
+            "status", "--json", environment={"CALLFS_CLIENT_URL": node.origin, "CALLFS_CLIENT_KEY": node.keys[user]}
+        )
+
+    expect("status", 1, "no_redundancy: ", "no verified backup")
+    expect("doctor", 0, "NOTE    redundancy: There is one disk", "NOTE    backup: no verified")
+    record(str(node.folder))
+    expect("status", 1, "same file system")
+    record("/dev/shm", days=4)
+    expect("status", 1, "4 days old")
+    assert alarms(node) == {"backup"}
+    record("/dev/shm")
+    expect("status", 0, "No action is needed")
+    assert value(node, "callfs_alarm") == value(node, "callfs_status_needs_action") == 0
+    assert 0 <= time.time() - value(node, "callfs_last_backup_timestamp_seconds") < 180
+    done = remote("carol")
+    assert (done.returncode, json.loads(done.stdout)["nodes"][0]["state"]) == (0, "up")
+    done = remote("alice")
+    assert (done.returncode, done.stdout, "administrator" in done.stderr) == (4, "", True)
+
+    node.terminate()
+    expect("status", 1, "unknown: ", "not running", "less than an hour old")
+    done = remote("carol")
+    assert (done.returncode, json.loads(done.stdout)["verdict"]) == (1, "unknown")
+
+
+@pytest.mark.moto
+def test_most_objects_are_lost(start_daemon, request):
+    request.addfinalizer(end_shared_servers)
+    bucket, contents = Bucket("lost/"), [os.urandom(100) for _ in range(4)]
+    node = start_daemon(bucket.settings())
+    for number, content in enumerate(contents):
+        node.client().stored(f"/{number}", content)
+    lost = {bucket.blob(content): content for content in contents[1:]}
+    for key in lost:
+        bucket.server.client().delete_object(Bucket=bucket.server.bucket, Key=key)
+    command(node, "redundancy", "scrub")
+    finding(wait_for(node, "unavailable"), "3 of 4 objects are missing")
+    assert "bucket_content" in alarms(node)
+    assert "FINDING 3 of 4" in command(node, "redundancy", "status").stdout
+    assert "/3" in node.fsck().stdout
+    for key, content in lost.items():
+        bucket.put(key, content)
+    command(node, "redundancy", "scrub")
+    wait_for(node, "no_redundancy")
+    end_shared_servers()
+    assert "s3_outage" in alarms(node)
+
+
+@pytest.mark.root
+def test_lasting_alarms_of_a_cluster(tmp_path):
+    with running_raft_cluster(tmp_path, settings={"server": {"workers": 2}}) as cluster:
+        asked, other = cluster.followers()
+        wait_for(asked, "safe")
+        other.client().stored("/file", CONTENT)
+        flip(other.blob_of(CONTENT), 5)
+        assert other.client().content("/file") == CONTENT
+        finding(wait_for(asked, "needs_attention"), "read corrupt content")
+
+        # The node returns on another machine, whose clock is wrong.
+        other.terminate()
+        (tmp_path / "boot_id").write_text("another machine")
+        script = f'mount --bind {tmp_path}/boot_id /proc/sys/kernel/random/boot_id && exec "$@"'
+        other.wrapper = ("unshare", "--mount", "sh", "-c", script, "sh")
+        other.start(launcher=(sys.executable, "-m", "tests.support.later_daemon", "1"))
+        assert alarms(asked) >= {"corruption", "clock_skew", "shared_machine"}

@@ -29,7 +29,7 @@ ha: {replication_enabled: false, require_replica_success: false}
 instance_discovery: {instance_id: callfs-instance-1, peer_endpoints: {}}
 erasure: {enabled: false, data_shards: 4, parity_shards: 2, automatic: false, min_file_size: 1MiB,
   shard_backend: localfs, repair_delay: 15m, scrub_rate: 32MiB, chunk_size: 256KiB, scrub_interval: 24h}
-integrity: {verify_reads: true, strict: false}
+integrity: {verify_reads: true, strict: false, max_backup_age: 48h}
 limits: {link_generate_rate: 100, link_generate_burst: 20, download_rate: 10, download_burst: 5, auth_failures: 10,
   max_link_expiry: 8760h, max_retention: 87672h, max_connections: 10000}
 auth: {oidc: {issuer: null, client_id: null, client_secret: null, name: single sign-on, scopes: [profile, email],

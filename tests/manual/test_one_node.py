@@ -100,6 +100,7 @@ def test_configuration_and_monitoring(machine):
 def test_troubleshooting(node):
     node.client().stored("/file")
     assert "FINDING" not in node.run(block("troubleshooting", "callfs doctor"))
+    assert "no verified backup" in node.run(f"! {block('monitoring', 'callfs status').strip()}")
     assert "/file" in node.run(fill(block("troubleshooting", "metadata find"), blob=blob_id(node, "/file")))
     node.run("systemctl stop callfs")
     for each in blocks("troubleshooting", "callfs fsck"):

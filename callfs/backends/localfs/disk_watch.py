@@ -16,7 +16,7 @@ from twisted.logger import Logger
 
 from callfs.backends.localfs.disk import FreeSpace
 from callfs.runtime.deferreds import returns_deferred
-from callfs.runtime.disk_space import DiskState, disk_state
+from callfs.runtime.disk_space import DiskState, disk_state, refuses_writes
 from callfs.runtime.periodic_job import PeriodicJob
 from callfs.runtime.threads import ThreadRunner
 from callfs.telemetry.metrics import Metrics
@@ -46,13 +46,23 @@ class DiskWatch(Service):
 
     :param space: the free space accounting for the disk, which records whether a write was rejected.
     :param jobs: runs the blocking checks.
+    :param store_file: a file beside the metadata database, which holds small files and may be on another disk.
     :ivar usage: the last measurement, or ``None`` before the first check.
     :ivar reclaimable_bytes: returns the space that ordinary history occupies, and gives up if a write needs it.
     """
 
     _log = Logger()
 
-    def __init__(self, space: FreeSpace, *, jobs: ThreadRunner, clock: IReactorTime, metrics: Metrics) -> None:
+    def __init__(
+        self,
+        space: FreeSpace,
+        *,
+        jobs: ThreadRunner,
+        clock: IReactorTime,
+        metrics: Metrics,
+        store_file: Path | None = None,
+    ) -> None:
+        self._store_file = store_file
         self._space = space
         self._jobs = jobs
         self.usage: DiskUsage | None = None
@@ -147,11 +157,13 @@ class DiskWatch(Service):
         if free_bytes <= self._space.min_free_bytes:
             return _DiskStatus("the disk is nearly full, so uploads are refused", free_bytes, used_bytes)
         state = DiskState.WRITABLE
-        if self._space.refused:
+        if self._space.refused or refuses_writes(Path(self._space.directory, "lock")):
             # ``statvfs`` shows neither an exhausted quota nor a file system that has stopped accepting writes on
             # its own.
             state = disk_state(Path(self._space.directory))
             self._space.refused = state is not DiskState.WRITABLE
+        if state is DiskState.WRITABLE and self._store_file is not None and refuses_writes(self._store_file):
+            return _DiskStatus(_STORE_READ_ONLY, free_bytes, used_bytes)
         return _DiskStatus(_PROBLEMS.get(state, ""), free_bytes, used_bytes)
 
 
@@ -168,6 +180,7 @@ class _DiskStatus(NamedTuple):
 
 
 _READ_ONLY = "the disk is read-only, so uploads are refused"
+_STORE_READ_ONLY = "the disk of the metadata store is read-only, so uploads are refused"
 _PROBLEMS = {
     DiskState.FULL: "the disk or a quota on it is full, so uploads are refused",
     DiskState.READ_ONLY: _READ_ONLY,

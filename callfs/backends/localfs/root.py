@@ -13,7 +13,7 @@ from typing import NoReturn
 from callfs.backends.localfs.identity import VERSION, Identity, UnreadableIdentity, format_identity, parse_identity
 from callfs.errors import StartupError
 from callfs.ids import new_store_id
-from callfs.runtime.copy_on_write import set_copy_on_write
+from callfs.runtime.copy_on_write import btrfs_of, set_copy_on_write
 from callfs.runtime.disk_space import describe_free_space, is_disk_full_error
 from callfs.runtime.durable_files import make_directory, replace_durably, sync_directory
 
@@ -60,6 +60,17 @@ class DataDirectory:
             self._lock()
         except OSError as error:
             self._raise_unusable(error)
+        if btrfs_of(self.path):
+            with contextlib.suppress(OSError):
+                self._enable_copy_on_write()
+
+    def _enable_copy_on_write(self) -> None:
+        """Keep content from inheriting no-COW from a database in this directory. It needs checksums and clones."""
+        for name in ("staging", "uploads", "blobs", "sums"):
+            if make_directory(str(self.path / name)):
+                sync_directory(str(self.path))
+            for directory in (self.path / name, *(self.path / name).glob("??")):
+                set_copy_on_write(directory, True)
 
     def unlock(self) -> None:
         """

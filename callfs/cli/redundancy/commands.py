@@ -11,7 +11,7 @@ from callfs.cli.connect import FAILURE_STATUS, connect, run_or_exit, url_option
 from callfs.cli.files.common import json_option, print_json, printable
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.redundancy.each_node import post_to_nodes
-from callfs.cli.redundancy.report import OTHER_CONDITIONS, ROUTES, fetch_status, gaps, poll, render
+from callfs.cli.redundancy.report import OTHER_CONDITIONS, ROUTES, fetch_status, gaps, poll, render, with_alarms
 from callfs.config.schema import Config
 from callfs.fs.health.redundancy import FILE_PROBLEMS
 
@@ -36,7 +36,7 @@ def status_command(url: str | None, wait: int, count_all: bool, as_json: bool) -
     """
     Probe the nodes, and count the files that are lost or have less redundancy than their target.
 
-    Damage counts once a read or the scrubber has found it.
+    Damage counts once a read or the scrubber has found it. Critical alarms, such as a degraded array, count too.
 
     Exit status: 0 if every file meets its target, 1 on failure, if problems were found or if the assessment is
     incomplete, 2 on a usage or configuration error.
@@ -45,7 +45,9 @@ def status_command(url: str | None, wait: int, count_all: bool, as_json: bool) -
 
     def job() -> None:
         client = connect(config, url)
-        status = poll(lambda: fetch_status(client, count_all), lambda each: each["state"] == "ok", wait)
+        status = poll(
+            lambda: with_alarms(client, fetch_status(client, count_all)), lambda each: each["state"] == "ok", wait
+        )
         click.echo(
             msgspec.json.format(msgspec.json.encode(status)) if as_json else "\n".join(render(status, config))
         )

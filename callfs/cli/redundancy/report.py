@@ -36,6 +36,23 @@ def fetch_status(client: DaemonClient, count_single_copies: bool = False) -> Any
         raise
 
 
+def with_alarms(client: DaemonClient, status: Any) -> Any:
+    """Add the critical alarms of ``callfs status``, such as a degraded array, to a status that would be ``ok``."""
+    if status["state"] != "ok":
+        return status
+    alarms = [
+        f"{subject_of(each)}: {each['text']}"
+        for each in client.get("/v1/status")["findings"]
+        if each.get("alarm") and each["severity"] == "critical"
+    ]
+    return status | {"state": "degraded", "cluster_findings": alarms} if alarms else status
+
+
+def subject_of(finding: Mapping[str, Any]) -> str:
+    """Return the subject of a finding of ``GET /v1/status``, with its node."""
+    return ": ".join(filter(None, (finding["node"], finding["subject"])))
+
+
 def poll(fetch: Callable[[], T], is_done: Callable[[T], object], seconds: float) -> T:
     """Call ``fetch`` until ``is_done`` accepts its result or the time is up. Only the last failure is raised."""
     deadline = time.monotonic() + seconds

@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
+from msgspec.structs import replace
+
 from callfs.fs.health.findings import Finding
 
 
@@ -10,6 +14,11 @@ class Alarms:
 
     def __init__(self) -> None:
         self.active: dict[str, Finding] = {}
+        self.on_change: Callable[[], None] = lambda: None
+
+    def findings(self) -> list[Finding]:
+        """Return the active alarms, each with its name."""
+        return [replace(finding, alarm=name) for name, finding in self.active.items()]
 
     def set(self, name: str, finding: Finding | None) -> None:
         """
@@ -21,3 +30,4 @@ class Alarms:
             self.active.pop(name, None)
         else:
             self.active[name] = finding
+        self.on_change()

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from datetime import UTC, datetime
 from enum import StrEnum
+from typing import Any
 
 import msgspec
 
@@ -49,6 +51,9 @@ class Finding(msgspec.Struct, frozen=True):
     :param next_step: what the operator should do, if anything.
     :param verdict: the best verdict that is possible with this finding.
     :param node: the node that the finding is about, or ``None`` for the whole cluster.
+    :param alarm: the problem's stable name in the metric ``callfs_alarm``, if it has one.
+    :param is_advisory: whether the node works as it was set up, as with a single disk. ``callfs doctor`` then
+        succeeds. Unless the finding is also an alarm, it needs no action.
     """
 
     subject: str
@@ -56,6 +61,13 @@ class Finding(msgspec.Struct, frozen=True):
     next_step: str = ""
     verdict: Verdict = Verdict.SAFE
     node: str | None = None
+    alarm: str = ""
+    is_advisory: bool = False
+
+    @property
+    def needs_action(self) -> bool:
+        """Whether the finding makes ``callfs status`` fail, and fires an alert."""
+        return bool(self.alarm) or (self.is_problem and not self.is_advisory)
 
     @property
     def is_problem(self) -> bool:
@@ -78,6 +90,11 @@ def warning(subject: str, text: str, next_step: str = "") -> Finding:
     return Finding(subject, text, next_step, Verdict.NEEDS_ATTENTION)
 
 
+def limitation(subject: str, text: str, next_step: str) -> Finding:
+    """Return a lack of redundancy that the operator has chosen."""
+    return Finding(subject, text, next_step, Verdict.NO_REDUNDANCY, is_advisory=True)
+
+
 def worst_first(findings: Iterable[Finding]) -> list[Finding]:
     """Sort findings by their verdict. Checks that passed without a remark come last."""
     return sorted(findings, key=lambda each: (list(Verdict).index(each.verdict), not each.text))
@@ -86,3 +103,55 @@ def worst_first(findings: Iterable[Finding]) -> list[Finding]:
 def verdict_of(findings: Iterable[Finding]) -> Verdict:
     """Return the worst verdict of the findings. Without any finding, nothing is known."""
     return next((each.verdict for each in worst_first(findings)), Verdict.UNKNOWN)
+
+
+def time_text(at: int) -> str:
+    """Format a timestamp for the text of a finding."""
+    return f"{datetime.fromtimestamp(at / 1e6, UTC):%Y-%m-%d %H:%M} UTC"
+
+
+def _rfc3339(at: int) -> str:
+    return f"{datetime.fromtimestamp(at / 1e6, UTC):%Y-%m-%dT%H:%M:%S.%fZ}"
+
+
+class Assessment(msgspec.Struct, frozen=True):
+    """
+    The result of all checks.
+
+    :param instance_id: the node that collected the findings, if any.
+    :param backup_at: the time of the last verified backup that covers the whole store.
+    """
+
+    instance_id: str | None
+    at: int
+    findings: list[Finding]
+    backup_at: int | None = None
+
+    @property
+    def needs_action(self) -> bool:
+        """Whether the operator should do something."""
+        return any(each.needs_action for each in self.findings)
+
+    def as_json(self) -> dict[str, Any]:
+        """Return the body of ``GET /v1/status``."""
+        verdict = verdict_of(self.findings)
+        return {
+            "verdict": verdict,
+            "summary": SUMMARIES[verdict],
+            "needs_action": self.needs_action,
+            "instance_id": self.instance_id,
+            "checked_at": _rfc3339(self.at),
+            "last_backup_at": None if self.backup_at is None else _rfc3339(self.backup_at),
+            "findings": [
+                {
+                    "severity": each.severity,
+                    "subject": each.subject,
+                    "node": each.node,
+                    "text": each.text,
+                    "next_step": each.next_step or None,
+                    "alarm": each.alarm or None,
+                    "advisory": each.is_advisory,
+                }
+                for each in worst_first(self.findings)
+            ],
+        }

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 import msgspec
@@ -14,8 +15,12 @@ from callfs.cluster.interfaces import ClusterStatus
 from callfs.errors import CallFSError, PeerUnavailable
 from callfs.fs.context import MICROSECONDS, StorageContext
 from callfs.fs.health import redundancy
-from callfs.fs.health.findings import Finding, Verdict, worst_first
-from callfs.fs.health.store import check_clock, check_heartbeat, describe_history, node_subject, unreachable
+from callfs.fs.health.backups import check_backups
+from callfs.fs.health.findings import Assessment, Finding, Verdict, limitation, verdict_of
+from callfs.fs.health.last_backup import LastBackup
+from callfs.fs.health.retention import RetentionWatch
+from callfs.fs.health.store import check_heartbeat, check_responding, describe_history, node_subject, unreachable
+from callfs.fs.health.stored_alarms import CORRUPTION, CORRUPTION_SECONDS, read_alarm
 from callfs.fs.placement.cluster_state import probe_cluster
 from callfs.fs.redundancy.assessment import judge
 from callfs.fs.redundancy.description import describe, describe_nodes
@@ -38,21 +43,42 @@ class SelfReport(msgspec.Struct, frozen=True):
 
     :param at: the timestamp on its clock when it completed the report.
     :param findings: empty unless checks were requested.
+    :param machine: see :func:`callfs.fs.health.machine.machine_id`.
+    :param backups: its recorded backups, or ``None`` if they are unknown or it has no disk to record them on.
     """
 
     instance_id: str
     version: str
     at: int
     findings: Sequence[Finding] = ()
+    machine: str = ""
+    backups: Sequence[LastBackup] | None = None
+
+
+@dataclass
+class _Round:
+    """
+    The observations of one assessment, for the checks that compare nodes.
+
+    :param zones: the zone of each node that has a disk, or ``None`` if the store did not respond.
+    :param job_alarms: the names of the alarms in this node's report that its jobs have raised.
+    """
+
+    in_background: bool
+    reports: dict[str, SelfReport] = field(default_factory=dict)
+    zones: Mapping[str, str] | None = None
+    job_alarms: set[str] = field(default_factory=set)
 
 
 class Reports(Protocol):
     """The source of the nodes' reports on themselves."""
 
-    async def own(self, with_checks: bool) -> SelfReport:
-        """Return the report of this node."""
+    async def own(self, with_checks: bool, cached: bool = False) -> SelfReport:
+        """Return the report of this node. With ``cached``, it may reuse recent results."""
 
-    async def of_peer(self, node: Instance, with_checks: bool, timeout_seconds: float) -> SelfReport:
+    async def of_peer(
+        self, node: Instance, with_checks: bool, timeout_seconds: float, cached: bool = False
+    ) -> SelfReport:
         """
         Request the report of another node.
 
@@ -89,6 +115,7 @@ class Inspector:
 
     :param raft_status: returns this node's Raft status, or ``None`` with another metadata store.
     :param store_type: the value of ``metadata_store.type``.
+    :param max_backup_age: the value of ``integrity.max_backup_age``.
     """
 
     def __init__(
@@ -97,6 +124,7 @@ class Inspector:
         reports: Reports,
         raft_status: Callable[[], ClusterStatus | None],
         store_type: str,
+        max_backup_age: float,
     ) -> None:
         self._reports = reports
         self.instance_id = context.settings.instance_id
@@ -104,22 +132,83 @@ class Inspector:
         self._context = context
         self._raft_status = raft_status
         self._store_type = store_type
+        self._max_backup_age = max_backup_age
+        self._retention = RetentionWatch(context)
+        self._assessed_alarms: list[Finding] = []
+        context.alarms.on_change = self._export_alarms
 
-    async def findings(self) -> list[Finding]:
-        """Run all checks on all nodes, and return the results, worst first. This works during an outage."""
-        context = self._context
+    async def assess(self, in_background: bool = False) -> Assessment:
+        """
+        Run all checks on all nodes, and update the metrics. This works during an outage.
+
+        :param in_background: whether the nodes may reuse the results of their expensive checks.
+        """
+        context, seen = self._context, _Round(in_background)
         checks = [
-            (redundancy.SUBJECT, self._check_redundancy()),
-            ("history", describe_history(context.metadata, context.clock, context.now())),
-            ("this node", self._check_self()),
-            ("other nodes", self._check_peers()),
+            (redundancy.SUBJECT, self._check_redundancy(seen)),
+            ("history and alarms", self._check_store(seen)),
+            ("this node", self._check_self(seen)),
+            ("other nodes", self._check_peers(seen)),
         ]
-        return worst_first(await run_checks(checks, _CLUSTER_SECONDS, context.clock))
+        found = await run_checks(checks, _CLUSTER_SECONDS, context.clock)
+        found = await run_checks([("Raft", self._check_quorum())], LOCAL_SECONDS, context.clock) + found
+        machines = {node: each.machine for node, each in seen.reports.items() if each.machine}
+        found += redundancy.check_machines(seen.zones or {}, machines)
+        if len(seen.reports) > 1 and not any(each.alarm == "clock_skew" for each in found):
+            found.append(Finding("clocks", f"the clocks of {len(seen.reports)} nodes agree"))
+        backup, backup_at = self._check_backups(seen, found)
+        assessment = Assessment(self.instance_id, self.now(), [*found, backup], backup_at)
+        self._export(assessment, seen)
+        return assessment
 
-    async def _check_redundancy(self) -> list[Finding]:
+    def _check_backups(self, seen: _Round, found: list[Finding]) -> tuple[Finding, int | None]:
+        records = {node: each.backups for node, each in seen.reports.items() if each.backups is not None}
+        if not records:
+            return Finding("backup", "not checked: no node has a readable disk on which to record backups"), None
+        if seen.zones is None or not seen.zones.keys() <= records.keys():
+            # Only a cluster backup is known to cover the other nodes, and they may have recorded a later one.
+            finding, at = check_backups(records, [*records, "another node"], self.now(), 0, False)
+            return Finding("backup", f"not all nodes have reported; on the others, {finding.text}"), at
+        is_required = any(each.verdict is Verdict.NO_REDUNDANCY for each in found)
+        return check_backups(records, seen.zones, self.now(), self._max_backup_age, is_required)
+
+    def _export(self, assessment: Assessment, seen: _Round) -> None:
+        verdict = verdict_of(assessment.findings)
+        verdicts = {each.value: each is verdict for each in Verdict}
+        self._context.metrics.status(verdicts, assessment.needs_action, (assessment.backup_at or 0) / MICROSECONDS)
+        self._assessed_alarms = [
+            each
+            for each in assessment.findings
+            if each.alarm and each.node in (None, self.instance_id) and each.alarm not in seen.job_alarms
+        ]
+        self._export_alarms()
+
+    def _export_alarms(self) -> None:
+        """Export the alarms of this node and of the cluster. Those of jobs do not wait for an assessment."""
+        active = [*self._assessed_alarms, *self._context.alarms.findings()]
+        self._context.metrics.alarms(
+            {(each.alarm, "critical" if each.severity == "critical" else "warning") for each in active}
+        )
+
+    async def _check_quorum(self) -> list[Finding]:
+        if (status := self._raft_status()) is None:
+            return []
+        raft = status.raft
+        voters = [each.node_id for each in raft.membership.members if each.voter]
+        return redundancy.check_quorum(voters, {raft.node_id, *status.connected}, raft.leader is not None)
+
+    async def _check_store(self, seen: _Round) -> list[Finding]:
+        context = self._context
+        found = await self._retention.check() + await read_alarm(context, CORRUPTION, CORRUPTION_SECONDS)
+        if not seen.in_background:  # this cannot find a problem
+            found += await describe_history(context.metadata, context.clock, context.now())
+        return found
+
+    async def _check_redundancy(self, seen: _Round) -> list[Finding]:
         status = await read_status(self._context, self._raft_status())
         described = describe(status)
-        found = [*redundancy.check_files(described["files"]), *status.cluster_findings()]
+        seen.zones = status.survey.cluster.topology.zones
+        found = [*redundancy.explain_files(described), *status.cluster_findings()]
         found += redundancy.check_gaps(described)
         found += redundancy.check_topology(described) or _check_single_copies(status)
         return [
@@ -128,23 +217,24 @@ class Inspector:
             redundancy.check_metadata(described, self._store_type),
         ]
 
-    async def _check_self(self) -> list[Finding]:
-        return [replace(each, node=self.instance_id) for each in (await self._reports.own(True)).findings]
+    async def _check_self(self, seen: _Round) -> list[Finding]:
+        report = seen.reports[self.instance_id] = await self._reports.own(True, seen.in_background)
+        seen.job_alarms.update(self._context.alarms.active)
+        return [replace(each, node=self.instance_id) for each in report.findings]
 
-    async def _check_peers(self) -> list[Finding]:
+    async def _check_peers(self, seen: _Round) -> list[Finding]:
         peers = [node for node in await self._context.metadata.instances() if node.id != self.instance_id]
-        checks = [(node_subject(node), self._check_peer(node)) for node in peers]
+        checks = [(node_subject(node), self._check_peer(node, seen)) for node in peers]
         return await run_checks(checks, _CLUSTER_SECONDS, self._context.clock)
 
-    async def _check_peer(self, node: Instance) -> list[Finding]:
-        silence = check_heartbeat(node, self.now())
+    async def _check_peer(self, node: Instance, seen: _Round) -> list[Finding]:
+        asked_at = self.now()
         try:
-            report = await self._reports.of_peer(node, True, _PEER_SECONDS)
+            report = await self._reports.of_peer(node, True, _PEER_SECONDS, seen.in_background)
         except PeerUnavailable as error:
-            return [silence or unreachable(node, f"not checked: {error.message}")]
-        clock = check_clock(node, (report.at - self.now()) / MICROSECONDS)
-        # A slow clock makes heartbeats look old, so it is the better explanation.
-        first = clock if clock.is_problem or silence is None else silence
+            return [check_heartbeat(node, asked_at) or unreachable(node, f"not checked: {error.message}")]
+        seen.reports[node.id] = report
+        first = check_responding(node, (report.at - self.now()) / MICROSECONDS, asked_at)
         return [first, *(replace(each, node=node.id) for each in report.findings)]
 
     async def nodes(self) -> list[dict[str, Any]]:
@@ -180,7 +270,7 @@ def _check_single_copies(status: Status) -> list[Finding]:
         return []
     text = "some files have one copy because their policy sets survive to 0; a disk failure loses them"
     step = "run callfs redundancy list --condition single_copy for the paths; set survive to 1 or back them up"
-    return [Finding(redundancy.SUBJECT, text, step, Verdict.NO_REDUNDANCY)]
+    return [limitation(redundancy.SUBJECT, text, step)]
 
 
 def _role(status: ClusterStatus, node: Instance) -> str | None:

@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import os
 from contextlib import suppress
+from itertools import product
 from pathlib import Path
 from typing import Literal, get_args
 
 import msgspec
 
 from callfs.config.schema import Config
+from callfs.fs.health.arrays import volume_of
 from callfs.runtime.durable_files import replace_durably
 
 Scope = Literal["node", "cluster"]
@@ -26,6 +28,7 @@ class LastBackup(msgspec.Struct, frozen=True, kw_only=True):
     :param at: when the backup was made, in microseconds since the epoch.
     :param destination: the absolute path of the backup.
     :param omits_s3: whether the store had content only in S3 that the backup lacks.
+    :param is_external: whether it is on another file system than the data. :func:`record_backup` determines this.
     """
 
     at: int
@@ -33,6 +36,7 @@ class LastBackup(msgspec.Struct, frozen=True, kw_only=True):
     scope: Scope
     destination: str
     omits_s3: bool = False
+    is_external: bool = False
 
 
 def record_directory(config: Config) -> Path | None:
@@ -45,7 +49,7 @@ def record_directory(config: Config) -> Path | None:
 
 def record_backup(config: Config, backup: LastBackup) -> None:
     """
-    Record a backup that has just been made. It replaces the previous record of its scope.
+    Record a backup that has just been made. Each scope has one record for external backups and one for others.
 
     :raises OSError: the record cannot be written, for example on a read-only disk. The backup is still valid.
     """
@@ -54,16 +58,22 @@ def record_backup(config: Config, backup: LastBackup) -> None:
     status = directory.stat()
     owner = (status.st_uid, status.st_gid) if os.geteuid() == 0 and status.st_uid != 0 else None
     printable = os.fsencode(backup.destination).decode(errors="replace")
-    data = msgspec.json.encode(msgspec.structs.replace(backup, destination=printable))
-    replace_durably(directory / f".last-{backup.scope}-backup", data, 0o644, owner)
+    destination = Path(backup.destination)
+    is_external = destination.exists() and volume_of(destination) not in map(volume_of, config.data_paths())
+    data = msgspec.json.encode(msgspec.structs.replace(backup, destination=printable, is_external=is_external))
+    replace_durably(directory / _file_name(backup.scope, is_external), data, 0o644, owner)
 
 
 def read_backups(config: Config, store_id: str) -> list[LastBackup]:
-    """Return the last backup of each scope. Unreadable records and those of other stores do not count."""
+    """Return the recorded backups. Unreadable records and those of other stores do not count."""
     found = []
     if (directory := record_directory(config)) is not None:
-        for scope in get_args(Scope):
+        for scope, is_external in product(get_args(Scope), (False, True)):
             with suppress(OSError, ValueError, msgspec.MsgspecError):
-                data = (directory / f".last-{scope}-backup").read_bytes()
+                data = (directory / _file_name(scope, is_external)).read_bytes()
                 found.append(msgspec.json.decode(data, type=LastBackup))
     return [each for each in found if each.store_id == store_id]
+
+
+def _file_name(scope: Scope, is_external: bool) -> str:
+    return f".last-{scope}-backup{'-external' * is_external}"

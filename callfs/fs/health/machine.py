@@ -6,19 +6,23 @@ import os
 import resource
 import shutil
 from collections.abc import Iterator
+from contextlib import suppress
 from datetime import UTC, datetime
+from itertools import islice
 from pathlib import Path
 
 from cryptography import x509
 
 from callfs.config.schema import Config
-from callfs.fs.health.findings import Finding, warning
-from callfs.runtime.copy_on_write import has_copy_on_write
+from callfs.fs.health.arrays import check_arrays
+from callfs.fs.health.findings import Finding, Verdict, warning
+from callfs.runtime.copy_on_write import btrfs_of, has_no_cow
 from callfs.runtime.disk_space import DiskState, describe_free_space, disk_state
 from callfs.runtime.quantities import size_text
 
 _MIN_OPEN_FILES = 4096
 _EXPIRY_WARNING_DAYS = 30
+_SAMPLED_DIRECTORIES = 64
 
 
 def check_machine(config: Config, pid: int | None) -> list[Finding]:
@@ -27,12 +31,29 @@ def check_machine(config: Config, pid: int | None) -> list[Finding]:
 
     :param pid: the daemon's process ID, or ``None`` if it is not running.
     """
-    return [*check_directories(config), *check_copy_on_write(config), *check_certificates(config), _open_files(pid)]
+    return [
+        *check_directories(config),
+        *check_arrays(_directories(config)),
+        *check_copy_on_write(config),
+        *check_certificates(config),
+        _open_files(pid),
+    ]
+
+
+def machine_id() -> str:
+    """Return an ID that the nodes on one running kernel share, also in containers, or an empty string."""
+    with suppress(OSError):
+        return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+    return ""
+
+
+def _directories(config: Config) -> list[Path]:
+    return list(dict.fromkeys(path if path.is_dir() else path.parent for path in config.data_paths()))
 
 
 def check_directories(config: Config) -> Iterator[Finding]:
     """Check the permissions and free space of the data directories."""
-    for directory in dict.fromkeys(path if path.is_dir() else path.parent for path in config.data_paths()):
+    for directory in _directories(config):
         subject = f"directory {directory}"
         if not directory.is_dir():
             step = "check that its disk is mounted. A new node creates the last path component itself"
@@ -51,17 +72,39 @@ def check_directories(config: Config) -> Iterator[Finding]:
 
 
 def check_copy_on_write(config: Config) -> Iterator[Finding]:
-    """Check that no database directory has copy-on-write, which makes a full btrfs disk crash the daemon."""
-    if (path := config.metadata_path) is None:
-        return
-    top = path if config.raft_metadata else path.resolve().parent
-    databases = top.glob("**/*.sqlite3") if config.raft_metadata else ()
-    for directory in sorted(filter(has_copy_on_write, {top, *(each.parent for each in databases)})):
-        yield warning(
-            f"database directory {directory}",
-            "it has copy-on-write enabled on btrfs, so a full disk or quota crashes the daemon",
-            f"stop the daemon, run chattr +C {directory}, and start it again",
-        )
+    """Check the no-COW attribute on btrfs. See :mod:`callfs.runtime.copy_on_write`."""
+    databases: set[Path] = set()
+    if (path := config.metadata_path) is not None:
+        databases = {path if config.raft_metadata else path.resolve().parent}
+        databases |= {each.parent for each in path.glob("**/*.sqlite3")} if config.raft_metadata else set()
+    for directory in sorted({*databases, *filter(None, [config.backend.localfs_root_path])}):
+        if (btrfs := btrfs_of(directory)) is None:
+            continue
+        if btrfs.devices > 1 and any(map(has_no_cow, _sample(directory))):
+            yield Finding(
+                f"files in {directory}",
+                "they have the no-COW attribute, so btrfs cannot repair them, and one failed disk can lose them",
+                "stop the daemon, copy the directory with cp -a --reflink=never to a place without that attribute, "
+                "and replace it with the copy",
+                Verdict.AT_RISK,
+                alarm="no_cow",
+            )
+        elif btrfs.devices == 1 and directory in databases and not has_no_cow(directory):
+            yield warning(
+                f"database directory {directory}",
+                "it has copy-on-write enabled on btrfs, so a full disk or quota crashes the daemon",
+                f"stop the daemon, run chattr +C {directory}, and start it again",
+            )
+
+
+def _sample(directory: Path) -> Iterator[Path]:
+    """Yield a directory and some of its oldest files, which keep the attribute that it had."""
+    yield directory
+    # A database must not be opened here. Its reserve file was created with it.
+    yield from directory.glob("*reserve")
+    for shard in islice(directory.glob("blobs/??"), _SAMPLED_DIRECTORIES):
+        with suppress(OSError), os.scandir(shard) as entries:  # btrfs lists entries in the order of their creation
+            yield from [Path(each) for each in islice(entries, 1)]
 
 
 def check_certificates(config: Config) -> Iterator[Finding]:
@@ -73,12 +116,15 @@ def check_certificates(config: Config) -> Iterator[Finding]:
         if path is None:
             continue
         try:
-            expires_at = min(
-                each.not_valid_after_utc for each in x509.load_pem_x509_certificates(path.read_bytes())
-            )
+            certificates = x509.load_pem_x509_certificates(path.read_bytes())
         except (OSError, ValueError) as error:
             yield warning(key, f"cannot read {path}: {error}", step)
             continue
+        if (starts_at := max(each.not_valid_before_utc for each in certificates)) > datetime.now(UTC):
+            text = f"it is not valid before {starts_at:%Y-%m-%d %H:%M} UTC, so the clock is probably behind"
+            yield warning(key, text, "correct this machine's clock")
+            continue
+        expires_at = min(each.not_valid_after_utc for each in certificates)
         is_expiring = (expires_at - datetime.now(UTC)).days < _EXPIRY_WARNING_DAYS
         yield warning(key, f"it expires on {expires_at.date()}", step) if is_expiring else Finding(key)
 

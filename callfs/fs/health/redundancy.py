@@ -6,10 +6,12 @@ The input is the JSON form from :mod:`callfs.fs.redundancy.description`, because
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, NamedTuple
 
-from callfs.fs.health.findings import Finding, Verdict, warning
+from msgspec.structs import replace
+
+from callfs.fs.health.findings import Finding, Verdict, limitation, warning
 from callfs.runtime.quantities import count_text
 
 SUBJECT = "redundancy"
@@ -24,7 +26,7 @@ class FileProblem(NamedTuple):
     next_step: str
 
 
-_REPAIR = "start any nodes that are down; run callfs replication status to follow the automatic repair"
+_REPAIR = "run callfs replication status to follow the automatic repair, which needs free space in another zone"
 
 FILE_PROBLEMS = {
     "lost": FileProblem(
@@ -78,6 +80,26 @@ def check_files(counts: Mapping[str, int]) -> list[Finding]:
     ]
 
 
+def explain_files(status: Any) -> list[Finding]:
+    """Like :func:`check_files`, but with advice that fits the state of the nodes."""
+    steps = ["start any nodes that are down"] if any(each["state"] == "down" for each in status["nodes"]) else []
+    if full := _full_nodes(status):
+        steps.append(f"free up space on {', '.join(full)} or add a node")
+    step = "; ".join([*steps, _REPAIR])
+    found = check_files(status["files"])
+    return [replace(each, next_step=step) if each.next_step == _REPAIR else each for each in found]
+
+
+def _full_nodes(status: Any) -> list[str]:
+    return [
+        node["instance_id"]
+        for node in status["nodes"]
+        if node["state"] != "down"
+        and node["free_bytes"] is not None
+        and node["free_bytes"] + node.get("reclaimable_bytes", 0) < _FULL_BYTES
+    ]
+
+
 def check_gaps(status: Any) -> list[Finding]:
     """Return a finding for each reason why the assessment is incomplete."""
     step = "check again when this is resolved; until then, the numbers of files may be too low"
@@ -87,13 +109,8 @@ def check_gaps(status: Any) -> list[Finding]:
 def check_capacity(status: Any) -> list[Finding]:
     """Return the full disks, and the zones that Raft depends on."""
     found = [
-        warning(
-            f"disk of {node['instance_id']}", "it is full and takes no new copies", "free up space or add a node"
-        )
-        for node in status["nodes"]
-        if node["state"] != "down"
-        and node["free_bytes"] is not None
-        and node["free_bytes"] + node.get("reclaimable_bytes", 0) < _FULL_BYTES
+        warning(f"disk of {node}", "it is full and takes no new copies", "free up space or add a node")
+        for node in _full_nodes(status)
     ]
     if zones := status["raft"] and status["raft"]["critical_zones"]:
         text = f"losing zone {' or '.join(zones)} loses the majority"
@@ -116,7 +133,7 @@ def check_topology(status: Any) -> list[Finding]:
         step = "give the nodes different values of instance_discovery.zone, or run callfs backup regularly"
     else:
         return []
-    return [Finding(SUBJECT, text, step, Verdict.NO_REDUNDANCY)]
+    return [limitation(SUBJECT, text, step)]
 
 
 def check_metadata(status: Any, store_type: str) -> Finding:
@@ -125,13 +142,39 @@ def check_metadata(status: Any, store_type: str) -> Finding:
         text = f"Raft: {raft['available']} of {raft['voters']} voters available, tolerance {raft['tolerance']}."
         if raft["tolerance"]:
             return Finding("metadata", text)
-        return Finding(
-            "metadata", text, "keep three or more voters running in separate zones", Verdict.NO_REDUNDANCY
-        )
+        return limitation("metadata", text, "keep three or more voters running in separate zones")
     if database := DATABASES.get(store_type):
         text = f"The metadata in {database} is not assessed; replicate and back up the database separately."
         step = "verify the database's replication and backups, and run callfs doctor to check its settings"
-        return Finding("metadata", text, step, Verdict.CONTENT_SAFE)
+        return Finding("metadata", text, step, Verdict.CONTENT_SAFE, is_advisory=True)
     text = "The metadata, which includes the content of small files, is in one SQLite database on one disk."
     step = "run callfs backup regularly, with a destination on another disk"
-    return Finding("metadata", text, step, Verdict.NO_REDUNDANCY)
+    return limitation("metadata", text, step)
+
+
+def check_quorum(voters: Collection[str], reached: Collection[str], has_leader: bool) -> list[Finding]:
+    """Return a finding if a Raft member has no leader. ``reached`` includes the member itself."""
+    if has_leader or not voters:
+        return []
+    absent = ", ".join(sorted(set(voters) - set(reached)))
+    text = "the daemon is running, but the cluster has no quorum" + f"; it cannot reach {absent}" * bool(absent)
+    step = "start or reconnect the other voters; run callfs cluster status for details"
+    return [Finding("Raft", text, step, Verdict.UNKNOWN)]
+
+
+def check_machines(zones: Mapping[str, str], machines: Mapping[str, str]) -> list[Finding]:
+    """
+    Report the nodes that share a machine but not a zone.
+
+    :param zones: the zone of each node that has a disk.
+    :param machines: the machine of each node that has reported one.
+    """
+    groups: dict[str, list[str]] = {}
+    for node in sorted(zones.keys() & machines.keys()):
+        groups.setdefault(machines[node], []).append(node)
+    split = [", ".join(nodes) for nodes in groups.values() if len({zones[each] for each in nodes}) > 1]
+    if len(groups) == 1:  # one node per disk, where no choice of zones would be better
+        return [Finding("zones", f"{each} run on one machine, and do not survive its loss") for each in split]
+    text = "run on one machine but are in different zones, so all copies of a file can be on that machine"
+    step = "give them the same instance_discovery.zone, and restart them"
+    return [Finding("zones", f"{each} {text}", step, Verdict.AT_RISK, alarm="shared_machine") for each in split]

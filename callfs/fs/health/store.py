@@ -80,4 +80,15 @@ def check_clock(node: Instance, skew_seconds: float) -> Finding:
     if abs(skew_seconds) <= _MAX_SKEW_SECONDS:
         return Finding(node_subject(node))
     text = f"its clock differs from the local clock by {abs(skew_seconds):.0f} s"
-    return warning(node_subject(node), text, "synchronize both with chrony")
+    step = "synchronize both with chrony"
+    return Finding(node_subject(node), text, step, Verdict.NEEDS_ATTENTION, alarm="clock_skew")
+
+
+def check_responding(node: Instance, skew_seconds: float, now: int) -> Finding:
+    """Check the clock and the heartbeat of a node that has responded."""
+    clock = check_clock(node, skew_seconds)
+    # A slow clock makes heartbeats look old, so it is the better explanation.
+    if clock.is_problem or check_heartbeat(node, now) is None:
+        return clock
+    step = "check that the metadata store is available, and that its disk is neither full nor read-only"
+    return Finding(node_subject(node), "it is running, but cannot record its heartbeat", step, Verdict.UNKNOWN)

@@ -10,11 +10,13 @@ from twisted.logger import Logger
 from callfs.backends.interfaces import BlobMissing
 from callfs.errors import ServiceUnavailable
 from callfs.fs.context import StorageContext
+from callfs.fs.health.findings import Finding, Verdict
+from callfs.fs.health.stored_alarms import BUCKET_CONTENT, store_alarm
 from callfs.fs.maintenance.blob_inventory import Inventory
 from callfs.fs.maintenance.orphans import blob_pages
 from callfs.fs.placement.rules import backend_of
 from callfs.fs.redundancy.marks import mark
-from callfs.model import BlobPlacement, LocalPlacement
+from callfs.model import BlobPlacement, Inode, LocalPlacement
 from callfs.runtime.deferreds import gather_all, returns_deferred
 
 PAGE_SIZE = 500
@@ -40,25 +42,39 @@ async def take_inventory(context: StorageContext, placement: BlobPlacement, shou
             )
             after = page[-1][0].id
         expected = len(inventory)
-        if not expected:
-            return 0
-        async for listed in blob_pages(context.backends[backend_of(placement)], _LIST_PAGE_SIZE):
-            if should_stop():
-                return 0
-            await context.jobs.run(inventory.mark_seen, listed)
-        if node is None and len(inventory) > 1 and 2 * len(inventory) > expected:
-            _report_wrong_bucket(context, len(inventory), expected)
+        if expected:
+            async for listed in blob_pages(context.backends[backend_of(placement)], _LIST_PAGE_SIZE):
+                if should_stop():
+                    return 0
+                await context.jobs.run(inventory.mark_seen, listed)
+        is_implausible = node is None and len(inventory) > 1 and 2 * len(inventory) > expected
+        if is_implausible and await _confirm_any(context, placement, inventory, should_stop):
+            await _report_wrong_bucket(context, len(inventory), expected)
             return 0
         after, count = "", 0
-        while not should_stop() and (missing := inventory.missing(after, _BATCH_SIZE)):
+        while not is_implausible and not should_stop() and (missing := inventory.missing(after, _BATCH_SIZE)):
             if node is not None and not await context.has_disk():
                 raise ServiceUnavailable("the data directory is missing; check that its disk is mounted")
             count += sum(await gather_all([_mark_if_missing(context, placement, each) for each in missing]))
             after = missing[-1]
+        if node is None and not should_stop():
+            await store_alarm(context, BUCKET_CONTENT, None)
         return count
 
 
-def _report_wrong_bucket(context: StorageContext, missing: int, expected: int) -> None:
+async def _confirm_any(
+    context: StorageContext, placement: BlobPlacement, inventory: Inventory, should_stop: Callable[[], bool]
+) -> bool:
+    """Return whether a blob is really missing. The files may have been deleted during the inventory."""
+    after = ""
+    while not should_stop() and (missing := inventory.missing(after, 1)):
+        after = missing[0]
+        if await _file_lacking(context, placement, after):
+            return True
+    return False
+
+
+async def _report_wrong_bucket(context: StorageContext, missing: int, expected: int) -> None:
     context.metrics.error("repair", "most_of_the_bucket_missing")
     _log.critical(
         "{count} of {all} blobs are missing from the bucket listing, so nothing will be rebuilt. Check that the "
@@ -67,19 +83,30 @@ def _report_wrong_bucket(context: StorageContext, missing: int, expected: int) -
         count=missing,
         all=expected,
     )
+    text = f"{missing} of {expected} objects are missing from S3; they are not rebuilt, in case the bucket is wrong"
+    step = (
+        "correct the bucket's settings or restore its objects, or run callfs fsck to list the affected files; "
+        "then run callfs redundancy scrub"
+    )
+    await store_alarm(context, BUCKET_CONTENT, Finding("redundancy", text, step, Verdict.UNAVAILABLE))
 
 
 @returns_deferred
 async def _mark_if_missing(context: StorageContext, placement: BlobPlacement, blob_id: str) -> int:
-    """Mark a blob if its file still references it and the backend confirms the finding."""
+    inode = await _file_lacking(context, placement, blob_id)
+    return 0 if inode is None else await mark(context, inode, [blob_id])
+
+
+async def _file_lacking(context: StorageContext, placement: BlobPlacement, blob_id: str) -> Inode | None:
+    """Return a blob's file if it still references the blob and the backend confirms the finding."""
     inode = await context.metadata.get_by_blob(blob_id)
     pieces = () if inode is None or inode.blob is None else inode.blob.stored_blobs()
     size = next((piece.size for piece in pieces if piece.id == blob_id), None)
     if inode is None or size is None:
-        return 0
+        return None
     try:
         if (await context.backends[backend_of(placement)].stat(blob_id)).size == size:
-            return 0
+            return None
     except BlobMissing:
         pass
-    return await mark(context, inode, [blob_id])
+    return inode

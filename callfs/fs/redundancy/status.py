@@ -14,6 +14,7 @@ from callfs.cluster.interfaces import ClusterStatus
 from callfs.fs.context import StorageContext
 from callfs.fs.display import display_path
 from callfs.fs.health import findings
+from callfs.fs.health.stored_alarms import BUCKET_CONTENT, read_alarm
 from callfs.fs.placement.cluster import Cluster
 from callfs.fs.placement.cluster_state import probe_bucket, probe_cluster, read_groups, read_root
 from callfs.fs.redundancy.assessment import FINDINGS, Condition, Quorum, Verdict, explain, judge
@@ -35,6 +36,7 @@ class Survey:
     :param is_walking: whether the index may lack files or have outdated goals.
     :param absent: the nodes whose files the index omits, because it still assumes a single node.
     :param is_bucket_down: whether S3 was probed and did not respond.
+    :param alarms: the losses that the inventory of the bucket has found but not marked.
     :param quorum: ``None`` unless the metadata is in a Raft cluster.
     """
 
@@ -45,6 +47,7 @@ class Survey:
     is_walking: bool = False
     absent: Sequence[str] = ()
     is_bucket_down: bool = False
+    alarms: Sequence[findings.Finding] = ()
     quorum: Quorum | None = None
 
     @property
@@ -93,18 +96,24 @@ class Status:
         if cluster.topology.is_single_node:  # its plain files are not indexed
             for node in cluster.down(cluster.topology.zones):
                 text = f"the only disk, on {node}, is unavailable; check that it is mounted"
-                found.append((text, "mount the disk, or restore a backup if it has failed", unavailable))
+                found.append((text, "mount the disk, or restore a backup if it has failed", unavailable, ""))
         if survey.is_bucket_down:
             text = "S3 is unavailable, so the content in it cannot be read"
-            found.append((text, "check the S3 service and the node's log", unavailable))
+            found.append((text, "check the S3 service and the node's log", unavailable, "s3_outage"))
         if survey.quorum is not None and (actual := survey.quorum.tolerance(cluster)) < survey.target:
             voters = survey.quorum.voters
             text = (
                 f"Raft has tolerance {max(actual, 0)} and target {survey.target}, with {sum(voters.values())} of "
                 f"{len(voters)} voters available; it needs {2 * survey.target + 1} in separate zones"
             )
-            found.append((text, "start the voters that are down, or add nodes", at_risk))
-        return [findings.Finding("redundancy", *each) for each in found]
+            found.append((text, "start the voters that are down, or add nodes", at_risk, ""))
+        return [
+            *(
+                findings.Finding("redundancy", text, step, verdict, alarm=name)
+                for text, step, verdict, name in found
+            ),
+            *survey.alarms,
+        ]
 
     @property
     def has_findings(self) -> bool:
@@ -142,6 +151,7 @@ async def take_survey(
         is_bucket_down=not skip_suspected and cluster.has_bucket and not await probe_bucket(context),
         is_upgrading=is_upgrading,
         is_walking=is_walking,
+        alarms=await read_alarm(context, BUCKET_CONTENT) if cluster.has_bucket else (),
         quorum=None if raft is None else await _quorum(context, cluster, raft),
     )
 

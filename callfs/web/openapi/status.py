@@ -20,6 +20,8 @@ STATUS_SCHEMAS: dict[str, Schema] = {
             "node": text("The node that ran a check on itself, or null for the cluster.", type=_TEXT_OR_NULL),
             "text": text("What was found. It is empty if the severity is ok."),
             "next_step": text("What to do, if anything.", type=_TEXT_OR_NULL),
+            "alarm": text("Its name in the metric callfs_alarm, if it has one.", type=_TEXT_OR_NULL),
+            "advisory": {"type": "boolean", "description": "Whether callfs doctor succeeds in spite of it."},
         }
     ),
     "Status": object_schema(
@@ -31,6 +33,10 @@ STATUS_SCHEMAS: dict[str, Schema] = {
             "summary": text("The verdict as a sentence."),
             "instance_id": text("The node that collected the findings."),
             "checked_at": text(format="date-time"),
+            "needs_action": {"type": "boolean", "description": "Whether callfs status exits with status 1."},
+            "last_backup_at": text(
+                "The last verified backup of the whole store.", type=_TEXT_OR_NULL, format="date-time"
+            ),
             "findings": {"type": "array", "items": ref("Finding"), "description": "Worst first."},
         }
     ),

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from klein import Klein
 
-from callfs.fs.health.findings import SUMMARIES, verdict_of
 from callfs.fs.health.inspector import Inspector
 from callfs.web.messages import Request, Response
 from callfs.web.resources.accounts.common import UNCACHED, require_administrator
@@ -25,24 +24,7 @@ class StatusResource:
     async def status(self, request: Request) -> Response:
         """Run all checks, and return the verdict with the findings."""
         require_administrator(request, "read the status")
-        findings = await self._inspector.findings()
-        verdict = verdict_of(findings)
-        body = {
-            "verdict": verdict,
-            "summary": SUMMARIES[verdict],
-            "instance_id": self._inspector.instance_id,
-            "checked_at": rfc3339(self._inspector.now()),
-            "findings": [
-                {
-                    "severity": each.severity,
-                    "subject": each.subject,
-                    "node": each.node,
-                    "text": each.text,
-                    "next_step": each.next_step or None,
-                }
-                for each in findings
-            ],
-        }
+        body = (await self._inspector.assess()).as_json()
         return json_response(request, body, headers=UNCACHED)
 
     @route(router, "/v1/nodes")

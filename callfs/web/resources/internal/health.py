@@ -24,5 +24,6 @@ class SelfReportResource:
     @route(router, SELF_REPORT, access=Access.INTERNAL)
     async def report(self, request: Request) -> Response:
         """Return this node's version and time, and with ``checks=true`` the results of its own checks."""
-        report = await self._reports.own(parse_boolean("checks", request.query("checks")))
+        with_checks, cached = (parse_boolean(name, request.query(name)) for name in ("checks", "cached"))
+        report = await self._reports.own(with_checks, cached)
         return json_response(request, report, headers={"Cache-Control": "no-store"})

@@ -27,7 +27,7 @@ const SEVERITIES = {
 const subjectOf = ({ subject, node }) => (node === null ? sentence(subject) : `${node}: ${subject}`);
 
 // A command ends at punctuation, or at the word with which the sentence continues.
-const COMMAND = /\b((?:callfs|systemctl|chattr) .+?)(?=[,;']| (?:and|for|on|regularly|to)\b|$)/;
+const COMMAND = /\b((?:callfs|systemctl|chattr|mdadm|zpool) .+?)(?=[,;']| (?:and|for|on|regularly|to)\b|$)/;
 const withCommands = (text) => text.split(COMMAND).map((part, index) => (index % 2 ? html`<code>${part}</code>` : part));
 const NextStep = ({ text }) => text && html`<p><strong>Next step:</strong> ${withCommands(text)}</p>`;
 
@@ -51,7 +51,7 @@ function Summary({ data, error }) {
     return html`
       <${Verdict} tone="caution" title="Unknown: the check failed">
         <p>${sentence(error.message)}</p>
-        <${NextStep} text="run callfs doctor on a node" />
+        <${NextStep} text="run callfs status on a node" />
       <//>
     `;
   }
@@ -59,10 +59,10 @@ function Summary({ data, error }) {
   const [tone, title] = VERDICTS[data.verdict] ?? VERDICTS.unknown;
   return html`
     <${Verdict} tone=${tone} title=${title}>
-      <p>${data.summary}</p>
+      <p>${data.summary} <strong>${data.needs_action ? "Action is needed." : "No action is needed."}</strong></p>
       <p class="hint">
-        Checked by ${data.instance_id}, ${dateText(data.checked_at, true)}. Backups are not checked, and damage counts
-        once a read or the scrubber has found it.
+        Checked by ${data.instance_id}, ${dateText(data.checked_at, true)}. Damage counts once a read or the scrubber
+        has found it.
       </p>
     <//>
   `;

@@ -1,0 +1,20 @@
+"""The health of the server and its nodes."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from callfs.client.base import BaseClient
+from callfs.client.connections import Request
+
+
+class StatusMethods(BaseClient):
+    """The methods of :class:`callfs.client.Client` that report the server's health, for administrators."""
+
+    def status(self) -> dict[str, Any]:
+        """Check whether the data is safe, and return the body of ``GET /v1/status``."""
+        return dict(self._json(Request(method="GET", target="/v1/status")))
+
+    def nodes(self) -> list[dict[str, Any]]:
+        """Probe the nodes, and return them as ``GET /v1/nodes`` does."""
+        return list(self._json(Request(method="GET", target="/v1/nodes"))["nodes"])

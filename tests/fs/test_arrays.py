@@ -1,0 +1,81 @@
+"""The state of arrays, in trees that imitate ``/sys`` and ``/proc``. The manual's tests use a real btrfs."""
+
+from pathlib import Path
+
+import pytest
+
+from callfs.fs.health.arrays import check_arrays, check_btrfs
+
+BLOCK = "sys/devices/virtual/block"
+
+
+def build(root, files, links=()):
+    for name, text in files.items():
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_text(f"{text}\n")
+    for name, target in dict(links).items():
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).symlink_to(target)
+
+
+def check(root, device, kind):
+    table = f"1 0 8:1 / / rw - ext4 /dev/sda1 rw\n2 1 {device} / /array rw shared:7 - {kind} rw"
+    build(root, {"proc/self/mountinfo": table})
+    found = check_arrays([Path("/array/data"), Path("/array/db"), Path("/elsewhere")], root)
+    return [(each.subject, each.severity) for each in found]
+
+
+@pytest.mark.parametrize("device", ["9:0", "259:0", "253:1"], ids=["whole", "partition", "lvm-on-luks"])
+@pytest.mark.parametrize(
+    ("state", "severity"),
+    [
+        ({"level": "raid1", "degraded": 0}, "info"),
+        ({"level": "raid6", "degraded": 2}, "critical"),
+        ({"level": "raid0"}, "info"),
+    ],
+)
+def test_md(tmp_path, device, state, severity):
+    files = {f"{BLOCK}/md0/md/{name}": value for name, value in state.items()}
+    files |= {f"{BLOCK}/md0/md0p1/partition": 1, "sys/devices/pci0/block/sdb/sdb1/partition": 1}
+    links = {
+        "sys/dev/block/9:0": "../../devices/virtual/block/md0",
+        "sys/dev/block/259:0": "../../devices/virtual/block/md0/md0p1",
+        "sys/dev/block/253:1": "../../devices/virtual/block/dm-1",
+        f"{BLOCK}/dm-1/slaves/dm-0": "../../dm-0",
+        f"{BLOCK}/dm-0/slaves/md0p1": "../../md0/md0p1",
+        f"{BLOCK}/md0/slaves/sdb1": "../../../../pci0/block/sdb/sdb1",
+    }
+    build(tmp_path, files, links)
+    assert check(tmp_path, device, "xfs /dev/mapper/data") == [("md array md0", severity)]
+
+
+@pytest.mark.parametrize(
+    ("state", "severity"), [("ONLINE", "info"), ("DEGRADED", "critical"), ("SUSPENDED", "critical")]
+)
+def test_zfs(tmp_path, state, severity):
+    build(tmp_path, {"proc/spl/kstat/zfs/my tank/state": state, "proc/spl/kstat/zfs/other/state": "FAULTED"})
+    assert check(tmp_path, "0:51", r"zfs my\040tank/srv/callfs") == [("ZFS pool my tank", severity)]
+
+
+def test_nothing_is_claimed_about_an_unknown_device(tmp_path):
+    assert check(tmp_path, "0:51", "nfs4 server:/export") == []
+
+
+@pytest.mark.parametrize(
+    ("change", "text", "severity"),
+    [
+        ({"allocation/data/single/total_bytes": 0}, "are present", "info"),
+        ({"allocation/data/single/total_bytes": 4096}, "only one device", "critical"),
+        (
+            {"allocation/data/single/total_bytes": 4096, "allocation/data/raid1/total_bytes": 0},
+            "not mirrored",
+            "info",
+        ),
+        ({"devinfo/2/error_stats": "write_errs 7\nread_errs 0"}, "(write_errs)", "critical"),
+    ],
+)
+def test_btrfs_with_all_devices(tmp_path, change, text, severity):
+    chunks = {f"allocation/{kind}/raid1/total_bytes": 16384 for kind in ("data", "metadata", "system")}
+    build(tmp_path, {"devinfo/1/missing": 0, "devinfo/2/missing": 0} | chunks | change)
+    found = check_btrfs(tmp_path)
+    assert (text in found.text, found.severity) == (True, severity)

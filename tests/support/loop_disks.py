@@ -1,0 +1,77 @@
+"""Real file systems on loop devices, mounted in a private namespace. This needs root."""
+
+import os
+import shutil
+import subprocess
+from contextlib import contextmanager
+from pathlib import Path
+
+from tests.support.forking import die_with_parent
+
+PATH = f"{os.environ['PATH']}:/usr/sbin"
+
+
+class LoopDisks:
+    """
+    Disk images and a mount point.
+
+    :ivar wrapper: the command prefix that enters the namespace.
+    :ivar inside: the mount point as the test sees it.
+    """
+
+    def __init__(self, folder, pid):
+        self.folder, self.point, self.devices = folder, folder / "disk", {}
+        self.point.mkdir()
+        self.wrapper = ("nsenter", f"--mount=/proc/{pid}/ns/mnt", f"--wd={Path.cwd()}")
+        self.inside = Path(f"/proc/{pid}/root{self.point}")
+
+    def run(self, script):
+        command = [*self.wrapper, "sh", "-ec", script]
+        done = subprocess.run(command, capture_output=True, text=True, env={"PATH": PATH}, check=False)
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout.strip()
+
+    def attach(self, name):
+        image = self.folder / f"{name}.img"
+        self.devices[name] = self.run(f"truncate -s 1G {image}; losetup --find --show {image}")
+        return self.devices[name]
+
+    def mount(self, *names, options="rw"):
+        """Mount the file system as after a reboot with only these disks."""
+        self.release()
+        first, *others = map(self.attach, names)
+        self.run(f"mount -o {options}{''.join(f',device={each}' for each in others)} {first} {self.point}")
+
+    def create(self, mkfs, *names, options="rw"):
+        assert shutil.which(mkfs.split()[0], path=PATH), f"install {mkfs.split()[0]} with 'make servers'"
+        self.run(f"{mkfs} -q {' '.join(map(self.attach, names))}")
+        self.mount(*names, options=options)
+
+    def release(self):
+        self.run(f"! mountpoint -q {self.point} || umount --lazy {self.point}")
+        while self.devices:
+            self.run(f"losetup --detach {self.devices.popitem()[1]}")
+
+    def settings(self):
+        """Return the default layout, in which the database is in the data directory."""
+        (self.inside / "callfs").mkdir(exist_ok=True)
+        return {
+            "backend": {"localfs_root_path": f"{self.point}/callfs", "inline_max_size": "auto"},
+            "metadata_store": {"sqlite_path": f"{self.point}/callfs/callfs.sqlite3"},
+        }
+
+
+@contextmanager
+def loop_disks(folder):
+    command = ["unshare", "--mount", "sh", "-c", "echo ready; read -r _"]
+    with subprocess.Popen(
+        command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, preexec_fn=die_with_parent
+    ) as holder:
+        assert holder.stdout.readline() == b"ready\n", "this test mounts loop devices: run it as root"
+        disks = LoopDisks(folder, holder.pid)
+        try:
+            yield disks
+        finally:
+            disks.release()
+            for image in folder.glob("*.img"):
+                image.unlink()
