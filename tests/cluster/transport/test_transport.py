@@ -510,7 +510,9 @@ class TLSTests(PeerCase):
         expired = await self.peer("b", tls=authority.tls("b"))
         why = "its certificate wasn't issued by a CA in this node's raft.tls_ca_file, or has expired"
         why += " or is not yet valid by this node's clock"
-        own = "it refuses this node's certificate (raft.tls_cert_file), which has expired"
+        own = (
+            "it refuses this node's certificate (raft.tls_cert_file), which has expired, unless its clock is wrong"
+        )
         with logged("raft_certificate_refused") as lines:
             good.transport.set_peers({"b": expired.address})
             expired.transport.set_peers({"a": good.address})
