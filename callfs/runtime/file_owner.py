@@ -77,6 +77,7 @@ def _chown_on_exit(path: Path) -> Iterator[None]:
             yield
         finally:
             if owner.st_uid != 0 and not is_owned_by_root:
+                os.lseek(directory, 0, os.SEEK_SET)  # until a rewind, btrfs omits entries created since the open
                 names = [name for name in os.listdir(directory) if name.startswith(prefix) and name not in before]
                 _chown_trees(directory, names, owner)
     finally:

@@ -3,6 +3,7 @@
 import os
 import secrets
 import shutil
+import sys
 from contextlib import closing
 from types import SimpleNamespace
 
@@ -116,3 +117,15 @@ def test_the_kernel_makes_a_disk_read_only(disks, daemon, section):
     disks.run(f"echo test > /sys/fs/ext4/{os.path.basename(disks.devices['a'])}/trigger_fs_error")
     state = daemon.health().json()["parts"]["backends"]["localfs"]
     assert (state["writable"], "read-only" in state["message"]) == (False, True)
+
+
+def test_files_that_root_creates_on_btrfs_go_to_the_owner(disks):
+    disks.create("mkfs.btrfs", "a")
+    os.chown(disks.inside, 1234, 1234)
+    script = f"""
+from callfs.runtime.file_owner import preserve_ownership
+with preserve_ownership(["{disks.point}"]):
+    open("{disks.point}/restored", "w").close()
+"""
+    disks.run(f"{sys.executable} -c '{script}'")
+    assert (disks.inside / "restored").stat().st_uid == 1234
