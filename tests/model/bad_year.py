@@ -107,5 +107,32 @@ class BadYear:
             await self._heal_all()
             await clients.write(path)
 
+    async def lose_bucket(self):
+        """Empty the bucket, as a wrong prefix would, and put its objects back later."""
+        cluster = self._cluster
+        if cluster.bucket is None:
+            return
+        for _ in range(2):
+            await self._clients.write(size=1000, backend="s3")
+        await self._heal_all()
+        await self._clients.finish_tasks()
+        await cluster.scheduler.wait(20)
+        contents = cluster.bucket.contents()
+        cluster.log("empty the bucket")
+        self._properties.note_damage(contents)
+        cluster.bucket.restore({})
+        status = await self._scrub()
+        files = await self._properties.stored_files()
+        if any(piece.id in contents for file in files for piece in pieces_of(file.blob)):
+            assert status.has_findings, "the status ignores the loss of the bucket's objects"
+        cluster.bucket.restore(contents | cluster.bucket.contents())
+        await self._scrub()
+
+    async def _scrub(self):
+        for node in self._cluster.up_nodes():
+            node.server.scrubber.scrub_now()
+        await self._cluster.scheduler.wait(1)
+        return await read_status(self._cluster.inspector())
+
     async def _lost_files(self):
         return (await read_status(self._cluster.inspector())).files()[Condition.LOST]

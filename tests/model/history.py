@@ -55,6 +55,7 @@ class History:
             faults.replace_disk: 2,
             faults.damage_piece: 4,
             bad_year.long_outage: 2,
+            bad_year.lose_bucket: 2,
             bad_year.wrong_clock: 2,
             bad_year.damage_inline: 4,
             self._damage_and_read: 4,

@@ -26,7 +26,7 @@ class _Raised(msgspec.Struct, frozen=True):
     at: int
 
 
-_ALARMS = RecordKind("alarm", _Raised)
+_ALARMS = RecordKind("job/alarm", _Raised)
 
 
 async def store_alarm(context: StorageContext, name: str, finding: Finding | None) -> None:

@@ -184,7 +184,9 @@ class ClockWatch(PeriodicService):
             )
         elif is_downtime:
             step = "check the clock, unless all nodes were stopped for that long"
-            finding = Finding("clock", f"{text} the last run, so expiry is delayed for up to a day", step)
+            finding = Finding(
+                "clock", f"{text} the last run, so expiry is delayed for up to a day", step, is_advisory=True
+            )
         else:
             step = "check the clocks of all nodes; a single node accepts the new time within a day"
             finding = warning("clock", f"{text} the expected time, so expiry is delayed", step)
