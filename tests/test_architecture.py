@@ -34,6 +34,7 @@ LEVELS = (
     ("runtime", "telemetry", "redis", "config", "raft", "client"),
     ADAPTERS,
     ("fs",),
+    ("offline",),
     ("web", "cli"),
     ("daemon", "callfs.tap", "callfs.__main__"),
 )
@@ -175,6 +176,12 @@ def test_the_http_core_knows_no_front_end() -> None:
             assert {folder(name) for name in own_imports(module) if package(name) == "web"} <= set(core), module
             source = MODULES[module].read_text()
             assert not re.findall(r"(?i:\btus\b|webdav|/dav\b|propfind|/v1/uploads|/ws/)|websocket", source), module
+
+
+def test_offline_operations_do_not_print() -> None:
+    """They report through a ``Reporter``, so that they can run without a command line."""
+    offline = [module for module in MODULES if package(module) == "offline"]
+    assert not [module for module in offline if "click" in imports(module) or "print" in impurities(module)]
 
 
 def test_rules_name_folders_that_exist() -> None:

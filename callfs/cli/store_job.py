@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import sqlite3
 import sys
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -13,23 +13,25 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import react
 from twisted.python.threadpool import ThreadPool
 
+from callfs.cli.files.common import printable
 from callfs.cli.interrupt import exit_on_signals
 from callfs.cli.options import config_path, load_configuration
 from callfs.cli.output import os_error_text
-from callfs.cluster.interfaces import SnapshotMeta, StateUnusable
 from callfs.config.schema import Config
 from callfs.daemon.metadata import tool_store
 from callfs.errors import CallFSError, StartupError
 from callfs.metadata.export.copy_store import ImportMismatch
 from callfs.metadata.export.reader import ExportUnreadable
 from callfs.metadata.interfaces import IMetadataStore, StoreUnusable
-from callfs.metadata.raft.state_files import current_state, read_meta
-from callfs.metadata.sqlite.database_file import DatabaseFile
+from callfs.metadata.raft.state_files import current_state
+from callfs.offline.reporting import CommandFailed as CommandFailed
+from callfs.offline.reporting import Reporter
+from callfs.offline.store_files import is_member as is_member
+from callfs.offline.store_files import read_snapshot_meta
 from callfs.runtime.file_owner import preserve_ownership
 from callfs.runtime.threads import ResilientThreadPool
 
 FAILURE_STATUS = 1
-_BUSY_TIMEOUT_SECONDS = 10.0
 _THREADS = 2
 
 
@@ -43,7 +45,7 @@ def describe_local_copy(data_dir: Path, node_id: str) -> str:
     path = current_state(data_dir)
     if path is None:
         raise StoreUnusable(f"there is no copy of the metadata in {data_dir}; start the daemon once")
-    meta = _read_snapshot_meta(path)
+    meta = read_snapshot_meta(path)
     if not meta.membership.members:
         raise StoreUnusable(
             f"node {node_id} has no cluster metadata in {data_dir}; export on a node that 'callfs cluster status' "
@@ -55,30 +57,27 @@ def describe_local_copy(data_dir: Path, node_id: str) -> str:
     )
 
 
-def is_member(data_dir: Path) -> bool:
-    """Return whether a ``raft.data_dir`` has the metadata of a cluster."""
-    path = current_state(data_dir)
-    return path is not None and bool(_read_snapshot_meta(path).membership.members)
-
-
-def _read_snapshot_meta(path: Path) -> SnapshotMeta:
-    file = DatabaseFile(path, read_only=True, busy_seconds=_BUSY_TIMEOUT_SECONDS)
-    try:
-        connection = file.reader(may_wait=True)
-        try:
-            return read_meta(connection)
-        finally:
-            connection.close()
-    except (sqlite3.Error, StateUnusable) as error:
-        raise StoreUnusable(f"cannot read the metadata copy {path}: {error}") from error
-
-
 Job = Callable[[IMetadataStore, Any, ThreadPool], Coroutine[Deferred[Any], Any, None]]
 """The body of a command. It receives the store, the reactor and a thread pool."""
 
 
-class CommandFailed(Exception):
-    """A command failed. The message gives the cause and the remedy."""
+class _Terminal(Reporter):
+    def say(self, message: str) -> None:
+        click.echo(printable(message))
+
+    def warn(self, message: str) -> None:
+        click.echo(printable(message), err=True)
+
+    @contextmanager
+    def progress(self, label: str, total: int | None) -> Iterator[Callable[[int], None]]:
+        hidden = not total or not sys.stderr.isatty()
+        with click.progressbar(
+            length=total or 0, label=label, file=sys.stderr, show_pos=True, hidden=hidden
+        ) as bar:
+            yield bar.update
+
+
+TERMINAL = _Terminal()
 
 
 def run_with_store(command: str, job: Job, read_only: bool) -> None:
@@ -113,7 +112,7 @@ async def _run_job(command: str, reactor: Any, config: Config, job: Job, read_on
 def _format_error(error: Exception) -> str:
     if isinstance(error, FileExistsError):
         return f"{error.filename} already exists and was left unchanged"
-    if isinstance(error, OSError):
+    if isinstance(error, OSError) and error.strerror:
         return os_error_text(error)
     if isinstance(error, ExportUnreadable):
         return f"cannot import this file: {error}"

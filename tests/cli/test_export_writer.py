@@ -10,11 +10,11 @@ import pytest
 
 from callfs.backends.localfs.syncfs import SyncfsFlusher
 from callfs.backends.localfs.system_calls import FileSystemSync
-from callfs.cli.exporting.content import ContentReader
 from callfs.cli.exporting.writer import TreeWriter
 from callfs.cli.files.failures import Failures
 from callfs.metadata.export.format import InodeRecord
 from callfs.model import INLINE, ROOT_INODE, BlobRef, InodeType
+from callfs.offline.content import ContentReader
 
 
 def write(target, count=1):

@@ -11,15 +11,15 @@ from msgspec.structs import replace
 from callfs.backends.labels import ShardLabel
 from callfs.backends.localfs.labels import write_label, write_shard_label
 from callfs.backends.localfs.root import DataDirectory
-from callfs.cli.backups.blob_tree import BlobTree
-from callfs.cli.fsck import reassembly, survey
 from callfs.cli.fsck.command import fsck
-from callfs.cli.fsck.recovered_tree import RecoveredTree
 from callfs.fs.erasure.upload import StripeEncoder
 from callfs.ids import new_blob_id
 from callfs.metadata.export.format import GarbageRecord, InodeRecord
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import ErasurePlacement, Instance
+from callfs.offline.blob_tree import BlobTree
+from callfs.offline.salvage import reassembly, survey
+from callfs.offline.salvage.recovered_tree import RecoveredTree
 from callfs.runtime.written_file import WrittenFile
 
 LAYOUT = ErasurePlacement(2, 2, 4096)

@@ -395,14 +395,6 @@ WRONG: dict[str, tuple[list[Record], str]] = {
         [ROOT, INSIDE, InodeRecord(inode=FILE, content=b"abc")],
         "on a backend can't have inline content",
     ),
-    "a small file without bytes": (
-        [ROOT, INSIDE, InodeRecord(inode=SMALL_FILE)],
-        "doesn't match its size or checksum",
-    ),
-    "other bytes": (
-        [ROOT, INSIDE, InodeRecord(inode=SMALL_FILE, content=b"\0SMALL")],
-        "doesn't match its size or checksum",
-    ),
     "a small file's replica": ([ROOT, INSIDE, small(replicas=(twin(S3Placement()),))], "too large or has replicas"),
     "bytes as garbage": ([ROOT, GarbageRecord(blob=SMALL, not_before_at=1)], "garbage"),
     "a replication into the store": ([ROOT, queued(order=ReplicationTask(INLINE, "a"))], "inline"),

@@ -11,7 +11,6 @@ from contextlib import suppress
 
 from twisted.internet.defer import Deferred
 
-from callfs.cli.backups.cluster import ClusterBackup
 from callfs.errors import CallFSError
 from callfs.fs.context import StorageContext
 from callfs.fs.maintenance.heartbeat import HEARTBEAT_SECONDS
@@ -20,6 +19,7 @@ from callfs.fs.uploads.plan import UploadPlan
 from callfs.metadata.storage.commands import SetDirectory
 from callfs.metadata.storage.policy import StoragePolicy
 from callfs.model import Preconditions
+from callfs.offline.backup.cluster import ClusterBackup
 from tests.model.cluster import PROFILES, THRESHOLD, Process
 from tests.model.oracle import UNREADABLE, holder_of, is_coded, pieces_of
 from tests.model.properties import describe, digests_of, goal_of

@@ -14,8 +14,6 @@ import hashlib
 import json
 from functools import partial
 
-from callfs.cli.backups.blob_tree import BlobTree
-from callfs.cli.backups.cluster_content import ClusterContent
 from callfs.errors import OutcomeUnknown
 from callfs.fs.redundancy.assessment import Condition, file_tolerance
 from callfs.fs.redundancy.status import read_status
@@ -24,6 +22,8 @@ from callfs.metadata.decisions.instances import draining_in
 from callfs.metadata.records import prefix_range
 from callfs.metadata.storage.commands import RepairInline, SetDirectory, UpdateGoal
 from callfs.metadata.storage.layout import INDEX_PREFIX, index_record
+from callfs.offline.blob_tree import BlobTree
+from callfs.offline.restore.cluster_content import ClusterContent
 from tests.model.cluster import THRESHOLD
 from tests.model.oracle import (
     ALL_ZONES,

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import os
 import secrets
-import shutil
 import sys
 from collections.abc import Callable
-from contextlib import nullcontext, suppress
+from contextlib import ExitStack, nullcontext, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -20,180 +19,45 @@ from twisted.python.threadpool import ThreadPool
 from callfs.backends.interfaces import IBlobBackend
 from callfs.backends.localfs.backend import LocalBackend
 from callfs.backends.localfs.backup_hold import BackupInProgress, hold_deleted_blobs
-from callfs.backends.localfs.identity import Identity, format_identity
 from callfs.backends.localfs.root import DataDirectory
 from callfs.backends.peer.tls import UnusableCertificates
-from callfs.cli.backups.blob_tree import BlobTree, is_intact
-from callfs.cli.backups.cluster import ClusterBackup
-from callfs.cli.backups.generation import (
-    BLOBS,
-    CLUSTER,
-    IDENTITY,
-    NoBackup,
-    future_date_warnings,
-    history,
-)
-from callfs.cli.backups.inventory import FileBlob, Inventory, Total
-from callfs.cli.backups.unfinished import UnfinishedBackup, remove_symlinks
-from callfs.cli.backups.verify import is_disk_of, verify_backups
 from callfs.cli.connect import connect
+from callfs.cli.exporting.services import Services
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.output import count_text, os_error_text
-from callfs.cli.store_job import FAILURE_STATUS, CommandFailed, run_with_store
+from callfs.cli.store_job import FAILURE_STATUS, TERMINAL, run_with_store
 from callfs.client.daemon import DaemonFailure
+from callfs.config.loader import load
 from callfs.config.schema import Config
+from callfs.config.sources import ConfigurationError
 from callfs.daemon.process import wall_clock
 from callfs.daemon.storage import build_peer_clients, build_shared_bucket
 from callfs.errors import ServiceUnavailable
 from callfs.fs.context import StorageContext
+from callfs.fs.health.last_backup import LastBackup, read_backups, record_backup
 from callfs.fs.maintenance.backup_lease import RENEW_SECONDS
 from callfs.fs.placement.rules import LOCAL_BACKEND, S3_BACKEND
 from callfs.fs.settings import EngineSettings
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import LocalPlacement, Placement
-from callfs.runtime.durable_files import sync_directory, sync_path
+from callfs.offline.backup.cluster import ClusterBackup
+from callfs.offline.backup.node import BackupBuilder
+from callfs.offline.backup.rotation import prune_backups
+from callfs.offline.backup.verify import verify_backups
+from callfs.offline.blob_tree import BlobTree
+from callfs.offline.catalog import Inventory
+from callfs.offline.generation import (
+    BLOBS,
+    CLUSTER,
+    NoBackup,
+    future_date_warnings,
+    other_store_warnings,
+    read_identity,
+    read_manifest,
+)
+from callfs.offline.reporting import CommandFailed, Total
 from callfs.runtime.threads import ThreadRunner
 from callfs.telemetry.metrics import Metrics
-
-
-class BackupBuilder(UnfinishedBackup):
-    """
-    The builder of one node's backup. Its methods block.
-
-    Call :meth:`prefetch`, export the metadata, and then call :meth:`retain`, :meth:`collect` and :meth:`finish`.
-
-    :param directory: the directory that contains all backups.
-    :param root: the data directory, or ``None`` on a node without a local disk.
-    :param instance_id: this node's ID.
-    :ivar inventory: the files in the exported metadata.
-    :ivar saved: the blobs in the backup, all of which were verified.
-    :ivar lost: the blobs that are missing or damaged on the node's disk.
-    :ivar rescued: the IDs of those blobs that were taken from earlier backups instead.
-    :ivar replaced: the paths of files that are damaged in the previous backup, and were copied again.
-    """
-
-    def __init__(self, directory: Path, root: Path | None, instance_id: str) -> None:
-        super().__init__(directory, root, instance_id)
-        self.inventory = Inventory(self.unfinished, instance_id)
-        self.saved = Total("blob")
-        self.lost: list[FileBlob] = []
-        self.rescued: set[str] = set()
-        self.replaced: list[str] = []
-
-    def prefetch(self) -> None:
-        """
-        Link or copy the blobs that exist now. Most will be referenced, which makes the second pass fast.
-
-        :raises BackupInProgress: another process is creating a backup in this directory.
-        :raises CommandFailed: the disk for the backups appears not to be mounted.
-        """
-        self._begin()
-        if self._root is None:
-            return
-        live = BlobTree(self._root / BLOBS)
-        previous = self._earlier[:1]
-        for blob_id in live.ids():
-            self._prefetched.add_unverified(blob_id, [tree.path(blob_id) for tree in (*previous, live)])
-
-    def retain(self, held: Path) -> None:
-        """
-        Add the referenced blobs that :meth:`prefetch` missed. This is fast, because nothing is verified yet.
-
-        :param held: the directory that retains the blobs deleted since the metadata export.
-        :raises NoBackup: the export is damaged.
-        """
-        assert self._root is not None
-        live = BlobTree(self._root / BLOBS)
-        for _, blob in Inventory(self.unfinished, self._instance_id).blobs():
-            self._prefetched.add_unverified(blob.id, [live.path(blob.id), held / blob.id])
-
-    def collect(self) -> None:
-        """
-        Verify the exported metadata, and add a verified copy of every blob that it references to the backup.
-
-        :raises NoBackup: the export is damaged.
-        :raises CommandFailed: this node has content, but no data directory is configured.
-        """
-        for each in self.inventory.blobs():
-            if self._root is None:
-                raise CommandFailed(
-                    f"node {self._instance_id} stores content, but backend.localfs_root_path is empty; use the "
-                    "daemon's configuration and environment. Nothing was backed up"
-                )
-            if self._collect_blob(each, BlobTree(self._root / BLOBS)):
-                self.saved.add(each.blob.size)
-
-    def _collect_blob(self, entry: FileBlob, live: BlobTree) -> bool:
-        """Add one blob, and return whether there was an intact copy."""
-        blob = entry.blob
-        if self._blobs.adopt(blob, self._prefetched.path(blob.id)):
-            return True
-        on_node = [live.path(blob.id)]
-        earlier = [tree.path(blob.id) for tree in self._earlier]
-        if self._blobs.add_verified(blob, on_node):
-            if earlier and os.path.lexists(earlier[0]) and not is_intact(earlier[0], blob):
-                self.replaced.append(entry.path)
-            return True
-        self.lost.append(entry)
-        # Carry the blob forward. Otherwise it would be lost when the earlier backups are pruned.
-        if self._blobs.add_verified(blob, earlier):
-            self.rescued.add(blob.id)
-            return True
-        self._blobs.add_unverified(blob.id, [*on_node, self._prefetched.path(blob.id)], damaged=True)
-        return False
-
-    def finish(self, store_id: str, identity: Identity | None, at: int) -> Path:
-        """
-        Make the backup durable and rename it to its final name.
-
-        :param at: the time at which the backup started.
-        :return: the path of the backup.
-        :raises CommandFailed: the data directory belongs to another node than the configured one.
-        """
-        if identity is not None and not is_disk_of(self._instance_id, identity, self.inventory):
-            raise CommandFailed(
-                f"{self._root} is not the data directory of node {self._instance_id}; use the daemon's "
-                "configuration and environment, including instance_discovery.instance_id. Nothing was backed up"
-            )
-        if identity is not None:
-            (self.unfinished / IDENTITY).write_bytes(format_identity(identity))
-        return self._publish(store_id, at)
-
-
-def prune_backups(directory: Path, keep: int, instance_id: str) -> int:
-    """
-    Remove all but the ``keep`` most recently created backups of a node, and return the number removed.
-
-    :raises OSError: a backup could not be removed.
-    """
-    for leftover in directory.glob("*.going"):
-        # It may belong to another node, which may be removing it right now.
-        shutil.rmtree(leftover, ignore_errors=True)
-    found = list(history(directory, instance_id))
-    old, kept = found[:-keep], found[-keep:]
-    if old and len(kept) > 1:
-        _repair_from(old, kept[0], kept[-1], instance_id)
-    for generation in old:
-        # Rename first, so that a partly deleted backup is not mistaken for a complete one.
-        to_delete = generation.rename(generation.with_name(f"{generation.name}.going"))
-        sync_directory(os.path.realpath(directory))
-        with suppress(FileNotFoundError):
-            shutil.rmtree(to_delete)
-    return len(old)
-
-
-def _repair_from(old: list[Path], oldest_kept: Path, newest: Path, instance_id: str) -> None:
-    """Repair a backup from those about to be removed, which may have the last intact copy of a deleted file."""
-    tree, verified = BlobTree(oldest_kept / BLOBS), BlobTree(newest / BLOBS)
-    remove_symlinks(tree.directory)
-    with suppress(NoBackup):
-        for _, blob in Inventory(oldest_kept, instance_id).blobs():
-            path = tree.path(blob.id)
-            if verified.has(blob.id, blob.size) or is_intact(path, blob):
-                continue
-            if tree.add_verified(blob, [BlobTree(each / BLOBS).path(blob.id) for each in old]):
-                for each in (path, *path.parents[:3]):
-                    sync_path(each)
 
 
 @click.command()
@@ -205,8 +69,14 @@ def _repair_from(old: list[Path], oldest_kept: Path, newest: Path, instance_id: 
 @click.option(
     "--cluster", is_flag=True, help="Back up the content of all nodes. This node's daemon must be running."
 )
+@click.option(
+    "--include-s3/--exclude-s3",
+    default=None,
+    help="Whether to save content that is only in S3. With neither option it is not saved, but an older backup "
+    "that has it is kept.",
+)
 @click.argument("folder", metavar="DIR", type=click.Path(file_okay=False, path_type=Path))
-def backup(folder: Path, keep: int, verify: bool, cluster: bool) -> None:
+def backup(folder: Path, keep: int, verify: bool, cluster: bool, include_s3: bool | None) -> None:
     """
     Back up this node, or the whole cluster, to a new directory in DIR while the daemon is running.
 
@@ -219,8 +89,8 @@ def backup(folder: Path, keep: int, verify: bool, cluster: bool) -> None:
     whichever nodes are available, and pauses garbage collection meanwhile. It never hard-links from a data
     directory.
 
-    Content that is only in S3 is not backed up. Run the command as the daemon's user. --verify changes nothing and
-    needs no node or configuration.
+    An old backup is kept while it is the last one that has a file intact. Backups of other metadata stores are
+    never removed. Run the command as the daemon's user. --verify needs no node or configuration.
 
     Exit status: 0 on success, 1 on failure or if the content of some files is missing or damaged, 2 on a usage or
     configuration error.
@@ -230,11 +100,15 @@ def backup(folder: Path, keep: int, verify: bool, cluster: bool) -> None:
             raise click.UsageError("--keep cannot be combined with --verify, which removes nothing")
         if cluster:
             raise click.UsageError("--cluster cannot be combined with --verify, which detects the kind of backup")
+        if include_s3 is not None:
+            raise click.UsageError("--verify cannot be combined with options that select what is saved")
         sys.exit(_verify(folder))
     config: Config = load_configuration(config_path(), warn=False).config
     if cluster:
         run_with_store(
-            "backup", partial(_back_up_cluster, config=config, directory=folder, keep=keep), read_only=True
+            "backup",
+            partial(_back_up_cluster, config=config, directory=folder, keep=keep, include_s3=include_s3),
+            read_only=True,
         )
         return
 
@@ -253,25 +127,33 @@ def backup(folder: Path, keep: int, verify: bool, cluster: bool) -> None:
         await store.open(expected_id=None if identity is None else identity.store_id)
         instance_id = config.instance_discovery.instance_id
         builder = BackupBuilder(folder, root, instance_id)
+
+        def collect_from_bucket() -> None:
+            with ExitStack() as stack:
+                builder.collect_from_bucket(Services(config, reactor, pool, stack))
+
         try:
             await in_thread(builder.prefetch)
             with nullcontext() if root is None else hold_deleted_blobs(root) as held:
                 await builder.export(store, wall_clock())
                 if held is not None:
                     await in_thread(builder.retain, held)
+            if include_s3:
+                await in_thread(collect_from_bucket)
             # Verification can take hours, during which the node must be able to free space.
             await in_thread(builder.collect)
         except BackupInProgress as error:
             raise CommandFailed(str(error)) from error
         except NoBackup as error:
             raise CommandFailed(f"{error}. Nothing was backed up; run 'callfs fsck --deep'") from error
-        _report(builder, await in_thread(builder.finish, store.store_id, identity, at))
-        if pruned := await in_thread(prune_backups, folder, keep, instance_id):
-            click.echo(f"Removed {pruned} older backup(s).")
-        if builder.lost:
-            files = count_text(len({each.path for each in builder.lost}), "file")
+        generation = await in_thread(builder.finish, store.store_id, identity, at)
+        _report(builder, generation)
+        if not (lost := {each.path for each in builder.lost}.union(builder.inventory.damaged)):
+            _record(config, generation, builder.inventory)
+        await in_thread(_rotate, generation, keep, instance_id, include_s3)
+        if lost:
             raise CommandFailed(
-                f"the content of {files} is missing or damaged on this node's disk, as listed above. Everything "
+                f"the content of {count_text(len(lost), 'file')} is missing or damaged, as listed above. Everything "
                 "else was backed up"
                 + (". 'callfs restore --deep' recovers intact copies" if builder.rescued else "")
             )
@@ -279,13 +161,53 @@ def backup(folder: Path, keep: int, verify: bool, cluster: bool) -> None:
     run_with_store("backup", job, read_only=True)
 
 
+def _rotate(created: Path, keep: int, instance_id: str, include_s3: bool | None) -> None:
+    pruned = prune_backups(
+        created.parent, keep, instance_id, created=created, excludes_s3=include_s3 is False, report=TERMINAL
+    )
+    if pruned:
+        click.echo(f"Removed {pruned} older backup(s).")
+
+
+def _record(config: Config, generation: Path, inventory: Inventory) -> None:
+    """Record a complete and verified backup for the status."""
+    about = read_manifest(generation)
+    last = LastBackup(
+        at=about.at,
+        store_id=about.store_id,
+        scope="cluster" if about.instance_id == CLUSTER else "node",
+        destination=str(generation.absolute()),
+        omits_s3=bool(inventory.in_s3) and not about.includes_s3,
+    )
+    try:
+        record_backup(config, last)
+    except OSError as error:
+        click.echo(f"Warning: the status will not show this backup: {os_error_text(error)}", err=True)
+
+
+def _record_if_newest(config: Config | None, generation: Path, inventory: Inventory) -> None:
+    """Record a verified backup if it is this node's and no later one is recorded."""
+    if config is None or config.backend.localfs_root_path is None:
+        return
+    with suppress(NoBackup):
+        about, store_id = read_manifest(generation), read_identity(config.backend.localfs_root_path).store_id
+        scope = {CLUSTER: "cluster", config.instance_discovery.instance_id: "node"}.get(about.instance_id)
+        latest = max((each.at for each in read_backups(config, store_id) if each.scope == scope), default=0)
+        if scope and about.store_id == store_id and latest < about.at <= wall_clock():
+            _record(config, generation, inventory)
+
+
 def _report_saved(generation: Path, inventory: Inventory, saved: Total) -> None:
     click.echo(f"Backed up to {generation}.")
     click.echo(f"Saved and verified the metadata of {inventory.files} and {saved}.")
-    if inventory.in_s3:
+    about = read_manifest(generation)
+    if inventory.in_s3 and not about.includes_s3:
         files = count_text(inventory.in_s3, "file")
-        click.echo(f"The content of {files} is stored only in S3 and is not in the backup.")
-    for warning in future_date_warnings(generation.parent, wall_clock()):
+        click.echo(f"The content of {files} is stored only in S3 and is not in the backup; see --include-s3.")
+    for path in inventory.damaged:
+        click.echo(f"damaged (inline): {path}", err=True)
+    others = other_store_warnings(generation.parent, about.store_id)
+    for warning in (*future_date_warnings(generation.parent, wall_clock()), *others):
         click.echo(warning, err=True)
 
 
@@ -310,8 +232,12 @@ def _report(builder: BackupBuilder, generation: Path) -> None:
 
 def _verify(directory: Path) -> int:
     """Run ``--verify``, and return the exit status."""
+    config = None
+    if config_path() is not None:
+        with suppress(ConfigurationError):
+            config = load(config_path(), os.environ, Path.cwd()).config
     try:
-        if verify_backups(directory, wall_clock()):
+        if verify_backups(directory, wall_clock(), TERMINAL, partial(_record_if_newest, config)):
             return 0
         problem = "the problems listed above were found; check the disk, and create a new backup"
     except NoBackup as error:
@@ -323,7 +249,13 @@ def _verify(directory: Path) -> int:
 
 
 async def _back_up_cluster(
-    store: IMetadataStore, reactor: Any, pool: ThreadPool, config: Config, directory: Path, keep: int
+    store: IMetadataStore,
+    reactor: Any,
+    pool: ThreadPool,
+    config: Config,
+    directory: Path,
+    keep: int,
+    include_s3: bool | None,
 ) -> None:
     jobs, metrics, root = ThreadRunner(reactor, pool), Metrics(), config.backend.localfs_root_path
 
@@ -356,7 +288,7 @@ async def _back_up_cluster(
         metrics=metrics,
         jobs=jobs,
     )
-    builder = ClusterBackup(context, directory, set_lease)
+    builder = ClusterBackup(context, directory, set_lease, bool(include_s3))
     try:
         clients.configure_tls(config)
         generation = await builder.create()
@@ -375,8 +307,8 @@ async def _back_up_cluster(
             f"the content of {count_text(len(builder.lost), 'file')} is not in the backup, as listed above. "
             "Everything else was backed up, and no older backup was removed"
         )
-    if pruned := await jobs.run(prune_backups, directory, keep, CLUSTER):
-        click.echo(f"Removed {pruned} older backup(s).")
+    _record(config, generation, builder.inventory)
+    await jobs.run(_rotate, generation, keep, CLUSTER, include_s3)
 
 
 def _report_cluster_problems(builder: ClusterBackup) -> None:
@@ -389,5 +321,5 @@ def _report_cluster_problems(builder: ClusterBackup) -> None:
         click.echo(f"Warning: the previous backup has {count_text(builder.replaced, 'damaged blob')}.", err=True)
     for path, placement in dict.fromkeys(builder.damaged):
         click.echo(f"Warning: a copy or shard on {name(placement)} is missing or damaged: {path}", err=True)
-    for path in sorted(builder.lost):
+    for path in sorted(set(builder.lost) - set(builder.inventory.damaged)):
         click.echo(f"missing: {path}", err=True)

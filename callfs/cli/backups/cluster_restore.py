@@ -10,23 +10,22 @@ from typing import Any
 import click
 
 from callfs.backends.localfs.identity import VERSION, Identity
-from callfs.cli.backups.cluster_content import ClusterContent
-from callfs.cli.backups.generation import (
-    NoBackup,
-)
-from callfs.cli.backups.inventory import File, Inventory, blobs_needed
-from callfs.cli.backups.stale_wal import move_stale_wal_aside
-from callfs.cli.backups.target import PAGE_SIZE, UNRELATED_METADATA, RestoreTarget
-from callfs.cli.fsck.adoption import has_not_joined
 from callfs.cli.output import count_text
 from callfs.cli.running_daemon import running_pid
-from callfs.cli.store_job import CommandFailed
+from callfs.cli.store_job import TERMINAL
 from callfs.config.schema import Config
 from callfs.errors import Conflict
 from callfs.fs.display import former_path
+from callfs.metadata.export.format import InodeRecord
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import BlobRef
+from callfs.offline.catalog import File, Inventory, blobs_needed
+from callfs.offline.generation import NoBackup
+from callfs.offline.reporting import CommandFailed
+from callfs.offline.restore.cluster_content import ClusterContent
+from callfs.offline.restore.target import PAGE_SIZE, UNRELATED_METADATA, RestoreTarget
+from callfs.offline.store_files import has_not_joined, move_stale_wal_aside
 
 
 class ClusterRestore:
@@ -63,12 +62,12 @@ class ClusterRestore:
         if running_pid(config) is not None:
             raise CommandFailed("the daemon is running; stop it first. Nothing was changed")
         if not is_offline:
-            move_stale_wal_aside(config)
+            move_stale_wal_aside(config, TERMINAL)
             await self._store.open(importing=True)
             self._is_live = self._store.store_id == store_id
         target = await self._target(store_id)
         failed: list[tuple[File, BlobRef]] = []
-        forms: dict[bytes, list[BlobRef]] = {}
+        forms: dict[bytes, list[InodeRecord]] = {}
         try:
             if target is not None:
                 await self._in_thread(target.begin)
@@ -77,7 +76,7 @@ class ClusterRestore:
                 async for page in self._needed_blobs():
                     failed += await self._in_thread(target.restore_from_cluster, page, self._content, deep, {})
                 # A file may have been recoded since the backup. Finding its earlier form takes another scan.
-                digests = [inode.blob.sha256 for (inode, _), _ in failed if inode.blob is not None]
+                digests = [file.content.sha256 for file, _ in failed]
                 forms = await self._in_thread(self._content.forms_of, digests)
                 failed = await self._in_thread(target.restore_from_cluster, failed, self._content, deep, forms)
                 await self._in_thread(target.finish)

@@ -14,9 +14,23 @@ from twisted.internet.threads import deferToThreadPool
 from twisted.python.threadpool import ThreadPool
 
 from callfs.backends.localfs.backend import LocalBackend
-from callfs.cli.backups.blob_tree import BlobTree
 from callfs.cli.backups.cluster_restore import ClusterRestore
-from callfs.cli.backups.generation import (
+from callfs.cli.exporting.command import data_dir_option, path_option
+from callfs.cli.exporting.from_backup import restore_path
+from callfs.cli.fsck.command import Disk, Options, Storage, check_all
+from callfs.cli.metadata.commands import import_batches
+from callfs.cli.metadata.export_file import Batches, open_input
+from callfs.cli.options import config_option, config_path, load_configuration
+from callfs.cli.output import count_text
+from callfs.cli.store_job import TERMINAL, run_with_store
+from callfs.config.schema import Config
+from callfs.daemon.process import wall_clock
+from callfs.errors import Conflict
+from callfs.metadata.interfaces import IMetadataStore
+from callfs.offline.backup.verify import check_origin
+from callfs.offline.blob_tree import BlobTree
+from callfs.offline.catalog import Inventory
+from callfs.offline.generation import (
     BLOBS,
     CLUSTER,
     METADATA,
@@ -27,22 +41,9 @@ from callfs.cli.backups.generation import (
     read_manifest,
     select_backup,
 )
-from callfs.cli.backups.inventory import Inventory, Total
-from callfs.cli.backups.stale_wal import move_stale_wal_aside
-from callfs.cli.backups.target import NOTHING_RESTORED, PAGE_SIZE, UNRELATED_METADATA, RestoreTarget
-from callfs.cli.backups.verify import check_origin
-from callfs.cli.exporting.command import data_dir_option, path_option
-from callfs.cli.exporting.from_backup import restore_path
-from callfs.cli.fsck.command import Disk, Options, Storage, check_all
-from callfs.cli.metadata.commands import import_batches
-from callfs.cli.metadata.export_file import Batches, open_input
-from callfs.cli.options import config_option, config_path, load_configuration
-from callfs.cli.output import count_text
-from callfs.cli.store_job import CommandFailed, run_with_store
-from callfs.config.schema import Config
-from callfs.daemon.process import wall_clock
-from callfs.errors import Conflict
-from callfs.metadata.interfaces import IMetadataStore
+from callfs.offline.reporting import CommandFailed, Total
+from callfs.offline.restore.target import NOTHING_RESTORED, PAGE_SIZE, UNRELATED_METADATA, RestoreTarget
+from callfs.offline.store_files import move_stale_wal_aside
 from callfs.paths import ROOT
 
 _CHECK_ONLY = Options(deep=False, repair=False, remove_lost=False, adopt_root=False, force=False, backend="localfs")
@@ -140,7 +141,7 @@ async def _restore(
     try:
         if target is not None:
             await in_thread(target.begin)
-        move_stale_wal_aside(config)
+        move_stale_wal_aside(config, TERMINAL)
         await store.open(importing=True)
         imports = await restore_metadata()
         if target is None:

@@ -12,9 +12,6 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from callfs import paths
-from callfs.cli.backups.generation import read_manifest
-from callfs.cli.exporting.catalog import Catalog
-from callfs.cli.exporting.content import Chunks, ContentReader
 from callfs.cli.files.failures import Failures
 from callfs.cli.files.trees import join
 from callfs.cli.importing.importer import import_tree
@@ -25,6 +22,9 @@ from callfs.config.schema import Config
 from callfs.metadata.export.format import InodeRecord
 from callfs.metadata.system_attributes import of_content
 from callfs.model import DEFAULT_CONTENT_TYPE
+from callfs.offline.catalog import Catalog
+from callfs.offline.content import Chunks, ContentReader
+from callfs.offline.generation import read_manifest
 
 _MAX_BUFFERED_BYTES = 4 << 20
 """Larger files are read twice, because the importer cannot start over with another copy."""

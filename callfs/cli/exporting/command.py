@@ -11,8 +11,6 @@ import click
 
 from callfs import paths
 from callfs.backends.localfs.root import DataDirectory
-from callfs.cli.exporting.catalog import Catalog, StoreCatalog
-from callfs.cli.exporting.content import ContentReader
 from callfs.cli.exporting.services import running_services
 from callfs.cli.exporting.writer import TreeWriter, refuse_overlap
 from callfs.cli.files.failures import Failures, report_failures
@@ -21,6 +19,8 @@ from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.running_daemon import running_pid
 from callfs.config.schema import Config
 from callfs.errors import InvalidPath
+from callfs.offline.catalog import Catalog, StoreCatalog
+from callfs.offline.content import ContentReader
 
 
 def _canonical(_context: click.Context, _parameter: click.Parameter, value: str | None) -> str | None:
@@ -81,7 +81,7 @@ def export(directory: Path, path: str | None, data_dirs: Sequence[Path]) -> None
             store = services.open_store(None if identity is None else identity.store_id)
             if not config.raft_metadata and len(services.call(store.instances)) > 1:
                 failures.note("other nodes share the metadata; files that they change meanwhile may be left out")
-            catalog = StoreCatalog(services, store, path)
+            catalog = StoreCatalog(services.call, store, path)
             if catalog.chain[-1].inode.path != path:
                 raise FileNotFoundError(f"{path} does not exist")
             reader = ContentReader([*filter(None, [root]), *data_dirs], services)

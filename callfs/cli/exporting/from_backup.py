@@ -9,25 +9,26 @@ from pathlib import Path
 
 import click
 
-from callfs.cli.backups.generation import (
-    CLUSTER,
-    NoBackup,
-    future_date_warnings,
-    generations,
-    read_identity,
-    read_manifest,
-    select_backup,
-)
 from callfs.cli.exporting.backup_source import restore_into_node
-from callfs.cli.exporting.catalog import open_backup
 from callfs.cli.exporting.command import write_tree
-from callfs.cli.exporting.content import ContentReader
 from callfs.cli.exporting.services import running_services
 from callfs.cli.exporting.writer import refuse_overlap
 from callfs.cli.files.failures import report_failures
 from callfs.cli.interrupt import exit_on_signals
 from callfs.cli.options import config_path, load_configuration
 from callfs.config.schema import Config
+from callfs.offline.catalog import open_backup
+from callfs.offline.content import ContentReader
+from callfs.offline.generation import (
+    CLUSTER,
+    NoBackup,
+    future_date_warnings,
+    generations,
+    other_store_warnings,
+    read_identity,
+    read_manifest,
+    select_backup,
+)
 
 
 def restore_path(backups: Path, path: str, to: Path | None, overwrite: bool, data_dirs: Sequence[Path]) -> None:
@@ -85,7 +86,7 @@ def _select(backups: Path, config: Config | None, is_for_node: bool) -> Path:
     nodes = [CLUSTER, *(each.instance_id for each in manifests if each.instance_id != CLUSTER)]
     own = None if config is None else config.instance_discovery.instance_id
     generation = select_backup(backups, own if own and own in nodes else nodes[-1], now, next(iter(stores), None))
-    for warning in future_date_warnings(backups, now):
+    others = other_store_warnings(backups, read_manifest(generation).store_id)
+    for warning in (*future_date_warnings(backups, now), *others):
         click.echo(warning, err=True)
-    read_manifest(generation)
     return generation

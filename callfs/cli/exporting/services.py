@@ -12,6 +12,7 @@ from typing import Any
 
 import click
 from twisted.internet.threads import blockingCallFromThread
+from twisted.python.threadpool import ThreadPool
 
 from callfs.backends.interfaces import BlobMissing, IBlobBackend, IBlobReader, IPeers
 from callfs.backends.peer.tls import UnusableCertificates
@@ -23,12 +24,10 @@ from callfs.daemon.storage import build_peer_clients, build_shared_bucket
 from callfs.errors import CallFSError, PeerUnavailable, StartupError
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import BlobRef, LocalPlacement, Placement
+from callfs.offline.content import ReadAt
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.threads import ResilientThreadPool
 from callfs.telemetry.metrics import Metrics
-
-ReadAt = Callable[[int, int], bytes]
-"""A function that takes an offset and a length, and returns that part of a blob. It raises ``OSError``."""
 
 _THREADS = 4
 _MAX_FAILURES = 8
@@ -39,7 +38,7 @@ _PAUSE_SECONDS = 60
 class Services:
     """The clients of a configuration. The methods raise ``OSError``, and several threads may call them."""
 
-    def __init__(self, config: Config, reactor: Any, pool: ResilientThreadPool, stack: ExitStack) -> None:
+    def __init__(self, config: Config, reactor: Any, pool: ThreadPool, stack: ExitStack) -> None:
         self._config = config
         self._reactor = reactor
         self._pool = pool

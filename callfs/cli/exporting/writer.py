@@ -26,15 +26,15 @@ from pathlib import Path
 from callfs import paths
 from callfs.backends.localfs.syncfs import SyncfsFlusher
 from callfs.backends.localfs.system_calls import READ_FLAGS, FileSystemSync
-from callfs.cli.backups.generation import BLOBS, IDENTITY, MANIFEST
-from callfs.cli.backups.inventory import Total
-from callfs.cli.exporting.catalog import Catalog, index_error
-from callfs.cli.exporting.content import Chunks, ContentReader
 from callfs.cli.files.failures import Failures, NameCollision, UsageFailure, continuing
 from callfs.cli.files.progress import ProgressMeter
 from callfs.cli.interrupt import cleanup_on_signal
 from callfs.metadata.export.format import InodeRecord
 from callfs.model import Inode
+from callfs.offline.catalog import Catalog, index_error
+from callfs.offline.content import Chunks, ContentReader
+from callfs.offline.generation import BLOBS, IDENTITY, MANIFEST
+from callfs.offline.reporting import Total
 from callfs.runtime.durable_files import sync_path
 
 _TEMPORARY = re.compile(rb"\.[0-9a-f]{16}\.callfs-export")

@@ -7,7 +7,6 @@ import click
 from callfs.backends.localfs.identity import Identity
 from callfs.backends.localfs.root import DataDirectory, RootUnusable
 from callfs.cli.connect import connect
-from callfs.cli.store_job import is_member
 from callfs.client.daemon import DaemonFailure
 from callfs.config.schema import Config
 from callfs.errors import StartupError
@@ -21,11 +20,6 @@ _PROBE_TIMEOUT_SECONDS = 5.0
 
 class NodeAlive(StartupError):
     """The data directory would replace one that a running node is still using."""
-
-
-def has_not_joined(config: Config) -> bool:
-    """Return whether this is a Raft node that has no metadata and cannot get any before it joins a cluster."""
-    return config.raft_metadata and not config.raft.bootstrap and not is_member(config.raft.data_dir)
 
 
 def adopt_at_first_start(root: DataDirectory) -> None:

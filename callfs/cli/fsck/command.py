@@ -18,7 +18,7 @@ from callfs.backends.interfaces import IBlobBackend
 from callfs.backends.localfs.backend import LocalBackend
 from callfs.backends.localfs.identity import Verdict, check_identity
 from callfs.backends.localfs.root import DataDirectory, RootUnusable
-from callfs.cli.fsck.adoption import adopt, adopt_at_first_start, has_not_joined
+from callfs.cli.fsck.adoption import adopt, adopt_at_first_start
 from callfs.cli.fsck.recount import recount_usage
 from callfs.cli.interrupt import exit_on_signals
 from callfs.cli.options import config_option, config_path, load_configuration
@@ -38,6 +38,7 @@ from callfs.fs.maintenance.fsck import (
 from callfs.fs.maintenance.fsck_repair import Removed, Repair, TooManyOrphans
 from callfs.fs.placement.rules import LOCAL_BACKEND, S3_BACKEND
 from callfs.metadata.interfaces import IMetadataStore
+from callfs.offline.store_files import has_not_joined
 from callfs.runtime.file_owner import preserve_ownership
 from callfs.runtime.threads import ResilientThreadPool
 from callfs.telemetry.metrics import Metrics

@@ -16,13 +16,10 @@ from typing import Any
 import click
 from twisted.python.threadpool import ThreadPool
 
-from callfs.cli.backups.stale_wal import move_stale_wal_aside
-from callfs.cli.fsck.recovered_tree import RECOVERED, RecoveredTree
 from callfs.cli.fsck.remote_disk import RemoteDisk, serve_disk
-from callfs.cli.fsck.survey import NodeDisk, locked_disk
 from callfs.cli.interrupt import exit_on_signals
 from callfs.cli.output import count_text, size_text
-from callfs.cli.store_job import FAILURE_STATUS, CommandFailed, run_with_store
+from callfs.cli.store_job import FAILURE_STATUS, TERMINAL, run_with_store
 from callfs.config.schema import Config
 from callfs.daemon.process import wall_clock
 from callfs.errors import Conflict, StartupError
@@ -30,6 +27,10 @@ from callfs.ids import new_store_id
 from callfs.metadata.export.copy_store import Import
 from callfs.metadata.export.format import InstanceRecord, Tally, batch_records
 from callfs.metadata.interfaces import IMetadataStore
+from callfs.offline.reporting import CommandFailed
+from callfs.offline.salvage.recovered_tree import RECOVERED, RecoveredTree
+from callfs.offline.salvage.survey import NodeDisk, locked_disk
+from callfs.offline.store_files import move_stale_wal_aside
 from callfs.runtime.file_owner import preserve_ownership
 from callfs.runtime.threads import ThreadRunner
 
@@ -46,7 +47,7 @@ def rebuild(config: Config, urls: Sequence[str]) -> None:
         with locked_disk(config, wall_clock()) as own:
             disks: list[NodeDisk] = [own, *[await jobs.run(RemoteDisk, config, url) for url in urls]]
             _check_distinct(disks)
-            move_stale_wal_aside(config)
+            move_stale_wal_aside(config, TERMINAL)
             await store.open(importing=True)
             importer = Import(store, now=wall_clock, token_bytes=secrets.token_bytes)
             try:

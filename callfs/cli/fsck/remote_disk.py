@@ -2,7 +2,7 @@
 ``callfs fsck --serve-disk`` and its client, through which a rebuild of the metadata reaches other nodes' disks.
 
 A daemon cannot run without metadata. This server takes its place, with the same address, certificate and internal
-secret. Each method of :class:`callfs.cli.fsck.survey.NodeDisk` is one JSON request.
+secret. Each method of :class:`callfs.offline.salvage.survey.NodeDisk` is one JSON request.
 """
 
 from __future__ import annotations
@@ -19,17 +19,16 @@ import click
 import msgspec
 
 from callfs.cli.connect import connect
-from callfs.cli.fsck.survey import FoundBlob, LocalDisk
-from callfs.cli.store_job import CommandFailed
 from callfs.client.daemon import DaemonFailure
 from callfs.config.addresses import tcp_address
 from callfs.config.schema import Config
 from callfs.errors import StartupError
 from callfs.model import Instance
+from callfs.offline.reporting import CommandFailed
+from callfs.offline.salvage.survey import MAX_READ_BYTES, FoundBlob, LocalDisk
 
 T = TypeVar("T")
 
-MAX_READ_BYTES = 16 << 20
 
 _ROUTE = "/v1/internal/rebuild"
 _MAX_REQUEST_BYTES = 4096
@@ -48,7 +47,7 @@ class _Request(msgspec.Struct, frozen=True):
 
 class RemoteDisk:
     """
-    The :class:`callfs.cli.fsck.survey.NodeDisk` of the node at a URL.
+    The :class:`callfs.offline.salvage.survey.NodeDisk` of the node at a URL.
 
     :raises CommandFailed: the node is not serving its disk.
     """

@@ -13,10 +13,7 @@ from twisted.python.threadpool import ThreadPool
 from callfs.cli.metadata.export_file import STDIO, Batches, open_input, open_output, spool, validate_export
 from callfs.cli.options import config_option
 from callfs.cli.output import count_text
-from callfs.cli.store_job import (
-    CommandFailed,
-    run_with_store,
-)
+from callfs.cli.store_job import run_with_store
 from callfs.daemon.process import wall_clock
 from callfs.errors import CallFSError
 from callfs.fs.display import display_path
@@ -26,6 +23,7 @@ from callfs.metadata.export.format import Counts
 from callfs.metadata.export.reader import ExportReader, ExportUnreadable
 from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore, StoreUnusable
+from callfs.offline.reporting import CommandFailed
 
 
 @click.group()

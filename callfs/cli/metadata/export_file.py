@@ -13,7 +13,8 @@ from typing import BinaryIO
 
 from callfs.cli.interrupt import cleanup_on_signal
 from callfs.metadata.export.format import Record, batch_records
-from callfs.metadata.export.reader import MAX_LINE_BYTES, ExportReader
+from callfs.metadata.export.reader import ExportReader
+from callfs.offline.catalog import read_records
 from callfs.runtime.durable_files import sync_directory
 
 STDIO = "-"
@@ -81,8 +82,7 @@ class Batches:
 
     def __init__(self, stream: BinaryIO) -> None:
         self.reader = ExportReader()
-        self._stream = stream
-        self._batches = batch_records(self._records())
+        self._batches = batch_records(read_records(stream, self.reader))
 
     def next(self) -> Sequence[Record]:
         """
@@ -91,13 +91,6 @@ class Batches:
         :raises callfs.metadata.export.reader.ExportUnreadable: the export is invalid.
         """
         return next(self._batches, ())
-
-    def _records(self) -> Iterator[Record]:
-        while line := self._stream.readline(MAX_LINE_BYTES):
-            record = self.reader.line(line)
-            if record is not None:
-                yield record
-        self.reader.end()
 
 
 def validate_export(stream: BinaryIO) -> ExportReader:

@@ -15,6 +15,5 @@ Erasure coding: content is stored as k data shards and m parity shards, any k of
 - ``reader``: reads content from any k of its shards
 - ``damage_reports``: deduplicates reports of damaged copies and shards
 - ``labels``: labels published shards
-- ``offline``: computes all shards from k of them, without a daemon
 - ``rebuild``: rebuilds missing shards
 """

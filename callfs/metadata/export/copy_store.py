@@ -28,7 +28,11 @@ class ImportMismatch(Exception):
 
 
 async def export_metadata(
-    store: IMetadataStore, write: Callable[[bytes], object], at: int, progress: Progress
+    store: IMetadataStore,
+    write: Callable[[bytes], object],
+    at: int,
+    progress: Progress,
+    observe: Callable[[Record], object] = lambda _record: None,
 ) -> Counts:
     """
     Write an entire store as JSON Lines.
@@ -36,6 +40,7 @@ async def export_metadata(
     :param store: an open store.
     :param write: called with one or more complete lines, on any thread. An exception aborts the export.
     :param at: the timestamp of the export.
+    :param observe: called with each record, on any thread.
     :return: the record counts.
     :raises callfs.errors.MetadataUnavailable: see :meth:`IMetadataStore.export`.
     """
@@ -44,6 +49,8 @@ async def export_metadata(
 
     def consume(records: Sequence[Record]) -> None:
         write(writer.records(records))
+        for record in records:
+            observe(record)
         progress(len(records))
 
     await store.export(consume)

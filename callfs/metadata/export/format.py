@@ -24,7 +24,7 @@ import msgspec
 from callfs import paths
 from callfs.metadata import system_attributes
 from callfs.metadata.features import Feature
-from callfs.model import MAX_CHECKSUM_BYTES, BlobRef, DamagedShards, Inode, Instance, Link, Replication
+from callfs.model import INLINE, MAX_CHECKSUM_BYTES, BlobRef, DamagedShards, Inode, Instance, Link, Replication
 
 FORMAT = "callfs-metadata"
 VERSION = 5
@@ -204,6 +204,20 @@ def inline_data_blob(record: Record) -> BlobRef | None:
     return blob if blob is not None and blob.metadata_bytes is not None else None
 
 
+def has_damaged_content(record: InodeRecord) -> bool:
+    """Return whether a record is an inline file whose content does not match its digest."""
+    blob = record.inode.blob
+    return blob is not None and blob.placement == INLINE and hashlib.sha256(record.content).digest() != blob.sha256
+
+
+def fitted(record: InodeRecord) -> InodeRecord:
+    """Return a record whose inline data has the length that stores require, even if it is missing or damaged."""
+    length = None if record.inode.blob is None else record.inode.blob.metadata_bytes
+    if length is None or length == len(record.content):
+        return record
+    return msgspec.structs.replace(record, content=record.content[:length].ljust(length, b"\0"))
+
+
 def inline_data_blob_ids(records: Iterable[Record]) -> list[str]:
     """Return the IDs of the records' blobs that have inline data."""
     return [blob.id for record in records if (blob := inline_data_blob(record)) is not None]
@@ -213,7 +227,7 @@ def with_contents(records: Sequence[Record], contents: Mapping[str, bytes]) -> S
     """
     Return the records with their inline data attached.
 
-    :param contents: inline data by blob ID. A record whose data is missing gets none, and no store will import it.
+    :param contents: inline data by blob ID. A record whose data is missing gets none.
     """
     return [
         msgspec.structs.replace(record, content=contents.get(blob.id, b""))

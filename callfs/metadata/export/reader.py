@@ -29,6 +29,7 @@ from callfs.metadata.export.format import (
     TableRecord,
     Tally,
     feature_of,
+    fitted,
 )
 from callfs.metadata.features import Feature
 from callfs.metadata.history.items import HIDDEN_DIRECTORIES, retained_of
@@ -135,6 +136,8 @@ class ExportReader:
             return None
         self._hash.update(line)
         self._check(value)
+        if isinstance(value, InodeRecord):
+            value = fitted(value)
         self.tally.add([value])
         self.required_feature = max(self.required_feature, feature_of(value))
         return value
@@ -185,7 +188,7 @@ class ExportReader:
         if group < self._group:
             raise self._line_error("the record is out of order")
         self._group = group
-        problem = _PROBLEMS[type(record)](record)
+        problem = record_problem(record)
         if problem is not None:
             raise self._line_error(problem)
         if isinstance(record, InodeRecord):
@@ -269,6 +272,11 @@ def _check_encoding(line: bytes) -> bytes:
     return line.removeprefix(_UTF8_BOM)
 
 
+def record_problem(record: Record) -> str | None:
+    """Return why no store could hold a record, or ``None`` if it is valid."""
+    return _PROBLEMS[type(record)](record)
+
+
 def _is_id(text: str) -> bool:
     return len(text) == 32 and set(text) <= set("0123456789abcdef")
 
@@ -331,18 +339,19 @@ def _history_problem(record: InodeRecord) -> str | None:
 
 def _content_problem(blob: BlobRef, content: bytes) -> str | None:
     """
-    Check that only small files (content) and erasure-coded files (checksums) have inline data, and that it fits.
+    Check that only small files (content) and erasure-coded files (checksums) have inline data.
+
+    The data may be damaged. That affects only its file, so the export remains usable.
     """
     match blob.placement:
         case LocalPlacement() | S3Placement():
             return "a file stored on a backend can't have inline content" if content else None
         case InlinePlacement():
-            if blob.replicas or len(content) > MAX_INLINE_BYTES:
+            if blob.replicas or blob.size > MAX_INLINE_BYTES:
                 return "an inline file is too large or has replicas"
-            is_valid = len(content) == blob.size and hashlib.sha256(content).digest() == blob.sha256
-            return None if is_valid else "the inline content doesn't match its size or checksum"
+            return None
         case ErasurePlacement():
-            return None if len(content) == blob.metadata_bytes else "the shard checksums are missing or incomplete"
+            return None
         case _:
             assert_never(blob.placement)
 

@@ -11,17 +11,9 @@ from twisted.internet.defer import maybeDeferred, succeed
 
 from callfs.backends.labels import ShardLabel
 from callfs.backends.localfs.labels import read_label
-from callfs.cli.backups import cluster
-from callfs.cli.backups.blob_tree import BlobTree
-from callfs.cli.backups.cluster import ClusterBackup
-from callfs.cli.backups.cluster_content import ClusterContent
 from callfs.cli.backups.cluster_restore import ClusterRestore
-from callfs.cli.backups.generation import CLUSTER
-from callfs.cli.backups.inventory import Inventory
-from callfs.cli.backups.verify import verify_backups
 from callfs.cli.fsck.command import Disk, Options, Storage, check_all
 from callfs.cli.options import load_configuration
-from callfs.cli.store_job import CommandFailed
 from callfs.fs.context import StorageContext
 from callfs.fs.erasure.upload import StripeEncoder
 from callfs.fs.maintenance.backup_lease import BACKUP_LEASES, LEASE_SECONDS, renew_lease
@@ -33,6 +25,14 @@ from callfs.ids import new_blob_id
 from callfs.metadata.storage.commands import MarkDamaged
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import BlobRef, ErasurePlacement, LocalPlacement, Shard
+from callfs.offline.backup import cluster
+from callfs.offline.backup.cluster import ClusterBackup
+from callfs.offline.backup.verify import verify_backups
+from callfs.offline.blob_tree import BlobTree
+from callfs.offline.catalog import Inventory
+from callfs.offline.generation import CLUSTER
+from callfs.offline.reporting import CommandFailed
+from callfs.offline.restore.cluster_content import ClusterContent
 from callfs.runtime.deferreds import returns_deferred
 from tests.support.commands import Commands
 from tests.support.daemon import Daemon

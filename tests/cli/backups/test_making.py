@@ -16,10 +16,25 @@ from callfs.backends.localfs import syncfs
 from callfs.backends.localfs.backup_hold import BackupInProgress
 from callfs.backends.localfs.identity import Identity
 from callfs.backends.localfs.system_calls import FileSystemSync
-from callfs.cli.backups import unfinished
-from callfs.cli.backups.backup import BackupBuilder, backup, prune_backups
-from callfs.cli.backups.blob_tree import BlobTree
-from callfs.cli.backups.generation import (
+from callfs.cli.backups.backup import backup
+from callfs.metadata.export.format import ExportWriter, Header, InodeRecord, InstanceRecord
+from callfs.model import (
+    FILE_MODE,
+    INLINE,
+    ROOT_INODE,
+    ROOT_INODE_ID,
+    BlobRef,
+    Inode,
+    InodeType,
+    Instance,
+    LocalPlacement,
+    S3Placement,
+)
+from callfs.offline.backup import unfinished
+from callfs.offline.backup.node import BackupBuilder
+from callfs.offline.backup.rotation import prune_backups
+from callfs.offline.blob_tree import BlobTree
+from callfs.offline.generation import (
     BLOBS,
     IDENTITY,
     MANIFEST,
@@ -29,9 +44,7 @@ from callfs.cli.backups.generation import (
     read_manifest,
     select_backup,
 )
-from callfs.cli.store_job import CommandFailed
-from callfs.metadata.export.format import ExportWriter, Header, InodeRecord, InstanceRecord
-from callfs.model import FILE_MODE, ROOT_INODE, ROOT_INODE_ID, BlobRef, Inode, InodeType, Instance, LocalPlacement
+from callfs.offline.reporting import CommandFailed
 from tests.support.disk_calls import DiskCall, DiskCalls
 
 STORE = "a" * 32
@@ -49,6 +62,7 @@ class Node:
         self.backups = backups
         self.contents: dict[str, bytes] = {}
         self.days = 0
+        self.store, self.placement, self.inline = STORE, LocalPlacement(name), b""
 
     def blob(self, path: str) -> Path:
         """Where the bytes of a file are."""
@@ -66,13 +80,13 @@ class Node:
 
     def finish(self, making: BackupBuilder) -> Path:
         """Make the rest of a backup that has gathered the bytes."""
-        writer = ExportWriter(Header(store_id=STORE, at=0))
+        writer = ExportWriter(Header(store_id=self.store, at=0))
         records = [InodeRecord(inode=ROOT_INODE), *(self._record(path) for path in sorted(self.contents))]
         records.append(InstanceRecord(instance=Instance(self.name, ROOT, "https://localhost", 1)))
         making.metadata_file.write_bytes(writer.begin() + writer.records(records) + writer.end())
         making.collect()
         self.days += 1
-        return making.finish(STORE, Identity(store_id=STORE, root_id=ROOT, version=1), self.days * DAY)
+        return making.finish(self.store, Identity(store_id=self.store, root_id=ROOT, version=1), self.days * DAY)
 
     def backup(self) -> tuple[BackupBuilder, Path]:
         """Make a backup."""
@@ -95,8 +109,9 @@ class Node:
                 ctime=1,
                 created_at=1,
                 content_id="c" * 32,
-                blob=BlobRef(blob_id(path), len(content), digest, LocalPlacement(self.name)),
-            )
+                blob=BlobRef(blob_id(path), len(content), digest, self.placement),
+            ),
+            content=self.inline,
         )
 
 
@@ -250,21 +265,58 @@ def test_intact_copy_survives_pruning(node: Node) -> None:
 
 
 def test_intact_copy_of_a_deleted_file_survives_pruning(node: Node) -> None:
-    """A backup that is kept is repaired durably before the only intact copy is removed."""
+    """An old backup stays for as long as a kept one lists the file and lacks its content."""
     node.backup()
-    kept = node.backup()[1]
-    damage(kept, "/f")
+    intact = node.backup()[1]
+    damage(node.backup()[1], "/f")
     del node.contents["/f"]
+    assert prune_backups(node.backups, 2, node.name, created=node.backup()[1]) == 1
+    assert saved(intact, "/f") == b"content"
     node.backup()
-    with DiskCalls(node.backups) as calls:
-        prune_backups(node.backups, 2, node.name)
-    assert saved(kept, "/f") == b"content"
-    blob = BlobTree(Path(kept.name, BLOBS)).path(blob_id("/f"))
-    assert calls.of("fsync", "rename")[:3] == [
-        ("rename", str(blob)),
-        ("fsync", str(blob)),
-        ("fsync", str(blob.parent)),
-    ]
+    assert prune_backups(node.backups, 2, node.name) == 2
+
+
+def test_a_new_store_displaces_no_backup(node):
+    real = node.backup()[1]
+    node.store, node.contents = "d" * 32, {}
+    for _ in range(3):
+        empty = node.backup()[1]
+        prune_backups(node.backups, 1, node.name)
+    assert set(node.backups.iterdir()) == {real, empty}
+    for name in (node.name, "another"):
+        with pytest.raises(NoBackup, match=rf"several metadata stores.*{real.name} \(2 entries"):
+            select_backup(node.backups, name, NOW)
+
+
+@pytest.mark.parametrize("damaged", [b"cOntent", b""])
+def test_the_last_intact_inline_file_is_kept(node, damaged):
+    node.placement, node.inline = INLINE, b"content"
+    node.backup()
+    intact = node.backup()[1]
+    node.inline = damaged
+    for _ in range(3):
+        making, newest = node.backup()
+        prune_backups(node.backups, 1, node.name, created=newest)
+    assert (making.inventory.damaged, set(node.backups.iterdir())) == (["/f"], {intact, newest})
+    result = verify(newest)
+    assert (result.exit_code, "damaged (inline): /f" in result.stderr) == (1, True)
+
+
+def test_the_last_backup_of_a_tiered_file_is_kept_unless_s3_is_excluded(node):
+    node.backup()
+    node.placement = S3Placement()
+    newest = node.backup()[1]
+    assert "omits the content of 1 file" in verify(newest).stdout
+    assert prune_backups(node.backups, 1, node.name, created=newest) == 0
+    assert prune_backups(node.backups, 1, node.name, created=newest, excludes_s3=True) == 1
+
+
+@pytest.mark.parametrize("name", [METADATA, IDENTITY])
+def test_an_unusable_backup_does_not_count(node, name):
+    node.backup()
+    (node.backup()[1] / name).write_text("{")
+    node.backup()
+    assert prune_backups(node.backups, 2, node.name) == 0
 
 
 def test_no_intact_copy(node: Node) -> None:

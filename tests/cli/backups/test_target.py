@@ -9,10 +9,10 @@ import pytest
 
 from callfs.backends.localfs import syncfs
 from callfs.backends.localfs.identity import Identity
-from callfs.cli.backups.blob_tree import BlobTree
-from callfs.cli.backups.inventory import FileBlob
-from callfs.cli.backups.target import RestoreTarget
 from callfs.model import BlobRef, LocalPlacement
+from callfs.offline.blob_tree import BlobTree
+from callfs.offline.catalog import FileBlob
+from callfs.offline.restore.target import RestoreTarget
 from tests.support.disk_calls import DiskCalls
 
 ID = "0" * 26

@@ -9,15 +9,14 @@ from pathlib import Path
 
 from callfs.backends.localfs.identity import Identity, format_identity
 from callfs.backends.localfs.root import DataDirectory
-from callfs.cli.backups.blob_tree import BlobTree, is_intact
-from callfs.cli.backups.cluster_content import ClusterContent
-from callfs.cli.backups.durability import sync_tree
-from callfs.cli.backups.generation import (
-    BLOBS,
-)
-from callfs.cli.backups.inventory import File, FileBlob, Total
-from callfs.cli.store_job import CommandFailed
+from callfs.metadata.export.format import InodeRecord
 from callfs.model import BlobRef
+from callfs.offline.blob_tree import BlobTree, is_intact
+from callfs.offline.catalog import File, FileBlob
+from callfs.offline.durability import sync_tree
+from callfs.offline.generation import BLOBS
+from callfs.offline.reporting import CommandFailed, Total
+from callfs.offline.restore.cluster_content import ClusterContent
 from callfs.runtime.durable_files import replace_durably, sync_directory
 
 NOTHING_RESTORED = (
@@ -101,7 +100,7 @@ class RestoreTarget:
         entries: Iterable[tuple[File, BlobRef]],
         source: ClusterContent,
         deep: bool,
-        forms: Mapping[bytes, list[BlobRef]],
+        forms: Mapping[bytes, list[InodeRecord]],
     ) -> list[tuple[File, BlobRef]]:
         """
         Like :meth:`restore_blobs`, but return the blobs that the backup cannot provide.

@@ -26,6 +26,8 @@ from pathlib import Path
 import msgspec
 
 from callfs.backends.localfs.identity import Identity, UnreadableIdentity, parse_identity
+from callfs.metadata.export.format import End
+from callfs.runtime.quantities import count_text
 
 UNFINISHED = "unfinished"
 METADATA = "metadata.jsonl"
@@ -55,6 +57,7 @@ class About(msgspec.Struct, frozen=True, kw_only=True):
         Older versions of CallFS did not number their backups, which is represented as 0.
     :param follows_at: the latest ``at`` of the backups that existed before this one. An unnumbered backup is newer
         than this one only if it is later than both timestamps, which can happen after a rollback.
+    :param includes_s3: whether the content that was only in S3 was saved too, named by its SHA-256.
     """
 
     instance_id: str
@@ -62,6 +65,7 @@ class About(msgspec.Struct, frozen=True, kw_only=True):
     at: int
     sequence: int = 0
     follows_at: int = 0
+    includes_s3: bool = False
     version: int = NODE_VERSION
 
 
@@ -101,6 +105,25 @@ def _position(manifest: About, others: Iterable[About]) -> tuple[int, bool, int]
     return follows, True, manifest.at
 
 
+def newest_by_store(directory: Path) -> dict[str, Path]:
+    """Return the backup with the latest name for each metadata store that has backups in a directory."""
+    found = {}
+    for generation in generations(directory):
+        with suppress(NoBackup):
+            found[read_manifest(generation).store_id] = generation
+    return found
+
+
+def other_store_warnings(directory: Path, store_id: str) -> list[str]:
+    """Return a warning for each other metadata store that has backups in a directory."""
+    return [
+        f"Warning: {generation} is a backup of another metadata store, {other}, whose backups are never removed "
+        "automatically. If this server has lost its data and started empty, restore that backup."
+        for other, generation in newest_by_store(directory).items()
+        if other != store_id
+    ]
+
+
 def future_date_warnings(directory: Path, now: int) -> list[str]:
     """Return a warning for each backup in a directory that is dated after ``now``."""
     return [
@@ -118,11 +141,19 @@ def select_backup(directory: Path, instance_id: str, now: int, store_id: str | N
         another node's backup is returned.
     :param now: the current timestamp.
     :param store_id: see :func:`history`.
-    :raises NoBackup: there is no backup, or one that may be the newest cannot be read.
+    :raises NoBackup: there is no backup, one that may be the newest cannot be read, or the backups that qualify
+        are of several metadata stores.
     """
     if (directory / MANIFEST).is_file():
         return directory
     kinds = [history(directory, instance_id, store_id), history(directory, CLUSTER, store_id)]
+    stores = {about.store_id: generation for kind in kinds for generation, about in kind.items()}
+    if len(stores := stores or newest_by_store(directory)) > 1:
+        choices = ", ".join(f"{each} ({_describe_size(each)})" for each in stores.values())
+        raise NoBackup(
+            f"the backups in {directory} are of several metadata stores, as happens if a server starts empty after "
+            f"losing its disk. Specify the directory of one backup. The newest of each store are: {choices}"
+        )
     # The two kinds are numbered separately, so only the clock tells which was created last.
     newest_kind = max(kinds, key=lambda kind: [each.at for each in kind.values()][-1:])
     found, own = generations(directory), list(newest_kind)
@@ -136,6 +167,17 @@ def select_backup(directory: Path, instance_id: str, now: int, store_id: str | N
         except NoBackup as error:
             raise NoBackup(f"{error}. To restore an older backup instead, specify its directory") from error
     return (own or found)[-1]
+
+
+def _describe_size(generation: Path) -> str:
+    """Describe the size of a backup, from the last line of its metadata."""
+    try:
+        with open(generation / METADATA, "rb") as export:
+            export.seek(max(0, export.seek(0, os.SEEK_END) - 4096))
+            end = msgspec.json.decode(export.read().splitlines()[-1], type=End)
+    except (OSError, IndexError, ValueError, msgspec.DecodeError):
+        return "damaged"
+    return count_text(end.counts.inodes, "entry", "entries")
 
 
 def read_manifest(generation: Path) -> About:

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Set
+from collections.abc import Callable, Set
 from contextlib import suppress
 from pathlib import Path
 
-import click
+from msgspec.structs import replace
 
 from callfs.backends.localfs.identity import Identity
-from callfs.cli.backups.blob_tree import BlobTree, Digest, is_intact
-from callfs.cli.backups.generation import (
+from callfs.model import BlobRef
+from callfs.offline.blob_tree import BlobTree, Digest, is_intact
+from callfs.offline.catalog import Inventory, blobs_needed
+from callfs.offline.generation import (
     BLOBS,
     CLUSTER,
     IDENTITY,
@@ -24,9 +26,8 @@ from callfs.cli.backups.generation import (
     read_identity,
     read_manifest,
 )
-from callfs.cli.backups.inventory import Inventory, Total, blobs_needed
-from callfs.cli.output import count_text
-from callfs.model import BlobRef
+from callfs.offline.reporting import SILENT, Reporter, Total
+from callfs.runtime.quantities import count_text
 
 
 def check_origin(generation: Path, manifest: About, inventory: Inventory) -> None:
@@ -57,10 +58,16 @@ def is_disk_of(instance_id: str, identity: Identity, inventory: Inventory) -> bo
     )
 
 
-def verify_backups(directory: Path, now: int) -> bool:
+def verify_backups(
+    directory: Path,
+    now: int,
+    report: Reporter = SILENT,
+    on_intact: Callable[[Path, Inventory], None] = lambda *_: None,
+) -> bool:
     """
-    Verify one backup, or all backups in a directory, and print the results.
+    Verify one backup, or all backups in a directory, and report the results.
 
+    :param on_intact: called for each intact backup.
     :return: whether all of them are intact.
     :raises NoBackup: there is no backup.
     """
@@ -69,8 +76,8 @@ def verify_backups(directory: Path, now: int) -> bool:
     if not found:
         raise NoBackup(f"there is no completed backup in {directory}")
     for warning in future_date_warnings(directory, now):
-        click.echo(warning, err=True)
-    verifier = _Verifier()
+        report.warn(warning)
+    verifier = _Verifier(report, on_intact)
     results = [verifier.verify(generation) for generation in found]
     return all(results)
 
@@ -78,42 +85,53 @@ def verify_backups(directory: Path, now: int) -> bool:
 class _Verifier:
     """A verifier of successive backups. It reads a blob only once if they share it through a hard link."""
 
-    def __init__(self) -> None:
+    def __init__(self, report: Reporter, on_intact: Callable[[Path, Inventory], None]) -> None:
+        self._report = report
+        self._on_intact = on_intact
         self._previous: BlobTree | None = None
         self._failed_in_previous: Set[str] = frozenset()
 
     def verify(self, generation: Path) -> bool:
-        """Verify a backup, print the result, and return whether it is intact."""
+        """Verify a backup, report the result, and return whether it is intact."""
         tree, intact = BlobTree(generation / BLOBS), Total("blob")
         try:
             manifest = read_manifest(generation)
             inventory = Inventory(generation, manifest.instance_id)
             verify = self._verify_cluster if manifest.instance_id == CLUSTER else self._verify_node
-            failed = verify(tree, inventory, intact)
+            failed = verify(tree, inventory, intact, manifest.includes_s3)
             check_origin(generation, manifest, inventory)
         except NoBackup as error:
-            click.echo(error, err=True)
-            click.echo(f"{generation} cannot be restored.")
+            self._report.warn(str(error))
+            self._report.say(f"{generation} cannot be restored.")
             return False
         self._previous, self._failed_in_previous = tree, failed
-        if failed:
-            click.echo(f"{generation} has {count_text(len(failed), 'damaged or missing blob')}.")
+        for path in inventory.damaged:
+            self._report.warn(f"{generation}: damaged (inline): {path}")
+        if count := len(failed) + len(inventory.damaged):
+            self._report.say(f"{generation} has {count_text(count, 'damaged or missing blob')}.")
         else:
-            click.echo(f"{generation} is intact: the metadata of {inventory.files} and {intact}.")
-        return not failed
+            self._report.say(f"{generation} is intact: the metadata of {inventory.files} and {intact}.")
+            self._on_intact(generation, inventory)
+        if inventory.in_s3 and not manifest.includes_s3:
+            self._report.say(f"It omits the content of {count_text(inventory.in_s3, 'file')} stored only in S3.")
+        return not count
 
-    def _verify_node(self, tree: BlobTree, inventory: Inventory, intact: Total) -> set[str]:
+    def _verify_node(self, tree: BlobTree, inventory: Inventory, intact: Total, includes_s3: bool) -> set[str]:
         """Count the intact blobs, report the others, and return their IDs."""
         failed = set()
-        for path, blob in inventory.blobs():
-            if self._is_intact(tree, blob):
-                intact.add(blob.size)
-            else:
-                failed.add(blob.id)
-                click.echo(f"{tree.directory.parent}: {tree.describe_loss(blob.id)}: {path}", err=True)
+        for file in inventory.all_files():
+            blobs = inventory.own_blobs(file)
+            if includes_s3 and inventory.is_only_in_s3(file):
+                blobs.append(replace(file.content, id=file.content.sha256.hex()))
+            for blob in blobs:
+                if self._is_intact(tree, blob):
+                    intact.add(blob.size)
+                else:
+                    failed.add(blob.id)
+                    self._report.warn(f"{tree.directory.parent}: {tree.describe_loss(blob.id)}: {file.path}")
         return failed
 
-    def _verify_cluster(self, tree: BlobTree, inventory: Inventory, intact: Total) -> set[str]:
+    def _verify_cluster(self, tree: BlobTree, inventory: Inventory, intact: Total, includes_s3: bool) -> set[str]:
         """Do the same for a cluster backup, which needs only some of each file's blobs."""
         failed = set()
         for digest in tree.digests():
@@ -121,7 +139,7 @@ class _Verifier:
                 intact.add(tree.path(digest.id).stat().st_size)
             else:
                 failed.add(digest.id)
-        for file in inventory.on_disks():
+        for file in inventory.stored_files(includes_s3):
             inode = file.inode
             assert inode.blob is not None
             names = [each.sha256.hex() for each in inode.blob.stored_blobs()]
@@ -130,7 +148,7 @@ class _Verifier:
                 unusable.sort(key=lambda name: name not in failed)
                 failed.update(unusable[:shortfall] or [inode.blob.id])
                 state = tree.describe_loss((unusable or names)[0])
-                click.echo(f"{tree.directory.parent}: {state}: {file.path}", err=True)
+                self._report.warn(f"{tree.directory.parent}: {state}: {file.path}")
         return failed
 
     def _is_intact(self, tree: BlobTree, blob: BlobRef | Digest) -> bool:

@@ -4,26 +4,39 @@ from __future__ import annotations
 
 import hashlib
 import os
+from collections import deque
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 from callfs.backends.localfs.system_calls import READ_FLAGS
-from callfs.cli.exporting.services import ReadAt, Services
-from callfs.fs.erasure.codec import decode
-from callfs.fs.erasure.stripes import ChunkChecksums, Stripes
+from callfs.fs.erasure.codec import decode, encode
+from callfs.fs.erasure.stripes import ChunkChecksums, Stripes, StripeSplitter
 from callfs.metadata.export.format import InodeRecord
-from callfs.model import BlobRef, ErasurePlacement, InlinePlacement, LocalPlacement
+from callfs.model import BlobRef, ErasurePlacement, InlinePlacement, LocalPlacement, Placement
+from callfs.offline.catalog import blobs_needed
 
 Chunks = Generator[bytes, None, None]
+ReadAt = Callable[[int, int], bytes]
+"""A function that takes an offset and a length, and returns that part of a blob. It raises ``OSError``."""
 
 _READ_BYTES = 1 << 20
 
 
 class ContentUnreadable(OSError):
     """No intact content was found. The message names what was tried."""
+
+
+class RemoteBlobs(Protocol):
+    """Blocking access to the blobs in the bucket or on other nodes."""
+
+    def reaches(self, placement: Placement) -> bool:
+        """Return whether there is a client for a location."""
+
+    def open_blob(self, blob: BlobRef) -> AbstractContextManager[ReadAt]:
+        """Open a copy or shard in such a location."""
 
 
 class _Piece(NamedTuple):
@@ -41,7 +54,7 @@ class ContentReader:
     :param services: the clients for the bucket and the other nodes.
     """
 
-    def __init__(self, directories: Sequence[Path], services: Services | None) -> None:
+    def __init__(self, directories: Sequence[Path], services: RemoteBlobs | None = None) -> None:
         self._directories = [str(each) for each in directories]
         self._services = services
 
@@ -49,6 +62,19 @@ class ContentReader:
         """Return whether reading content may involve a server."""
         services = self._services
         return services is not None and any(services.reaches(each.placement) for each in content.stored_blobs())
+
+    def has_pieces(self, content: BlobRef) -> bool:
+        """Return whether there are enough copies or shards for a file, without reading them."""
+        found = {number for number, _ in self._pieces(content, [])}
+        return len(found) >= blobs_needed(content) or any(self._files(_digest_name(content)))
+
+    def can_read(self, file: InodeRecord) -> bool:
+        """Read a file, and return whether it is intact."""
+        try:
+            self.read(file, lambda chunks: deque(chunks, 0))
+        except ContentUnreadable:
+            return False
+        return True
 
     def read(self, file: InodeRecord, consume: Callable[[Chunks], object]) -> Callable[[], Chunks]:
         """
@@ -78,10 +104,19 @@ class ContentReader:
         if isinstance(content.placement, InlinePlacement):
             yield "in the metadata", lambda: (each for each in [inline_data])
         elif isinstance(content.placement, ErasurePlacement):
-            yield "shards", partial(self._decode, content, inline_data, problems)
+            yield (
+                "shards",
+                partial(self._decode, content, inline_data, partial(self._pieces, content, problems), problems),
+            )
             # A cluster backup stores equal content only once, which may be as the copy of another file.
             for piece in self._files(_digest_name(content)):
                 yield piece.place, partial(_read_copy, piece, content.size)
+            # The chunk checksums may be what is damaged.
+            if self.has_pieces(content):
+                blobs = content.stored_blobs()
+                whole = [each for each in self._pieces(content, []) if _is_whole(each[1], blobs[each[0]])]
+                if len(whole) >= blobs_needed(content):
+                    yield "shards", partial(self._decode, content, b"", whole.__iter__, problems)
         else:
             for _, piece in self._pieces(content, problems):
                 yield piece.place, partial(_read_copy, piece, content.size)
@@ -113,12 +148,18 @@ class ContentReader:
                 if _may_exist(path := f"{directory}/{name}"):
                     yield _Piece(path, partial(_open_file, path))
 
-    def _decode(self, content: BlobRef, checksums: bytes, problems: list[str]) -> Chunks:
-        """Decode each stripe from the first chunks that match their checksums. Shards are opened only if needed."""
+    def _decode(
+        self,
+        content: BlobRef,
+        checksums: bytes,
+        find: Callable[[], Iterator[tuple[int, _Piece]]],
+        problems: list[str],
+    ) -> Chunks:
+        """Decode each stripe from the first chunks that match their checksums, if any. Shards are opened lazily."""
         layout = content.placement
         assert isinstance(layout, ErasurePlacement)
         stripes, expected = Stripes(layout, content.size), ChunkChecksums(checksums, layout.total_shards)
-        pieces = self._pieces(content, problems)
+        pieces = find()
         opened: list[tuple[int, str, ReadAt]] = []
 
         def shards() -> Iterator[tuple[int, str, ReadAt]]:
@@ -141,7 +182,7 @@ class ContentReader:
                         continue
                     try:
                         chunk = read(stripes.chunk_offset(stripe), length)
-                        if len(chunk) != length or not expected.is_intact(chunk, stripe, index):
+                        if len(chunk) != length or (checksums and not expected.is_intact(chunk, stripe, index)):
                             raise OSError("damaged")
                     except OSError as error:
                         if (problem := f"{place}: {_reason(error)}") not in problems:
@@ -156,6 +197,29 @@ class ContentReader:
                 else:
                     raise OSError(f"{len(chunks)} intact, but {layout.data_shards} are needed")
                 yield b"".join(decode(chunks, layout.data_shards, layout.total_shards))[: stripes.length(stripe)]
+
+
+def encode_stripes(buffers: Chunks, content: BlobRef, indexes: Sequence[int]) -> Iterator[list[bytes]]:
+    """Yield the chunks of some shards of an erasure-coded file, stripe by stripe, given its content."""
+    layout = content.placement
+    assert isinstance(layout, ErasurePlacement)
+    stripes, pending = Stripes(layout, content.size), bytearray()
+    for stripe in range(stripes.count):
+        length = stripes.length(stripe)
+        while len(pending) < length and (buffer := next(buffers, b"")):
+            pending += buffer
+        data = StripeSplitter([bytes(pending[:length])]).next_stripe(layout)
+        del pending[:length]
+        yield [bytes(chunk) for chunk in encode(data, layout.total_shards, indexes)]
+    deque(buffers, 0)  # the content is verified at its end
+
+
+def _is_whole(piece: _Piece, blob: BlobRef) -> bool:
+    try:
+        deque(_verified(partial(_read_copy, piece, blob.size), blob), 0)
+    except ContentUnreadable:
+        return False
+    return True
 
 
 def _digest_name(blob: BlobRef) -> str:

@@ -6,15 +6,18 @@ import fcntl
 import os
 import shutil
 from contextlib import suppress
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
+from typing import BinaryIO
 
 import msgspec
 
 from callfs.backends.localfs.backup_hold import BackupInProgress
-from callfs.cli.backups.blob_tree import BlobTree
-from callfs.cli.backups.durability import sync_tree
-from callfs.cli.backups.generation import (
+from callfs.metadata.export.copy_store import export_metadata
+from callfs.metadata.interfaces import IMetadataStore
+from callfs.offline.blob_tree import BlobTree
+from callfs.offline.durability import sync_tree
+from callfs.offline.generation import (
     BLOBS,
     CLUSTER,
     CLUSTER_VERSION,
@@ -28,10 +31,7 @@ from callfs.cli.backups.generation import (
     history,
     name_for,
 )
-from callfs.cli.metadata.export_file import open_output
-from callfs.cli.store_job import CommandFailed
-from callfs.metadata.export.copy_store import export_metadata
-from callfs.metadata.interfaces import IMetadataStore
+from callfs.offline.reporting import CommandFailed
 from callfs.runtime.durable_files import make_directories, sync_directory
 from callfs.runtime.file_owner import copy_owner
 from callfs.runtime.mounts import missing_mount
@@ -48,12 +48,14 @@ class UnfinishedBackup:
 
     :param directory: the directory that contains all backups.
     :param root: the data directory, or ``None`` if there is none.
-    :param instance_id: this node's ID, or :data:`callfs.cli.backups.generation.CLUSTER`.
+    :param instance_id: this node's ID, or :data:`callfs.offline.generation.CLUSTER`.
+    :ivar includes_s3: whether content that is only in S3 is saved too.
     """
 
     def __init__(self, directory: Path, root: Path | None, instance_id: str) -> None:
         self.unfinished = directory / UNFINISHED
         self.metadata_file = self.unfinished / METADATA
+        self.includes_s3 = False
         self._lock: int | None = None
         self._directory = directory
         self._root = root
@@ -63,7 +65,7 @@ class UnfinishedBackup:
 
     async def export(self, store: IMetadataStore, at: int) -> None:
         """Export the metadata."""
-        with open_output(os.fspath(self.metadata_file)) as stream:
+        with _create_private(self.metadata_file) as stream:
             await export_metadata(store, stream.write, at, lambda _count: None)
 
     def close(self) -> None:
@@ -131,6 +133,7 @@ class UnfinishedBackup:
             at=at,
             sequence=1 + max((each.sequence for each in earlier), default=0),
             follows_at=max((each.at for each in earlier), default=0),
+            includes_s3=self.includes_s3,
             version=CLUSTER_VERSION if self._instance_id == CLUSTER else NODE_VERSION,
         )
         (self.unfinished / MANIFEST).write_bytes(msgspec.json.format(msgspec.json.encode(about)) + b"\n")
@@ -148,6 +151,10 @@ class UnfinishedBackup:
         sync_directory(os.path.realpath(self._directory))
         self.close()
         return self._directory / final
+
+
+def _create_private(path: Path) -> BinaryIO:
+    return open(path, "xb", opener=partial(os.open, mode=0o600))
 
 
 def _try_lock(descriptor: int, path: Path) -> bool:

@@ -20,16 +20,16 @@ from twisted.internet.task import LoopingCall
 from twisted.python.failure import Failure
 
 from callfs.backends.interfaces import BlobMissing
-from callfs.cli.backups.blob_tree import by_digest, is_intact
-from callfs.cli.backups.generation import CLUSTER
-from callfs.cli.backups.inventory import File, Inventory, Total, blobs_needed
-from callfs.cli.backups.unfinished import UnfinishedBackup
-from callfs.cli.store_job import CommandFailed
 from callfs.errors import CallFSError, ContentLost
 from callfs.fs.context import StorageContext
 from callfs.fs.maintenance.backup_lease import BACKUP_LEASES, RENEW_SECONDS, release_lease, renew_lease
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import BlobRef, Inode, LocalPlacement, Placement
+from callfs.offline.backup.unfinished import UnfinishedBackup
+from callfs.offline.blob_tree import by_digest, is_intact
+from callfs.offline.catalog import File, Inventory, blobs_needed
+from callfs.offline.generation import CLUSTER
+from callfs.offline.reporting import CommandFailed, Total
 from callfs.runtime.deferreds import returns_deferred
 
 SetLease = Callable[[str, bool], Awaitable[None]]
@@ -55,8 +55,11 @@ class ClusterBackup(UnfinishedBackup):
     :ivar replaced: the number of damaged blobs in the previous backup.
     """
 
-    def __init__(self, context: StorageContext, directory: Path, set_lease: SetLease | None = None) -> None:
+    def __init__(
+        self, context: StorageContext, directory: Path, set_lease: SetLease | None = None, includes_s3: bool = False
+    ) -> None:
         super().__init__(directory, None, CLUSTER)
+        self.includes_s3 = includes_s3
         self.inventory = Inventory(self.unfinished, CLUSTER)
         self.saved = Total("blob")
         self.lost: list[str] = []
@@ -83,9 +86,10 @@ class ClusterBackup(UnfinishedBackup):
             async with self._lease():
                 at = context.now()
                 await self.export(context.metadata, at)
-                files = self.inventory.on_disks()
+                files = self.inventory.stored_files(self.includes_s3)
                 while page := await context.jobs.run(lambda: list(islice(files, _PAGE_SIZE))):
                     await self._add_files(page)
+            self.lost += self.inventory.damaged
             path: Path = await context.jobs.run(self._publish, context.metadata.store_id, at)
             return path
 

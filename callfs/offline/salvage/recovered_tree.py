@@ -19,8 +19,6 @@ from operator import itemgetter
 
 import msgspec
 
-from callfs.cli.fsck.reassembly import is_plausible, reassemble
-from callfs.cli.fsck.survey import FoundBlob, NodeDisk
 from callfs.errors import InvalidPath
 from callfs.fs.placement.rules import with_copies
 from callfs.ids import blob_created_at, is_blob_id
@@ -38,6 +36,8 @@ from callfs.model import (
     LocalPlacement,
     Shard,
 )
+from callfs.offline.salvage.reassembly import is_plausible, reassemble
+from callfs.offline.salvage.survey import FoundBlob, NodeDisk
 from callfs.paths import ancestors, canonical, name, parent
 
 RECOVERED = "/recovered"
@@ -156,7 +156,12 @@ class RecoveredTree:
         labeled = [(node, blob, blob.shard) for node, blob in found if blob.shard is not None]
         label = labeled[-1][2]
         intact = {own.index: (node, blob) for node, blob, own in labeled if blob.sha256 == own.shard_sha256}
-        result = reassemble(label, {index: (self._disks[node], blob.id) for index, (node, blob) in intact.items()})
+        sources = tuple(
+            Shard(index, blob.id, blob.size, blob.sha256, LocalPlacement(node))
+            for index, (node, blob) in sorted(intact.items())
+        )
+        content = BlobRef(label.coding_id, label.size, label.sha256, label.layout, shards=sources)
+        result = reassemble(content, self._disks)
         if result is None:
             needed = label.layout.data_shards
             reason = f"only {len(intact)} of {needed} shards" if len(intact) < needed else "wrong checksum"
@@ -171,7 +176,7 @@ class RecoveredTree:
                 shards.append(Shard(index, match[1].id, match[1].size, sha256, LocalPlacement(match[0])))
         used = {shard.id for shard in shards}
         self._discard(_reference(node, blob) for node, blob in found if blob.id not in used)
-        content = BlobRef(label.coding_id, label.size, label.sha256, label.layout, shards=tuple(shards))
+        content = msgspec.structs.replace(content, shards=tuple(shards))
         at = label.written_at
         self._add_version(label.path, _Version(content, label.user, at, at, checksums=result.checksums))
 

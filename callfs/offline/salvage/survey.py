@@ -15,10 +15,12 @@ import msgspec
 from callfs.backends.labels import ShardLabel
 from callfs.backends.localfs.labels import Label, read_label
 from callfs.backends.localfs.root import DataDirectory
-from callfs.cli.backups.blob_tree import BlobTree
-from callfs.cli.store_job import CommandFailed
 from callfs.config.schema import Config
 from callfs.model import Instance
+from callfs.offline.blob_tree import BlobTree
+from callfs.offline.reporting import CommandFailed
+
+MAX_READ_BYTES = 16 << 20
 
 _PAGE_SIZE = 1000
 _PAGE_SECONDS = 5.0

@@ -1,0 +1,12 @@
+"""
+Backup, restore, export and salvage. They read metadata and content directly, and need no daemon.
+
+- ``catalog``: the files of a metadata store or of a backup
+- ``content``: produces verified content from copies, shards and inline data
+- ``generation``: the on-disk layout of one backup, and the choice among several
+- ``blob_tree``: a directory of hard-linked or copied blobs
+- ``durability``: flushes a tree of new files to disk
+- ``store_files``: the local files of a SQLite or Raft store
+- ``reporting``: how an operation reports its results
+- ``backup``, ``restore``, ``salvage``: the operations
+"""

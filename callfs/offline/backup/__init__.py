@@ -1,0 +1,9 @@
+"""
+Creation, verification and rotation of backups.
+
+- ``node``: creates a backup of one node
+- ``cluster``: creates a backup of all nodes
+- ``unfinished``: the directory in which a backup is assembled
+- ``verify``: checks existing backups
+- ``rotation``: removes old backups
+"""

@@ -1,0 +1,167 @@
+"""A point-in-time backup of the metadata and of one node's content, taken while the daemon runs."""
+
+from __future__ import annotations
+
+import os
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
+from itertools import filterfalse, islice
+from pathlib import Path
+
+from callfs.backends.localfs.identity import Identity, format_identity
+from callfs.offline.backup.unfinished import UnfinishedBackup
+from callfs.offline.backup.verify import is_disk_of
+from callfs.offline.blob_tree import BlobTree, by_digest, is_intact
+from callfs.offline.catalog import File, FileBlob, Inventory
+from callfs.offline.content import Chunks, ContentReader, ContentUnreadable, RemoteBlobs
+from callfs.offline.generation import BLOBS, IDENTITY
+from callfs.offline.reporting import CommandFailed, Total
+
+_BUCKET_THREADS = 8
+_BUCKET_PAGE_SIZE = 256
+
+
+class BackupBuilder(UnfinishedBackup):
+    """
+    The builder of one node's backup. Its methods block.
+
+    Call :meth:`prefetch`, export the metadata, and then call :meth:`retain`, :meth:`collect` and :meth:`finish`.
+
+    :param directory: the directory that contains all backups.
+    :param root: the data directory, or ``None`` on a node without a local disk.
+    :param instance_id: this node's ID.
+    :ivar inventory: the files in the exported metadata.
+    :ivar saved: the blobs in the backup, all of which were verified.
+    :ivar lost: the blobs that are missing or damaged on the node's disk or in the bucket.
+    :ivar rescued: the IDs of those blobs that were taken from earlier backups instead.
+    :ivar replaced: the paths of files that are damaged in the previous backup, and were copied again.
+    """
+
+    def __init__(self, directory: Path, root: Path | None, instance_id: str) -> None:
+        super().__init__(directory, root, instance_id)
+        self.inventory = Inventory(self.unfinished, instance_id)
+        self.saved = Total("blob")
+        self.lost: list[FileBlob] = []
+        self.rescued: set[str] = set()
+        self.replaced: list[str] = []
+
+    def prefetch(self) -> None:
+        """
+        Link or copy the blobs that exist now. Most will be referenced, which makes the second pass fast.
+
+        :raises BackupInProgress: another process is creating a backup in this directory.
+        :raises CommandFailed: the disk for the backups appears not to be mounted.
+        """
+        self._begin()
+        if self._root is None:
+            return
+        live = BlobTree(self._root / BLOBS)
+        previous = self._earlier[:1]
+        for blob_id in live.ids():
+            self._prefetched.add_unverified(blob_id, [tree.path(blob_id) for tree in (*previous, live)])
+
+    def retain(self, held: Path) -> None:
+        """
+        Add the referenced blobs that :meth:`prefetch` missed. This is fast, because nothing is verified yet.
+
+        :param held: the directory that retains the blobs deleted since the metadata export.
+        :raises NoBackup: the export is damaged.
+        """
+        assert self._root is not None
+        live = BlobTree(self._root / BLOBS)
+        for _, blob in Inventory(self.unfinished, self._instance_id).blobs():
+            self._prefetched.add_unverified(blob.id, [live.path(blob.id), held / blob.id])
+
+    def collect(self) -> None:
+        """
+        Verify the exported metadata, and add a verified copy of every blob that it references to the backup.
+
+        :raises NoBackup: the export is damaged.
+        :raises CommandFailed: this node has content, but no data directory is configured.
+        """
+        for each in self.inventory.blobs():
+            if self._root is None:
+                raise CommandFailed(
+                    f"node {self._instance_id} stores content, but backend.localfs_root_path is empty; use the "
+                    "daemon's configuration and environment. Nothing was backed up"
+                )
+            if self._collect_blob(each, BlobTree(self._root / BLOBS)):
+                self.saved.add(each.blob.size)
+
+    def _collect_blob(self, entry: FileBlob, live: BlobTree) -> bool:
+        """Add one blob, and return whether there was an intact copy."""
+        blob = entry.blob
+        if self._blobs.adopt(blob, self._prefetched.path(blob.id)):
+            return True
+        on_node = [live.path(blob.id)]
+        earlier = [tree.path(blob.id) for tree in self._earlier]
+        if self._blobs.add_verified(blob, on_node):
+            if earlier and os.path.lexists(earlier[0]) and not is_intact(earlier[0], blob):
+                self.replaced.append(entry.path)
+            return True
+        self.lost.append(entry)
+        # Carry the blob forward. Otherwise it would be lost when the earlier backups are pruned.
+        if self._blobs.add_verified(blob, earlier):
+            self.rescued.add(blob.id)
+            return True
+        self._blobs.add_unverified(blob.id, [*on_node, self._prefetched.path(blob.id)], damaged=True)
+        return False
+
+    def collect_from_bucket(self, bucket: RemoteBlobs) -> None:
+        """Add the whole content of the files that are only in S3. Call this right after the export."""
+        self.includes_s3 = True
+        reader = ContentReader([] if self._root is None else [self._root], bucket)
+        inventory = Inventory(self.unfinished, self._instance_id)
+        files = filter(inventory.is_only_in_s3, inventory.all_files())
+
+        def is_saved(file: File) -> bool:
+            return self._blobs.has(by_digest(file.content).id, file.content.size)
+
+        with ThreadPoolExecutor(_BUCKET_THREADS) as threads:
+            while page := list(islice(files, _BUCKET_PAGE_SIZE)):
+                # Files with the same content share a blob, so only one thread may handle them.
+                groups: dict[bytes, list[File]] = {}
+                for file in filterfalse(is_saved, page):
+                    groups.setdefault(file.content.sha256, []).append(file)
+                list(threads.map(partial(self._fetch, reader), groups.values()))
+                for group in groups.values():
+                    if is_saved(group[0]):
+                        self.saved.add(group[0].content.size)
+                    else:
+                        self.lost += [FileBlob(each.path, each.content) for each in group]
+
+    def _fetch(self, reader: ContentReader, files: list[File]) -> None:
+        """Add the content that some files have in common, from an earlier backup or else from the bucket."""
+        digest = by_digest(files[0].content)
+
+        def write(chunks: Chunks) -> None:
+            with self._blobs.creating(digest.id) as target:
+                target.writelines(chunks)
+                target.close()
+                self._blobs.adopt(digest, Path(target.name))
+
+        if not self._blobs.add_verified(
+            digest, [each.path(digest.id) for each in (self._prefetched, *self._earlier)]
+        ):
+            for file in files:
+                with suppress(ContentUnreadable):
+                    reader.read(file.record, write)
+                    return
+
+    def finish(self, store_id: str, identity: Identity | None, at: int) -> Path:
+        """
+        Make the backup durable and rename it to its final name.
+
+        :param at: the time at which the backup started.
+        :return: the path of the backup.
+        :raises CommandFailed: the data directory belongs to another node than the configured one.
+        """
+        if identity is not None and not is_disk_of(self._instance_id, identity, self.inventory):
+            raise CommandFailed(
+                f"{self._root} is not the data directory of node {self._instance_id}; use the daemon's "
+                "configuration and environment, including instance_discovery.instance_id. Nothing was backed up"
+            )
+        if identity is not None:
+            (self.unfinished / IDENTITY).write_bytes(format_identity(identity))
+        return self._publish(store_id, at)

@@ -1,0 +1,152 @@
+"""
+Removal of old backups.
+
+The backups of one node, or of the cluster, and of one metadata store form a series. Their sequence numbers order
+it, so no clock is involved. A backup is removed only if enough newer ones have usable metadata, and if it is not
+the last one with intact content for a file that those list.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Callable, Mapping, Sequence, Set
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from callfs.metadata.export.format import InodeRecord
+from callfs.metadata.storage.stored import damaged_ids
+from callfs.model import INLINE
+from callfs.offline.backup.verify import check_origin
+from callfs.offline.catalog import Inventory, blobs_needed
+from callfs.offline.content import ContentReader
+from callfs.offline.generation import CLUSTER, About, NoBackup, history
+from callfs.offline.reporting import SILENT, Reporter
+from callfs.runtime.durable_files import sync_directory
+from callfs.runtime.quantities import count_text
+
+
+class Holdings(NamedTuple):
+    """
+    The content of a backup, by SHA-256.
+
+    :param lacking: the content that it lists but does not have intact, each with the path of a file.
+    """
+
+    intact: Set[bytes]
+    lacking: Mapping[bytes, str]
+
+
+class Rotation(NamedTuple):
+    """
+    The decision on the old backups of a series.
+
+    :param held: the old backups that stay, each with the paths of the files for which it is needed.
+    """
+
+    removed: list[Path]
+    held: dict[Path, list[str]]
+
+
+Examine = Callable[[Path, Callable[[bytes], bool]], Holdings | None]
+"""Returns a backup's holdings among the digests that a predicate selects, or ``None`` if it is unusable."""
+
+
+def plan_rotation(series: Sequence[Path], keep: int, examine: Examine) -> Rotation:
+    """
+    Decide which backups to remove. Only ``examine`` does I/O.
+
+    :param series: the backups, oldest first.
+    """
+    plan, old = Rotation([], {}), list(series)
+    intact: set[bytes] = set()
+    lacking: dict[bytes, str] = {}
+    while keep:
+        if len(old) <= keep:
+            return plan
+        if (found := examine(old.pop(), lambda digest: digest not in intact)) is not None:
+            intact.update(found.intact)
+            lacking = {
+                digest: path for digest, path in {**found.lacking, **lacking}.items() if digest not in intact
+            }
+            keep -= 1
+    for backup in reversed(old):
+        found = examine(backup, lacking.__contains__) if lacking else Holdings(set(), {})
+        if found is None:
+            plan.held[backup] = sorted(lacking.values())  # the failure may be temporary
+        elif needed := lacking.keys() & found.intact:
+            plan.held[backup] = sorted(map(lacking.pop, needed))
+        else:
+            plan.removed.insert(0, backup)
+    return plan
+
+
+def prune_backups(
+    directory: Path,
+    keep: int,
+    instance_id: str,
+    *,
+    created: Path | None = None,
+    excludes_s3: bool = False,
+    report: Reporter = SILENT,
+) -> int:
+    """
+    Remove the old backups in the series of a node's latest backup, and return their number. This call blocks.
+
+    :param instance_id: the node, or :data:`callfs.offline.generation.CLUSTER`.
+    :param created: the backup that was just created and verified. Its blobs are not read again.
+    :param excludes_s3: whether the operator has decided that files that are only in S3 need no backup.
+    :raises OSError: a backup could not be removed.
+    """
+    for leftover in directory.glob("*.going"):
+        # It may belong to another node, which may be removing it right now.
+        shutil.rmtree(leftover, ignore_errors=True)
+    if not (found := history(directory, instance_id)):
+        return 0
+    store_id = list(found.values())[-1].store_id
+
+    def examine(generation: Path, is_wanted: Callable[[bytes], bool]) -> Holdings | None:
+        try:
+            return _holdings(generation, found[generation], is_wanted, generation == created, excludes_s3)
+        except NoBackup as error:
+            report.warn(f"Warning: {generation} does not count as a backup: {error}")
+            return None
+
+    plan = plan_rotation([each for each, about in found.items() if about.store_id == store_id], keep, examine)
+    for generation, paths in plan.held.items():
+        files = count_text(len(paths), "file")
+        report.warn(f"Kept {generation}, because newer backups lack the content of {files}, such as {paths[0]}")
+    for generation in plan.removed:
+        # Rename first, so that a partly deleted backup is not mistaken for a complete one.
+        to_delete = generation.rename(generation.with_name(f"{generation.name}.going"))
+        sync_directory(os.path.realpath(directory))
+        with suppress(FileNotFoundError):
+            shutil.rmtree(to_delete)
+    return len(plan.removed)
+
+
+def _holdings(
+    generation: Path, about: About, is_wanted: Callable[[bytes], bool], is_verified: bool, excludes_s3: bool
+) -> Holdings:
+    inventory, reader = Inventory(generation, about.instance_id), ContentReader([generation])
+    intact, lacking = set(), {}
+    for file in inventory.all_files():
+        is_inline, own = file.content.placement == INLINE, inventory.own_blobs(file)
+        if inventory.is_only_in_s3(file):
+            has_whole = not excludes_s3 or about.includes_s3 or bool(damaged_ids(file.inode))
+        else:
+            has_whole = is_inline or about.instance_id == CLUSTER or len(own) >= blobs_needed(file.content)
+        # The backup of one node may be responsible for only some shards of a file.
+        for content in [file.content] if has_whole else own:
+            if not is_wanted(content.sha256):
+                continue
+            record = InodeRecord(inode=replace(file.inode, blob=content), content=file.data)
+            if reader.has_pieces(content) if is_verified and not is_inline else reader.can_read(record):
+                intact.add(content.sha256)
+            else:
+                lacking[content.sha256] = file.path
+    check_origin(generation, about, inventory)
+    return Holdings(intact, lacking)

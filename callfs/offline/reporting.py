@@ -1,0 +1,48 @@
+"""How an offline operation reports its results."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+
+from callfs.runtime.quantities import count_text, size_text
+
+
+class CommandFailed(Exception):
+    """A command failed. The message gives the cause and the remedy."""
+
+
+class Reporter:
+    """The receiver of an operation's messages. This base class discards them. Any thread may call it."""
+
+    def say(self, message: str) -> None:
+        """Report a result."""
+
+    def warn(self, message: str) -> None:
+        """Report a problem."""
+
+    @contextmanager
+    def progress(self, label: str, total: int | None) -> Iterator[Callable[[int], None]]:
+        """Provide a function that takes the number of steps completed since its last call."""
+        yield lambda _count: None
+
+
+SILENT = Reporter()
+
+
+@dataclass
+class Total:
+    """A number of files or blobs, and their combined size in bytes."""
+
+    noun: str
+    count: int = 0
+    size: int = 0
+
+    def add(self, size: int) -> None:
+        """Count one more."""
+        self.count += 1
+        self.size += size
+
+    def __str__(self) -> str:
+        return f"{count_text(self.count, self.noun)} ({size_text(self.size)})"

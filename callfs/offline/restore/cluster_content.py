@@ -1,0 +1,89 @@
+"""Produces any copy or shard of a file from the content of a backup."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from callfs.backends.localfs.labels import write_label, write_shard_label
+from callfs.fs.erasure.labels import label_of
+from callfs.metadata.export.format import InodeRecord
+from callfs.metadata.storage.stored import written_at
+from callfs.model import BlobRef, LocalPlacement
+from callfs.offline.blob_tree import BlobTree
+from callfs.offline.catalog import File, Inventory
+from callfs.offline.content import Chunks, ContentReader, ContentUnreadable, encode_stripes
+from callfs.offline.generation import CLUSTER
+from callfs.runtime.written_file import WrittenFile
+
+
+class ClusterContent:
+    """
+    The content of a backup. Its methods block.
+
+    :param generation: the directory of the backup.
+    """
+
+    def __init__(self, generation: Path) -> None:
+        self._generation = generation
+        self._reader = ContentReader([generation])
+
+    def files_on(self, instance_id: str) -> Iterator[tuple[File, BlobRef]]:
+        """Yield the blobs that were on a node's disk, each with its file."""
+        for file in Inventory(self._generation, CLUSTER).all_files():
+            for blob in file.content.stored_blobs():
+                if blob.placement == LocalPlacement(instance_id):
+                    yield file, blob
+
+    def forms_of(self, digests: Iterable[bytes]) -> dict[bytes, list[InodeRecord]]:
+        """Return how the backup's files with these digests were stored, whether or not their content is intact."""
+        wanted = set(digests)
+        forms: dict[bytes, list[InodeRecord]] = {}
+        for file in Inventory(self._generation, CLUSTER).all_files() if wanted else ():
+            if file.content.sha256 in wanted:
+                forms.setdefault(file.content.sha256, []).append(file.record)
+        return forms
+
+    def restore(self, owner: File, blob: BlobRef, target: BlobTree, forms: Iterable[InodeRecord] = ()) -> bool:
+        """
+        Add a verified and labeled copy or shard to a data directory, and return whether that was possible.
+
+        A blob that the backup lacks is computed from the file's content. Nothing is hard-linked, because files with
+        the same content need different labels.
+
+        :param forms: other forms in which the backup may have the content, from :meth:`forms_of`.
+        :raises OSError: the blob cannot be written.
+        """
+        inode, label_path, _ = owner
+        shard = next((each for each in owner.content.shards if each.id == blob.id), None)
+        with target.creating(blob.id) as file:
+
+            def write(buffers: Iterable[bytes]) -> None:
+                file.seek(0)
+                file.writelines(buffers)
+                file.truncate()
+
+            def convert(buffers: Chunks) -> None:
+                if shard is None:
+                    write(buffers)
+                else:
+                    write(chunk for (chunk,) in encode_stripes(buffers, owner.content, [shard.index]))
+
+            itself = InodeRecord(inode=replace(inode, blob=blob))
+            for source in (itself, owner.record, *forms):
+                with suppress(ContentUnreadable):
+                    self._reader.read(source, write if source is itself else convert)
+                    break
+            else:
+                return False
+            if shard is None:
+                origin = WrittenFile(label_path, inode.owner, written_at(inode))
+                write_label(file.fileno(), origin, blob.sha256)
+            else:
+                with suppress(OSError):
+                    write_shard_label(file.fileno(), label_of(inode, shard, label_path))
+            file.close()
+            return target.adopt(blob, Path(file.name))

@@ -1,0 +1,90 @@
+"""Verification of an erasure-coded file whose metadata is lost, from the shards that were found on the disks."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from callfs.backends.labels import ShardLabel
+from callfs.fs.erasure.stripes import checksums
+from callfs.ids import is_blob_id
+from callfs.metadata.export.format import InodeRecord
+from callfs.model import MAX_SHARDS, ROOT_INODE, BlobRef, ErasurePlacement, LocalPlacement, Placement
+from callfs.offline.content import Chunks, ContentReader, ContentUnreadable, ReadAt, encode_stripes
+from callfs.offline.salvage.survey import MAX_READ_BYTES, NodeDisk
+
+
+class Reassembled(NamedTuple):
+    """
+    The metadata that is computed from verified content.
+
+    :param checksums: the checksums of all chunks.
+    :param shard_digests: the SHA-256 of every shard, including lost ones, in index order.
+    """
+
+    checksums: bytes
+    shard_digests: list[bytes]
+
+
+def is_plausible(label: ShardLabel) -> bool:
+    """Return whether a label describes content that could have been stored."""
+    layout = label.layout
+    return (
+        is_blob_id(label.coding_id)
+        and min(layout.data_shards, layout.parity_shards, layout.chunk_size) > 0
+        and 0 <= label.index < layout.total_shards <= MAX_SHARDS
+        and layout.chunk_size <= MAX_READ_BYTES
+        and 0 <= label.size <= layout.max_size
+    )
+
+
+def reassemble(content: BlobRef, disks: Mapping[str, NodeDisk]) -> Reassembled | None:
+    """
+    Decode a file. Return ``None`` if there are too few shards or its SHA-256 does not match. This call blocks.
+
+    :param disks: the disks of the shards, by node ID.
+    """
+    layout, result = content.placement, None
+    assert isinstance(layout, ErasurePlacement)
+
+    def compute(buffers: Chunks) -> None:
+        nonlocal result
+        hashers, packed = [hashlib.sha256() for _ in range(layout.total_shards)], bytearray()
+        for chunks in encode_stripes(buffers, content, range(layout.total_shards)):
+            packed += checksums(chunks)
+            for hasher, chunk in zip(hashers, chunks, strict=True):
+                hasher.update(chunk)
+        result = Reassembled(bytes(packed), [hasher.digest() for hasher in hashers])
+
+    if len(content.shards) >= layout.data_shards:
+        reader = ContentReader((), _DiskBlobs(disks, MAX_READ_BYTES // layout.data_shards))
+        with suppress(ContentUnreadable):
+            reader.read(InodeRecord(inode=replace(ROOT_INODE, blob=content)), compute)
+    return result
+
+
+class _DiskBlobs:
+    """The :class:`callfs.offline.content.RemoteBlobs` of stopped nodes. It reads ahead to save requests."""
+
+    def __init__(self, disks: Mapping[str, NodeDisk], block_bytes: int) -> None:
+        self._disks: dict[Placement, NodeDisk] = {LocalPlacement(node): disk for node, disk in disks.items()}
+        self._block_bytes = block_bytes
+
+    def reaches(self, placement: Placement) -> bool:
+        return placement in self._disks
+
+    @contextmanager
+    def open_blob(self, blob: BlobRef) -> Iterator[ReadAt]:
+        disk, start, block = self._disks[blob.placement], 0, b""
+
+        def read(offset: int, length: int) -> bytes:
+            nonlocal start, block
+            if not start <= offset <= start + len(block) - length:
+                start, block = offset, disk.read(blob.id, offset, max(length, self._block_bytes))
+            return block[offset - start : offset - start + length]
+
+        yield read
