@@ -5,12 +5,14 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import click
 from twisted.internet.defer import Deferred
 from twisted.internet.task import react
+from twisted.internet.threads import deferToThreadPool
 from twisted.python.threadpool import ThreadPool
 
 from callfs.cli.files.common import printable
@@ -19,13 +21,15 @@ from callfs.cli.options import config_path, load_configuration
 from callfs.cli.output import os_error_text
 from callfs.config.schema import Config
 from callfs.daemon.metadata import tool_store
+from callfs.daemon.process import wall_clock
 from callfs.errors import CallFSError, StartupError
 from callfs.metadata.export.copy_store import ImportMismatch
 from callfs.metadata.export.reader import ExportUnreadable
 from callfs.metadata.interfaces import IMetadataStore, StoreUnusable
 from callfs.metadata.raft.state_files import current_state
+from callfs.offline.generation import NoBackup
 from callfs.offline.reporting import CommandFailed as CommandFailed
-from callfs.offline.reporting import Reporter
+from callfs.offline.reporting import Environment, Reporter
 from callfs.offline.store_files import is_member as is_member
 from callfs.offline.store_files import read_snapshot_meta
 from callfs.runtime.file_owner import preserve_ownership
@@ -80,6 +84,11 @@ class _Terminal(Reporter):
 TERMINAL = _Terminal()
 
 
+def job_environment(reactor: Any, pool: ThreadPool) -> Environment:
+    """Return the environment for an offline operation that a job runs."""
+    return Environment(partial(deferToThreadPool, reactor, pool), wall_clock, TERMINAL)
+
+
 def run_with_store(command: str, job: Job, read_only: bool) -> None:
     """
     Run a command's job with the configured store, then exit with its status. The job must open the store.
@@ -101,7 +110,7 @@ async def _run_job(command: str, reactor: Any, config: Config, job: Job, read_on
         if config.raft_metadata and read_only:
             click.echo(describe_local_copy(config.raft.data_dir, config.raft_node_id), err=True)
         await job(store, reactor, pool)
-    except (CallFSError, StartupError, ExportUnreadable, ImportMismatch, CommandFailed, OSError) as error:
+    except (CallFSError, StartupError, ExportUnreadable, ImportMismatch, CommandFailed, NoBackup, OSError) as error:
         click.echo(f"callfs {command}: {_format_error(error)}", err=True)
         sys.exit(FAILURE_STATUS)
     finally:

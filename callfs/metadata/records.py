@@ -18,6 +18,7 @@ Key                              Exported  Value
 ``layout/<goal>/<layout>/<ID>``  rebuilt   A file's entry in the layout index
 ``lock/<path>``, ``locks-of/``   yes       A WebDAV lock, by path and by user
 ``node/<ID>``                    no        A node's free space, and whether it has checked its disk
+``recovery/hold``                yes       The hold on the blobs that predate a restore or a salvage
 ``session/<ID>``                 no        A session
 ``shared/<subject>``             rebuilt   The index of grants
 ``upload/<bucket ID>/<key>``     rebuilt   The index of multipart uploads

@@ -3,10 +3,13 @@ Backup, restore, export and salvage. They read metadata and content directly, an
 
 - ``catalog``: the files of a metadata store or of a backup
 - ``content``: produces verified content from copies, shards and inline data
+- ``tree_writer``: writes a catalog as ordinary files
 - ``generation``: the on-disk layout of one backup, and the choice among several
 - ``blob_tree``: a directory of hard-linked or copied blobs
 - ``durability``: flushes a tree of new files to disk
 - ``store_files``: the local files of a SQLite or Raft store
+- ``new_store``: fills an empty metadata store
+- ``saved_secrets``: the secrets that a backup carries
 - ``reporting``: how an operation reports its results
 - ``backup``, ``restore``, ``salvage``: the operations
 """

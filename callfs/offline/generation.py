@@ -7,6 +7,7 @@ The on-disk layout of one backup: a self-contained directory with all data of a 
         backup.json       identifies the node, and numbers its backups
         identity.json     the identity of its data directory
         metadata.jsonl    the metadata, in the format of "callfs metadata export"
+        secrets.json      the secrets that links and, optionally, S3 keys depend on
         blobs/<2>/<id>    the content; unchanged blobs are hard links into the previous backup
 
 A cluster backup has no ``identity.json``, and its blobs are named by their SHA-256 in hex.
@@ -26,13 +27,14 @@ from pathlib import Path
 import msgspec
 
 from callfs.backends.localfs.identity import Identity, UnreadableIdentity, parse_identity
-from callfs.metadata.export.format import End
+from callfs.metadata.export.format import End, Header
 from callfs.runtime.quantities import count_text
 
 UNFINISHED = "unfinished"
 METADATA = "metadata.jsonl"
 IDENTITY = "identity.json"
 BLOBS = "blobs"
+SECRETS = "secrets.json"
 MANIFEST = "backup.json"
 
 _NAME = re.compile(r"\d{4}-\d\d-\d\dT\d{6}Z(-\d+)?")
@@ -173,6 +175,11 @@ def _describe_size(generation: Path) -> str:
     """Describe the size of a backup, from the last line of its metadata."""
     try:
         with open(generation / METADATA, "rb") as export:
+            if (
+                msgspec.json.decode(export.readline(4096), type=Header).store_id
+                != read_manifest(generation).store_id
+            ):
+                return f"{MANIFEST} does not match {METADATA}"
             export.seek(max(0, export.seek(0, os.SEEK_END) - 4096))
             end = msgspec.json.decode(export.read().splitlines()[-1], type=End)
     except (OSError, IndexError, ValueError, msgspec.DecodeError):

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from typing import Any, NamedTuple
 
 from callfs.runtime.quantities import count_text, size_text
 
@@ -29,6 +30,19 @@ class Reporter:
 
 
 SILENT = Reporter()
+
+
+class Environment(NamedTuple):
+    """
+    The services that an operation on a store gets from its caller.
+
+    :param in_thread: calls a blocking function.
+    :param now: returns the current wall-clock timestamp.
+    """
+
+    in_thread: Callable[..., Awaitable[Any]]
+    now: Callable[[], int]
+    report: Reporter = SILENT
 
 
 @dataclass

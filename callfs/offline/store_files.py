@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import sqlite3
 import time
+from contextlib import closing, suppress
 from pathlib import Path
 
 from callfs.cluster.interfaces import StateUnusable
+from callfs.cluster.log.file import LogFile
 from callfs.config.schema import Config
 from callfs.metadata.interfaces import StoreUnusable
 from callfs.metadata.raft.state_files import current_state, read_meta
@@ -55,4 +57,19 @@ def read_snapshot_meta(path: Path) -> SnapshotMeta:
 
 def has_not_joined(config: Config) -> bool:
     """Return whether this is a Raft node that has no metadata and cannot get any before it joins a cluster."""
-    return config.raft_metadata and not config.raft.bootstrap and not is_member(config.raft.data_dir)
+    raft = config.raft
+    return config.raft_metadata and not (raft.bootstrap or is_member(raft.data_dir) or log_has_cluster(config))
+
+
+def log_has_cluster(config: Config) -> bool:
+    """Return whether the Raft log belongs to a cluster, as it does after ``cluster init --no-start``."""
+    path = LogFile(config.raft.data_dir, config.raft_node_id).path
+    file = DatabaseFile(path, read_only=True, busy_seconds=_BUSY_TIMEOUT_SECONDS)
+    with suppress(sqlite3.Error), closing(file.reader(may_wait=True)) as connection:
+        return bool(connection.execute("SELECT 1 FROM facts WHERE name = 'cluster'").fetchall())
+    return False
+
+
+def is_made_by_init(config: Config) -> bool:
+    """Return whether ``cluster init`` or ``cluster join`` wrote a configuration."""
+    return config.raft_metadata and config.raft.tls_ca_key_file is not None

@@ -90,6 +90,23 @@ def commits_in_log(database: Path) -> int:
     return commits
 
 
+def committed_pages(log: BinaryIO) -> dict[int, int]:
+    """Return the offset in a log of the latest committed version of each page, by page number."""
+    committed: dict[int, int] = {}
+    pending: dict[int, int] = {}
+    magic, _, page_size, _, *salts, first, second = _HEADER.unpack(log.read(_HEADER.size).ljust(_HEADER.size))
+    if page_size in _PAGE_SIZES:
+        for frame in _frames(log, page_size, tuple(salts), (first, second), ">" if magic & 1 else "<"):
+            if not frame.is_valid:
+                break
+            offset = log.tell() - page_size
+            pending[int.from_bytes(os.pread(log.fileno(), 4, offset - _FRAME.size))] = offset
+            if frame.ends_commit:
+                committed.update(pending)
+                pending.clear()
+    return committed
+
+
 def _state(file: BinaryIO) -> tuple[int, int]:
     status = os.fstat(file.fileno())
     return status.st_size, status.st_mtime_ns

@@ -314,7 +314,7 @@ def test_no_backup(start_daemon: StartDaemon) -> None:
     daemon.database.unlink()
     done = daemon.fsck("--rebuild-metadata")
     assert done.returncode == 0, done.stderr
-    assert "private files are now readable by other users" in done.stderr
+    assert "every file is now private" in done.stderr
     # Other nodes and a bucket, whose files have no names now, don't take the new store for the old one.
     now = json.loads((daemon.root / "identity.json").read_bytes())
     assert now["store_id"] != identity["store_id"]
@@ -326,6 +326,9 @@ def test_no_backup(start_daemon: StartDaemon) -> None:
     assert client.get("/a/2")["X-CallFS-Owner"] == "alice"
     assert client.names("/") == ["a", "before", "part", "recovered"]
     assert client.content("/part") == b"later"
+    assert daemon.client("bob").get("/before").status in (403, 404)
+    assert daemon.client("bob").get("/a/2").status == 404
+    client = daemon.client("carol")
     recovered = {client.content(f"/recovered/{name}") for name in client.names("/recovered")}
     assert recovered == {b"bare", b"moved away"}
     assert daemon.fsck("--deep").returncode == 0

@@ -15,8 +15,9 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from callfs.cli.metadata.export_file import Batches
 from callfs.metadata.export.format import ExportWriter, InodeRecord
+from callfs.metadata.export.reader import ExportReader
+from callfs.offline.catalog import read_records
 from tests.acceptance.test_backup import command
 from tests.acceptance.test_cluster_recovery import CODED, PLAIN, running, succeeds
 from tests.cli.test_fsck_bucket import Bucket
@@ -191,9 +192,9 @@ def test_damaged_content_is_reported_and_found_elsewhere(stopped, backup, tmp_pa
 def rewrite(backup, change):
     """Change the inodes of a backup, and give it a valid checksum again."""
     with open(backup / "metadata.jsonl", "rb") as stream:
-        batches = Batches(stream)
-        records = [each for batch in iter(batches.next, ()) for each in batch if isinstance(each, InodeRecord)]
-    writer = ExportWriter(batches.reader.header)
+        reader = ExportReader()
+        records = [each for each in read_records(stream, reader) if isinstance(each, InodeRecord)]
+    writer = ExportWriter(reader.header)
     records = [msgspec.structs.replace(each, inode=change(each.inode)) for each in records]
     (backup / "metadata.jsonl").write_bytes(writer.begin() + writer.records(records) + writer.end())
 

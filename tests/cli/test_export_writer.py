@@ -10,11 +10,12 @@ import pytest
 
 from callfs.backends.localfs.syncfs import SyncfsFlusher
 from callfs.backends.localfs.system_calls import FileSystemSync
-from callfs.cli.exporting.writer import TreeWriter
+from callfs.cli.exporting.command import TerminalObserver
 from callfs.cli.files.failures import Failures
 from callfs.metadata.export.format import InodeRecord
 from callfs.model import INLINE, ROOT_INODE, BlobRef, InodeType
 from callfs.offline.content import ContentReader
+from callfs.offline.tree_writer import TreeWriter
 
 
 def write(target, count=1):
@@ -28,7 +29,7 @@ def write(target, count=1):
         children=lambda _: (InodeRecord(inode=each, content=b"x") for each in files),
     )
     failures = Failures("export")
-    TreeWriter(catalog, ContentReader([], None), failures).write(target)
+    TreeWriter(catalog, ContentReader([], None), TerminalObserver(failures)).write(target)
     return failures
 
 

@@ -41,16 +41,16 @@ def test_recovery(new_machine):
         shutil.copytree(backup, machine.path("/backup/2026-12-25T220608Z"))
         machine.run("chown -R callfs: /backup")
     for machine in machines:
-        machine.run(block("backup", "/backup/2026-12-25T220608Z"))
+        machine.run(block("recovery", "/backup/2026-12-25T220608Z"))
     start()
     assert others[0].client().content("/file") == content
 
     for machine in machines:
         lose(machine, "raft")
     for machine in others:
-        machine.run(f"{{ {block('backup', '--serve-disk')} }} &")
+        machine.run(f"{{ {block('recovery', '--serve-disk')} }} &")
         machine.wait_for('test -n "$(ss -Hltn sport = 8443)"')
-    assert first.attempt(block("backup", "--node")), "the loss of inline files is not an error"
+    assert first.attempt(block("recovery", "--node")), "the loss of inline files is not an error"
     assert "The store is ready for use" in first.output
     for machine in others:
         machine.run("wait $!")

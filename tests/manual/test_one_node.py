@@ -127,12 +127,12 @@ def test_backup(node):
         return {path: node.client().content(path) for path in contents}
 
     node.run("kill -KILL $(cat /run/callfs.pid); cd /var/lib/callfs; rm -r callfs.sqlite3 */; chown root: .")
-    node.run(block("backup", "install -d"))
+    node.run(block("recovery", "install -d"))
     assert list(node.path("/var/lib/callfs").glob("*-wal.*")), "the log of the lost database was not set aside"
     assert files() == contents
     assert not node.client().exists("/later")
     node.run("systemctl stop callfs; rm /var/lib/callfs/callfs.sqlite3*")
-    assert node.attempt(blocks("backup", "--rebuild-metadata")[0]), "the loss of inline files is not an error"
+    assert node.attempt(blocks("recovery", "--rebuild-metadata")[0]), "the loss of inline files is not an error"
     assert "NOT recovered" in node.output
     node.run("systemctl start callfs")
     assert not node.client().exists("/inline")

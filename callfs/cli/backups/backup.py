@@ -56,6 +56,7 @@ from callfs.offline.generation import (
     read_manifest,
 )
 from callfs.offline.reporting import CommandFailed, Total
+from callfs.offline.saved_secrets import SavedSecrets, secrets_of
 from callfs.runtime.threads import ThreadRunner
 from callfs.telemetry.metrics import Metrics
 
@@ -75,8 +76,15 @@ from callfs.telemetry.metrics import Metrics
     help="Whether to save content that is only in S3. With neither option it is not saved, but an older backup "
     "that has it is kept.",
 )
+@click.option(
+    "--include-key-secret",
+    is_flag=True,
+    help="Save auth.key_secret, which S3 keys and webhooks need. A reader of the backup can then use those keys.",
+)
 @click.argument("folder", metavar="DIR", type=click.Path(file_okay=False, path_type=Path))
-def backup(folder: Path, keep: int, verify: bool, cluster: bool, include_s3: bool | None) -> None:
+def backup(
+    folder: Path, keep: int, verify: bool, cluster: bool, include_s3: bool | None, include_key_secret: bool
+) -> None:
     """
     Back up this node, or the whole cluster, to a new directory in DIR while the daemon is running.
 
@@ -100,14 +108,17 @@ def backup(folder: Path, keep: int, verify: bool, cluster: bool, include_s3: boo
             raise click.UsageError("--keep cannot be combined with --verify, which removes nothing")
         if cluster:
             raise click.UsageError("--cluster cannot be combined with --verify, which detects the kind of backup")
-        if include_s3 is not None:
+        if include_s3 is not None or include_key_secret:
             raise click.UsageError("--verify cannot be combined with options that select what is saved")
         sys.exit(_verify(folder))
     config: Config = load_configuration(config_path(), warn=False).config
+    saved = secrets_of(config, include_key_secret)
     if cluster:
         run_with_store(
             "backup",
-            partial(_back_up_cluster, config=config, directory=folder, keep=keep, include_s3=include_s3),
+            partial(
+                _back_up_cluster, config=config, directory=folder, keep=keep, include_s3=include_s3, saved=saved
+            ),
             read_only=True,
         )
         return
@@ -127,6 +138,7 @@ def backup(folder: Path, keep: int, verify: bool, cluster: bool, include_s3: boo
         await store.open(expected_id=None if identity is None else identity.store_id)
         instance_id = config.instance_discovery.instance_id
         builder = BackupBuilder(folder, root, instance_id)
+        builder.secrets = saved
 
         def collect_from_bucket() -> None:
             with ExitStack() as stack:
@@ -153,8 +165,8 @@ def backup(folder: Path, keep: int, verify: bool, cluster: bool, include_s3: boo
         await in_thread(_rotate, generation, keep, instance_id, include_s3)
         if lost:
             raise CommandFailed(
-                f"the content of {count_text(len(lost), 'file')} is missing or damaged, as listed above. Everything "
-                "else was backed up"
+                f"the content of {count_text(len(lost), 'file')} is missing or damaged, as listed above. "
+                "Everything else was backed up"
                 + (". 'callfs restore --deep' recovers intact copies" if builder.rescued else "")
             )
 
@@ -256,6 +268,7 @@ async def _back_up_cluster(
     directory: Path,
     keep: int,
     include_s3: bool | None,
+    saved: SavedSecrets,
 ) -> None:
     jobs, metrics, root = ThreadRunner(reactor, pool), Metrics(), config.backend.localfs_root_path
 
@@ -289,6 +302,7 @@ async def _back_up_cluster(
         jobs=jobs,
     )
     builder = ClusterBackup(context, directory, set_lease, bool(include_s3))
+    builder.secrets = saved
     try:
         clients.configure_tls(config)
         generation = await builder.create()

@@ -3,25 +3,30 @@
 from __future__ import annotations
 
 import io
+import shlex
 from collections import deque
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from itertools import pairwise
 from pathlib import Path
+from urllib.parse import quote
 
 from msgspec.structs import replace
 
 from callfs import paths
+from callfs.cli.connect import connect
 from callfs.cli.files.failures import Failures
 from callfs.cli.files.trees import join
 from callfs.cli.importing.importer import import_tree
 from callfs.cli.importing.node import Node
 from callfs.cli.importing.plan import ImportOptions, is_private, mode_for
 from callfs.cli.importing.source import Content, Source, SourceEntry
+from callfs.client.daemon import DaemonFailure
 from callfs.config.schema import Config
+from callfs.grants import settings_of
 from callfs.metadata.export.format import InodeRecord
 from callfs.metadata.system_attributes import of_content
-from callfs.model import DEFAULT_CONTENT_TYPE
+from callfs.model import DEFAULT_CONTENT_TYPE, Inode
 from callfs.offline.catalog import Catalog
 from callfs.offline.content import Chunks, ContentReader
 from callfs.offline.generation import read_manifest
@@ -138,3 +143,27 @@ def restore_into_node(
     )
     source = BackupSource(generation, catalog, reader, top, top == existing or chain[-1].is_directory, is_exposed)
     import_tree(config, source, chain[top].path, ImportOptions(overwrite=overwrite, checksum=True), failures)
+    _report_missing_grants(config, catalog, chain[top:-1] if top == existing else [], failures)
+
+
+def _report_missing_grants(config: Config, catalog: Catalog, ancestors: list[Inode], failures: Failures) -> None:
+    """Name the grants that the restored directories had and now lack. They may have been revoked on purpose."""
+    daemon, selected = connect(config), catalog.chain[-1].inode
+    pending = [*ancestors, selected] if selected.is_directory else list(ancestors)
+    while pending:
+        directory = pending.pop()
+        if directory not in ancestors:
+            pending += (each.inode for each in catalog.children(directory) if each.inode.is_directory)
+        if not (grants := settings_of(directory).grants):
+            continue
+        try:
+            current = daemon.get(f"/v1/grants{quote(directory.path)}")["grants"]
+        except DaemonFailure as failure:
+            failures.add(
+                OSError(f"its grants were not restored, and cannot be compared: {failure}"), directory.path
+            )
+            continue
+        subjects = {each["subject"] for each in current if each["directory"] == directory.path}
+        for subject in sorted(grants.keys() - subjects):
+            command = shlex.join(["callfs", "grant", directory.path, subject, grants[subject].label])
+            failures.add(OSError(f"a grant was not restored; unless it was revoked, run: {command}"))

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import os
 import resource
 import secrets
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 
 import click
@@ -12,15 +15,17 @@ import click
 from callfs import paths
 from callfs.backends.localfs.root import DataDirectory
 from callfs.cli.exporting.services import running_services
-from callfs.cli.exporting.writer import TreeWriter, refuse_overlap
-from callfs.cli.files.failures import Failures, report_failures
-from callfs.cli.interrupt import exit_on_signals
+from callfs.cli.files.failures import Failures, UsageFailure, continuing, report_failures
+from callfs.cli.files.progress import ProgressMeter
+from callfs.cli.interrupt import cleanup_on_signal, exit_on_signals
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.running_daemon import running_pid
 from callfs.config.schema import Config
 from callfs.errors import InvalidPath
 from callfs.offline.catalog import Catalog, StoreCatalog
 from callfs.offline.content import ContentReader
+from callfs.offline.generation import BLOBS, IDENTITY, MANIFEST
+from callfs.offline.tree_writer import TreeWriter
 
 
 def _canonical(_context: click.Context, _parameter: click.Parameter, value: str | None) -> str | None:
@@ -92,8 +97,10 @@ def write_tree(catalog: Catalog, reader: ContentReader, directory: Path, failure
     """Write a catalog to a directory, and print a summary."""
     # The writer holds a descriptor for each level of the tree.
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
-    writer = TreeWriter(catalog, reader, failures)
+    writer = TreeWriter(catalog, reader, TerminalObserver(failures))
     writer.write(directory)
+    if writer.ignores_modes:
+        failures.add(OSError(f"the file system of {directory} does not keep private files private"))
     click.echo(f"Wrote and verified {writer.written} in {directory}.")
     if writer.unchanged.count:
         click.echo(f"It already had {writer.unchanged}.")
@@ -102,3 +109,47 @@ def write_tree(catalog: Catalog, reader: ContentReader, directory: Path, failure
             "the result is incomplete, as listed above; a directory that is listed was skipped with its entries. "
             "Fix the cause and run the command again"
         )
+
+
+def refuse_overlap(target: Path, protected: Iterable[Path]) -> None:
+    """
+    Check that a target neither contains nor is in any of the given paths, also through symlinks and bind mounts.
+
+    The target must not be in any other data directory or backup either.
+
+    :raises UsageFailure: it does.
+    """
+    real = Path(os.path.realpath(target))
+    others = [
+        each
+        for each in (real, *real.parents)
+        if os.path.isdir(each / BLOBS) and any(os.path.isfile(each / name) for name in (IDENTITY, MANIFEST))
+    ]
+    for each in (*protected, *others):
+        for inner, outer in ((target, each), (each, target)):
+            real = Path(os.path.realpath(inner))
+            for ancestor in (real, *real.parents):
+                with suppress(OSError):
+                    if ancestor.samefile(outer):
+                        raise UsageFailure(f"{target} overlaps {each}; choose a directory outside of it")
+
+
+class TerminalObserver(ProgressMeter):
+    """The :class:`callfs.offline.tree_writer.Observer` that shows a progress meter and collects failures."""
+
+    def __init__(self, failures: Failures) -> None:
+        super().__init__()
+        self._failures = failures
+
+    def continuing(self, path: str) -> AbstractContextManager[None]:
+        return continuing(self._report, path)
+
+    def _report(self, error: Exception, path: str) -> None:
+        if isinstance(error, OSError) and error.strerror:
+            error = OSError(error.errno, error.strerror)  # its file name is relative or temporary
+        self.print_above(partial(self._failures.add, error, paths.shortened(path)))
+
+    @contextmanager
+    def running(self, cleanup: Callable[[], None]) -> Iterator[None]:
+        with self, cleanup_on_signal(cleanup):
+            yield

@@ -10,9 +10,8 @@ from pathlib import Path
 import click
 
 from callfs.cli.exporting.backup_source import restore_into_node
-from callfs.cli.exporting.command import write_tree
+from callfs.cli.exporting.command import refuse_overlap, write_tree
 from callfs.cli.exporting.services import running_services
-from callfs.cli.exporting.writer import refuse_overlap
 from callfs.cli.files.failures import report_failures
 from callfs.cli.interrupt import exit_on_signals
 from callfs.cli.options import config_path, load_configuration

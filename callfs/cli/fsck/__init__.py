@@ -3,10 +3,7 @@
 
 - ``command``: the command and its report
 - ``adoption``: adopts a new data directory in place of a lost disk
-- ``rebuild``: rebuilds the metadata from the labels stored with the blobs
+- ``rebuild``: the modes that recover metadata through :mod:`callfs.offline.salvage`
 - ``recount``: counts the usage again
-- ``survey``: lists the blobs of a stopped node, with their labels and digests
-- ``remote_disk``: serves such a disk to the node that rebuilds the metadata
-- ``recovered_tree``: merges the blobs of all disks into a file tree
-- ``reassembly``: verifies an erasure-coded file and recomputes its checksums
+- ``remote_disk``: serves a stopped node's disk to the node that rebuilds the metadata
 """

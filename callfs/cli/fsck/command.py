@@ -6,7 +6,9 @@ import secrets
 import sys
 from collections import Counter
 from collections.abc import Coroutine
+from contextlib import suppress
 from dataclasses import astuple, dataclass, field
+from pathlib import Path
 from typing import Any
 
 import click
@@ -17,6 +19,7 @@ from twisted.python.threadpool import ThreadPool
 from callfs.backends.interfaces import IBlobBackend
 from callfs.backends.localfs.backend import LocalBackend
 from callfs.backends.localfs.identity import Verdict, check_identity
+from callfs.backends.localfs.labels import read_label
 from callfs.backends.localfs.root import DataDirectory, RootUnusable
 from callfs.cli.fsck.adoption import adopt, adopt_at_first_start
 from callfs.cli.fsck.recount import recount_usage
@@ -36,8 +39,11 @@ from callfs.fs.maintenance.fsck import (
     Report,
 )
 from callfs.fs.maintenance.fsck_repair import Removed, Repair, TooManyOrphans
-from callfs.fs.placement.rules import LOCAL_BACKEND, S3_BACKEND
+from callfs.fs.placement.rules import LOCAL_BACKEND, S3_BACKEND, backend_of
 from callfs.metadata.interfaces import IMetadataStore
+from callfs.model import INLINE
+from callfs.offline.blob_tree import BlobTree
+from callfs.offline.generation import BLOBS
 from callfs.offline.store_files import has_not_joined
 from callfs.runtime.file_owner import preserve_ownership
 from callfs.runtime.threads import ResilientThreadPool
@@ -210,12 +216,38 @@ class Findings:
     help="Adopt an empty data directory for this node after its disk was lost and replaced.",
 )
 @click.option(
-    "--force", is_flag=True, help="Repair even if so many blobs appear orphaned that the database may be wrong."
+    "--force",
+    is_flag=True,
+    help="Repair even if so many blobs appear orphaned that the database may be wrong. Salvage the database of a "
+    "Raft node even if other nodes may have it intact.",
 )
 @click.option(
     "--backend",
     type=click.Choice([LOCAL_BACKEND, S3_BACKEND]),
     help="Check only this backend. Defaults to all backends of the node.",
+)
+@click.option(
+    "--salvage",
+    is_flag=True,
+    help="Replace a damaged database with a new one, built from its readable rows and the labels of the blobs. "
+    "The original is kept. Entries whose permissions are lost become private, and all losses are listed.",
+)
+@click.option(
+    "--backup",
+    "backups",
+    metavar="DIR",
+    type=click.Path(exists=True, file_okay=False, path_type=Path),
+    help="With --salvage: fill the gaps from this backup, or from the newest one in DIR.",
+)
+@click.option(
+    "--adopt-unclaimed",
+    is_flag=True,
+    help="After a restore, turn the blobs that are newer than the backup into private files at their paths.",
+)
+@click.option(
+    "--discard-unclaimed",
+    is_flag=True,
+    help="Let such blobs be deleted as orphans instead, on all nodes and in the bucket.",
 )
 @click.option(
     "--rebuild-metadata",
@@ -228,8 +260,8 @@ class Findings:
     "nodes",
     metavar="URL",
     multiple=True,
-    help="With --rebuild-metadata: also use the disk of the node at URL, which runs --serve-disk. Repeat it for "
-    "each other node.",
+    help="With --rebuild-metadata, --salvage or --adopt-unclaimed: also use the disk of the node at URL, which "
+    "runs --serve-disk. Repeat it for each other node.",
 )
 @click.option(
     "--serve-disk",
@@ -252,6 +284,10 @@ def fsck(
     nodes: tuple[str, ...],
     serve_disk: bool,
     recount: bool,
+    salvage: bool,
+    backups: Path | None,
+    adopt_unclaimed: bool,
+    discard_unclaimed: bool,
 ) -> None:
     """
     Check that metadata and content are consistent.
@@ -266,24 +302,36 @@ def fsck(
     Exit status: 0 if no problems were found or all were repaired, 1 on failure or if problems remain, 2 on a usage
     or configuration error.
     """
-    options = Options(deep, repair, remove_lost, adopt_root, force, backend)
-    if nodes and not rebuild_metadata:
-        raise click.UsageError("--node requires --rebuild-metadata")
-    if rebuild_metadata + serve_disk + any(astuple(options)) > 1:
-        raise click.UsageError("--rebuild-metadata and --serve-disk cannot be combined with each other or a check")
-    if recount and (rebuild_metadata or serve_disk or any(astuple(options))):
+    options = Options(deep, repair, remove_lost, adopt_root, force and not salvage, backend)
+    modes = rebuild_metadata + serve_disk + salvage + adopt_unclaimed + discard_unclaimed
+    if nodes and not (rebuild_metadata or salvage or adopt_unclaimed):
+        raise click.UsageError("--node requires --rebuild-metadata, --salvage or --adopt-unclaimed")
+    if backups is not None and not salvage:
+        raise click.UsageError("--backup requires --salvage")
+    if modes + any(astuple(options)) > 1:
+        raise click.UsageError(
+            "--salvage, --rebuild-metadata, --serve-disk, --adopt-unclaimed and --discard-unclaimed cannot be "
+            "combined with each other or a check"
+        )
+    if recount and (modes or any(astuple(options))):
         raise click.UsageError("--recount cannot be combined with other options")
     config: Config = load_configuration(config_path()).config
     if recount:
         recount_usage(config)
         return
-    if rebuild_metadata or serve_disk:
-        from callfs.cli.fsck.rebuild import rebuild, serve
+    if modes:
+        from callfs.cli.fsck import rebuild
 
-        if rebuild_metadata:
-            rebuild(config, nodes)
+        if salvage:
+            rebuild.salvage(config, nodes, backups, force)
+        elif rebuild_metadata:
+            rebuild.rebuild(config, nodes)
+        elif adopt_unclaimed:
+            rebuild.adopt_blobs(config, nodes)
+        elif discard_unclaimed:
+            rebuild.discard_blobs(config)
         else:
-            serve(config)
+            rebuild.serve(config)
         return
     exit_on_signals("fsck")
     with preserve_ownership(config.data_paths() if options.modifies else ()):
@@ -351,21 +399,33 @@ async def check_all(store: IMetadataStore, storage: Storage, config: Config, opt
 
     results, backends = Findings(), storage.backends()
     await _consume("Database", check(backends).check_store(), results)
+    if results.findings and config.metadata_path is not None:
+        click.echo("The database is damaged. Stop the daemon and run 'callfs fsck --salvage'.", err=True)
     await _consume("Files", check(backends).check_files(), results)
     for name, backend in backends.items():
         checked = await _consume(f"Blobs ({name})", check({name: backend}).check_orphans(), results)
         results.blobs_checked += checked if name == LOCAL_BACKEND else 0
     if options.adopt_root and not options.remove_lost:
         _summarize_replaceable(results)
-    for finding in results.findings:
-        click.echo(_format_finding(finding))
+    _print_findings(results.findings, storage)
     lost = [finding for finding in results.of(*_LOST) if not finding.is_replaceable]
     if any(finding.backend == LOCAL_BACKEND for finding in lost) and not options.remove_lost:
         click.echo("To recover lost or damaged content from a backup, run 'callfs restore --deep DIR'.", err=True)
+    if any(finding.backend == backend_of(INLINE) for finding in lost) and not options.remove_lost:
+        click.echo("To recover an inline file from a backup, run 'callfs restore DIR --path PATH'.", err=True)
     remaining = len(results.findings) - await _repair(store, storage, check(backends), results, options)
     found = len(results.findings)
     click.echo(f"{count_text(found, 'finding')}, {remaining} unresolved." if found else "Clean: no problems found.")
     return remaining == 0
+
+
+async def list_unclaimed(store: IMetadataStore, storage: Storage, config: Config) -> bool:
+    """Print the unclaimed blobs, and return whether there are any."""
+    instance_id, results = config.instance_discovery.instance_id, Findings()
+    check = ConsistencyCheck(metadata=store, backends=storage.backends(), instance_id=instance_id, now=wall_clock)
+    await _consume("Blobs", check.check_orphans(), results)
+    _print_findings(unclaimed := results.of(FindingKind.UNCLAIMED_BLOB), storage)
+    return bool(unclaimed)
 
 
 def _summarize_replaceable(results: Findings) -> None:
@@ -460,6 +520,18 @@ async def _remove_lost(repair: Repair, check: ConsistencyCheck, results: Finding
     return resolved
 
 
-def _format_finding(finding: Finding) -> str:
-    where = f"{finding.path}: " if finding.path is not None else ""
-    return f"{finding.kind.value}: {where}{finding.detail}"
+def _print_findings(findings: list[Finding], storage: Storage) -> None:
+    for finding in findings:
+        path = finding.path
+        if finding.kind is FindingKind.UNCLAIMED_BLOB and storage.disk is not None and finding.blob_id:
+            with suppress(OSError):
+                label = read_label(str(BlobTree(storage.disk.root.path / BLOBS).path(finding.blob_id)))
+                path = None if label is None else label.path
+        where = "" if path is None else f"{path}: "
+        click.echo(f"{finding.kind.value}: {where}{finding.detail}")
+    if any(finding.kind is FindingKind.UNCLAIMED_BLOB for finding in findings):
+        click.echo(
+            "Unclaimed blobs may be files that are newer than the recovered metadata, and are kept. Run 'callfs "
+            "fsck --adopt-unclaimed' to get those on the disk back, or --discard-unclaimed to give all of them up.",
+            err=True,
+        )

@@ -1,38 +1,37 @@
-"""
-``callfs fsck --rebuild-metadata``: rebuilds the metadata from the labels stored with the blobs.
-
-It is the last resort after the metadata and all its backups have been lost.
-"""
+"""The modes of ``callfs fsck`` that recover metadata: ``--salvage``, ``--rebuild-metadata`` and their helpers."""
 
 from __future__ import annotations
 
-import secrets
+import sqlite3
 import sys
-from collections.abc import Sequence
-from contextlib import suppress
-from itertools import chain
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from pathlib import Path
 from typing import Any
 
 import click
+from twisted.internet.threads import blockingCallFromThread
 from twisted.python.threadpool import ThreadPool
 
+from callfs.cli.cluster.setup import _write_first_log_entry
 from callfs.cli.fsck.remote_disk import RemoteDisk, serve_disk
 from callfs.cli.interrupt import exit_on_signals
 from callfs.cli.output import count_text, size_text
-from callfs.cli.store_job import FAILURE_STATUS, TERMINAL, run_with_store
+from callfs.cli.store_job import FAILURE_STATUS, job_environment, run_with_store
 from callfs.config.schema import Config
 from callfs.daemon.process import wall_clock
-from callfs.errors import Conflict, StartupError
-from callfs.ids import new_store_id
-from callfs.metadata.export.copy_store import Import
-from callfs.metadata.export.format import InstanceRecord, Tally, batch_records
+from callfs.errors import StartupError
+from callfs.fs.maintenance.fsck_hold import release_hold
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.offline.reporting import CommandFailed
+from callfs.offline.catalog import index_error
+from callfs.offline.generation import read_identity
+from callfs.offline.reporting import CommandFailed, Environment
 from callfs.offline.salvage.recovered_tree import RECOVERED, RecoveredTree
-from callfs.offline.salvage.survey import NodeDisk, locked_disk
-from callfs.offline.store_files import move_stale_wal_aside
+from callfs.offline.salvage.run import Salvage
+from callfs.offline.salvage.survey import LocalDisk, NodeDisk, locked_disk
+from callfs.offline.salvage.unclaimed import adopt_unclaimed
 from callfs.runtime.file_owner import preserve_ownership
-from callfs.runtime.threads import ThreadRunner
 
 
 def rebuild(config: Config, urls: Sequence[str]) -> None:
@@ -43,23 +42,89 @@ def rebuild(config: Config, urls: Sequence[str]) -> None:
     """
 
     async def job(store: IMetadataStore, reactor: Any, pool: ThreadPool) -> None:
-        jobs = ThreadRunner(reactor, pool)
-        with locked_disk(config, wall_clock()) as own:
-            disks: list[NodeDisk] = [own, *[await jobs.run(RemoteDisk, config, url) for url in urls]]
-            _check_distinct(disks)
-            move_stale_wal_aside(config, TERMINAL)
-            await store.open(importing=True)
-            importer = Import(store, now=wall_clock, token_bytes=secrets.token_bytes)
-            try:
-                await importer.begin(again=True)
-            except Conflict as error:
-                raise CommandFailed("the metadata store is not empty; nothing was changed") from error
-            tree = RecoveredTree(disks)
-            count = await jobs.run(tree.scan)
-            await _fill(importer, tree, disks, jobs)
-        _report(tree, count, config.inline_max_bytes)
+        environment = job_environment(reactor, pool)
+        async with _disks(config, urls, environment) as (own, others):
+            operation = Salvage(store, environment, config, own, others)
+            tree = await operation.rebuild()
+        _report(tree, operation.files, config.inline_max_bytes)
 
     run_with_store("fsck --rebuild-metadata", job, read_only=False)
+
+
+def salvage(config: Config, urls: Sequence[str], backups: Path | None, force: bool) -> None:
+    """Replace a damaged metadata store, then exit."""
+
+    async def job(store: IMetadataStore, reactor: Any, pool: ThreadPool) -> None:
+        environment = job_environment(reactor, pool)
+        async with _disks(config, urls, environment) as (own, others):
+            operation = Salvage(store, environment, config, own, others)
+            if not await operation.salvage(backups, force, _write_first_log_entry):
+                click.echo("The database is intact, so nothing was changed. 'callfs fsck' checks the content.")
+                return
+        click.echo(f"Salvaged {count_text(operation.files, 'file')}.")
+        if operation.losses:
+            losses = count_text(operation.losses, "loss", "losses")
+            raise CommandFailed(f"{losses}, as listed above. The store is ready for use")
+        click.echo("Nothing was lost.")
+
+    run_with_store("fsck --salvage", job, read_only=False)
+
+
+def adopt_blobs(config: Config, urls: Sequence[str]) -> None:
+    """Turn the unclaimed blobs into files, then exit."""
+
+    async def job(store: IMetadataStore, reactor: Any, pool: ThreadPool) -> None:
+        environment = job_environment(reactor, pool)
+        async with _disks(config, urls, environment) as (own, others):
+            await store.open(expected_id=read_identity(own.root.path).store_id)
+            disks, registered = [own, *others], {(each.id, each.root_id) for each in await store.instances()}
+            for disk in disks:
+                if (disk.instance.id, disk.instance.root_id) not in registered:
+                    raise CommandFailed(
+                        f"the store does not know the disk of {disk.instance.id}. Nothing was changed"
+                    )
+            count, problems = await adopt_unclaimed(
+                store, environment, disks, partial(blockingCallFromThread, reactor)
+            )
+        click.echo(f"Adopted {count_text(count, 'file')}. Each is private to the user who wrote it.")
+        if problems:
+            raise CommandFailed(
+                f"{count_text(problems, 'problem')}, as listed above. Shards on other nodes need --node"
+            )
+
+    run_with_store("fsck --adopt-unclaimed", job, read_only=False)
+
+
+def discard_blobs(config: Config) -> None:
+    """Turn the unclaimed blobs into orphans, then exit."""
+
+    async def job(store: IMetadataStore, _reactor: Any, _pool: ThreadPool) -> None:
+        root = config.backend.localfs_root_path
+        await store.open(expected_id=None if root is None else read_identity(root).store_id)
+        if await release_hold(store, wall_clock()):
+            click.echo("The unclaimed blobs of all nodes and the bucket now count as orphaned, and may be deleted.")
+        else:
+            click.echo("There are no unclaimed blobs.")
+
+    run_with_store("fsck --discard-unclaimed", job, read_only=False)
+
+
+@asynccontextmanager
+async def _disks(
+    config: Config, urls: Sequence[str], environment: Environment
+) -> AsyncIterator[tuple[LocalDisk, list[NodeDisk]]]:
+    """Provide this node's disk and those that other nodes serve. Their servers end if the block succeeds."""
+    with locked_disk(config, wall_clock()) as own:
+        others: list[NodeDisk] = [await environment.in_thread(RemoteDisk, config, url) for url in urls]
+        _check_distinct([own, *others])
+        try:
+            yield own, others
+        except sqlite3.OperationalError as error:
+            raise index_error(error) from error
+        for disk in others:
+            # The node needs nothing more, so its operator can simply interrupt the server.
+            with suppress(CommandFailed):
+                await environment.in_thread(disk.finish)
 
 
 def serve(config: Config) -> None:
@@ -83,33 +148,12 @@ def _check_distinct(disks: Sequence[NodeDisk]) -> None:
         )
 
 
-async def _fill(importer: Import, tree: RecoveredTree, disks: Sequence[NodeDisk], jobs: ThreadRunner) -> None:
-    tally = Tally()
-    instances = [InstanceRecord(instance=disk.instance) for disk in disks]
-    for batch in batch_records(chain(tree.records(wall_clock()), instances)):
-        tally.add(batch)
-        await importer.add(batch)
-    await importer.check(tally, lambda _count: None)
-    # Use a new store ID. Blobs on omitted nodes and in the bucket are unreferenced here, so under the old ID they
-    # would be collected as garbage. Under an unknown ID, those nodes and the bucket reject the store instead.
-    store_id = new_store_id(secrets.token_bytes)
-    for disk in disks:
-        await jobs.run(disk.adopt, store_id)
-    await importer.finish(store_id)
-    for disk in disks:
-        # The node needs nothing more, so its operator can simply interrupt the server.
-        with suppress(CommandFailed):
-            await jobs.run(disk.finish)
-
-
 def _report(tree: RecoveredTree, count: int, inline_max_bytes: int) -> None:
     note = f" {tree.unknown} of them are in {RECOVERED} because their original paths are unknown or taken."
     click.echo(f"Rebuilt the metadata of {count_text(count, 'file')}.{note if tree.unknown else ''}")
-    for message in (*tree.warnings, *tree.problems):
-        click.echo(message, err=True)
     click.echo(
-        "Modes and grants were not recovered, so private files are now readable by other users. "
-        "Make them private again with 'callfs chmod' before you let those users connect.",
+        "Modes and grants were not recovered, so every file is now private to the user who wrote it, and "
+        "directories with files of several users are private to root. Share them again with 'callfs chmod'.",
         err=True,
     )
     losses = []

@@ -57,8 +57,12 @@ class RemoteDisk:
         self._url = url
         self.instance = self._call(Instance, method="instance")
 
-    def survey(self, after: str) -> list[FoundBlob]:
-        return self._call(list[FoundBlob], method="survey", blob_id=after)
+    def survey(self, after: str, is_wanted: Callable[[str], bool] = bool) -> list[FoundBlob]:
+        while page := self._call(list[FoundBlob], method="survey", blob_id=after):
+            if wanted := [each for each in page if is_wanted(each.id)]:
+                return wanted
+            after = page[-1].id
+        return []
 
     def read(self, blob_id: str, offset: int, length: int) -> bytes:
         return self._call(bytes, method="read", blob_id=blob_id, offset=offset, length=length)

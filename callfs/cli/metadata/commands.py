@@ -2,27 +2,27 @@
 
 from __future__ import annotations
 
-import secrets
-import sys
+from itertools import chain
 from typing import Any
 
 import click
 from twisted.internet.threads import deferToThreadPool
 from twisted.python.threadpool import ThreadPool
 
-from callfs.cli.metadata.export_file import STDIO, Batches, open_input, open_output, spool, validate_export
+from callfs.cli.metadata.export_file import STDIO, open_input, open_output, spool, validate_export
 from callfs.cli.options import config_option
 from callfs.cli.output import count_text
-from callfs.cli.store_job import run_with_store
+from callfs.cli.store_job import TERMINAL, job_environment, run_with_store
 from callfs.daemon.process import wall_clock
-from callfs.errors import CallFSError
 from callfs.fs.display import display_path
 from callfs.ids import is_blob_id
-from callfs.metadata.export.copy_store import Import, ImportMismatch, export_metadata
-from callfs.metadata.export.format import Counts
-from callfs.metadata.export.reader import ExportReader, ExportUnreadable
+from callfs.metadata.export.copy_store import export_metadata
+from callfs.metadata.export.format import Counts, Record, batch_records
+from callfs.metadata.export.reader import ExportReader
 from callfs.metadata.features import Feature
-from callfs.metadata.interfaces import IMetadataStore, StoreUnusable
+from callfs.metadata.interfaces import IMetadataStore
+from callfs.offline.catalog import FileFinder, read_records
+from callfs.offline.new_store import NewStore
 from callfs.offline.reporting import CommandFailed
 
 
@@ -51,7 +51,7 @@ def export_command(file: str) -> None:
     copy and this node's copy is exported: stop all writes, run the export on the leader while its daemon is
     running, and then stop the daemons.
 
-    Exit status: 0 on success, 1 on failure, 2 on a usage or configuration error.
+    Exit status: 0 on success, 1 on failure or if a file is damaged, 2 on a usage or configuration error.
     """
 
     async def job(store: IMetadataStore, reactor: Any, pool: ThreadPool) -> None:
@@ -59,9 +59,11 @@ def export_command(file: str) -> None:
         statistics = await store.statistics()
         total = statistics.files + statistics.directories + statistics.links
         total += statistics.garbage + statistics.replications
-        with open_output(file) as stream, _progress("Exporting", total) as bar:
-            counts = await export_metadata(store, stream.write, wall_clock(), bar.update)
+        finder = FileFinder()
+        with open_output(file) as stream, TERMINAL.progress("Exporting", total) as advance:
+            counts = await export_metadata(store, stream.write, wall_clock(), advance, finder.file_of)
         click.echo(f"Exported {_format_counts(counts)}.", err=True)
+        _fail_if_damaged(finder, "The export is complete and can be imported")
 
     run_with_store("metadata export", job, read_only=True)
 
@@ -79,7 +81,7 @@ def import_command(file: str, again: bool) -> None:
     All records are read back and verified, and no daemon opens the store until that is done. The store takes on the
     identity of the exported store, so the nodes' data directories still match it.
 
-    Exit status: 0 on success, 1 on failure, 2 on a usage or configuration error.
+    Exit status: 0 on success, 1 on failure or if a file is damaged, 2 on a usage or configuration error.
     """
 
     async def job(store: IMetadataStore, reactor: Any, pool: ThreadPool) -> None:
@@ -92,8 +94,22 @@ def import_command(file: str, again: bool) -> None:
             is_seekable = file != STDIO or not supports_all
             prescanned = await deferToThreadPool(reactor, pool, validate_export, stream) if is_seekable else None
             await store.open(importing=True)
-            counts = await import_batches(store, Batches(stream), reactor, pool, prescanned, again)
-        click.echo(f"Imported {_format_counts(counts)}.")
+            reader, finder, environment = ExportReader(), FileFinder(), job_environment(reactor, pool)
+
+            def checked(record: Record) -> Record:
+                finder.file_of(record)
+                return record
+
+            batches = batch_records(map(checked, read_records(stream, reader)))
+            # Read the first batch before starting, so that input that is not an export leaves the store untouched.
+            first = await environment.in_thread(next, batches, ())
+            new = NewStore(store, environment, "callfs metadata import --again")
+            await new.begin(again, Feature.BASIC if prescanned is None else prescanned.required_feature)
+            total = None if prescanned is None else prescanned.tally.counts.all
+            await new.fill(chain(first, chain.from_iterable(batches)), total)
+            await new.finish(reader.header.store_id)
+        click.echo(f"Imported {_format_counts(reader.tally.counts)}.")
+        _fail_if_damaged(finder, "The store is ready for use")
 
     run_with_store("metadata import", job, read_only=False)
 
@@ -125,51 +141,12 @@ def find_command(blob_id: str) -> None:
     run_with_store("metadata find", job, read_only=True)
 
 
-async def import_batches(
-    store: IMetadataStore,
-    batches: Batches,
-    reactor: Any,
-    pool: ThreadPool,
-    prescanned: ExportReader | None,
-    again: bool,
-    retry_command: str = "callfs metadata import --again",
-) -> Counts:
-    """
-    Import the records from ``batches``.
-
-    :param prescanned: the reader that validated the whole export in advance, if there was one.
-    :param again: whether to discard the remains of an unfinished import.
-    :param retry_command: the command to suggest after a failure.
-    """
-    # Read the first batch before starting, so that input that is not an export leaves the store untouched.
-    records = await deferToThreadPool(reactor, pool, batches.next)
-    reader = batches.reader
-    importer = Import(store, now=wall_clock, token_bytes=secrets.token_bytes)
-    if prescanned is None:
-        await importer.begin(again)
-    else:
-        await importer.begin(again, prescanned.required_feature)
-    try:
-        with _progress("Importing", None if prescanned is None else prescanned.tally.counts.all) as bar:
-            while records:
-                await importer.add(records)
-                bar.update(len(records))
-                records = await deferToThreadPool(reactor, pool, batches.next)
-        with _progress("Checking", reader.tally.counts.all) as bar:
-            await importer.check(reader.tally, bar.update)
-        await importer.finish(reader.header.store_id)
-    except (CallFSError, StoreUnusable, ExportUnreadable, ImportMismatch) as error:
-        raise CommandFailed(
-            f"{error}. The import is incomplete, and no daemon will use this store. Fix the cause, then run "
-            f"'{retry_command}'"
-        ) from error
-    return reader.tally.counts
-
-
-def _progress(label: str, total: int | None) -> Any:
-    return click.progressbar(
-        length=total or 0, label=label, file=sys.stderr, show_pos=True, hidden=not total or not sys.stderr.isatty()
-    )
+def _fail_if_damaged(finder: FileFinder, outcome: str) -> None:
+    for path in finder.damaged:
+        TERMINAL.warn(f"damaged (inline): {path}")
+    if finder.damaged:
+        files = count_text(len(finder.damaged), "file")
+        raise CommandFailed(f"the content of {files} is damaged, as listed above. {outcome}")
 
 
 def _format_counts(counts: Counts) -> str:

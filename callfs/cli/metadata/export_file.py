@@ -6,13 +6,13 @@ import os
 import shutil
 import sys
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections import deque
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO
 
 from callfs.cli.interrupt import cleanup_on_signal
-from callfs.metadata.export.format import Record, batch_records
 from callfs.metadata.export.reader import ExportReader
 from callfs.offline.catalog import read_records
 from callfs.runtime.durable_files import sync_directory
@@ -72,27 +72,6 @@ def open_input(name: str) -> Iterator[BinaryIO]:
         yield file
 
 
-class Batches:
-    """
-    The records of an export, in batches.
-
-    :param stream: the export, positioned at its start.
-    :ivar reader: the state of the parse so far. Its header is available after the first batch.
-    """
-
-    def __init__(self, stream: BinaryIO) -> None:
-        self.reader = ExportReader()
-        self._batches = batch_records(read_records(stream, self.reader))
-
-    def next(self) -> Sequence[Record]:
-        """
-        Read the next batch. An empty batch means that the export has ended and was verified. This call blocks.
-
-        :raises callfs.metadata.export.reader.ExportUnreadable: the export is invalid.
-        """
-        return next(self._batches, ())
-
-
 def validate_export(stream: BinaryIO) -> ExportReader:
     """
     Validate a whole export before it is used, then rewind the stream. This call blocks.
@@ -101,11 +80,10 @@ def validate_export(stream: BinaryIO) -> ExportReader:
     :raises callfs.metadata.export.reader.ExportUnreadable: the export is invalid.
     :raises OSError: the stream cannot be read.
     """
-    batches = Batches(stream)
-    while batches.next():
-        pass
+    reader = ExportReader()
+    deque(read_records(stream, reader), 0)
     stream.seek(0)
-    return batches.reader
+    return reader
 
 
 def spool(stream: BinaryIO) -> BinaryIO:

@@ -21,6 +21,7 @@ from callfs.fs.content.inline import open_inline_content
 from callfs.fs.context import microseconds
 from callfs.fs.display import display_path
 from callfs.fs.maintenance.blob_inventory import Inventory
+from callfs.fs.maintenance.fsck_hold import held_blobs
 from callfs.fs.maintenance.orphans import (
     blob_pages,
     find_orphans,
@@ -56,6 +57,8 @@ class FindingKind(enum.Enum):
     """
     UNREADABLE_BLOB = "unreadable_blob"
     UNNAMED_BLOB = "unnamed_blob"
+    UNCLAIMED_BLOB = "unclaimed_blob"
+    """An unreferenced blob that may belong to a file whose metadata was lost. No repair removes it."""
     STORE = "store"
 
 
@@ -235,13 +238,15 @@ class ConsistencyCheck:
 
         Progress reports count the shards of one upload as one blob.
         """
+        is_held = await held_blobs(self._metadata)
         for name, backend in self._backends.items():
             checked = UploadCount()
             async for page in blob_pages(backend, LIST_PAGE_SIZE):
                 before_at = self._now() - microseconds(self._grace_seconds)
-                for blob_id in await self._find_orphans([b.id for b in page if is_old(b, before_at)], backend):
+                settled = [b.id for b in page if is_old(b, before_at) or is_held(b.id)]
+                for blob_id in await self._find_orphans(settled, backend):
                     yield Finding(
-                        kind=FindingKind.UNNAMED_BLOB,
+                        kind=FindingKind.UNCLAIMED_BLOB if is_held(blob_id) else FindingKind.UNNAMED_BLOB,
                         detail=f"blob {blob_id} is not referenced by any file",
                         blob_id=blob_id,
                         backend=name,

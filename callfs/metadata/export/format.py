@@ -184,7 +184,7 @@ class Tally:
         """Add records to the tally."""
         for record in records:
             self._counts[GROUPS.index(type(record))] += 1
-            digest = hashlib.sha256(_encode(_normalize(record))).digest()
+            digest = hashlib.sha256(_encode_sorted(_normalize(record))).digest()
             self.fingerprint = (self.fingerprint + int.from_bytes(digest)) % (1 << 256)
 
     @property
@@ -272,6 +272,8 @@ def _size_bytes(record: Record) -> int:
 
 _pack = msgspec.msgpack.Encoder().encode
 _encode = msgspec.json.Encoder().encode
+_encode_sorted = msgspec.json.Encoder(order="deterministic").encode
+"""Stores do not preserve the order of an inode's headers."""
 
 
 class ExportWriter:

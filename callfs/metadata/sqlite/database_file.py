@@ -350,8 +350,8 @@ class DatabaseFile:
 
     def _corruption_message(self, finding: str) -> str:
         return (
-            f"the database {self.path} is damaged ({finding}). Keep a copy of it, then restore a backup, or try "
-            "sqlite3's .recover"
+            f"the database {self.path} is damaged ({finding}). Stop the daemon and run 'callfs fsck --salvage', "
+            "with --backup DIR if you have one, or move the database away and restore a backup"
         )
 
 

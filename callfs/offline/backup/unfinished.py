@@ -25,6 +25,7 @@ from callfs.offline.generation import (
     MANIFEST,
     METADATA,
     NODE_VERSION,
+    SECRETS,
     UNFINISHED,
     About,
     generations,
@@ -32,6 +33,7 @@ from callfs.offline.generation import (
     name_for,
 )
 from callfs.offline.reporting import CommandFailed
+from callfs.offline.saved_secrets import SavedSecrets
 from callfs.runtime.durable_files import make_directories, sync_directory
 from callfs.runtime.file_owner import copy_owner
 from callfs.runtime.mounts import missing_mount
@@ -50,12 +52,14 @@ class UnfinishedBackup:
     :param root: the data directory, or ``None`` if there is none.
     :param instance_id: this node's ID, or :data:`callfs.offline.generation.CLUSTER`.
     :ivar includes_s3: whether content that is only in S3 is saved too.
+    :ivar secrets: the secrets to save.
     """
 
     def __init__(self, directory: Path, root: Path | None, instance_id: str) -> None:
         self.unfinished = directory / UNFINISHED
         self.metadata_file = self.unfinished / METADATA
         self.includes_s3 = False
+        self.secrets: SavedSecrets | None = None
         self._lock: int | None = None
         self._directory = directory
         self._root = root
@@ -137,7 +141,10 @@ class UnfinishedBackup:
             version=CLUSTER_VERSION if self._instance_id == CLUSTER else NODE_VERSION,
         )
         (self.unfinished / MANIFEST).write_bytes(msgspec.json.format(msgspec.json.encode(about)) + b"\n")
-        for filename in (MANIFEST, IDENTITY, METADATA):
+        if self.secrets is not None:
+            with _create_private(self.unfinished / SECRETS) as file:
+                file.write(msgspec.json.encode(self.secrets) + b"\n")
+        for filename in (SECRETS, MANIFEST, IDENTITY, METADATA):
             with suppress(FileNotFoundError):
                 copy_owner(self.unfinished / filename, self._directory)
         assert self._lock is not None

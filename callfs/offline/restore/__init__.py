@@ -1,6 +1,8 @@
 """
 The restore of a whole node from a backup.
 
+- ``node``, ``cluster``: the restore from each kind of backup, with their shared steps in ``base``
+- ``placement``: rewrites the metadata for fewer nodes or a lost bucket
 - ``target``: the data directory that a backup is restored to
 - ``cluster_content``: produces copies and shards from the content of a backup
 """

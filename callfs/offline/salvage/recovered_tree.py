@@ -4,16 +4,18 @@ Merges the blobs of all disks into a file tree.
 Each blob, or each set of shards that decodes correctly, is first a *version* of the file at the path in its label.
 Versions of a path with the same content are then merged into one file with several copies. The newest file gets the
 path. The others go to ``/recovered``, since one may have been renamed before the next was written.
+
+Labels have no modes, so everything is private. A directory with files of several users belongs to root.
 """
 
 from __future__ import annotations
 
 import hashlib
 import re
-import sqlite3
 import threading
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from itertools import groupby
 from operator import itemgetter
 
@@ -25,8 +27,6 @@ from callfs.ids import blob_created_at, is_blob_id
 from callfs.metadata.export.format import GarbageRecord, InodeRecord
 from callfs.metadata.storage.stored import Stored, implied_goal, with_stored
 from callfs.model import (
-    DIRECTORY_MODE,
-    FILE_MODE,
     ROOT_INODE,
     ROOT_INODE_ID,
     ROOT_USER,
@@ -37,6 +37,7 @@ from callfs.model import (
     Shard,
 )
 from callfs.offline.salvage.reassembly import is_plausible, reassemble
+from callfs.offline.salvage.remains import scratch_database
 from callfs.offline.salvage.survey import FoundBlob, NodeDisk
 from callfs.paths import ancestors, canonical, name, parent
 
@@ -49,7 +50,8 @@ _TABLES = """
 CREATE TABLE shards (coding_id TEXT, node TEXT, found BLOB);
 CREATE TABLE unlabeled (sha256 BLOB, node TEXT, found BLOB);
 CREATE INDEX unlabeled_by_digest ON unlabeled (sha256);
-CREATE TABLE versions (path TEXT, version BLOB);
+CREATE TABLE versions (path TEXT, version BLOB, id TEXT);
+CREATE INDEX versions_by_id ON versions (id);
 CREATE TABLE files (path TEXT PRIMARY KEY, version BLOB);
 CREATE TABLE directories (path TEXT PRIMARY KEY, owner TEXT) WITHOUT ROWID;
 CREATE TABLE garbage (blob BLOB);
@@ -93,21 +95,53 @@ class RecoveredTree:
         self.problems: list[str] = []
         self._disks = {disk.instance.id: disk for disk in disks}
         self._lock = threading.Lock()
-        # An empty name gives a temporary SQLite database, held in memory while small and deleted on exit.
-        self._database = sqlite3.connect("", isolation_level=None, check_same_thread=False)
-        self._database.executescript(_TABLES)
+        self._database = scratch_database(_TABLES)
 
     def scan(self) -> int:
         """Read all blobs and return the number of files."""
+        self.survey(lambda _blob_id: True)
+        return self.arrange()
+
+    def survey(self, is_wanted: Callable[[str], bool], keeps_fragments: bool = True) -> None:
+        """
+        Read the blobs whose IDs a predicate selects.
+
+        :param keeps_fragments: whether shards that do not form a file become files themselves.
+        """
         execute = self._database.execute
-        execute("BEGIN")
+
+        def select(blob_id: str) -> bool:
+            with self._lock:
+                return is_wanted(blob_id)
+
         with ThreadPoolExecutor(len(self._disks)) as threads:
-            list(threads.map(self._survey, self._disks))
+            list(threads.map(partial(self._survey, select), self._disks))
         for _, rows in groupby(execute("SELECT * FROM shards ORDER BY coding_id"), itemgetter(0)):
-            self._add_coded([(node, _decode_found(found)) for _, node, found in rows])
+            self._add_coded([(node, _decode_found(found)) for _, node, found in rows], keeps_fragments)
         for node, found in execute("SELECT node, found FROM unlabeled"):
             self._add_unnamed(node, _decode_found(found))
-        for path, rows in groupby(execute("SELECT * FROM versions ORDER BY path"), itemgetter(0)):
+
+    def has(self, blob_id: str) -> bool:
+        """Return whether the survey has found content with an ID."""
+        return bool(self._database.execute("SELECT 1 FROM versions WHERE id = ?", (blob_id,)).fetchall())
+
+    def take(self, blob_id: str) -> tuple[BlobRef, bool] | None:
+        """Remove surveyed content whose file is known. Return it, and whether it was verified."""
+        for (data,) in self._database.execute(
+            "DELETE FROM versions WHERE id = ? RETURNING version", (blob_id,)
+        ).fetchall():
+            version = _decode_version(data)
+            return version.blob, version.is_intact and version.written_at > 0
+        return None
+
+    def arrange(self) -> int:
+        """Give the surveyed content its paths, and return the number of files."""
+        execute = self._database.execute
+        for (data,) in execute("SELECT version FROM versions WHERE path IS NULL"):
+            self._add_file(None, _decode_version(data))
+        for path, rows in groupby(
+            execute("SELECT * FROM versions WHERE path IS NOT NULL ORDER BY path"), itemgetter(0)
+        ):
             *older, newest = sorted(self._merge([_decode_version(row[1]) for row in rows]), key=_age)
             self._add_file(path, newest)
             for version in older:
@@ -116,13 +150,12 @@ class RecoveredTree:
         conflicts = execute("SELECT * FROM files WHERE path IN (SELECT path FROM directories)").fetchall()
         for path, version in conflicts:
             execute("UPDATE files SET path = ? WHERE path = ?", (self._fallback(_decode_version(version)), path))
-        execute("COMMIT")
         count: int = execute("SELECT count(*) FROM files").fetchone()[0]
         return count
 
-    def _survey(self, node: str) -> None:
+    def _survey(self, is_wanted: Callable[[str], bool], node: str) -> None:
         after = ""
-        while page := self._disks[node].survey(after):
+        while page := self._disks[node].survey(after, is_wanted):
             with self._lock:
                 for found in page:
                     self._add_blob(node, found)
@@ -150,7 +183,7 @@ class RecoveredTree:
             )
             self._add_version(label.path, version)
 
-    def _add_coded(self, found: list[tuple[str, FoundBlob]]) -> None:
+    def _add_coded(self, found: list[tuple[str, FoundBlob]], keeps_fragments: bool) -> None:
         """Add the version that the shards of one encoding form. If they form none, add each as a file."""
         found.sort(key=lambda each: each[1].id)
         labeled = [(node, blob, blob.shard) for node, blob in found if blob.shard is not None]
@@ -166,7 +199,7 @@ class RecoveredTree:
             needed = label.layout.data_shards
             reason = f"only {len(intact)} of {needed} shards" if len(intact) < needed else "wrong checksum"
             self.problems.append(f"not reassembled ({reason}): {label.path}")
-            for node, blob in found:
+            for node, blob in found if keeps_fragments else ():
                 self._add_unnamed(node, blob)
             return
         shards = []
@@ -216,13 +249,10 @@ class RecoveredTree:
             )
 
     def _add_version(self, path: str, version: _Version) -> None:
-        if _is_usable(path):
-            self._insert("versions", path, _encode(version))
-        else:
-            self._add_file(None, version)
+        self._insert("versions", path if _is_usable(path) else None, _encode(version), version.blob.id)
 
     def _add_unnamed(self, node: str, found: FoundBlob) -> None:
-        self._add_file(None, _Version(_reference(node, found), "", 0, found.modified_at, not found.error))
+        self._add_version(RECOVERED, _Version(_reference(node, found), "", 0, found.modified_at, not found.error))
 
     def _add_file(self, path: str | None, version: _Version) -> None:
         if path is None:
@@ -241,8 +271,11 @@ class RecoveredTree:
         return path
 
     def _add_directories(self, path: str, owner: str) -> None:
-        directories = [(directory, owner) for directory in ancestors(path) if directory != "/"]
-        self._database.executemany("INSERT OR IGNORE INTO directories VALUES (?, ?)", directories)
+        directories = [(directory, owner, ROOT_USER) for directory in ancestors(path) if directory != "/"]
+        self._database.executemany(
+            "INSERT INTO directories VALUES (?1, ?2) ON CONFLICT DO UPDATE SET owner = ?3 WHERE owner <> ?2",
+            directories,
+        )
 
     def _discard(self, blobs: Iterable[BlobRef]) -> None:
         for blob in blobs:
@@ -265,12 +298,12 @@ class RecoveredTree:
                 path=path,
                 parent_id=_inode_id(parent(path)),
                 type=InodeType.DIRECTORY if version is None else InodeType.FILE,
-                mode=DIRECTORY_MODE if version is None else FILE_MODE,
+                mode=0o700 if version is None else 0o600,
                 owner=owner if version is None else _owner(version),
                 mtime=at,
                 ctime=at,
                 created_at=at,
-                content_id=None if version is None else _hash_id(version.blob.id),
+                content_id=None if version is None else hash_id(version.blob.id),
                 blob=None if version is None else version.blob,
             )
             if version is not None and not version.is_intact:
@@ -304,9 +337,9 @@ def _is_usable(path: str) -> bool:
 
 
 def _inode_id(path: str) -> str:
-    return ROOT_INODE_ID if path == "/" else _hash_id(path)
+    return ROOT_INODE_ID if path == "/" else hash_id(path)
 
 
-def _hash_id(text: str) -> str:
+def hash_id(text: str) -> str:
     """Return 32 deterministic hex digits, so that no table of directory IDs has to be kept in memory."""
     return hashlib.sha256(text.encode()).hexdigest()[:32]

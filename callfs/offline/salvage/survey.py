@@ -6,7 +6,7 @@ import hashlib
 import os
 import secrets
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Protocol
 
@@ -48,8 +48,8 @@ class NodeDisk(Protocol):
 
     instance: Instance
 
-    def survey(self, after: str) -> list[FoundBlob]:
-        """Return the blobs that follow the one with this ID, or an empty list after the last page."""
+    def survey(self, after: str, is_wanted: Callable[[str], bool] = bool) -> list[FoundBlob]:
+        """Return the wanted blobs that follow the one with this ID, or an empty list after the last page."""
 
     def read(self, blob_id: str, offset: int, length: int) -> bytes:
         """Return a part of a blob."""
@@ -67,19 +67,19 @@ class LocalDisk:
     def __init__(self, root: DataDirectory, instance: Instance) -> None:
         self.instance = instance
         self.is_finished = False
-        self._root = root
-        self._blobs = BlobTree(root.path / "blobs")
+        self.root = root
+        self.blobs = BlobTree(root.path / "blobs")
 
-    def survey(self, after: str) -> list[FoundBlob]:
+    def survey(self, after: str, is_wanted: Callable[[str], bool] = bool) -> list[FoundBlob]:
         page, deadline = [], time.monotonic() + _PAGE_SECONDS
-        for blob_id in self._blobs.ids(after):
+        for blob_id in filter(is_wanted, self.blobs.ids(after)):
             page.append(self._examine(blob_id))
             if len(page) == _PAGE_SIZE or time.monotonic() > deadline:
                 break
         return page
 
     def _examine(self, blob_id: str) -> FoundBlob:
-        path = self._blobs.path(blob_id)
+        path = self.blobs.path(blob_id)
         status, label, error = os.lstat(path), read_label(str(path)), ""
         try:
             with open(path, "rb") as file:
@@ -90,12 +90,12 @@ class LocalDisk:
         return FoundBlob(blob_id, status.st_size, status.st_mtime_ns // 1000, sha256, whole, shard, error)
 
     def read(self, blob_id: str, offset: int, length: int) -> bytes:
-        with open(self._blobs.path(blob_id), "rb") as file:
+        with open(self.blobs.path(blob_id), "rb") as file:
             file.seek(offset)
             return file.read(length)
 
     def adopt(self, store_id: str) -> None:
-        self._root.adopt(store_id, self.instance.root_id)
+        self.root.adopt(store_id, self.instance.root_id)
 
     def finish(self) -> None:
         self.is_finished = True

@@ -4,16 +4,15 @@ import hashlib
 import io
 import os
 import secrets
-from collections import deque
 from contextlib import redirect_stdout
 
 from twisted.internet.defer import maybeDeferred, succeed
 
 from callfs.backends.labels import ShardLabel
 from callfs.backends.localfs.labels import read_label
-from callfs.cli.backups.cluster_restore import ClusterRestore
 from callfs.cli.fsck.command import Disk, Options, Storage, check_all
 from callfs.cli.options import load_configuration
+from callfs.cli.store_job import TERMINAL
 from callfs.fs.context import StorageContext
 from callfs.fs.erasure.upload import StripeEncoder
 from callfs.fs.maintenance.backup_lease import BACKUP_LEASES, LEASE_SECONDS, renew_lease
@@ -29,9 +28,9 @@ from callfs.offline.backup import cluster
 from callfs.offline.backup.cluster import ClusterBackup
 from callfs.offline.backup.verify import verify_backups
 from callfs.offline.blob_tree import BlobTree
-from callfs.offline.catalog import Inventory
-from callfs.offline.generation import CLUSTER
-from callfs.offline.reporting import CommandFailed
+from callfs.offline.reporting import CommandFailed, Environment
+from callfs.offline.restore.base import RestoreOptions
+from callfs.offline.restore.cluster import ClusterRestore
 from callfs.offline.restore.cluster_content import ClusterContent
 from callfs.runtime.deferreds import returns_deferred
 from tests.support.commands import Commands
@@ -224,11 +223,12 @@ class LiveRestoreTests(ClusterCase):
 
     async def restore(self):
         """Restore the third node, and return the output."""
-        inventory = Inventory(self.generation, CLUSTER)
-        deque(inventory.blobs(), 0)
-        restore = ClusterRestore(self.store, maybeDeferred, self.config, self.generation, inventory)
+        environment = Environment(maybeDeferred, self.now, TERMINAL)
+        restore = ClusterRestore(self.store, environment, self.config, self.generation, RestoreOptions(deep=True))
         with redirect_stdout(io.StringIO()) as output:
-            await restore.run(lambda: succeed(False), deep=True)
+            await restore.verify()
+            await restore.run()
+        self.problems = restore.problems
         return output.getvalue()
 
     async def test_content_that_changed_form(self):
@@ -240,8 +240,10 @@ class LiveRestoreTests(ClusterCase):
     async def test_a_marked_copy_is_no_source_for_a_rebuild(self):
         later = await self.put_copies("/later", b"later", SECOND, THIRD)
         assert "Not restored: 1 blob written after the backup" in await self.restore()
+        assert self.problems == []
         await self.mark(later.id)
-        await self.refused(CommandFailed, self.restore())
+        await self.restore()
+        assert "1 file was not restored" in self.problems[0]
 
     async def test_an_intact_disk(self):
         assert f"Restored node {THIRD}" in await self.restore()

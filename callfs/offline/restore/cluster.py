@@ -1,77 +1,51 @@
-"""``callfs restore`` from a cluster backup."""
+"""The restore of a node from a cluster backup."""
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Container
+import hashlib
+from collections.abc import AsyncIterator, Container, Sequence
 from itertools import islice
-from pathlib import Path
-from typing import Any
-
-import click
 
 from callfs.backends.localfs.identity import VERSION, Identity
-from callfs.cli.output import count_text
-from callfs.cli.running_daemon import running_pid
-from callfs.cli.store_job import TERMINAL
-from callfs.config.schema import Config
-from callfs.errors import Conflict
 from callfs.fs.display import former_path
 from callfs.metadata.export.format import InodeRecord
-from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.storage.stored import damaged_ids
-from callfs.model import BlobRef
-from callfs.offline.catalog import File, Inventory, blobs_needed
+from callfs.model import BlobRef, Instance
+from callfs.offline.catalog import File, blobs_needed
 from callfs.offline.generation import NoBackup
 from callfs.offline.reporting import CommandFailed
-from callfs.offline.restore.cluster_content import ClusterContent
-from callfs.offline.restore.target import PAGE_SIZE, UNRELATED_METADATA, RestoreTarget
-from callfs.offline.store_files import has_not_joined, move_stale_wal_aside
+from callfs.offline.restore.base import Restore
+from callfs.offline.restore.target import PAGE_SIZE, RestoreTarget
+from callfs.offline.store_files import has_not_joined, is_made_by_init, move_stale_wal_aside
+from callfs.runtime.quantities import count_text
 
 
-class ClusterRestore:
+class ClusterRestore(Restore):
     """
     The restore of one node from a cluster backup.
 
     If the store has its metadata, it determines which blobs the node needs. Otherwise the backup does.
-
-    :param in_thread: calls a blocking function.
-    :param inventory: the completed scan of the backup.
     """
 
-    def __init__(
-        self,
-        store: IMetadataStore,
-        in_thread: Callable[..., Awaitable[Any]],
-        config: Config,
-        generation: Path,
-        inventory: Inventory,
-    ) -> None:
-        self._store = store
-        self._in_thread = in_thread
-        self._config = config
-        self._generation = generation
-        self._inventory = inventory
-        self._instance_id = config.instance_discovery.instance_id
-        self._content = ClusterContent(generation)
-        self._is_live = False
+    _is_live = False
 
-    async def run(self, restore_metadata: Callable[[], Awaitable[bool]], deep: bool) -> None:
-        """Restore the node and print the result."""
-        config, store_id = self._config, self._inventory.reader.header.store_id
+    async def run(self) -> None:
+        """Restore the node and report the result."""
+        config, store_id, deep = self._config, self._manifest.store_id, self._options.deep
         is_offline = has_not_joined(config)
-        if running_pid(config) is not None:
-            raise CommandFailed("the daemon is running; stop it first. Nothing was changed")
         if not is_offline:
-            move_stale_wal_aside(config, TERMINAL)
+            move_stale_wal_aside(config, self._report)
             await self._store.open(importing=True)
             self._is_live = self._store.store_id == store_id
-        target = await self._target(store_id)
+        nodes = await self._store.instances() if self._is_live else self._choose_nodes(is_offline)
+        target = self._target(nodes)
         failed: list[tuple[File, BlobRef]] = []
         forms: dict[bytes, list[InodeRecord]] = {}
         try:
             if target is not None:
                 await self._in_thread(target.begin)
-            imports = not is_offline and await restore_metadata()
+            if not is_offline:
+                await self._restore_metadata(target)
             if target is not None:
                 async for page in self._needed_blobs():
                     failed += await self._in_thread(target.restore_from_cluster, page, self._content, deep, {})
@@ -80,51 +54,76 @@ class ClusterRestore:
                 forms = await self._in_thread(self._content.forms_of, digests)
                 failed = await self._in_thread(target.restore_from_cluster, failed, self._content, deep, forms)
                 await self._in_thread(target.finish)
-        except Conflict as error:
-            if target is not None:
-                target.abandon()
-            raise CommandFailed(UNRELATED_METADATA) from error
         finally:
             if target is not None:
                 target.close()
-        if imports:
-            click.echo(f"Recovered and verified the metadata of {self._inventory.files}.")
+        if self.has_imported:
+            self._report.say(f"Recovered and verified the metadata of {self._inventory.files}.")
         elif is_offline:
-            click.echo(
+            self._report.say(
                 "This node gets the metadata when it joins the cluster; start it and run 'callfs cluster join'."
             )
         else:
-            click.echo(
+            self._report.say(
                 "The metadata store already has its metadata, which is kept. Deleted files were not restored."
             )
-        if not (imports or failed or (target is not None and (target.is_new or target.restored.count))):
+        if not (self.has_imported or failed or (target is not None and (target.is_new or target.restored.count))):
             hint = "" if deep or target is None else " To also replace damaged content, use --deep."
-            click.echo(f"Node {self._instance_id} already has all its content.{hint}")
+            self._report.say(f"Node {self._instance_id} already has all its content.{hint}")
             return
         if target is not None:
-            click.echo(f"Recovered and verified {target.restored}.")
+            self._report.say(f"Recovered and verified {target.restored}.")
         self._report_failed(failed, forms)
-        click.echo(f"Restored node {self._instance_id} from {self._generation}.")
+        if not self.problems:
+            self._report.say(f"Restored node {self._instance_id} from {self._generation}.")
+        others = sorted(each.id for each in nodes if each.root_id and each.id != self._instance_id)
+        if self.has_imported and others:
+            self._report.say(f"Some files are unreadable until you run the same command on {', '.join(others)}.")
 
-    async def _target(self, store_id: str) -> RestoreTarget | None:
+    def _choose_nodes(self, is_offline: bool) -> Sequence[Instance]:
+        """Choose and return the nodes of the restored store."""
+        config, own, names = self._config, self._instance_id, self._options.nodes
+        known = {each.id: each for each in self._inventory.instances}
+        # SQLite cannot be shared, and the other nodes of a new cluster join it empty.
+        is_sqlite = config.metadata_store.type == "sqlite" and not config.raft_metadata
+        if not names and (is_sqlite or (is_made_by_init(config) and not is_offline)):
+            names = frozenset([own])
+        if names == {own}:
+            # The ID must be the same if the restore is resumed.
+            root_id = hashlib.sha256(f"{self._manifest.store_id} {own}".encode()).hexdigest()[:32]
+            root_id = (known[own].root_id if own in known else None) or root_id
+            nodes = [Instance(own, root_id, config.advertise_url, self._manifest.at)]
+        elif is_sqlite:
+            raise CommandFailed(f"a SQLite store has only one node, so --nodes must be {own}. Nothing was changed")
+        elif names and not (own in names and names <= known.keys()):
+            raise CommandFailed(
+                f"--nodes must be {own} alone, or some nodes of the backup ({', '.join(sorted(known))}) that "
+                "include this one. Nothing was changed"
+            )
+        else:
+            nodes = [known[name] for name in sorted(names or known)]
+        self._place_on(nodes)
+        return nodes
+
+    def _target(self, instances: Sequence[Instance]) -> RestoreTarget | None:
         """Return the data directory with the identity that the store expects, or ``None`` if none is needed."""
-        instances = await self._store.instances() if self._is_live else self._inventory.instances
         root_ids = {each.id: each.root_id for each in instances}
         if self._instance_id not in root_ids:
             raise NoBackup(
                 f"{self._generation} is a backup of the nodes {', '.join(sorted(root_ids))}, but this node is "
-                f"{self._instance_id}; set instance_discovery.instance_id to the node that this one replaces"
+                f"{self._instance_id}; set instance_discovery.instance_id to the node that this one replaces, or "
+                f"restore everything onto this node with --nodes {self._instance_id}"
             )
         root, root_id = self._config.backend.localfs_root_path, root_ids[self._instance_id]
         if root_id is None:
             return None
         if root is None:
             raise NoBackup(f"node {self._instance_id} had a data directory, but backend.localfs_root_path is empty")
-        return RestoreTarget(root, Identity(store_id=store_id, root_id=root_id, version=VERSION))
+        return RestoreTarget(root, Identity(store_id=self._manifest.store_id, root_id=root_id, version=VERSION))
 
     async def _needed_blobs(self) -> AsyncIterator[list[tuple[File, BlobRef]]]:
         if not self._is_live:
-            entries = self._content.files_on(self._instance_id)
+            entries = self._own_blobs()
             while page := await self._in_thread(list, islice(entries, PAGE_SIZE)):
                 yield page
             return
@@ -141,7 +140,6 @@ class ClusterRestore:
         Report the blobs that were not restored.
 
         :param backed_up: the digests of the files that the backup should have.
-        :raises CommandFailed: the backup is damaged, or a file that is newer than the backup is lost.
         """
         failed_ids = {blob.id for _, blob in failed}
         problems, left = {}, 0
@@ -156,14 +154,14 @@ class ClusterRestore:
             else:
                 left += 1
         if left:
-            click.echo(
+            self._report.say(
                 f"Not restored: {count_text(left, 'blob')} written after the backup. The daemons rebuild them from "
                 "the other nodes; 'callfs redundancy status' shows the progress."
             )
         for path, problem in problems.items():
-            click.echo(f"{problem}: {path}", err=True)
+            self._report.warn(f"{problem}: {path}")
         if problems:
-            raise CommandFailed(
+            self.problems.append(
                 f"the content of {count_text(len(problems), 'file')} was not restored, as listed above. Everything "
                 "else was. To take it from another backup, run the command again with that backup's directory"
             )

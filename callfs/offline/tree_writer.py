@@ -16,24 +16,21 @@ import re
 import sqlite3
 import stat
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import ExitStack, closing, suppress
+from contextlib import AbstractContextManager, ExitStack, closing, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
+from typing import Protocol
 
 from callfs import paths
 from callfs.backends.localfs.syncfs import SyncfsFlusher
 from callfs.backends.localfs.system_calls import READ_FLAGS, FileSystemSync
-from callfs.cli.files.failures import Failures, NameCollision, UsageFailure, continuing
-from callfs.cli.files.progress import ProgressMeter
-from callfs.cli.interrupt import cleanup_on_signal
 from callfs.metadata.export.format import InodeRecord
 from callfs.model import Inode
 from callfs.offline.catalog import Catalog, index_error
 from callfs.offline.content import Chunks, ContentReader
-from callfs.offline.generation import BLOBS, IDENTITY, MANIFEST
 from callfs.offline.reporting import Total
 from callfs.runtime.durable_files import sync_path
 
@@ -41,6 +38,10 @@ _TEMPORARY = re.compile(rb"\.[0-9a-f]{16}\.callfs-export")
 _DIRECTORY_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
 _NO_HARD_LINKS = (errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS)
 _DIFFERENT = "not written, because the target has something else with this name; move that away"
+_COLLISION = (
+    "not copied because its name resolves to another entry in the target, which may ignore case or Unicode "
+    "normalization; rename one of them"
+)
 _BATCH_FILES = 2000
 _BATCH_DIRECTORIES = 256
 _BATCH_BYTES = 256 << 20
@@ -79,50 +80,46 @@ class _Pending:
     written: Future[None] | None = None
 
 
-def refuse_overlap(target: Path, protected: Iterable[Path]) -> None:
-    """
-    Check that a target neither contains nor is in any of the given paths, also through symlinks and bind mounts.
+class Observer(Protocol):
+    """The receiver of a writer's progress and errors."""
 
-    The target must not be in any other data directory or backup either.
+    def running(self, cleanup: Callable[[], None]) -> AbstractContextManager[None]:
+        """Enclose the whole run. ``cleanup`` must be called if the process is terminated meanwhile."""
 
-    :raises UsageFailure: it does.
-    """
-    real = Path(os.path.realpath(target))
-    others = [
-        each
-        for each in (real, *real.parents)
-        if os.path.isdir(each / BLOBS) and any(os.path.isfile(each / name) for name in (IDENTITY, MANIFEST))
-    ]
-    for each in (*protected, *others):
-        for inner, outer in ((target, each), (each, target)):
-            real = Path(os.path.realpath(inner))
-            for ancestor in (real, *real.parents):
-                with suppress(OSError):
-                    if ancestor.samefile(outer):
-                        raise UsageFailure(f"{target} overlaps {each}; choose a directory outside of it")
+    def continuing(self, path: str) -> AbstractContextManager[None]:
+        """Report an error in the block and continue after it, unless it would affect all entries."""
+
+    def add_file(self, size: int, /) -> None:
+        """Expect another file."""
+
+    def add_bytes(self, count: int, /) -> None:
+        """Count written bytes."""
+
+    def finish_file(self) -> None:
+        """Count a file that was written or has failed."""
 
 
 class TreeWriter:
     """
-    The writer of one tree. Entries that cannot be written are added to ``failures`` and skipped.
+    The writer of one tree. Entries that cannot be written are reported and skipped.
 
     :ivar written: the files that were written.
     :ivar unchanged: the files that the target already had.
+    :ivar ignores_modes: whether the target's file system left a private file readable.
     """
 
-    def __init__(self, catalog: Catalog, reader: ContentReader, failures: Failures) -> None:
+    def __init__(self, catalog: Catalog, reader: ContentReader, observer: Observer) -> None:
         self.written, self.unchanged = Total("file"), Total("file")
         self._catalog = catalog
         self._reader = reader
-        self._failures = failures
-        self._meter = ProgressMeter()
+        self._observer = observer
         self._threads = ThreadPoolExecutor(_THREADS)
         self._file_system = FileSystemSync()
         self._top = self._batched_device = -1
         self._pending: deque[_Pending] = deque()
         self._pending_bytes = 0
         self._finished: list[_Directory] = []
-        self._ignores_modes = False
+        self.ignores_modes = False
         # The names in directories that already existed. They are kept on disk, because there may be millions.
         self._existing = sqlite3.connect("")
         self._existing.execute("CREATE TABLE names (directory, name, PRIMARY KEY (directory, name)) WITHOUT ROWID")
@@ -144,8 +141,7 @@ class TreeWriter:
             if SyncfsFlusher(str(target)).is_supported:
                 self._batched_device = os.fstat(self._top).st_dev
             stack.enter_context(closing(self._existing))
-            stack.enter_context(self._meter)
-            stack.enter_context(cleanup_on_signal(self._discard_pending))
+            stack.enter_context(self._observer.running(self._discard_pending))
             stack.callback(self._discard_pending)
             stack.callback(self._threads.shutdown, cancel_futures=True)
             is_private = any(_is_private(each.inode) for each in self._catalog.chain)
@@ -167,21 +163,19 @@ class TreeWriter:
             self._sync_batch()
             with suppress(PermissionError):
                 sync_path(target / "..")
-        if self._ignores_modes:
-            self._failures.add(OSError(f"the file system of {target} does not keep private files private"))
 
     def _walk(self, top: _Directory, entries: Iterator[InodeRecord]) -> None:
         levels = [(top, entries)]
         while levels:
             directory, entries = levels[-1]
             record = None
-            with continuing(self._report, directory.path):
+            with self._observer.continuing(directory.path):
                 record = next(entries, None)
             if record is None:
                 self._finished.append(levels.pop()[0])
             else:
                 inode, name = record.inode, paths.name(record.inode.path)
-                with continuing(self._report, paths.join(directory.path, name)):
+                with self._observer.continuing(paths.join(directory.path, name)):
                     if name in ("", ".", "..") or _TEMPORARY.fullmatch(name.encode()):
                         raise OSError("the name is reserved; rename it")
                     if inode.is_directory:
@@ -191,11 +185,6 @@ class TreeWriter:
             is_full = len(self._pending) >= _BATCH_FILES or len(self._finished) >= _BATCH_DIRECTORIES
             if is_full or self._pending_bytes >= _BATCH_BYTES or not levels:
                 self._publish_batch()
-
-    def _report(self, error: Exception, path: str) -> None:
-        if isinstance(error, OSError) and error.strerror:
-            error = OSError(error.errno, error.strerror)  # its file name is relative or temporary
-        self._meter.print_above(partial(self._failures.add, error, paths.shortened(path)))
 
     def _enter(self, descriptor: int, path: str, mtime: int | None, is_private: bool, is_new: bool) -> _Directory:
         """Start writing to a directory. If it existed, record its names and remove those of an interrupted run."""
@@ -226,7 +215,7 @@ class TreeWriter:
                 os.mkdir(name.encode(), _mode(inode, is_private) | stat.S_IRWXU, dir_fd=parent.descriptor)
             descriptor = os.open(name.encode(), _DIRECTORY_FLAGS, dir_fd=parent.descriptor)
         except FileExistsError:
-            raise NameCollision from None
+            raise FileExistsError(_COLLISION) from None
         except NotADirectoryError:
             raise FileExistsError(_DIFFERENT) from None
         return self._enter(descriptor, paths.join(parent.path, name), inode.mtime, is_private, is_new)
@@ -239,7 +228,7 @@ class TreeWriter:
                 raise FileExistsError(_DIFFERENT)
             self.unchanged.add(content.size)
             return
-        self._meter.add_file(content.size)
+        self._observer.add_file(content.size)
         pending = _Pending(directory, f".{os.urandom(8).hex()}.callfs-export".encode(), name, content.size)
         self._pending.append(pending)
         self._pending_bytes += content.size
@@ -256,7 +245,7 @@ class TreeWriter:
         try:
             self._reader.read(record, partial(self._write_chunks, pending, record.inode))
         finally:
-            self._meter.finish_file()
+            self._observer.finish_file()
 
     def _write_chunks(self, pending: _Pending, inode: Inode, chunks: Chunks) -> None:
         """Create the temporary file. A failure removes it."""
@@ -270,10 +259,10 @@ class TreeWriter:
                     rest = memoryview(chunk)
                     while rest:
                         rest = rest[os.write(descriptor, rest) :]
-                    self._meter.add_bytes(len(chunk))
+                    self._observer.add_bytes(len(chunk))
                 os.utime(descriptor, ns=(inode.mtime * 1000, inode.mtime * 1000))
                 if is_private and os.fstat(descriptor).st_mode & stat.S_IROTH:
-                    self._ignores_modes = True
+                    self.ignores_modes = True
                 if not directory.is_batched:
                     os.fsync(descriptor)
             finally:
@@ -291,7 +280,7 @@ class TreeWriter:
             self._sync_batch()
         while self._pending:
             each = self._pending[0]
-            with continuing(self._report, paths.join(each.directory.path, each.name)):
+            with self._observer.continuing(paths.join(each.directory.path, each.name)):
                 if each.written is not None:
                     each.written.result()
                 _link(each.directory.descriptor, each.temporary, each.name.encode())
@@ -300,10 +289,10 @@ class TreeWriter:
         self._pending_bytes = 0
         while self._finished:
             directory = self._finished.pop()
-            with continuing(self._report, directory.path):
+            with self._observer.continuing(directory.path):
                 if directory.mtime is not None:
                     os.utime(directory.descriptor, ns=(directory.mtime * 1000, directory.mtime * 1000))
-            with continuing(self._report, directory.path):
+            with self._observer.continuing(directory.path):
                 if not directory.is_batched:
                     os.fsync(directory.descriptor)
             os.close(directory.descriptor)
@@ -350,13 +339,13 @@ def _link(directory: int, temporary: bytes, name: bytes) -> None:
     try:
         os.link(temporary, name, src_dir_fd=directory, dst_dir_fd=directory, follow_symlinks=False)
     except FileExistsError:
-        raise NameCollision from None
+        raise FileExistsError(_COLLISION) from None
     except OSError as error:
         if error.errno not in _NO_HARD_LINKS:
             raise
         with suppress(FileNotFoundError):
             os.lstat(name, dir_fd=directory)
-            raise NameCollision from None
+            raise FileExistsError(_COLLISION) from None
         os.rename(temporary, name, src_dir_fd=directory, dst_dir_fd=directory)
 
 

@@ -1,0 +1,104 @@
+"""The restore of a node from its own backup."""
+
+from __future__ import annotations
+
+from contextlib import closing, nullcontext
+from itertools import islice
+from pathlib import Path
+
+from callfs.config.schema import Config
+from callfs.model import BlobRef
+from callfs.offline.blob_tree import BlobTree
+from callfs.offline.catalog import File, FileBlob
+from callfs.offline.generation import BLOBS, About, NoBackup, read_identity
+from callfs.offline.reporting import CommandFailed
+from callfs.offline.restore.base import Restore
+from callfs.offline.restore.target import NOTHING_RESTORED, PAGE_SIZE, RestoreTarget
+from callfs.offline.store_files import move_stale_wal_aside
+from callfs.runtime.quantities import count_text
+
+
+class NodeRestore(Restore):
+    """The restore of a node from its own backup. Blobs are hard-linked if possible."""
+
+    async def run(self) -> None:
+        """
+        Restore the node and report the result.
+
+        :raises CommandFailed: nothing was restored.
+        """
+        if self._options.nodes:
+            raise CommandFailed(f"--nodes needs a cluster backup, but {self._generation} is that of one node")
+        if self._is_bucket_lost and sum(bool(each.root_id) for each in self._inventory.instances) > 1:
+            raise CommandFailed("only a cluster backup can restore the bucket's content to several nodes")
+        target = _target(self._config, self._generation, self._manifest)
+        self._place_on(self._inventory.instances)
+        with nullcontext() if target is None else closing(target):
+            if target is not None:
+                await self._in_thread(target.begin)
+            move_stale_wal_aside(self._config, self._report)
+            await self._store.open(importing=True)
+            await self._restore_metadata(target)
+            if target is not None:
+                entries = self._own_blobs()
+                while page := await self._in_thread(list, islice(entries, PAGE_SIZE)):
+                    referenced = await self._store.named_blobs([blob.id for _, blob in page])
+                    await self._in_thread(
+                        self._restore_blobs, target, [each for each in page if each[1].id in referenced]
+                    )
+                await self._in_thread(target.finish)
+                self._report_result(target)
+            elif self.has_imported:
+                self._report.say(f"Restored the metadata from {self._generation}.")
+                self._report.say(f"Recovered the metadata of {self._inventory.files}.")
+            else:
+                raise CommandFailed(NOTHING_RESTORED)
+
+    def _restore_blobs(self, target: RestoreTarget, entries: list[tuple[File, BlobRef]]) -> None:
+        source, deep, known = BlobTree(self._generation / BLOBS), self._options.deep, len(target.lost)
+        target.restore_blobs([FileBlob(file.path, blob) for file, blob in entries], source, deep)
+        # The backup may have the others in another form: as other shards, or as content from the bucket.
+        lost = {each.blob.id for each in target.lost[known:]}
+        failed = target.restore_from_cluster(
+            [each for each in entries if each[1].id in lost], self._content, deep, {}
+        )
+        target.lost[known:] = [FileBlob(file.path, blob) for file, blob in failed]
+
+    def _report_result(self, target: RestoreTarget) -> None:
+        say, generation = self._report.say, self._generation
+        if not (self.has_imported or target.is_new or target.restored.count or target.lost):
+            raise CommandFailed(NOTHING_RESTORED)
+        if not target.lost:
+            say(f"Restored {generation}.")
+        if self.has_imported:
+            say(f"Recovered and verified the metadata of {self._inventory.files} and {target.restored}.")
+        else:
+            say("The metadata store already has its metadata, which is kept. Deleted files were not restored.")
+            say(f"Recovered and verified {target.restored}.")
+        for path, blob in target.lost:
+            self._report.warn(f"{BlobTree(generation / BLOBS).describe_loss(blob.id)}: {path}")
+        if target.lost:
+            files = count_text(len({each.path for each in target.lost}), "file")
+            self.problems.append(
+                f"the content of {files} is missing or damaged in {generation}, as listed above, and was not "
+                "restored. To take it from another backup, run the command again with that backup's directory"
+            )
+
+
+def _target(config: Config, generation: Path, manifest: About) -> RestoreTarget | None:
+    """Return the data directory to restore to, or ``None`` for a node without one."""
+    instance_id = config.instance_discovery.instance_id
+    if manifest.instance_id != instance_id:
+        raise NoBackup(
+            f"{generation} is a backup of node {manifest.instance_id}, but this node is {instance_id}; set "
+            f"instance_discovery.instance_id to {manifest.instance_id}, or specify a backup of this node"
+        )
+    root = config.backend.localfs_root_path
+    if not (generation / BLOBS).exists() and not (generation / "identity.json").exists():
+        return None
+    if root is None:
+        raise NoBackup(
+            f"{generation} contains files, but backend.localfs_root_path is empty, so there is no data directory "
+            "to restore them to"
+        )
+    return RestoreTarget(root, read_identity(generation))

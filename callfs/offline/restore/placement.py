@@ -1,0 +1,89 @@
+"""Rewrites the metadata of a backup for fewer nodes than it had, or for a lost bucket."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+
+from msgspec.structs import replace
+
+from callfs.fs.placement.rules import with_copies
+from callfs.metadata.decisions.instances import DRAINING
+from callfs.metadata.export.format import GarbageRecord, InodeRecord, InstanceRecord, Record, ReplicationRecord
+from callfs.metadata.storage.stored import S3, Goal, Stored, damaged_ids, stored_of, with_stored, written_at
+from callfs.metadata.storage.topology import Topology, topology_of, with_topology
+from callfs.metadata.system_attributes import TOPOLOGY, with_attribute
+from callfs.model import ROOT_INODE_ID, Inode, Instance, LocalPlacement, Placement
+
+
+@dataclass(frozen=True)
+class NewPlacement:
+    """
+    The locations that exist after a restore. Every node computes the same result from the same backup.
+
+    A file keeps the copies in those locations, or else gets one. It keeps all its shards. The reconciler restores
+    the redundancy afterwards.
+
+    :param nodes: all nodes of the restored store. At least one has a disk.
+    :param has_s3_content: whether the bucket still has its content.
+    :param has_bucket: whether any bucket is configured.
+    """
+
+    nodes: Sequence[Instance]
+    has_s3_content: bool
+    has_bucket: bool
+
+    @cached_property
+    def _disks(self) -> list[LocalPlacement]:
+        return [LocalPlacement(node) for node in sorted(each.id for each in self.nodes if each.root_id)]
+
+    def _exists(self, placement: Placement) -> bool:
+        return placement in self._disks if isinstance(placement, LocalPlacement) else self.has_s3_content
+
+    def records(self, records: Iterable[Record]) -> Iterator[Record]:
+        """Rewrite the records of an export."""
+        for record in records:
+            if isinstance(record, InodeRecord):
+                yield replace(record, inode=self.inode(record.inode))
+            elif isinstance(record, GarbageRecord):
+                if self._exists(record.blob.placement):
+                    yield record
+            elif not isinstance(record, InstanceRecord | ReplicationRecord):
+                yield record
+        yield from (InstanceRecord(instance=each) for each in self.nodes)
+
+    def inode(self, inode: Inode) -> Inode:
+        """Rewrite an inode."""
+        if inode.id == ROOT_INODE_ID:
+            zones = topology_of(inode).zones
+            zones = {node: zone for node, zone in zones.items() if LocalPlacement(node) in self._disks}
+            # Without a topology, the node's registration creates it and starts the walk that indexes all files.
+            root = (
+                with_topology(inode, Topology(zones)) if len(zones) > 1 else with_attribute(inode, TOPOLOGY, None)
+            )
+            return with_attribute(root, DRAINING, None)
+        if (old := inode.blob) is None or all(self._exists(each.placement) for each in old.stored_blobs()):
+            return inode
+        first = old.sha256[0] % len(self._disks)
+        disks = self._disks[first:] + self._disks[:first]
+        if old.shards:
+            load, shards = Counter(each.placement for each in old.shards), list(old.shards)
+            for number, shard in enumerate(shards):
+                if not self._exists(shard.placement):
+                    shards[number] = replace(shard, placement=min(disks, key=load.__getitem__))
+                    load[shards[number].placement] += 1
+            new = replace(old, shards=tuple(shards))
+        else:
+            kept = [each for each in old.stored_blobs() if self._exists(each.placement)]
+            gone = [each for each in old.stored_blobs() if each not in kept]
+            is_on_disk = any(each.placement in disks for each in kept)
+            new = with_copies(kept if is_on_disk else [replace(gone[0], placement=disks[0]), *kept])
+        goal = replace(stored_of(inode).goal, nodes=())
+        if not self.has_bucket and S3 in (goal.form, goal.replica):
+            goal = Goal(survive=goal.survive)
+        # Blobs on disks are verified when they are restored, so only the marks in the bucket remain.
+        damaged = [each.id for each in new.stored_blobs() if each.placement not in disks]
+        stored = Stored(goal, tuple(sorted(damaged_ids(inode).intersection(damaged))), written_at(inode))
+        return with_stored(replace(inode, blob=new), stored)

@@ -1,0 +1,100 @@
+"""Turns the unclaimed blobs on the disks into files; see :mod:`callfs.fs.maintenance.fsck_hold`."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Any
+
+from callfs import paths
+from callfs.errors import (
+    BadRequest,
+    Conflict,
+    FileAlreadyExists,
+    InvalidPath,
+    ParentNotADirectory,
+    PermissionDenied,
+)
+from callfs.fs.maintenance.fsck_hold import held_blobs
+from callfs.ids import new_content_id, new_inode_ids
+from callfs.metadata.commands import CreateDirectory, CreateFile
+from callfs.metadata.export.format import InodeRecord
+from callfs.metadata.interfaces import IMetadataStore
+from callfs.model import ROOT_INODE_ID, ROOT_USER, Principal
+from callfs.offline.generation import name_for
+from callfs.offline.reporting import Environment
+from callfs.offline.salvage.recovered_tree import RECOVERED, RecoveredTree
+from callfs.offline.salvage.survey import NodeDisk
+
+
+async def adopt_unclaimed(
+    store: IMetadataStore, environment: Environment, disks: Sequence[NodeDisk], call: Callable[..., Any]
+) -> tuple[int, int]:
+    """
+    Create a file for each unclaimed blob or set of shards. Return the numbers of files and of problems.
+
+    A file is private to its writer. It gets the path in its label if that is free, and replaces nothing.
+
+    :param call: runs a function on the reactor thread, and waits for its result.
+    """
+    is_held, tree, now = await held_blobs(store), RecoveredTree(disks), environment.now()
+    await environment.in_thread(
+        tree.survey, lambda each: is_held(each) and not call(store.named_blobs, [each]), False
+    )
+    await environment.in_thread(tree.arrange)
+    adopted, problems = 0, [*tree.warnings, *tree.problems]
+    fallback = f"{RECOVERED}-{name_for(now)}"
+    for record in tree.records(now):
+        if not isinstance(record, InodeRecord) or (inode := record.inode).id == ROOT_INODE_ID:
+            continue
+        try:
+            if inode.is_directory:
+                with suppress(FileAlreadyExists, ParentNotADirectory):
+                    await _create_directory(store, inode.path, inode.owner, now)
+                continue
+            try:
+                await _create_file(store, record, path := inode.path, now)
+            except (FileAlreadyExists, ParentNotADirectory):
+                await _create_directory(store, fallback, ROOT_USER, now)
+                await _create_file(store, record, path := fallback + inode.path, now)
+        except (Conflict, BadRequest, InvalidPath, PermissionDenied) as error:
+            problems.append(f"not adopted ({error}): {inode.path}")
+        else:
+            adopted += 1
+            environment.report.say(f"adopted: {path}")
+    for problem in problems:
+        environment.report.warn(problem)
+    return adopted, len(problems)
+
+
+async def _create_directory(store: IMetadataStore, path: str, owner: str, now: int) -> None:
+    if await store.get(path) is None:
+        own, *parents = new_inode_ids(now, secrets.token_bytes, paths.depth(path) + 1)
+        principal = Principal(owner, is_admin=True)
+        await store.apply(
+            CreateDirectory(
+                at=now, principal=principal, path=path, inode_id=own, parent_ids=tuple(parents), mode=0o700
+            )
+        )
+
+
+async def _create_file(store: IMetadataStore, record: InodeRecord, path: str, now: int) -> None:
+    inode = record.inode
+    assert inode.blob is not None
+    own, *parents = new_inode_ids(now, secrets.token_bytes, paths.depth(path) + 1)
+    await store.apply(
+        CreateFile(
+            at=now,
+            principal=Principal(inode.owner, is_admin=True),
+            path=paths.canonical(path),
+            inode_id=own,
+            content_id=new_content_id(secrets.token_bytes),
+            blob=inode.blob,
+            content_type=None,
+            parent_ids=tuple(parents),
+            content=record.content,
+            mode=inode.mode,
+            mtime=inode.mtime,
+        )
+    )

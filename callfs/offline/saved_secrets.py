@@ -1,0 +1,110 @@
+"""
+The secrets without which restored links, S3 keys and webhooks do not work. Functions block.
+
+The link secret yields no token without a link's random part, which is not stored, so every backup has it. The key
+secret yields the secrets of all S3 keys, so it is saved only on request.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+import tempfile
+from pathlib import Path
+
+import msgspec
+
+from callfs.config.edit import CannotEdit, with_value
+from callfs.config.files import read_file, read_text
+from callfs.config.loader import LoadedConfig, load
+from callfs.config.schema import Config
+from callfs.config.sources import ConfigurationError
+from callfs.fs.accounts.records import KEYS, digest_of
+from callfs.fs.accounts.s3_keys import derive_secret
+from callfs.metadata.interfaces import IMetadataStore
+from callfs.offline.generation import SECRETS
+from callfs.offline.reporting import CommandFailed, Reporter
+from callfs.runtime.durable_files import replace_durably
+from callfs.runtime.quantities import count_text
+
+
+class SavedSecrets(msgspec.Struct, frozen=True):
+    """Some values of the settings with these names in the section ``auth``."""
+
+    single_use_link_secret: tuple[str, ...] = ()
+    key_secret: tuple[str, ...] = ()
+
+    def missing_in(self, config: Config) -> dict[str, list[str]]:
+        """Return the secrets that a configuration lacks, by the name of the setting."""
+        have = msgspec.structs.asdict(secrets_of(config, True))
+        missing = {name: [each for each in getattr(self, name) if each not in have[name]] for name in have}
+        return {name: values for name, values in missing.items() if values}
+
+
+def secrets_of(config: Config, includes_key_secret: bool) -> SavedSecrets:
+    """Return the secrets to save."""
+    auth = config.auth
+    keys = auth.key_secret if includes_key_secret else ()
+    return SavedSecrets(
+        *(tuple(each.reveal() for each in values) for values in (auth.single_use_link_secret, keys))
+    )
+
+
+def read_secrets(generation: Path) -> SavedSecrets | None:
+    """Return the secrets in a backup, or ``None`` if it has none that can be read."""
+    try:
+        return msgspec.json.decode((generation / SECRETS).read_bytes(), type=SavedSecrets)
+    except (OSError, ValueError, msgspec.DecodeError):
+        return None
+
+
+def add_secrets(loaded: LoadedConfig, generation: Path, report: Reporter) -> Config:
+    """
+    Add a backup's secrets to the configuration file, after its own, and return the resulting configuration.
+
+    :raises CommandFailed: the file cannot be changed.
+    """
+    saved = read_secrets(generation)
+    if saved is None or not (missing := saved.missing_in(loaded.config)):
+        return loaded.config
+    names = " and ".join(f"auth.{name}" for name in missing)
+    try:
+        if loaded.path is None:
+            raise CannotEdit("there is no configuration file")
+        text, auth = read_text(loaded.path), read_file(loaded.path).tree.get("auth") or {}
+        for name, values in missing.items():
+            own = auth.get(name) or []
+            own = own if isinstance(own, list) else [own]
+            text = with_value(text, loaded.path.suffix.lower() == ".json", "auth", name, [*own, *values])
+        with tempfile.NamedTemporaryFile(dir=loaded.path.parent, suffix=loaded.path.suffix, buffering=0) as trial:
+            trial.write(text.encode())
+            config = load(Path(trial.name), os.environ, Path.cwd()).config
+        if saved.missing_in(config):
+            raise CannotEdit("the environment overrides the file")
+        status = loaded.path.stat()
+        owner = status.st_uid, status.st_gid
+        replace_durably(loaded.path.resolve(), text.encode(), stat.S_IMODE(status.st_mode), owner)
+    except (OSError, CannotEdit, ConfigurationError) as error:
+        raise CommandFailed(
+            f"cannot add the backup's {names} to the configuration ({error}). Run the command as root, add the "
+            f"values in {generation / SECRETS} yourself, or pass --no-secrets. Nothing was restored"
+        ) from error
+    report.say(f"Added the backup's {names} to {loaded.path}.")
+    return config
+
+
+async def secret_problems(store: IMetadataStore, config: Config, generation: Path) -> list[str]:
+    """Return which links and S3 keys of a restored store are known not to work with a configuration."""
+    problems, saved = [], read_secrets(generation) or SavedSecrets()
+    if "single_use_link_secret" in saved.missing_in(config) and (links := (await store.statistics()).links):
+        problems.append(
+            f"{count_text(links, 'link')} may not work until you add the values in {generation / SECRETS} to the "
+            "lists in the section auth"
+        )
+    masters, broken = [each.reveal().encode() for each in config.auth.key_secret], 0
+    async for key in KEYS.read_all(store):
+        digests = {digest_of(derive_secret(master, key.name)) for master in masters}
+        broken += key.value.is_s3 and digests.isdisjoint(key.value.digests)
+    if broken:
+        problems.append(f"{count_text(broken, 'S3 key')} will not work until you add the original auth.key_secret")
+    return problems

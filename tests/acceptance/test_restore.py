@@ -1,0 +1,201 @@
+"""Backups and restores after something has changed: the store, the disk, the bucket, the nodes or the secrets."""
+
+import os
+import re
+import shutil
+import sqlite3
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from callfs.cli.options import load_configuration
+from callfs.fs.health.last_backup import read_backups
+from callfs.offline.blob_tree import BlobTree
+from callfs.offline.generation import generations, read_identity
+from tests.acceptance.test_backup import command
+from tests.acceptance.test_cluster_recovery import CODED, PLAIN, running, succeeds
+from tests.acceptance.test_salvage import SETTINGS, call
+from tests.cli.test_fsck_bucket import Bucket
+from tests.support.daemon import callfs
+from tests.support.s3 import end_shared_servers
+
+
+@pytest.fixture
+def backups(tmp_path):
+    return str(tmp_path / "backups")
+
+
+def newest(backups):
+    return str(generations(Path(backups))[-1])
+
+
+def lose_database(node):
+    node.kill()
+    for path in node.folder.glob("callfs.sqlite3*"):
+        path.unlink()
+
+
+def recorded(node):
+    config = load_configuration(node.config_path, warn=False).config
+    return [each.destination for each in read_backups(config, read_identity(node.root).store_id)]
+
+
+def test_the_service_started_empty(start_daemon, backups):
+    node = start_daemon(SETTINGS)
+    node.client().stored("/file")
+    succeeds(node, "backup", backups)
+    real = newest(backups)
+    lose_database(node)
+    shutil.rmtree(node.root)
+    assert f"{real} is a backup of another" in succeeds(node.start(), "backup", "--keep=1", backups).stderr
+    node.terminate()
+    done = command(node, "restore", backups)
+    assert (done.returncode, real in done.stderr) == (1, True)
+    succeeds(node, "restore", real)
+    assert recorded(node) == []
+    succeeds(node, "backup", "--verify", backups)
+    assert recorded(node) == [real]
+    assert node.start().client().content("/file") == b"content"
+
+
+@pytest.mark.parametrize("kind", [(), ("--cluster",)])
+def test_a_damaged_inline_file(start_daemon, backups, tmp_path, kind):
+    node = start_daemon(SETTINGS)
+    for name in ("bad", "good"):
+        node.client().stored(f"/{name}", name.encode())
+    succeeds(node, "backup", *kind, backups)
+    intact = newest(backups)
+    with closing(sqlite3.connect(node.database, isolation_level=None)) as connection:
+        connection.execute("UPDATE contents SET data = ? WHERE data = ?", (b"bAd", b"bad"))
+
+    def names_it(*arguments):
+        done = command(node, *arguments)
+        output = done.stdout + done.stderr
+        assert (done.returncode, "/bad" in output, "/good" in output) == (1, True, False), output
+
+    names_it("backup", *kind, "--keep=1", backups)
+    assert recorded(node) == [intact]
+    if not kind:
+        names_it("fsck")
+        names_it("export", str(tmp_path / "tree"))
+        names_it("metadata", "export", "export.jsonl")
+        lose_database(node)
+        names_it("metadata", "import", "export.jsonl")
+    lose_database(node)
+    names_it("restore", backups)
+    assert node.start().client().content("/good") == b"good"
+    succeeds(node, "restore", intact, "--path", "/bad")
+    assert node.client().content("/bad") == b"bad"
+
+
+@pytest.mark.parametrize(("kind", "decision"), [((), "--adopt-unclaimed"), (("--cluster",), "--discard-unclaimed")])
+def test_blobs_newer_than_the_backup(start_daemon, backups, kind, decision):
+    node = start_daemon()
+    node.client().stored("/changed", b"old")
+    succeeds(node, "backup", *kind, backups)
+    node.client().stored("/d/later", b"later")
+    node.client().put("/changed", b"new")
+    lose_database(node)
+    old = BlobTree(node.root / "blobs").path("0" * 26)
+    old.parent.mkdir(exist_ok=True)
+    os.utime(node.blob_of(b"later").rename(old), (0, 0))
+    for done in (command(node, "restore", backups), node.fsck("--repair", "--force")):
+        assert done.returncode == 1
+        assert set(re.findall("unclaimed_blob: (.*):", done.stdout)) == {"/changed", "/d/later"}
+    output = succeeds(node, "fsck", decision).stdout
+    succeeds(node, "fsck", "--repair", "--force")
+    assert old.exists() == (decision == "--adopt-unclaimed")
+    if old.exists():
+        assert [node.restart().client().content("/d/later"), node.client().content("/changed")] == [
+            b"later",
+            b"old",
+        ]
+        (moved,) = re.findall("adopted: (/recovered.*/changed)", output)
+        assert node.client("carol").content(moved) == b"new"
+        assert [node.client("bob").get(path).status for path in ("/d/later", moved)] == [404, 404]
+
+
+def test_missing_grants_are_named(start_daemon, backups):
+    node = start_daemon(SETTINGS)
+    carol = node.client("carol")
+    call(carol, "POST", "/v1/users", user="dave")
+    carol.stored("/home/dave/file")
+    call(carol, "PATCH", "/v1/grants/home/dave", grants={"user:dave": "manage"})
+    succeeds(node, "backup", backups)
+    succeeds(node, "restore", backups, "--path", "/home")
+    for path in ("/home", "/home/dave/file"):
+        assert carol.delete("/home/dave", "recursive=true").status < 300
+        done = command(node, "restore", backups, "--path", path)
+        assert (done.returncode, "callfs grant /home/dave user:dave manage" in done.stderr) == (1, True)
+
+
+@pytest.mark.parametrize("has_key_secret", [False, True])
+def test_secrets(start_daemon, backups, has_key_secret):
+    secret = os.urandom(16).hex()
+    node = start_daemon({"auth": {"stored_users": True, "key_secret": secret}})
+    token = node.client().link(node.client().stored("/file"), 3600).json()["token"]
+    call(node.client(), "POST", "/v1/keys", s3=True)
+    succeeds(node, "backup", backups, *["--include-key-secret"] * has_key_secret)
+    saved = Path(newest(backups), "secrets.json")
+    assert (secret in saved.read_text(), saved.stat().st_mode & 0o077) == (has_key_secret, 0)
+    new = start_daemon(start=False)
+    done = command(new, "restore", backups)
+    assert (done.returncode, "1 link may not work" in done.stderr) == (1, True)
+    assert node.link_secret not in new.config_path.read_text()
+    lose_database(new)
+    done = command(new, "restore", backups, "--secrets")
+    assert (done.returncode, "1 S3 key" in done.stderr) == (int(not has_key_secret), not has_key_secret), (
+        done.stderr
+    )
+    assert new.start().client(None).request("GET", f"/download/{token}").body == b"content"
+
+
+@pytest.mark.moto
+@pytest.mark.parametrize("kind", [(), ("--cluster",)])
+def test_content_only_in_s3(start_daemon, backups, tmp_path, request, kind):
+    request.addfinalizer(end_shared_servers)
+    bucket = Bucket(f"restore-{len(kind)}/")
+    node = start_daemon(bucket.settings())
+    for path in ("/file", "/same"):
+        node.client().stored(path)
+    assert "2 files is stored only in S3" in succeeds(node, "backup", *kind, backups).stdout
+    assert "no bucket is configured" in command(start_daemon(start=False), "restore", backups).stderr
+    succeeds(node, "backup", *kind, "--include-s3", "--keep=1", backups)
+    assert callfs("backup", "--verify", backups).returncode == 0
+    node.terminate()
+    assert "needs an empty" in command(node, "restore", backups, "--bucket-lost").stderr
+    for settings, options in (({}, ()), (Bucket(f"new-{len(kind)}/").settings(), ["--bucket-lost"])):
+        new = start_daemon(settings, start=False)
+        succeeds(new, "restore", backups, *options, "--no-secrets")
+        assert new.start().client().content("/file") == new.client().content("/same") == b"content"
+    shutil.copytree(backups, tmp_path / "copy")
+    for blob in Path(backups).glob("*/blobs/*/*"):
+        blob.write_bytes(b"CONTENT")
+    assert callfs("backup", "--verify", backups).returncode == 1
+    for key in bucket.server.keys(f"{bucket.prefix}blobs/"):
+        bucket.server.client().delete_object(Bucket=bucket.server.bucket, Key=key)
+    done = command(node.start(), "backup", *kind, "--include-s3", backups)
+    assert (done.returncode, "missing: /same" in done.stderr) == (1, True)
+    succeeds(node, "restore", str(tmp_path / "copy"), "--path", "/file")
+    assert node.client().content("/file") == b"content"
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(140)
+def test_fewer_nodes(tmp_path, start_daemon):
+    with running(tmp_path, "raft") as site:
+        succeeds(site.nodes[0], "backup", "--cluster", site.backups)
+        site.lose_metadata()
+        alone = start_daemon({"instance_discovery": {"instance_id": "other"}}, start=False)
+        succeeds(alone, "restore", site.backups)
+        succeeds(alone, "fsck", "--deep")
+        client = alone.start().client()
+        assert {path: client.content(path) for path in CODED | PLAIN} == CODED | PLAIN
+        site.nodes = site.nodes[:2]
+        assert "--nodes must be" in command(site.nodes[1], "restore", site.backups, "--nodes=node-1,x").stderr
+        for node in site.nodes:
+            shutil.rmtree(node.root)
+            succeeds(node, "restore", site.backups, "--nodes=node-1,node-2")
+        site.start()
+        site.check(CODED | PLAIN)

@@ -1,0 +1,339 @@
+"""``callfs fsck --salvage`` on the real database of a team's server, damaged in many ways."""
+
+import itertools
+import json
+import os
+import random
+import shutil
+import signal
+import sqlite3
+import sys
+from contextlib import closing
+
+import pytest
+
+from callfs import paths
+from callfs.cli.options import load_configuration
+from callfs.fs.accounts.records import USERS
+from callfs.metadata.export.format import InodeRecord, LinkRecord, TableRecord, has_damaged_content
+from callfs.metadata.history.access import access_to_item, former_chain
+from callfs.metadata.history.items import retained_of
+from callfs.metadata.history.policy import own_history
+from callfs.metadata.raft.state_files import current_state
+from callfs.metadata.sqlite import queries
+from callfs.model import Level, Principal
+from callfs.offline.salvage.original import Original
+from callfs.offline.salvage.pages import PageReader
+from callfs.permissions import Access
+from tests.acceptance.test_backup import Place, command
+from tests.support.daemon import Daemon
+from tests.support.disk_calls import DiskCalls
+from tests.support.forking import run
+
+PAGE = 4096
+SETTINGS = {
+    "auth": {"stored_users": True},
+    "backend": {"inline_max_size": "16KiB"},
+    "metadata_store": {"initial_keep": "7d"},
+    "erasure": {"enabled": True},
+}
+KILLED_AT_RENAME = """
+import itertools, os, runpy, signal, sys
+step, renames = int(sys.argv.pop(1)), itertools.count()
+def audit(event, arguments):
+    if event == "os.rename" and "__pycache__" not in str(arguments[0]) and next(renames) == step:
+        os.kill(os.getpid(), signal.SIGKILL)
+sys.addaudithook(audit)
+runpy.run_module("callfs", run_name="__main__")
+"""
+
+
+def call(client, method, target, **fields):
+    answer = client.request(method, target, json.dumps(fields).encode() if fields else None)
+    assert answer.status < 300, answer.body
+    return answer.json() if answer.body else None
+
+
+class Snapshot:
+    """The records of an intact database."""
+
+    def __init__(self, database):
+        self.records = []
+        with closing(sqlite3.connect(f"file:{database}?mode=ro", uri=True, isolation_level=None)) as connection:
+            assert queries.verify(connection) == []
+            queries.export(connection, self.records.extend)
+        entries = [each for each in self.records if isinstance(each, InodeRecord)]
+        self.inodes = {each.inode.path: each.inode for each in entries}
+        self.files = {
+            e.inode.path: e.inode.blob.sha256 for e in entries if e.inode.blob and not has_damaged_content(e)
+        }
+
+    def chain(self, path):
+        return [self.inodes[each] for each in (*paths.ancestors(path), path) if each in self.inodes]
+
+    def ways_in(self):
+        """Return the working credentials, and each pair of a user and the content that they can read."""
+        ways = {each.link.token_hash for each in self.records if isinstance(each, LinkRecord)}
+        for each in self.records:
+            if isinstance(each, TableRecord) and each.key.startswith(("key/", "user/")):
+                is_key = each.key.startswith("key/")
+                if is_key or not USERS.decode([(each.key, each.value)])[0].value.is_disabled:
+                    ways.add(each.key)
+        for path, digest in self.files.items():
+            chain = self.chain(path)
+            for user in (Principal("alice"), Principal("bob"), Principal("dave", is_restricted=True)):
+                if paths.is_hidden(path):
+                    access = access_to_item(user, former_chain(self.chain(retained_of(chain[2]).path), chain[2:]))
+                    may_read = access is not None and access.level >= Level.WRITE
+                else:
+                    may_read = Access.along(user, chain).level_at(path) >= Level.READ
+                if may_read:
+                    ways.add((user.user, digest))
+        return ways
+
+
+@pytest.fixture(scope="module")
+def team(tmp_path_factory):
+    """A stopped node on which access was reduced in several ways after its backup."""
+    with closing(Daemon(tmp_path_factory.mktemp("team"), SETTINGS)) as node:
+        alice, bob, carol = map(node.start().client, ("alice", "bob", "carol"))
+        for user in ("dave", "erin"):
+            call(carol, "POST", "/v1/users", user=user)
+        for directory in ("open", "closed", "revoked", "given", "trashed/shared"):
+            for number in range(25):
+                alice.stored(
+                    f"/{directory}/{number}", os.urandom(20_000 if number < 2 else 5000 if number < 3 else 99)
+                )
+        assert alice.put("/open/coded", os.urandom(100_000), "erasure=true").status == 201
+        bob.delete(bob.stored("/closed/deleted", b"deleted"))
+        bob.stored("/closed/of-bob", os.urandom(20_000))
+        for directory in ("open", "revoked", "trashed/shared"):
+            call(carol, "PATCH", f"/v1/grants/{directory}", grants={"user:dave": "read"})
+        key = call(carol, "POST", "/v1/keys", user="dave")
+        assert alice.link("/open/5", 3600).status == alice.link("/trashed/shared/5", 3600).status == 201
+        assert command(node, "backup", str(node.folder / "backups")).returncode == 0
+        call(carol, "DELETE", f"/v1/keys/{key['id']}")
+        call(carol, "DELETE", "/v1/users/erin")
+        call(carol, "PATCH", "/v1/grants/revoked", grants={"user:dave": None})
+        assert carol.patch("/closed", mode="0700").status == 200
+        assert carol.patch("/given", mode="0700", owner="bob").status == 200
+        assert carol.delete("/trashed", "recursive=true").status < 300
+        alice.stored("/closed/later", os.urandom(20_000))
+        alice.stored("/open/later", b"later")
+        assert node.terminate() == 0
+    node.before = Snapshot(node.database)
+    with closing(sqlite3.connect(node.database)) as connection:
+        node.pages = connection.execute("SELECT name, pagetype, pageno FROM dbstat").fetchall()
+    return node
+
+
+def pages_of(team, name, kind="leaf"):
+    return [number for *key, number in team.pages if key == [name, kind]]
+
+
+def overwrite(database, pages, fill=bytes):
+    with open(database, "r+b") as file:
+        for number in pages:
+            file.seek((number - 1) * PAGE)
+            file.write(fill(PAGE))
+
+
+@pytest.fixture
+def damaged(team, start_daemon):
+    """Return a function that copies the node and overwrites some pages."""
+
+    def copy(pages, fill=bytes):
+        node = start_daemon(SETTINGS, start=False)
+        shutil.copytree(team.root, node.root)
+        shutil.copy(team.database, node.database)
+        overwrite(node.database, pages, fill)
+        return node
+
+    return copy
+
+
+def salvage(team, node, has_backup):
+    """Salvage a node, check the promises that always hold, and return the result and the new records."""
+    original = node.database.read_bytes()
+    done = node.fsck("--salvage", *(["--backup", str(team.folder / "backups")] if has_backup else []))
+    if "is intact" in done.stdout:
+        assert node.database.read_bytes() == original
+        return done, Snapshot(node.database)
+    assert "Salvaged" in done.stdout, done.stderr
+    before, after = team.before, Snapshot(node.database)
+    (kept,) = node.folder.glob("*.damaged-*")
+    assert (kept / node.database.name).read_bytes() == original
+    assert (kept / "salvage-report.txt").read_text() in done.stderr
+    assert after.ways_in() <= before.ways_in()
+    changed = [path for path, digest in before.files.items() if after.files.get(path) != digest]
+    if "left no trace" not in done.stderr:
+        assert [path for path in changed if f": {path}\n" not in done.stderr and not paths.is_hidden(path)] == []
+    if changed or after.ways_in() != before.ways_in():
+        assert done.returncode == 1
+    return done, after
+
+
+def test_the_parser_agrees_with_sqlite(tmp_path):
+    """Rows of every length, in both kinds of tree, of which the latest are only in the write-ahead log."""
+    with closing(sqlite3.connect(tmp_path / "db", isolation_level=None)) as connection:
+        connection.executescript(
+            "PRAGMA journal_mode = WAL; CREATE TABLE a (n INTEGER PRIMARY KEY, x, y);"
+            "CREATE TABLE b (n PRIMARY KEY, x, y) WITHOUT ROWID; BEGIN"
+        )
+        rows = [
+            ((-2) ** (n % 63) * (n // 63 * 2 + 1) % 2**63 - 2**62, "é" * n, os.urandom(n * 31)) for n in range(300)
+        ]
+        for table in "ab":
+            connection.executemany(f"INSERT OR IGNORE INTO {table} VALUES (?, ?, ?)", rows)
+        connection.executescript("PRAGMA wal_checkpoint; UPDATE a SET x = NULL WHERE n % 3 = 0")
+        with open(tmp_path / "db", "rb") as file, open(tmp_path / "db-wal", "rb") as log:
+            pages = PageReader(file, log)
+            for root, table in enumerate("ab", 2):
+                assert list(pages.tree(root)) == connection.execute(f"SELECT * FROM {table} ORDER BY n").fetchall()
+
+
+@pytest.mark.parametrize(("name", "kind"), [("blobs_by_place", "leaf"), ("contents", "internal"), ("header", "")])
+def test_nothing_is_lost(team, damaged, name, kind):
+    node = damaged(pages_of(team, name, kind) or [1])
+    done, after = salvage(team, node, has_backup=False)
+    assert (done.returncode, after.inodes) == (0, team.before.inodes), done.stderr
+    assert "is intact" in node.fsck("--salvage").stdout
+
+
+@pytest.mark.parametrize("has_backup", [False, True])
+def test_lost_inline_content(team, damaged, has_backup):
+    node = damaged(pages_of(team, "contents")[:1])
+    assert "callfs fsck --salvage" in node.refuses_to_start()[1]
+    done, after = salvage(team, node, has_backup)
+    lost = team.before.files.keys() - after.files.keys()
+    assert (done.returncode, bool(lost)) == (int(not has_backup), not has_backup)
+    client = node.start().client()
+    assert client.content("/open/later") == b"later"
+    assert all(client.get(path).code == "CONTENT_LOST" for path in lost)
+
+
+@pytest.mark.parametrize("has_backup", [False, True])
+@pytest.mark.parametrize(
+    "tables",
+    [
+        "inodes",
+        "blobs",
+        "places",
+        "records links",
+        "inodes sqlite_autoindex_inodes_1",
+        "blobs sqlite_autoindex_blobs_1",
+    ],
+)
+def test_lost_rows_cost_no_content(team, damaged, tables, has_backup):
+    node = damaged([page for name in tables.split() for page in pages_of(team, name)[:2]])
+    _, after = salvage(team, node, has_backup)
+    assert set(after.files.values()) >= set(team.before.files.values())
+    assert own_history(after.inodes["/"]).keep == 7 * 86_400
+    assert node.fsck("--deep").stdout.startswith("Clean")
+
+
+def test_lost_chunk_checksums_are_recomputed(team, damaged):
+    node = damaged(pages_of(team, "contents"))
+    salvage(team, node, has_backup=False)
+    assert len(node.start().client().content("/open/coded")) == 100_000
+
+
+def test_rows_that_may_be_deleted_give_no_access(team, damaged):
+    done, after = salvage(team, damaged(range(1, 17)), has_backup=False)
+    assert ("free pages" in done.stderr, after.ways_in()) == (True, set())
+    assert len(after.files) > 100
+
+
+def test_a_destroyed_database_and_a_lost_blob(team, damaged):
+    node = damaged([])
+    node.database.write_bytes(b"")
+    node.blobs()[0].unlink()
+    _, after = salvage(team, node, has_backup=True)
+    assert after.files["/open/3"] == team.before.files["/open/3"]
+    assert node.fsck("--deep").returncode == 0
+
+
+@pytest.mark.full
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("has_backup", [False, True])
+def test_any_pages(team, damaged, has_backup):
+    chance, pages = random.Random(has_backup), sorted(page for _, kind, page in team.pages if kind != "overflow")
+    for lost in (*zip(pages, strict=True), *(chance.sample(pages, 12) for _ in range(25))):
+        salvage(team, damaged(lost, chance.choice([bytes, chance.randbytes])), has_backup)
+
+
+def test_interrupted_at_every_step(team, damaged):
+    for step in itertools.count():
+        node = damaged(pages_of(team, "blobs_by_place"))
+        original = node.database.read_bytes()
+        arguments = [str(step), "fsck", "--salvage", "-c", str(node.config_path)]
+        if run([sys.executable, "-c", KILLED_AT_RENAME, *arguments]).returncode != -signal.SIGKILL:
+            break
+        node.fsck("--salvage")
+        assert Snapshot(node.database).files == team.before.files
+        assert [each.read_bytes() for each in node.folder.glob("*.damaged-*/*.sqlite3")] == [original]
+    assert step >= 4
+
+
+def test_the_original_is_durable_before_it_is_replaced(damaged):
+    node = damaged([])
+    original = Original(load_configuration(node.config_path, warn=False).config, node.database)
+    with DiskCalls(node.folder) as calls:
+        original.set_aside()
+        original.keep(0)
+    kinds = ["home" if call == ("fsync", ".") else call.kind for call in calls.of("rename", "fsync")]
+    assert kinds == ["home", "rename", "home", "fsync", "rename", "fsync", "rename", "home"]
+
+
+def test_sources_of_another_store_are_refused(team, damaged, start_daemon):
+    other = start_daemon()
+    other.terminate()
+    shutil.copy(damaged(pages_of(team, "links")).database, other.database)
+    assert "another metadata store" in other.fsck("--salvage", "--backup", str(team.folder / "backups")).stderr
+    assert "another data directory" in other.fsck("--salvage").stderr
+    assert not list(other.folder.glob("*.salvaging"))
+
+
+def test_a_damaged_log_may_have_revoked_access(damaged):
+    node = damaged([]).start()
+    assert node.client().patch("/open", mode="0700").status == 200
+    node.client().stored("/last")
+    node.kill()
+    with open(f"{node.database}-wal", "r+b") as log:
+        log.seek(1000)
+        log.write(b"damage")
+    assert "write-ahead log is damaged" in node.fsck("--salvage").stderr
+    assert Snapshot(node.database).ways_in() == set()
+
+
+def test_a_rebuild_keeps_the_history_on(damaged):
+    node = damaged([])
+    node.database.unlink()
+    node.fsck("--rebuild-metadata")
+    after = Snapshot(node.database)
+    assert (own_history(after.inodes["/"]).keep, after.inodes["/closed"].owner) == (7 * 86_400, "root")
+    assert {user for user, _ in after.ways_in()} == {"alice"}
+
+
+@pytest.mark.parametrize("is_behind", [False, True])
+def test_a_raft_node(tmp_path, is_behind):
+    with closing(Place(tmp_path, "raft", {}).daemon) as node:
+        node.start().client().stored("/file")
+        node.terminate()
+        node.write_config({"raft": {"bootstrap": False}})
+        database = current_state(tmp_path / "raft")
+        with closing(sqlite3.connect(database)) as connection:
+            (page,) = connection.execute("SELECT pageno FROM dbstat WHERE name = 'blobs_by_place'").fetchone()
+        if is_behind:
+            earlier = database.read_bytes()
+            assert node.start().client().patch("/file", mode="0600").status == 200
+            node.terminate()
+            database.write_bytes(earlier)
+        overwrite(database, [page])
+        done = node.fsck("--salvage")
+        assert (done.returncode, "Raft log" in done.stderr) == (int(is_behind), is_behind), done.stderr
+        assert node.start().client("carol").content("/file") == b"content"
+        assert (node.client("bob").get("/file").status == 200) != is_behind
+        node.terminate()
+        shutil.rmtree(tmp_path / "raft")
+        assert "other nodes may have the metadata" in node.fsck("--salvage").stderr
