@@ -22,8 +22,14 @@ from callfs.metadata.history.policy import own_history
 from callfs.metadata.raft.state_files import current_state
 from callfs.metadata.sqlite import queries
 from callfs.model import Level, Principal
+from callfs.offline.blob_tree import BlobTree
+from callfs.offline.catalog import File
+from callfs.offline.content import ContentReader
+from callfs.offline.salvage.file_content import ContentFinder
 from callfs.offline.salvage.original import Original
 from callfs.offline.salvage.pages import PageReader
+from callfs.offline.salvage.remains import Remains
+from callfs.offline.salvage.survey import locked_disk
 from callfs.permissions import Access
 from tests.acceptance.test_backup import Place, command
 from tests.support.daemon import Daemon
@@ -337,3 +343,32 @@ def test_a_raft_node(tmp_path, is_behind):
         node.terminate()
         shutil.rmtree(tmp_path / "raft")
         assert "other nodes may have the metadata" in node.fsck("--salvage").stderr
+
+
+def test_a_link_to_the_root_does_not_reach_recovered_content(team, damaged):
+    node = damaged([]).start()
+    token = call(node.client("carol"), "POST", "/v1/links/generate", path="/", expiry_seconds=600)["token"]
+    node.terminate()
+    orphan = BlobTree(node.root / "blobs").path("0" * 26)
+    orphan.parent.mkdir(exist_ok=True)
+    orphan.write_bytes(b"deleted long ago")
+    overwrite(node.database, pages_of(team, "blobs_by_place"))
+    assert "lost: a link of carol" in node.fsck("--salvage").stderr
+    assert node.start().client(None).request("GET", f"/download/{token}").status == 404
+
+
+def test_a_blob_from_the_backup_is_durable(team, damaged):
+    node, remains, (backup,) = damaged([]), Remains(), (team.folder / "backups").iterdir()
+    remains.read_backup(backup)
+    file = File(team.before.inodes["/open/0"], "/open/0")
+    with locked_disk(load_configuration(node.config_path, warn=False).config, 0) as disk:
+        (blob := disk.blobs.path(file.content.id)).unlink()
+        with DiskCalls(node.root) as calls:
+            assert ContentFinder(remains, disk, [disk], backup).complete(file)[1]
+    assert calls.of("fsync")[:2] == [("fsync", str(each.relative_to(node.root))) for each in (blob, blob.parent)]
+
+
+def test_the_reader_survives_damaged_chunk_checksums_and_a_damaged_shard(team, damaged):
+    node, inode = damaged([]), team.before.inodes["/open/coded"]
+    BlobTree(node.root / "blobs").path(inode.blob.shards[0].id).write_bytes(bytes(inode.blob.shards[0].size))
+    assert ContentReader([node.root]).can_read(InodeRecord(inode=inode, content=bytes(inode.blob.metadata_bytes)))
