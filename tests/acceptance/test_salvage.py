@@ -347,7 +347,9 @@ def test_a_raft_node(tmp_path, is_behind):
 
 def test_a_link_to_the_root_does_not_reach_recovered_content(team, damaged):
     node = damaged([]).start()
-    token = call(node.client("carol"), "POST", "/v1/links/generate", path="/", expiry_seconds=600)["token"]
+    token = call(node.client("carol"), "POST", "/v1/links/generate", path="/", kind="download", expiry_seconds=600)[
+        "token"
+    ]
     node.terminate()
     orphan = BlobTree(node.root / "blobs").path("0" * 26)
     orphan.parent.mkdir(exist_ok=True)

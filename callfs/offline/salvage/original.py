@@ -35,7 +35,7 @@ from callfs.metadata.raft.codec import decode_command
 from callfs.metadata.raft.execute import METADATA as METADATA_PREFIX
 from callfs.metadata.raft.state_files import STATE_DIRECTORY, current_state
 from callfs.metadata.records import SetRecord
-from callfs.metadata.sqlite import queries
+from callfs.metadata.sqlite import additions, queries
 from callfs.metadata.sqlite.database_file import DatabaseFile
 from callfs.offline.generation import name_for
 from callfs.offline.salvage.remains import Remains, is_exported
@@ -84,7 +84,8 @@ class Original:
             with closing(file.reader(may_wait=True)) as connection:
                 if queries.verify(connection):
                     return None
-                queries.export(connection, lambda _records: None)
+                if not additions.lacks_records(connection):
+                    queries.export(connection, lambda _records: None)
                 return str(connection.execute("SELECT id FROM store").fetchall()[0][0])
         except (sqlite3.Error, StoreUnusable, ValueError, LookupError, TypeError, msgspec.DecodeError):
             return None

@@ -93,6 +93,8 @@ class Remains:
             self.incomplete = {
                 name for name in _TABLES if name in roots and not self._read_table(name, pages.tree(roots[name]))
             } | (_TABLES.keys() - roots.keys())
+            if "records" not in roots:
+                self.incomplete.remove("records")  # format 2 has no such table
             self._read_strays(pages)
 
     def _read_table(self, name: str, rows: Iterable[Values | None]) -> bool:
