@@ -1,5 +1,6 @@
 """Backups and restores after something has changed: the store, the disk, the bucket, the nodes or the secrets."""
 
+import json
 import os
 import re
 import shutil
@@ -13,11 +14,14 @@ from callfs.cli.options import load_configuration
 from callfs.fs.health.last_backup import read_backups
 from callfs.offline.blob_tree import BlobTree
 from callfs.offline.generation import generations, read_identity
+from callfs.offline.reporting import SILENT, CommandFailed
+from callfs.offline.saved_secrets import add_secrets
 from tests.acceptance.test_backup import command
 from tests.acceptance.test_cluster_recovery import CODED, PLAIN, running, succeeds
 from tests.acceptance.test_salvage import SETTINGS, call
 from tests.cli.test_fsck_bucket import Bucket
 from tests.support.daemon import callfs
+from tests.support.disk_calls import DiskCalls
 from tests.support.s3 import end_shared_servers
 
 
@@ -149,6 +153,23 @@ def test_secrets(start_daemon, backups, has_key_secret):
         done.stderr
     )
     assert new.start().client(None).request("GET", f"/download/{token}").body == b"content"
+
+
+def test_secrets_are_added_durably_after_a_file_reference(start_daemon, tmp_path, monkeypatch):
+    own, saved = os.urandom(16).hex(), os.urandom(16).hex()
+    (tmp_path / "own").write_text(own)
+    (tmp_path / "secrets.json").write_text(json.dumps({"key_secret": [saved]}))
+    node = start_daemon({"auth": {"key_secret": {"file": str(tmp_path / "own")}}}, start=False)
+    loaded = load_configuration(node.config_path, warn=False)
+    with monkeypatch.context() as patched:
+        patched.setenv("CALLFS_AUTH__KEY_SECRET", own)
+        with pytest.raises(CommandFailed, match="environment overrides"):
+            add_secrets(loaded, tmp_path, SILENT)
+    with DiskCalls(node.folder) as calls:
+        config = add_secrets(loaded, tmp_path, SILENT)
+    assert [each.reveal() for each in config.auth.key_secret] == [own, saved]
+    assert own not in node.config_path.read_text()
+    assert [each.kind for each in calls.of("fsync", "rename")] == ["fsync", "rename", "fsync"]
 
 
 @pytest.mark.moto

@@ -286,9 +286,11 @@ def test_the_original_is_durable_before_it_is_replaced(damaged):
     original = Original(load_configuration(node.config_path, warn=False).config, node.database)
     with DiskCalls(node.folder) as calls:
         original.set_aside()
+        with original.report() as report:
+            report.write("lost")
         original.keep(0)
     kinds = ["home" if call == ("fsync", ".") else call.kind for call in calls.of("rename", "fsync")]
-    assert kinds == ["home", "rename", "home", "fsync", "rename", "fsync", "rename", "home"]
+    assert kinds == ["home", "rename", "home", "fsync", "rename", "fsync", "fsync", "fsync", "rename", "home"]
 
 
 def test_sources_of_another_store_are_refused(team, damaged, start_daemon):

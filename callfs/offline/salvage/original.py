@@ -10,9 +10,10 @@ from __future__ import annotations
 import os
 import secrets
 import sqlite3
-from collections.abc import Callable
-from contextlib import closing, suppress
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
+from typing import TextIO
 
 import msgspec
 
@@ -105,6 +106,14 @@ class Original:
                 (self._home / name).rename(self.aside / (f"{name}.{secrets.token_hex(4)}" if taken else name))
         sync_path(self._home)
         replace_durably(self.aside / _MARKER, b"")
+
+    @contextmanager
+    def report(self) -> Iterator[TextIO]:
+        """Open the list of losses. It is durable after the block."""
+        with open(self.aside / REPORT, "w", encoding="utf-8") as file:
+            yield file
+        for path in (self.aside / REPORT, self.aside):
+            sync_path(path)
 
     def keep(self, now: int) -> Path:
         """Give the directory its final name, and return it."""

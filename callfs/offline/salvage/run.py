@@ -27,7 +27,6 @@ from callfs.offline.salvage.remains import Remains
 from callfs.offline.salvage.survey import LocalDisk, NodeDisk
 from callfs.offline.salvage.tree import SalvagedTree
 from callfs.offline.store_files import log_has_cluster, move_stale_wal_aside
-from callfs.runtime.durable_files import sync_path
 
 
 class Salvage:
@@ -93,15 +92,13 @@ class Salvage:
         with ExitStack() as stack:
             if original is not None:
                 original.set_aside()
-                self._report_file = stack.enter_context((original.aside / REPORT).open("w", encoding="utf-8"))
+                self._report_file = stack.enter_context(original.report())
                 if config.raft_metadata:
                     await in_thread(original.check_raft_log, self._remains, self._lose)
             if config.raft_metadata and not log_has_cluster(config):
                 found_cluster(config)
             new = await self._begin("callfs fsck --salvage")
             await self._fill(new, backup, keeps_writers=False)
-        if original is not None:
-            sync_path(original.aside / REPORT)
         await self._finish(new, store_id)
         if original is not None:
             report.say(f"The damaged database and {REPORT} are in {original.keep(now())}.")
