@@ -8,6 +8,7 @@ deletes content without being told to, so each step has a safeguard:
   that long between commit and publication.
 - A blob is left alone unless two passes, at least the grace period apart, find it orphaned. The first pass's
   findings are kept in memory, so a restart only delays the sweep.
+- A blob that predates a restore or a salvage stays until the operator decides; see ``fsck_hold``.
 - A command separates detection from action. ``Condemn`` skips blobs that are referenced by then, and prevents any
   later command from referencing the others. The sweep acts only on the blobs that the command returns.
 - Condemned blobs are quarantined first. They are kept for another week, and are restored if a store that references
@@ -30,6 +31,7 @@ from callfs.errors import CallFSError
 from callfs.fs.context import microseconds
 from callfs.fs.health.alarms import Alarms
 from callfs.fs.health.findings import warning
+from callfs.fs.maintenance.fsck_hold import held_blobs
 from callfs.fs.settings import JanitorSettings
 from callfs.ids import UploadCount, blob_created_at, is_blob_id
 from callfs.metadata.commands import Condemn, ForgetCondemned
@@ -259,11 +261,13 @@ class Sweep:
     async def _scan(self) -> _Pass:
         before_at = self._earliest() - microseconds(self._settings.sweep_grace_seconds)
         found = _Pass(self._seen, self._clock.seconds())
+        is_held = await held_blobs(self._metadata)
         async for page in blob_pages(self._backend):
             if self._stopping():
                 raise _Stopped
             old = [blob.id for blob in page if is_old(blob, before_at)]
-            found.add(old, await find_orphans(old, self._backend, self._metadata))
+            candidates = [blob_id for blob_id in old if not is_held(blob_id)]
+            found.add(old, await find_orphans(candidates, self._backend, self._metadata))
         return found
 
     async def _recently_condemned(self) -> int:

@@ -14,9 +14,12 @@ from callfs.backends.interfaces import BlobStat, IBlobBackend
 from callfs.backends.localfs.backend import LocalBackend
 from callfs.errors import Conflict, MetadataUnavailable, OutcomeUnknown
 from callfs.fs.maintenance import orphans
+from callfs.fs.maintenance.fsck_hold import hold_record, release_hold
 from callfs.fs.maintenance.orphans import MAX_ORPHANS_WITHOUT_ALARM, Sweep, Verdict, check_orphan_ratio, is_old
 from callfs.fs.settings import JanitorSettings
 from callfs.ids import new_blob_id, new_shard_ids
+from callfs.metadata.commands import WriteRecords
+from callfs.metadata.records import SetRecord
 from tests.support.engine import ALICE, DAY_SECONDS, HOUR_SECONDS, NODE, START_AT, EngineCase, Feed, started, upload
 
 
@@ -97,6 +100,19 @@ class TestTwoSteps(SweepCase):
         assert set(await self.blob_ids()) == self.kept
         assert [self.metrics.of["sweep", what] for what in ("condemned", "set_aside", "purged")] == [1, 1, 1]
         assert self.metrics.alarm is False
+
+    async def test_blobs_that_predate_a_restore_await_a_decision(self) -> None:
+        unclaimed = await self.abandoned()
+        await self.age(1)
+        hold = hold_record(self.now())
+        await self.store.apply(WriteRecords(at=0, lock="hold", writes=(SetRecord(hold.key, None, hold.value),)))
+        await self.age(1)
+        orphaned = await self.abandoned()
+        await self.passes(2, 1)
+        assert self.aside() == orphaned
+        await release_hold(self.store, self.now())
+        await self.passes(1, 1)
+        assert self.aside() == orphaned | unclaimed
 
     async def test_shards_of_a_few_uploads(self) -> None:
         """However many a crash has left, those of each upload count as one blob: the sweep takes them all."""
