@@ -20,6 +20,8 @@ from callfs.metadata.storage.commands import SetDirectory
 from callfs.metadata.storage.policy import StoragePolicy
 from callfs.model import Preconditions
 from callfs.offline.backup.cluster import ClusterBackup
+from callfs.offline.backup.rotation import prune_backups
+from callfs.offline.generation import CLUSTER
 from tests.model.cluster import PROFILES, THRESHOLD, Process
 from tests.model.oracle import UNREADABLE, holder_of, is_coded, pieces_of
 from tests.model.properties import describe, digests_of, goal_of
@@ -49,7 +51,7 @@ class Clients:
         self.contents, self.draining = {}, set()
         self._cluster, self._properties, self._faults = cluster, properties, faults
         self._random, self._directory = cluster.random, directory
-        self._tasks = []
+        self._tasks, self._backups = [], {}
 
     def _node(self):
         return self._random.choice(self._cluster.up_nodes())
@@ -374,3 +376,29 @@ class Clients:
         if cluster.outages == outages and was_bucket_up:
             assert {each.path for each in readable}.isdisjoint(backup.lost), f"the backup lacks {backup.lost}"
         properties.check_backup(generation, backup.lost, self._directory / f"restored-{cluster.scheduler.steps}")
+        saved = [each for each in properties.exported if each.path not in backup.lost]
+        self._backups[generation] = {
+            each.blob.sha256 for each in saved if all(map(holder_of, pieces_of(each.blob)))
+        }
+        on_disks = [each for each in properties.exported if all(map(holder_of, pieces_of(each.blob)))]
+        self._rotate(generation, {each.blob.sha256 for each in on_disks})
+        assert backup.lost or list(self._backups) == [generation], "a complete backup displaces nothing"
+        if self._random.random() < 0.5:
+            cluster.log("back up another store into the same directory")
+            process.parts["metadata"].store_id = "f" * 32
+            other = ClusterBackup(StorageContext(**process.parts), generation.parent)
+            self._rotate(await self._result(_start(other.create())), set())
+            assert generation.exists(), "the backup of another store displaced this one"
+
+    async def back_up_around_outage(self):
+        """Make a second backup that may lack the files of a node."""
+        await self.back_up()
+        await self._faults.kill()
+        await self.back_up()
+
+    def _rotate(self, created, needed):
+        """Keep one backup, which must not cost any of the ``needed`` content."""
+        before = set().union(*self._backups.values())
+        prune_backups(created.parent, 1, CLUSTER, created=created, excludes_s3=True)
+        self._backups = {path: digests for path, digests in self._backups.items() if path.exists()}
+        assert before & needed <= set().union(*self._backups.values()), "rotation removed the last copy of a file"

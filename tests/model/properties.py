@@ -6,6 +6,7 @@ The properties of the model.
 3. A read returns the correct bytes or fails. See :mod:`tests.model.clients`.
 4. Once the faults stop changing, every achievable goal is met and copying stops.
 5. The index matches the inodes, and every successful backup restores.
+6. No job makes things worse. See also :mod:`tests.model.bad_year`, and rotation in :mod:`tests.model.clients`.
 """
 
 from __future__ import annotations
