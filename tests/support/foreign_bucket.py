@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gzip
+import hashlib
 import threading
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -45,6 +46,7 @@ class _Handler(BaseHTTPRequestHandler):
         storage_class = self.server.headers.get(name, {}).get("x-amz-storage-class", "STANDARD")
         return (
             f"<Contents><Key>{name}</Key><Size>{len(self.server.objects[name])}</Size>"
+            f"<ETag>{hashlib.sha256(self.server.objects[name] + self.server.etag_salt).hexdigest()}</ETag>"
             f"<LastModified>{MODIFIED}</LastModified><StorageClass>{storage_class}</StorageClass></Contents>"
         )
 
@@ -88,6 +90,7 @@ def foreign_bucket(objects, headers=None, page_size=2, element="NextMarker", par
     with ThreadingHTTPServer(("127.0.0.1", 0), _Handler) as server:
         server.objects, server.headers, server.downloads = objects, headers or {}, []
         server.page_size, server.element, server.parameter = page_size, element, parameter
+        server.etag_salt = b""
         server.environment = {
             "AWS_ENDPOINT_URL": f"http://127.0.0.1:{server.server_port}",
             "AWS_ACCESS_KEY_ID": "key",

@@ -160,7 +160,7 @@ class BatchJob:
         if plan.must_copy(path, wanted, existing, origin, run.owner(entry), run.options, lambda: self._hash(entry)):
             self._copy(entry, existing, directory, origin)
             return
-        if existing.mark != origin_mark(origin, existing.sha256):
+        if not existing.is_copy_of(origin):
             self._found.add(entry.path)
             if run.options.move and existing.mark != MOVED and run.source.may_be_destination:
                 raise Skipped(f"not removed, because this FUSE mount may show {path} itself")
@@ -182,7 +182,7 @@ class BatchJob:
         run.meter.add_bytes(entry.size)
         wanted = replace(entry, mode=plan.mode_for(entry, directory.is_exposed))
         self._announce_restriction(path, wanted.mode, existing)
-        update = plan.plan_update(path, wanted, existing, run.options.move)
+        update = plan.plan_update(path, wanted, existing, run.origin(entry), run.options.move)
         if update is None or run.options.dry_run:
             self._copies.append(_Copy(entry, existing))
         else:
@@ -225,6 +225,7 @@ class BatchJob:
                 None if existing is None else existing.etag,
                 directory.inside,
                 entry.size,
+                version=entry.version,
             )
             if entry.size > MAX_SMALL_BYTES:
                 self._stored(entry, operation, run.node.store(operation, self._chunks(content), content.fd))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import os
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
@@ -34,6 +35,7 @@ _ARCHIVED = "skipped because it is archived; restore it with `aws s3api restore-
 
 class _Object(SourceEntry, frozen=True):
     storage_class: str | None = None
+    listed_version: str = ""
 
 
 class BucketSource(Source):
@@ -118,8 +120,7 @@ class BucketSource(Source):
             return self._client.head_object(Bucket=self.bucket, Key=self._key(file.path))
 
     def with_exact_mtime(self, file: SourceEntry) -> SourceEntry:
-        mtime = original_mtime(self._head(file))
-        return file if mtime is None else replace(file, mtime=mtime)
+        return _with_mtime(file, original_mtime(self._head(file)))
 
     def check_readable(self, file: SourceEntry) -> None:
         if isinstance(file, _Object) and file.storage_class in (*_ARCHIVE_CLASSES, "INTELLIGENT_TIERING"):
@@ -156,7 +157,7 @@ class BucketSource(Source):
                 raise ContentChanged("changed during the import; run the command again")
             content_type = representation.storable_content_type(response.get("ContentType"))
             yield Content(
-                file if mtime is None else replace(file, mtime=mtime),
+                _with_mtime(file, mtime),
                 read,
                 None if content_type in _GENERIC_TYPES else content_type,
                 *stored_attributes(response, read_tags),
@@ -185,7 +186,16 @@ def _create_client(session: Any, backend: BackendConfig, ca_file: str | None) ->
 
 def _entry(path: str, found: Mapping[str, Any]) -> SourceEntry:
     mtime = to_microseconds(found["LastModified"])
-    return _Object(path, False, found["Size"], mtime, storage_class=found.get("StorageClass"))
+    version = hashlib.sha256(f"{mtime} {found.get('ETag')}".encode()).hexdigest()[:16]
+    return _Object(
+        path, False, found["Size"], mtime, storage_class=found.get("StorageClass"), listed_version=version
+    )
+
+
+def _with_mtime(file: SourceEntry, mtime: int | None) -> SourceEntry:
+    """Apply the mtime from an object's metadata. An overwrite can keep it, so the file also gets a version."""
+    assert isinstance(file, _Object)
+    return file if mtime is None else replace(file, mtime=mtime, version=file.listed_version)
 
 
 @contextmanager

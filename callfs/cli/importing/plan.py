@@ -89,14 +89,14 @@ def must_copy(
     """
     if existing.etag is None:
         raise IsADirectoryError(f"skipped because {path} is a directory")
-    if existing.mark == origin_mark(origin + INCOMPLETE, existing.sha256):
+    if existing.is_copy_of(origin + INCOMPLETE):
         return True
-    is_earlier_copy = existing.mark == origin_mark(origin, existing.sha256)
     if existing.size == entry.size:
-        trusts_mtime = is_earlier_copy and not (options.checksum or options.move or entry.sha256)
+        is_same_version = existing.mark == origin_mark(origin, existing.sha256, entry.version)
+        trusts_mtime = is_same_version and not (options.checksum or options.move or entry.sha256)
         if (trusts_mtime and existing.mtime == entry.mtime) or sha256() == existing.sha256:
             return False
-    if is_earlier_copy:
+    if existing.is_copy_of(origin):
         return True
     if is_private(entry.mode) and existing.owner != owner:  # a replaced file keeps its owner
         raise FileExistsError(f"skipped because it is private and {path} belongs to {existing.owner}; remove that")
@@ -108,13 +108,15 @@ def must_copy(
     )
 
 
-def plan_update(path: str, entry: SourceEntry, existing: Existing, is_move: bool) -> Update | None:
+def plan_update(path: str, entry: SourceEntry, existing: Existing, origin: bytes, is_move: bool) -> Update | None:
     """Return the operation that brings the attributes of an identical file up to date, if it needs one."""
+    current = origin_mark(origin, existing.sha256, entry.version) if existing.is_copy_of(origin) else None
+    mark = MOVED if is_move else current
     update = Update(
         path,
         existing.etag,
         mode=existing.mode & _OWNER_BITS if is_private(entry.mode) and not is_private(existing.mode) else None,
         mtime=None if entry.mtime == existing.mtime else entry.mtime,
-        mark=MOVED if is_move and existing.mark != MOVED else None,
+        mark=None if mark == existing.mark else mark,
     )
     return None if update == Update(path, existing.etag) else update

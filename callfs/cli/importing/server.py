@@ -7,11 +7,13 @@ therefore listed one by one, and every other feature is used only if a response 
 
 from __future__ import annotations
 
+import glob
 import hashlib
 import ssl
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
 from datetime import datetime
+from fnmatch import fnmatchcase
 from http import HTTPStatus
 from typing import Annotated
 from urllib.parse import quote, urlencode, urlsplit, urlunsplit
@@ -121,7 +123,7 @@ class ServerSource(Source):
             body = self._get(f"/v1/directories{quote(path, _UNESCAPED)}?{urlencode(query)}").read()
             try:
                 page = msgspec.json.decode(body, type=_Page)
-                entries = [_entry(item, relative) for item in page.items or () if _is_in(item, path)]
+                entries = list(_entries(page, path, relative))
             except (msgspec.DecodeError, UnicodeDecodeError):
                 raise NotCallFS(f"{self._connections.url} did not send a CallFS directory listing") from None
             yield from entries
@@ -187,14 +189,27 @@ class ServerSource(Source):
             raise
 
 
-def _is_in(raw: msgspec.Raw, directory: str) -> bool:
-    """Return whether a listed item belongs to a directory. The Go server also lists ``/Docs/a`` for ``/docs``."""
-    path = msgspec.json.decode(raw, type=_Named).path
-    return not path or path.strip("/").rpartition("/")[0] == directory.strip("/")
+def _entries(page: _Page, directory: str, relative: str) -> Iterator[SourceEntry]:
+    """
+    Yield the items of a page that belong to a directory.
+
+    The Go server matches the directory like SQL's LIKE, so it also lists ``/Docs/f`` for ``/docs``, and ``/a-b/f``
+    for ``/a_b``. Those items are imported with their own directories.
+    """
+    directory = directory.strip("/")
+    pattern = glob.escape(directory.lower()).replace("_", "?").replace("%", "*")
+    for raw in page.items or ():
+        named = msgspec.json.decode(raw, type=_Named)
+        path, parent = join(relative, named.name), named.path.strip("/").rpartition("/")[0]
+        if not named.path or parent == directory:
+            yield _entry(raw, path)
+        elif not fnmatchcase(parent.lower(), pattern):
+            yield SourceEntry(
+                path, error=Skipped(f"skipped because the server lists it with the path {named.path}")
+            )
 
 
-def _entry(raw: msgspec.Raw, directory: str) -> SourceEntry:
-    path = join(directory, msgspec.json.decode(raw, type=_Named).name)
+def _entry(raw: msgspec.Raw, path: str) -> SourceEntry:
     try:
         item = msgspec.json.decode(raw, type=_Item)
     except msgspec.ValidationError as error:

@@ -37,6 +37,7 @@ class SourceEntry(msgspec.Struct, frozen=True):
     :param owner: the owner of a new copy, if the source knows CallFS users.
     :param sha256: the digest of the content, if the listing has it.
     :param error: the reason why the entry cannot be imported. It is then reported and skipped.
+    :param version: a value that changes with every write, if ``mtime`` does not.
     """
 
     path: str
@@ -47,6 +48,7 @@ class SourceEntry(msgspec.Struct, frozen=True):
     owner: str | None = None
     sha256: bytes | None = None
     error: Exception | None = None
+    version: str = ""
 
 
 class Content(msgspec.Struct, frozen=True):

@@ -20,13 +20,14 @@ MOVED = "moved"
 _Mode = Annotated[int, msgspec.Meta(ge=0, le=0o777)]
 
 
-def origin_mark(origin: bytes, sha256: bytes) -> str:
+def origin_mark(origin: bytes, sha256: bytes, version: str = "") -> str:
     """
     Return the mark that identifies a file as the copy of a source file. It no longer matches after any other write.
 
     :param origin: a hash of the source file's location.
+    :param version: the version of a source file whose mtime does not reveal changes.
     """
-    return base64.b64encode(hashlib.sha256(origin + sha256).digest()[:9]).decode()
+    return base64.b64encode(hashlib.sha256(origin + sha256).digest()[:9]).decode() + (version and f":{version}")
 
 
 class Existing(msgspec.Struct, frozen=True, array_like=True):
@@ -45,6 +46,10 @@ class Existing(msgspec.Struct, frozen=True, array_like=True):
     size: int = 0
     sha256: bytes = b""
     mark: str | None = None
+
+    def is_copy_of(self, origin: bytes) -> bool:
+        """Return whether the file is an unmodified copy of any version of a source file."""
+        return (self.mark or "").partition(":")[0] == origin_mark(origin, self.sha256)
 
 
 class _Operation(msgspec.Struct, frozen=True, array_like=True, tag=True):
@@ -80,6 +85,7 @@ class Store(_Operation, frozen=True):
     :param replaces: the entity tag of the file to replace, or ``None`` if there must be no file.
     :param inside: the ID of the private directory that must still be an ancestor.
     :param clone: the blob ID under which the command has placed the content in the staging directory.
+    :param version: see :func:`origin_mark`.
     """
 
     owner: str
@@ -94,6 +100,7 @@ class Store(_Operation, frozen=True):
     sha256: bytes = b""
     data: bytes | None = None
     clone: str | None = None
+    version: str = ""
 
 
 class Verify(_Operation, frozen=True):

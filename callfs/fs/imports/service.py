@@ -161,7 +161,8 @@ class Imports:
             tracing.enter(replace(origin, user=operation.owner))  # blobs are labeled with this user
 
         def mark() -> dict[str, str]:
-            return {IMPORTED: MOVED if operation.origin is None else origin_mark(operation.origin, bytes(sha256))}
+            source = operation.origin
+            return {IMPORTED: MOVED if source is None else origin_mark(source, bytes(sha256), operation.version)}
 
         if replaces is not None and operation.mode is not None and not operation.mode & OTHERS_MAY_READ:
             old = await read.stat(context, _ADMINISTRATOR, path, False)

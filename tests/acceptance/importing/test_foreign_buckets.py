@@ -90,3 +90,12 @@ def test_archived_objects(node, admin, top):
         for options in (("--dry-run",), ()):
             assert importing(node, *options, URL, top, status=1, **server.environment).stderr.count("archived") == 2
     assert set(remote_files(admin, top)) == {"restored", "instant"}
+
+
+def test_an_overwrite_that_keeps_the_size_and_the_mtime(node, admin, top):
+    with foreign_bucket({}, {"f": {"x-amz-meta-mtime": "5"}}) as server:
+        # The third upload has the same content, which is compared only once.
+        for content, salt, downloads in ((b"1", b"", 1), (b"2", b"", 3), (b"2", b"x", 4), (b"2", b"x", 4)):
+            server.objects["f"], server.etag_salt = content, salt
+            importing(node, URL, top, **server.environment)
+            assert (admin.read(f"{top}/f"), len(server.downloads)) == (content, downloads)

@@ -58,6 +58,13 @@ def test_names_on_the_go_server(node, admin, top):
     assert remote_files(admin, top) == files
 
 
+def test_items_of_other_directories(node, admin, top):
+    listed = {"[a]_%/like": {"path": "/[A]-bc/like"}, "[a]_%/odd": {"path": "/elsewhere/odd"}}
+    with go.go_server(dict.fromkeys(listed, b"") | {"[a]_%": None}, listed) as server:
+        done = importing(node, server.url, top, status=1, **GO_KEY)
+    assert ("/elsewhere/odd" in done.stderr, "1 error" in done.stdout, remote_files(admin, top)) == (True, True, {})
+
+
 def test_owners_on_the_go_server(start_daemon):
     daemon = start_daemon({"auth": {"api_keys": ["the-first-key-of-the-old-server"]}})
     owners = {"d": "Build Bot", "d/known": "api-user-0", "d/reserved": "api-user-1", "d/new": "dana"}
