@@ -155,12 +155,29 @@ def test_a_name_never_selects_an_account(node, provider, admin):
 def test_refusals_name_the_remedy(node, provider, admin):
     for claims, status, remedy in (
         ({"groups": [str(number) for number in range(65)]}, 409, "auth.oidc.groups_filter"),
-        ({"_claim_names": {"groups": "src1"}}, 409, "only the groups that are assigned"),
         ({"preferred_username": None, "email": "gail@example.org"}, 403, "auth.oidc.name_claim"),
     ):
         refused = through(provider, node, **{"sub": "g", "preferred_username": "gail"} | claims)
         assert (refused.status, remedy in refused.json()["message"]) == (status, True), remedy
     assert "gail" not in [user.id for user in admin.users()]
+
+
+def test_missing_claims_matter_only_if_they_are_needed(provider, start_daemon, monkeypatch):
+    node = start_daemon(settings(provider, create_users=True, name_claim="email"))
+
+    def expect(status, text="", **claims):
+        answer = through(provider, node, **claims)
+        assert (answer.status, text in answer.json().get("message", "")) == (status, True), answer.body
+
+    expect(403, "not verified", sub="new", email="new@example.org", email_verified=False)
+    expect(201, sub="member", email="member@example.org", groups=["a"])
+    expect(201, sub="plain", email="plain@example.org", _claim_names={"groups": "src1"})
+    expect(409, "auth.oidc.groups_filter", sub="member", _claim_names={"groups": "src1"})
+    monkeypatch.setitem(provider.overrides, "/userinfo", (401, {}))
+    expect(201, sub="plain")
+    expect(503, "auth.oidc.userinfo", sub="member")
+    expect(503, "auth.oidc.userinfo", sub="new")
+    expect(201, sub="new", in_token={"email": "new@example.org"})
 
 
 def test_admission_and_the_group_filter(provider, start_daemon):

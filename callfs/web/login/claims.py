@@ -7,10 +7,13 @@ from fnmatch import fnmatchcase
 from typing import Any
 
 from callfs.config.schema import OidcConfig
-from callfs.errors import AuthenticationFailed, Conflict, PermissionDenied
+from callfs.errors import AuthenticationFailed, Conflict, PermissionDenied, ServiceUnavailable
 from callfs.fs.accounts.records import OIDC_PREFIX, is_oidc_group
 
 Claims = Mapping[str, Any]
+
+USER_INFO_FAILED = "callfs:user_info_failed"
+"""The claim that is added if UserInfo was unavailable, so that the absence of other claims proves nothing."""
 
 
 def is_complete(claims: Claims, settings: OidcConfig) -> bool:
@@ -19,7 +22,7 @@ def is_complete(claims: Claims, settings: OidcConfig) -> bool:
         (settings.name_claim, settings.create_users),
         (settings.groups_claim, settings.groups_filter or settings.allowed_groups),
         ("email", settings.allowed_domains),
-        ("email_verified", settings.allowed_domains),
+        ("email_verified", settings.allowed_domains or (settings.create_users and settings.name_claim == "email")),
     )
     return all(name in claims for name, is_used in used if is_used)
 
@@ -38,6 +41,36 @@ def with_user_info(claims: Claims, info: Claims) -> dict[str, Any]:
     return merged
 
 
+def require_known(claims: Claims, name: str) -> None:
+    """
+    Check that a claim is present, or that the person is known not to have it.
+
+    :raises ServiceUnavailable: the claim may be in UserInfo, which has failed.
+    """
+    if name not in claims and USER_INFO_FAILED in claims:
+        raise ServiceUnavailable(
+            f"the ID token lacks the claim {name}, and the identity provider's UserInfo endpoint failed; the "
+            "server's log has the reason. To use only the ID token, set auth.oidc.userinfo to false",
+            10.0,
+        )
+
+
+def require_known_groups(claims: Claims, settings: OidcConfig) -> None:
+    """
+    Like :func:`require_known`, for the groups claim.
+
+    :raises Conflict: the provider has replaced the claim with a reference, as Entra ID does above 200 groups.
+    """
+    claim, references = claims.get(settings.groups_claim), claims.get("_claim_names")
+    if claim is None and isinstance(references, dict) and settings.groups_claim in references:
+        raise Conflict(
+            "the identity provider left out your groups, because you have too many; an administrator can make it "
+            "send only the groups that are assigned to this application, or set auth.oidc.groups_filter and "
+            "allowed_groups to [] to use no groups"
+        )
+    require_known(claims, settings.groups_claim)
+
+
 def check_admitted(claims: Claims, settings: OidcConfig) -> None:
     """
     Check that a person may sign in.
@@ -45,6 +78,8 @@ def check_admitted(claims: Claims, settings: OidcConfig) -> None:
     :raises PermissionDenied: their domain or their groups are not allowed.
     """
     if settings.allowed_domains:
+        require_known(claims, "email")
+        require_known(claims, "email_verified")
         domains = tuple(f"@{domain.lower()}" for domain in settings.allowed_domains)
         if not str(claims.get("email")).lower().endswith(domains):
             raise PermissionDenied("you have no e-mail address in one of this server's auth.oidc.allowed_domains")
@@ -53,6 +88,7 @@ def check_admitted(claims: Claims, settings: OidcConfig) -> None:
                 "the identity provider has not verified your e-mail address, as auth.oidc.allowed_domains requires"
             )
     if settings.allowed_groups and set(settings.allowed_groups).isdisjoint(_claimed_groups(claims, settings)):
+        require_known_groups(claims, settings)
         raise PermissionDenied("you are not a member of one of this server's auth.oidc.allowed_groups")
 
 
@@ -67,15 +103,6 @@ def groups_of(claims: Claims, settings: OidcConfig) -> list[str]:
 
 
 def _claimed_groups(claims: Claims, settings: OidcConfig) -> list[str]:
-    """
-    Return the names in the groups claim, which is a list or one name.
-
-    :raises Conflict: the provider has replaced the claim with a reference, as Entra ID does above 200 groups.
-    """
-    claim, references = claims.get(settings.groups_claim), claims.get("_claim_names")
-    if claim is None and isinstance(references, dict) and settings.groups_claim in references:
-        raise Conflict(
-            "the identity provider left out your groups, because you have too many; an administrator can make it "
-            "send only the groups that are assigned to this application"
-        )
+    """Return the names in the groups claim, which is a list or one name."""
+    claim = claims.get(settings.groups_claim)
     return [each for each in (claim if isinstance(claim, list) else [claim]) if isinstance(each, str)]

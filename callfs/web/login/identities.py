@@ -14,7 +14,7 @@ from callfs.errors import BadRequest, Conflict, PermissionDenied
 from callfs.fs.accounts.groups import with_groups
 from callfs.fs.accounts.records import Identity, User, check_name, is_oidc_group
 from callfs.fs.filesystem import Filesystem
-from callfs.web.login.claims import check_admitted, groups_of
+from callfs.web.login.claims import check_admitted, groups_of, require_known, require_known_groups
 
 
 def with_claimed_groups(name: str, user: User, claimed: list[str]) -> User:
@@ -45,10 +45,15 @@ class Identities:
         if name is None:
             if not settings.create_users:
                 raise _unknown(identity, "you have no account on this server")
+            require_known(claims, settings.name_claim)
+            if settings.name_claim == "email" and claims.get("email_verified") in (False, "false"):
+                raise _unknown(identity, "the identity provider has not verified your e-mail address")
             name = await self._create(identity, claims.get(settings.name_claim), settings.name_claim, groups)
         user = await self._users.record(name)
 
         def update(current: User) -> User:
+            if settings.groups_filter and any(map(is_oidc_group, current.groups)):
+                require_known_groups(claims, settings)  # neither keep nor remove memberships without evidence
             return with_claimed_groups(name, current, groups) if current.identity == identity else current
 
         # A change takes over a second to reach all nodes, so most sign-ins should make none.

@@ -24,7 +24,7 @@ from callfs.runtime.http.connections import Connections
 from callfs.runtime.http.errors import explain, was_cancelled
 from callfs.runtime.http.treq_agent import TreqAgent
 from callfs.web.login import id_tokens
-from callfs.web.login.claims import is_complete, with_user_info
+from callfs.web.login.claims import USER_INFO_FAILED, is_complete, with_user_info
 
 T = TypeVar("T")
 
@@ -147,10 +147,14 @@ class Provider:
         url = discovery.userinfo_endpoint
         if not url or not self.settings.userinfo or is_complete(claims, self.settings):
             return claims
-        if not is_secure_url(url):
-            raise _unavailable(url, "the UserInfo endpoint does not use https://")
-        # A failure ends the sign-in, because the user would otherwise lose their groups.
-        info = await self._fetch(url, dict[str, Any], headers={"Authorization": f"Bearer {tokens.access_token}"})
+        try:
+            if not is_secure_url(url):
+                raise _unavailable(url, "the UserInfo endpoint does not use https://")
+            info = await self._fetch(
+                url, dict[str, Any], headers={"Authorization": f"Bearer {tokens.access_token}"}
+            )
+        except ServiceUnavailable:
+            return claims | {USER_INFO_FAILED: True}
         return with_user_info(claims, info)
 
     async def _discover(self) -> _Discovery:

@@ -13,6 +13,7 @@ from callfs.config.schema import OidcConfig
 from callfs.config.secret import Secret
 from callfs.errors import AuthenticationFailed, ServiceUnavailable
 from callfs.web.login import provider
+from callfs.web.login.claims import check_admitted
 from callfs.web.login.provider import Flow, Provider
 from tests.support.oidc import CLIENT_ID, CLIENT_SECRET, DISCOVERY, MockProvider, new_key
 
@@ -60,11 +61,16 @@ class TestProvider(TestCase):
                 await self.sign_in()
 
     async def test_user_info_needs_a_secure_url(self):
-        with (
-            patch.object(provider, "is_secure_url", lambda url: "userinfo" not in url),
-            pytest.raises(ServiceUnavailable),
-        ):
-            await self.sign_in()
+        with patch.object(provider, "is_secure_url", lambda url: "userinfo" not in url):
+            assert "groups" not in await self.sign_in(groups=["a"])
+
+    async def test_failing_user_info_admits_nobody(self):
+        for response in ((401, {"sub": "1"}), (200, []), (200, b"a.signed.jwt")):
+            self.mock.overrides = {"/userinfo": response}
+            claims = await self.sign_in(in_token={"email": "a@x.example"})
+            for rule in ({"allowed_groups": ("a",)}, {"allowed_domains": ("x.example",)}):
+                with pytest.raises(ServiceUnavailable, match="userinfo to false"):
+                    check_admitted(claims, OidcConfig(**rule))
 
     async def test_without_user_info(self):
         self.mock.overrides = {"/userinfo": (500, {})}
@@ -107,8 +113,6 @@ class TestProvider(TestCase):
             (DISCOVERY, (302, discovery)),
             (DISCOVERY, (200, b"<html>")),
             ("/token", (500, {})),
-            ("/userinfo", (401, {"sub": "1"})),
-            ("/userinfo", (200, [])),
             ("/jwks", (200, {"keys": 1})),
         ):
             self.mock.overrides, self.client = {path: response}, self.new_client()
