@@ -127,6 +127,7 @@ def skip(name: str, server: str) -> None:
         hook = _find(client, name)
         skipped = client.skip_webhook_message(hook.id)
         click.echo(printable(f"Skipped the message: {skipped.kind} {skipped.path}"))
+        click.echo(printable(f"Its delivery had failed: {skipped.error}"))
         _warn_if_disabled(hook)
 
 

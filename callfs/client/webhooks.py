@@ -57,11 +57,13 @@ class SkippedMessage:
     """
     A webhook message that is no longer delivered.
 
-    :ivar kind: the kind of the change, or ``reset``.
+    :ivar kind: the kind of the change.
+    :ivar error: the reason why its last delivery failed.
     """
 
     kind: str
     path: str
+    error: str
 
 
 def parse_webhook(item: Mapping[str, Any]) -> Webhook:
@@ -112,10 +114,12 @@ class WebhookMethods(BaseClient):
         """
         Drop the message whose delivery has failed, so that the later ones are sent.
 
-        :raises Conflict: no message has failed.
+        The request is not repeated after a lost response, because that could drop the next message.
+
+        :raises Conflict: no message has failed, or it is a ``reset``.
         """
         response = self._json(Request(method="POST", target=f"{_WEBHOOKS}/{quote(webhook_id, safe='')}/skip"))
-        return SkippedMessage(response["kind"], response["path"])
+        return SkippedMessage(response["kind"], response["path"], response["error"])
 
     def remove_webhook(self, webhook_id: str) -> None:
         """Remove a webhook. Its undelivered changes are not sent."""

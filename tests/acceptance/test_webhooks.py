@@ -13,7 +13,8 @@ import pytest
 from standardwebhooks import WebhookVerificationError
 
 from callfs.cli.tls import self_signed_pair
-from callfs.client import BadRequest, Client, Conflict, NotFound
+from callfs.client import BadRequest, Client, Conflict, ConnectionFailed, NotFound
+from callfs.client.connections import ConnectionPool
 from tests.acceptance.conftest import DaemonShare, shown_on_failure
 from tests.support.cluster import running_cluster
 from tests.support.daemon import callfs
@@ -162,6 +163,23 @@ def test_retry_after_and_skip(admin, receiver):
         admin.skip_webhook_message(hook.id)
 
 
+def test_skip_is_not_repeated_after_a_lost_response(admin, receiver, monkeypatch):
+    receiver.status, send = 400, ConnectionPool.send
+    hook = admin.add_webhook(receiver.url, "/once")
+    admin.write("/once/a", b"")
+    wait_state(admin, "failing", 2)
+
+    def lose_response(pool, request):
+        monkeypatch.setattr(ConnectionPool, "send", send)
+        send(pool, request).read()
+        raise ConnectionFailed("lost", sent=True)
+
+    monkeypatch.setattr(ConnectionPool, "send", lose_response)
+    with pytest.raises(ConnectionFailed):
+        admin.skip_webhook_message(hook.id)
+    wait_state(admin, "failing", 1)
+
+
 def test_removed_webhook_gets_nothing(admin, receiver):
     hook = admin.add_webhook(receiver.url + "/removed", "/removed")
     admin.add_webhook(receiver.url, "/removed")
@@ -227,7 +245,8 @@ def test_commands(node, admin, receiver, tmp_path):
     assert "administrator" in run("list", user="alice", status=4)
     admin.mkdir("/inbox")
     wait_state(admin, "failing", 1)
-    assert run("skip", listed["id"]) == "Skipped the message: created /inbox\n"
+    skipped, failure = run("skip", listed["id"]).splitlines()
+    assert (skipped, "status 500" in failure) == ("Skipped the message: created /inbox", True)
     run("enable", listed["id"])
     run("remove", listed["id"])
     assert "no such webhook" in run("remove", listed["id"], status=3)

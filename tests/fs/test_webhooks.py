@@ -167,7 +167,7 @@ class TestDelivery(EngineCase):
         await self.start("one")
         await self.run_for(25)
         self.attempts.clear()
-        assert await self.webhooks.skip(hook.id) == ("created", "/a")
+        assert await self.webhooks.skip(hook.id) == ("created", "/a", "rejected (sent by one)")
         with pytest.raises(Conflict):
             await self.webhooks.skip(hook.id)
         self.outcome = Outcome(204, None)
@@ -186,9 +186,10 @@ class TestDelivery(EngineCase):
         await self.webhooks.enable(hook.id)
         await self.run_for(1)
         await self.put("/later")
-        assert await self.webhooks.skip(hook.id) == ("reset", "/")
+        with pytest.raises(Conflict, match="is a reset"):
+            await self.webhooks.skip(hook.id)
         await self.run_for(1)
-        assert self.sent()[-1] == "one: created /later"
+        assert "reset" in self.sent()[-1]
 
     async def test_one_node_delivers_and_another_takes_over(self):
         await self.add()

@@ -128,20 +128,23 @@ class Webhooks:
             self._on_change()
             return
 
-    async def skip(self, hook_id: str) -> tuple[str, str]:
+    async def skip(self, hook_id: str) -> tuple[str, str, str]:
         """
-        Drop the message whose delivery has failed, and return its kind and path. A disabled webhook stays disabled.
+        Drop the failed message, and return its kind, path and error. A disabled webhook stays disabled.
 
-        :raises Conflict: no message has failed, or the delivery has moved on meanwhile.
+        :raises Conflict: no message has failed, it is a reset, or the delivery has moved on meanwhile.
         """
         stored = await self._find(hook_id)
         hook, progress = stored.value, await PROGRESS.read(self._metadata, hook_id)
         if progress is None or progress.value.error is None:
             raise Conflict("this webhook has no failed message to skip")
-        kind, path, cursor = "reset", hook.path, Cursor.parse(progress.value.cursor)
-        if progress.value.reset_at is None:
-            event = await self._next_event(path, cursor)
-            kind, path, cursor = event.kind, event.path, event.cursor
+        if progress.value.reset_at is not None:
+            raise Conflict(
+                "the failed message is a reset, which tells the receiver that it has missed changes; make the "
+                "receiver accept it, or remove the webhook and add it again"
+            )
+        event = await self._next_event(hook.path, Cursor.parse(progress.value.cursor))
+        kind, path, cursor = event.kind, event.path, event.cursor
         writes = stored.replace(replace(hook, revision=hook.revision + 1)), progress.replace(Progress(str(cursor)))
         try:
             await self._metadata.apply(write(self._now(), hook_id, *writes))
@@ -155,7 +158,7 @@ class Webhooks:
             path=path,
         )
         self._on_change()
-        return kind, path
+        return kind, path, progress.value.error
 
     async def _next_event(self, path: str, cursor: Cursor) -> Event:
         with suppress(CursorExpired):

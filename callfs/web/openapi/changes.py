@@ -50,7 +50,7 @@ CHANGE_SCHEMAS: dict[str, Schema] = {
     "NewWebhook": object_schema(_WEBHOOK_FIELDS | {"secret": text("The signing secret. It is shown only once.")}),
     "Webhook": object_schema(_WEBHOOK_FIELDS),
     "Webhooks": object_schema({"webhooks": {"type": "array", "items": ref("Webhook")}}),
-    "SkippedMessage": object_schema({"kind": {"type": "string"}, "path": {"type": "string"}}),
+    "SkippedMessage": object_schema({name: {"type": "string"} for name in ("kind", "path", "error")}),
     "WebhookTest": object_schema(
         {
             "delivered": boolean("Whether the receiver responded with a 2xx status."),

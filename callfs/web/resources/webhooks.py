@@ -70,9 +70,9 @@ class WebhookResource:
     @route(router, "/v1/webhooks/{id}/skip", methods=("POST",))
     async def skip(self, request: Request) -> Response:
         """Drop the message whose delivery has failed, and describe it."""
-        kind, path = await self._webhooks.skip(await _webhook_id(request))
+        kind, path, error = await self._webhooks.skip(await _webhook_id(request))
         request.audit.path = path
-        return json_response(request, {"kind": kind, "path": path})
+        return json_response(request, {"kind": kind, "path": path, "error": error})
 
 
 def _require_administrator(request: Request) -> None:
