@@ -128,7 +128,7 @@ async def check_local_checksums(config: Config, store: IMetadataStore) -> list[F
 
 def check_daemon(config: Config, nodes: list[Instance], reported: set[str]) -> Iterator[Finding]:
     """
-    Report the daemon's assessment. If it has none, contact the other nodes directly.
+    Contact every node at its advertised URL, and report the daemon's assessment.
 
     :param reported: the subjects of the problems that this process has already found on this node.
     """
@@ -140,20 +140,24 @@ def check_daemon(config: Config, nodes: list[Instance], reported: set[str]) -> I
         yield explain_failure(config, error)
         yield from (check_node(config, node, False) for node in nodes if node.id != own_id)
         return
-    yield from (check_node(config, node, len(nodes) == 1) for node in nodes if node.id == own_id)
+    contacted = {node_subject(node): check_node(config, node, len(nodes) == 1) for node in nodes}
+    yield from contacted.values()
     for each in findings:
         is_problem = each["severity"] not in ("ok", "info") or bool(each.get("alarm"))
         if each["node"] == own_id and each["subject"] in reported:
             continue
+        if (direct := contacted.get(each["subject"])) and (direct.is_problem or not is_problem):
+            continue
         if is_problem or (each["node"] is None and each["subject"] != "history"):
             # An older daemon does not mark its advisory findings.
             is_limitation = each["severity"] == "warning" and each["subject"] in ("redundancy", "metadata")
+            is_elsewhere = each["node"] not in (None, own_id) and each["severity"] != "critical"
             step = f"\n        Next step: {printable(each['next_step'])}" if each["next_step"] else ""
             yield Finding(
                 printable(subject_of(each)),
                 printable(each["text"]) + step,
                 verdict=Verdict.NEEDS_ATTENTION if is_problem else Verdict.SAFE,
-                is_advisory=each.get("advisory", is_limitation),
+                is_advisory=is_elsewhere or each.get("advisory", is_limitation),
             )
 
 

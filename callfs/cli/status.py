@@ -45,7 +45,7 @@ def status(server: str, as_json: bool) -> None:
     The command uses the server from `callfs login`, which needs an administrator's key, or else this node's
     configuration. With a configuration, it also checks the machine while the daemon is down.
 
-    A store without redundancy passes only if it has a recent backup on another file system.
+    A store without redundancy passes only if it has a recent backup on another disk.
 
     Exit status: 0 if no action is needed, 1 if there is a problem or the answer is unknown, 2 on a usage or
     configuration error, 4 if the server denies access.

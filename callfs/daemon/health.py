@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 import msgspec
-from twisted.internet.defer import Deferred, DeferredLock
+from twisted.internet.defer import Deferred, DeferredLock, FirstError
 
 from callfs import __version__
 from callfs.backends.peer.client import PeerClient
@@ -18,7 +18,7 @@ from callfs.config.loader import LoadedConfig
 from callfs.config.schema import Config
 from callfs.daemon.foreign_files import bucket_notice, data_directory_notice
 from callfs.daemon.storage import LocalDisk, SharedBucket
-from callfs.errors import PeerUnavailable
+from callfs.errors import CallFSError, PeerUnavailable
 from callfs.fs.context import StorageContext
 from callfs.fs.health.findings import Finding, Verdict, warning
 from callfs.fs.health.inspector import LOCAL_SECONDS, Check, SelfReport, run_checks
@@ -67,7 +67,7 @@ class NodeReports:
         self._readiness = readiness
         self._machine_lock = DeferredLock()
         self._machine = machine_id()
-        self._results: dict[str, tuple[float, list[Finding]]] = {}
+        self._results: dict[str, tuple[float, list[Finding] | Exception]] = {}
 
     async def own(self, with_checks: bool, cached: bool = False) -> SelfReport:
         """Return the report of this node. With ``cached``, it may reuse recent results."""
@@ -87,12 +87,21 @@ class NodeReports:
         return SelfReport(context.settings.instance_id, __version__, context.now(), found, self._machine, backups)
 
     async def _recent(self, subject: str, check: Callable[[], Check], max_age_seconds: float) -> list[Finding]:
-        """Return the last result of a check if it is recent and conclusive. Otherwise run the check."""
+        """Return the last result of a check if it is recent. Otherwise run the check."""
         now = self._context.clock.seconds()
         at, found = self._results.get(subject, (-math.inf, []))
-        if not 0 <= now - at < max_age_seconds or any(each.verdict is Verdict.UNKNOWN for each in found):
-            found = await check()
+        if isinstance(found, Exception) or any(each.verdict is Verdict.UNKNOWN for each in found):
+            max_age_seconds = _PROBE_SECONDS if max_age_seconds > _PROBE_SECONDS else 0  # only scans are expensive
+        elif any(each.is_problem for each in found):
+            max_age_seconds = min(max_age_seconds, _PROBE_SECONDS)
+        if not 0 <= now - at < max_age_seconds:
+            try:
+                found = await check()
+            except (CallFSError, OSError, FirstError) as error:
+                found = error
             self._results[subject] = now, found
+        if isinstance(found, Exception):
+            raise found
         return found
 
     def _checks(self) -> Iterator[tuple[str, Callable[[], Check], float]]:

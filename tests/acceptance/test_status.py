@@ -10,10 +10,12 @@ import pytest
 from jsonschema import validate
 
 from callfs import __version__
+from callfs.cli.doctor import check_daemon
 from callfs.client import Client
 from callfs.config.loader import load
 from callfs.fs.health.last_backup import LastBackup, record_backup
 from callfs.fs.redundancy.policies import SEARCH_PAGE_SIZE
+from callfs.model import Instance
 from callfs.web.openapi.document import ALL_OPERATIONS
 from callfs.web.openapi.policy import POLICY_SCHEMAS
 from callfs.web.openapi.status import STATUS_SCHEMAS
@@ -111,6 +113,19 @@ def test_the_findings_are_those_of_doctor(start_daemon):
         assert (found["severity"], bool(found["next_step"])) == ("warning", True)
 
 
+def test_a_corrupt_shard(start_daemon):
+    node = start_daemon({"erasure": {"enabled": True, "min_file_size": 0}})
+    with Client(node.origin, node.keys["carol"]) as admin:
+        assert (
+            node.client().request("PUT", "/v1/files/f", CONTENT, headers={"X-CallFS-Erasure": "true"}).status == 201
+        )
+        (shard,) = (each for each in node.root.glob("blobs/*/*") if each.read_bytes().startswith(CONTENT[:99]))
+        assert shard.stat().st_size < len(CONTENT)
+        flip(shard, 5)
+        assert admin.read("/f") == CONTENT
+    eventually(lambda: "corruption" in alarms(node))
+
+
 def test_missing_checksums(start_daemon):
     node, content = start_daemon({"integrity": {"strict": True}}), os.urandom(600_000)
     node.client().stored("/old", content)
@@ -167,9 +182,16 @@ def test_three_nodes(tmp_path):
         foreign = other.root / "holiday.jpg"
         foreign.write_bytes(b"foreign")
         assert finding(wait_for(asked, "needs_attention"), "holiday.jpg")["node"] == name
+        done = command(asked, "doctor")
+        assert (done.returncode, f"NOTE    {name}: foreign files" in done.stdout) == (0, True), done.stdout
         foreign.unlink()
 
         assert command(asked, "status").returncode == 0
+
+        # The daemon reaches a peer, but the URL that doctor is given does not lead to it.
+        peer = Instance(name, None, f"{other.origin}/wrong", last_seen_at=time.time_ns() // 1000)
+        found = check_daemon(load(asked.config_path, {}, asked.folder).config, [peer], set())
+        assert any(each.needs_action and "/wrong" in each.subject for each in found)
 
         other.signal(signal.SIGSTOP)
         assert get(asked, "/v1/status")["verdict"] in ("at_risk", "unknown")
@@ -182,7 +204,8 @@ def test_three_nodes(tmp_path):
         finding(wait_for(asked, "unknown"), "redundancy: not checked")
         printed = command(asked, "doctor").stdout
         assert "not all nodes have reported" in printed
-        assert ("has no quorum" in printed, "cannot reach the daemon" in printed) == (True, False), printed
+        unreachable = [f"cannot reach the daemon at {each.origin}" in printed for each in (asked, other, leader)]
+        assert ("has no quorum" in printed, unreachable) == (True, [False, True, True]), printed
         asked.kill()
         cluster.wait_listening(asked.launch())
         done = command(asked, "status")
@@ -228,7 +251,7 @@ def test_finding_policies(start_daemon):
 
 
 @pytest.mark.slow
-def test_the_command(start_daemon):
+def test_the_command(start_daemon, monkeypatch):
     node = start_daemon()
     wait_for(node, "no_redundancy")
     config = load(node.config_path, {}, node.folder).config
@@ -250,7 +273,9 @@ def test_the_command(start_daemon):
     expect("status", 1, "no_redundancy: ", "no verified backup")
     expect("doctor", 0, "NOTE    redundancy: There is one disk", "NOTE    backup: no verified")
     record(str(node.folder))
-    expect("status", 1, "same file system")
+    record("/dev/shm")
+    expect("status", 1, "not on a separate disk")
+    monkeypatch.setattr("callfs.fs.health.last_backup.is_on_other_disk", lambda *_: True)
     record("/dev/shm", days=4)
     expect("status", 1, "4 days old")
     assert alarms(node) == {"backup"}

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from callfs.fs.health.arrays import check_arrays, check_btrfs
+from callfs.fs.health.arrays import check_arrays, check_btrfs, is_on_other_disk
 
 BLOCK = "sys/devices/virtual/block"
 
@@ -79,3 +79,22 @@ def test_btrfs_with_all_devices(tmp_path, change, text, severity):
     build(tmp_path, {"devinfo/1/missing": 0, "devinfo/2/missing": 0} | chunks | change)
     found = check_btrfs(tmp_path)
     assert (text in found.text, found.severity) == (True, severity)
+    assert found.is_advisory == ("errs" in text)
+
+
+@pytest.mark.parametrize(
+    ("device", "kind", "expected"),
+    [
+        *(("0:9", kind, False) for kind in ("tmpfs", "ramfs", "overlay")),
+        *((device, "ext4", False) for device in ("8:1", "8:2", "253:0")),
+        ("8:17", "ext4", True),
+        ("0:9", "nfs4", True),
+    ],
+)
+def test_other_disks(tmp_path, device, kind, expected):
+    devices = {"8:1": "sda/sda1", "8:2": "sda/sda2", "8:17": "sdb/sdb1", "253:0": "dm-0"}
+    files = {f"{BLOCK}/{name}/partition": 1 for name in devices.values() if "/" in name}
+    links = {f"sys/dev/block/{number}": tmp_path / BLOCK / name for number, name in devices.items()}
+    table = f"1 0 8:1 / / rw - ext4 /dev/sda1 rw\n2 1 {device} / /second rw - {kind} source rw"
+    build(tmp_path, files | {"proc/self/mountinfo": table}, links | {f"{BLOCK}/dm-0/slaves/sda2": "../../sda/sda2"})
+    assert is_on_other_disk(Path("/second/backup"), [Path("/first/data")], tmp_path) == expected

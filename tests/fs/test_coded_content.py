@@ -137,6 +137,7 @@ class TestCodedFiles(CodedCase):
         await self.advance(REPORT_INTERVAL_SECONDS)
         assert await self.read_at(NODE, "/f") == CONTENT
         assert self.metrics.of["error", "engine", "shard_damaged"] == 2
+        assert self.metrics.of["error", "engine", "blob_checksum_mismatch"] == 0
 
     async def test_a_replacement_keeps_the_profile(self) -> None:
         """As it keeps backend and node; a new client needs to know nothing of it."""

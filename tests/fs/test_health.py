@@ -6,11 +6,13 @@ from datetime import datetime
 from types import SimpleNamespace
 
 import pytest
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
 from callfs.cli.tls import self_signed_pair
 from callfs.config.schema import Config, ServerConfig
+from callfs.daemon.health import NodeReports
 from callfs.errors import MetadataUnavailable
 from callfs.fs.health import machine, retention
 from callfs.fs.health.backups import check_backups
@@ -26,10 +28,12 @@ from callfs.fs.redundancy.assessment import FINDINGS
 from callfs.fs.redundancy.policies import Policies, PolicyChange
 from callfs.metadata.history.policy import HistoryPolicy
 from callfs.model import Instance, Principal
+from callfs.runtime.threads import SynchronousRunner
 from callfs.telemetry.metrics import Metrics
-from tests.fs.test_coded_content import CodedCase
+from tests.fs.test_coded_content import CODED, CONTENT, CodedCase
 from tests.support.engine import NODE
 from tests.support.full_quota import full_quota
+from tests.support.nodes import SECOND, THIRD
 
 
 @pytest.mark.parametrize("verdict", list(Verdict))
@@ -103,7 +107,7 @@ def test_the_advice_for_a_full_node_is_not_to_start_it() -> None:
     [("abcd", "1123", ["critical"]), ("aacd", "1123", []), ("abcd", "1111", ["info"]), ("abcd", "12", [])],
 )
 def test_nodes_on_one_machine(zones, machines, severities) -> None:
-    found = check_machines(*(dict(zip("abcd", each, strict=False)) for each in (zones, machines)))
+    found = check_machines(*(dict(zip("abcd", each, strict=False)) for each in (zones, machines)), lambda _: False)
     assert [each.severity for each in found] == severities
 
 
@@ -135,7 +139,63 @@ def test_backups(records, is_required, hour, needs_action) -> None:
     assert not check_backups(records, records, 100 * HOUR, 0, is_required)[0].is_problem
 
 
+@pytest.mark.parametrize(
+    ("known", "is_required", "alarm"),
+    [
+        (backup(99), True, True),
+        (backup(9), False, True),
+        (backup(99), False, False),
+        (backup(99, "cluster"), True, False),
+    ],
+)
+def test_backups_with_a_silent_node(known, is_required, alarm) -> None:
+    assert check_backups({"a": [known]}, ["a", "b"], 100 * HOUR, 48 * 3600, is_required)[0].needs_action == alarm
+
+
+def test_a_backup_without_s3_is_not_whole() -> None:
+    finding, at = check_backups({"a": [replace(backup(99), omits_s3=True)]}, ["a"], 100 * HOUR, 48 * 3600, True)
+    assert (at, "does not cover the whole store" in finding.text) == (None, True)
+
+
 class TestWatch(CodedCase):
+    def inspector_of(self, fields):
+        """Return an inspector whose nodes report ``fields[node]``, or else what 0.3.0 reports."""
+
+        async def report(node):
+            return SelfReport(node, "", self.now(), **fields.get(node, {}))
+
+        reports = SimpleNamespace(own=lambda *_: report(NODE), of_peer=lambda node, *_: report(node.id))
+        return Inspector(self.context_of(metrics=Metrics()), reports, lambda: None, "postgres", 3600)
+
+    async def test_a_silent_peer_does_not_clear_the_backup_alarm(self):
+        inspector = self.inspector_of(fields := {SECOND: {"backups": [backup(0, "cluster")]}})
+        for _ in range(2):
+            found = (await inspector.assess()).findings
+            assert "backup" in [each.alarm for each in found]
+            fields.clear()
+        assert any(f"not checked on {SECOND}" in each.text for each in found)
+
+    async def test_a_shared_machine_is_advisory_until_a_file_depends_on_it(self):
+        inspector = self.inspector_of({NODE: {"machine": "1"}, SECOND: {"machine": "1"}, THIRD: {"machine": "2"}})
+        for expected in (True, False):
+            found = (await inspector.assess()).findings
+            assert [each.is_advisory for each in found if each.alarm == "shared_machine"] == [expected]
+            await self.put_at(NODE, "/f", CONTENT, coding=CODED)
+
+    async def test_failed_scans_and_problems_are_reused_for_minutes(self):
+        clock, results = Clock(), [OSError("failed"), [Finding("scan", verdict=Verdict.NEEDS_ATTENTION)], []]
+
+        async def scan():
+            if isinstance(result := results.pop(0), OSError):
+                raise result
+            return result
+
+        reports = NodeReports(Config(), self.context_of(clock=clock), None, None, None, SynchronousRunner(), None)
+        self.patch(reports, "_checks", lambda: [("scan", scan, 6 * 3600)])
+        for expected in (["unknown"], ["unknown"], ["warning"], ["warning"], [], [], []):
+            assert [each.severity for each in (await reports.own(True, True)).findings] == expected
+            clock.advance(150)
+
     async def test_the_alarm_of_any_job_reaches_the_metrics_without_a_request(self):
         context = self.context_of(metrics=Metrics())
 

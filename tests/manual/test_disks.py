@@ -54,7 +54,7 @@ def test_a_mirror_survives_the_absence_of_one_disk_and_the_loss_of_the_other(dis
         daemon.client().stored(path, content)
     assert "1 of 2 devices missing" in wait_for(daemon, "at_risk")[0]["text"]
     assert "array" in alarms(daemon)
-    for line in ("status", "doctor", "redundancy status"):
+    for line in ("status", "doctor", "redundancy status --wait 600"):
         done = command(daemon, *line.split())
         assert (done.returncode, "1 of 2 devices missing" in done.stdout) == (1, True), done.stdout
     daemon.terminate()
@@ -85,7 +85,10 @@ def test_one_device_and_its_conversion_to_a_mirror(disks, daemon):
     disks.run(f"btrfs device add {disks.attach('b')} {disks.point}; chattr -C {disks.point}/callfs")
     assert "no_cow" in alarms(daemon)
     daemon.terminate()
-    disks.run(block("disks", "--reflink=never").replace("/srv/files", str(disks.point)))
+    remedy = block("disks", "--reflink=never").replace("/srv/files", str(disks.point))
+    disks.run(f"(ulimit -c 0; ulimit -f 100; {remedy}) || rm -r {disks.point}/callfs.new")
+    assert not data.with_suffix(".old").exists(), "a failed copy replaces nothing"
+    disks.run(remedy)
     daemon.start()
     assert "no_cow" not in alarms(daemon)
     assert not any(map(has_no_cow, data.rglob("*")))

@@ -28,7 +28,7 @@ def redundancy() -> None:
 @config_option
 @url_option
 @click.option(
-    "--wait", type=click.IntRange(0), default=0, metavar="SECONDS", help="Wait up to this long for exit status 0."
+    "--wait", type=click.IntRange(0), default=0, metavar="SECONDS", help="Wait up to this long for repairs."
 )
 @click.option("--all", "count_all", is_flag=True, help="Also count intentional single copies. This can be slow.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
@@ -45,9 +45,8 @@ def status_command(url: str | None, wait: int, count_all: bool, as_json: bool) -
 
     def job() -> None:
         client = connect(config, url)
-        status = poll(
-            lambda: with_alarms(client, fetch_status(client, count_all)), lambda each: each["state"] == "ok", wait
-        )
+        status = poll(lambda: fetch_status(client, count_all), lambda each: each["state"] == "ok", wait)
+        status = with_alarms(client, status)  # repair cannot clear these, so they are not waited for
         click.echo(
             msgspec.json.format(msgspec.json.encode(status)) if as_json else "\n".join(render(status, config))
         )

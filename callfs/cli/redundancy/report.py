@@ -43,7 +43,7 @@ def with_alarms(client: DaemonClient, status: Any) -> Any:
     alarms = [
         f"{subject_of(each)}: {each['text']}"
         for each in client.get("/v1/status")["findings"]
-        if each.get("alarm") and each["severity"] == "critical"
+        if each.get("alarm") and each["severity"] == "critical" and not each["advisory"]
     ]
     return status | {"state": "degraded", "cluster_findings": alarms} if alarms else status
 

@@ -158,6 +158,7 @@ async def rebuild_shards(
         jobs=context.jobs,
         clock=context.clock,
         on_damaged=partial(_report_damaged, context, inode.path),
+        on_corrupt=partial(context.metrics.error, "engine", "blob_checksum_mismatch"),
     )
     content = CodedContent(placement=blob.placement, size=blob.size, shards=blob.shards, checksums=checksums)
     staged = StagedShards(storage, 1, context, failures=failures)
@@ -216,6 +217,7 @@ async def open_coded(
         jobs=context.jobs,
         clock=context.clock,
         on_damaged=partial(_report_damaged, context, path),
+        on_corrupt=partial(context.metrics.error, "engine", "blob_checksum_mismatch"),
         on_lost=on_lost,
         look_up=look_up,
         hedge_delay_seconds=S3_HEDGE_DELAY_SECONDS

@@ -46,6 +46,7 @@ class ShardAccess:
     The dependencies and callbacks for reading shards.
 
     :param on_damaged: called with the shards that are missing or damaged, once per shard.
+    :param on_corrupt: called in addition if one of those shards has failed its checksum.
     :param on_lost: called when too many shards are permanently lost.
     :param look_up: a function that returns the content's current shards, or ``None`` if the file was removed or
         replaced. If omitted, only the initially known shards are used.
@@ -55,6 +56,7 @@ class ShardAccess:
     jobs: JobRunner
     clock: IReactorTime
     on_damaged: Callable[[Collection[Shard]], None] = lambda shards: None
+    on_corrupt: Callable[[], None] = lambda: None
     on_lost: Callable[[], None] = lambda: None
     look_up: Callable[[], Deferred[Sequence[Shard] | None]] | None = None
     hedge_delay_seconds: float = HEDGE_DELAY_SECONDS
@@ -116,6 +118,8 @@ class StripeReader:
         if damaged:
             self._reported.update(shard.id for shard in damaged)
             self._access.on_damaged(damaged)
+            if any(each.health is ShardHealth.DAMAGED and each.shard in damaged for each in self._sources):
+                self._access.on_corrupt()
 
     async def _refresh_sources(self) -> None:
         """Switch to the content's current shards, which may have been repaired or relocated."""

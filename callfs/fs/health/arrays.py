@@ -14,6 +14,7 @@ from callfs.runtime.copy_on_write import btrfs_of
 from callfs.runtime.mounts import mount_of
 
 _UNMIRRORED_PROFILES = {"single", "dup", "raid0"}
+_VOLATILE = {"tmpfs", "devtmpfs", "ramfs", "rootfs", "overlay", "fuse.fuse-overlayfs"}
 
 
 def check_arrays(directories: Iterable[Path], system: Path = Path("/")) -> list[Finding]:
@@ -38,10 +39,33 @@ def check_arrays(directories: Iterable[Path], system: Path = Path("/")) -> list[
     return list(dict.fromkeys(found))
 
 
-def volume_of(path: Path) -> str | None:
-    """Identify the file system of a path. The subvolumes of btrfs and the datasets of a ZFS pool count as one."""
-    mount = mount_of(str(path))
-    return None if mount is None else mount.source.parts[0] if mount.kind == "zfs" else mount.device
+def is_on_other_disk(path: Path, others: Iterable[Path], system: Path = Path("/")) -> bool:
+    """Return whether a path is on permanent storage that shares no disk with any of ``others``."""
+    disks = _disks_of(path, system)
+    return bool(disks) and all(disks.isdisjoint(_disks_of(each, system)) for each in others)
+
+
+def _disks_of(path: Path, system: Path) -> set[str]:
+    """Identify the devices below a path. A ZFS pool or a network file system counts as one."""
+    mount = mount_of(str(path), system / "proc/self/mountinfo")
+    if mount is None or mount.kind in _VOLATILE:
+        return set()
+    if mount.kind == "zfs":
+        return {mount.source.parts[0]}
+    links = [system / "sys/dev/block" / mount.device]
+    if mount.kind == "btrfs" and (btrfs := btrfs_of(path if path.is_dir() else path.parent)):
+        links += (system / "sys/fs/btrfs" / btrfs.uuid).glob("devices/*")
+    return {str(device) for link in links for device in _devices(link)}
+
+
+def _devices(link: Path) -> Iterator[Path]:
+    """Yield the whole block devices at and below a device, through partitions, LUKS, LVM and md."""
+    device = link.resolve()
+    if _read(device / "partition"):
+        device = device.parent
+    yield device
+    for lower in sorted(device.glob("slaves/*")):
+        yield from _devices(lower)
 
 
 def check_btrfs(state: Path) -> Finding:
@@ -63,7 +87,9 @@ def check_btrfs(state: Path) -> Finding:
     counters = [line.split() for each in devices for line in _read(each / "error_stats").splitlines()]
     if errors := sorted({name for name, count in counters if count != "0"}):
         step = "check the disks, run btrfs scrub, and reset the counters with btrfs device stats -z"
-        return _degraded(subject, f"its devices have had errors ({', '.join(errors)})", step)
+        # The counters outlast a repair and a reboot, so the array may be healthy.
+        text = f"its devices have had errors ({', '.join(errors)})"
+        return Finding(subject, text, step, Verdict.AT_RISK, alarm="array", is_advisory=True)
     remark = ", but its data is not mirrored" if profiles & _UNMIRRORED_PROFILES else ""
     return Finding(subject, f"all {len(devices)} devices are present{remark}")
 
@@ -78,11 +104,10 @@ def _check_pool(pool: Path) -> Finding:
 
 
 def _check_device(link: Path) -> Iterator[Finding]:
-    """Check the md arrays at and below a block device, through partitions, LUKS and LVM."""
-    device = link.resolve()
-    if _read(device / "partition"):
-        device = device.parent
-    if level := _read(device / "md/level"):
+    """Check the md arrays at and below a block device."""
+    for device in _devices(link):
+        if not (level := _read(device / "md/level")):
+            continue
         subject, missing = f"md array {device.name}", _read(device / "md/degraded")
         if not missing:
             yield Finding(subject, f"{level} has no redundancy")
@@ -91,8 +116,6 @@ def _check_device(link: Path) -> Iterator[Finding]:
         else:
             step = f"run mdadm --detail /dev/{device.name}, and replace the failed disk or wait for the rebuild"
             yield _degraded(subject, f"degraded: the {level} lacks {missing} of its devices", step)
-    for lower in sorted(device.glob("slaves/*")):
-        yield from _check_device(lower)
 
 
 def _degraded(subject: str, text: str, next_step: str) -> Finding:

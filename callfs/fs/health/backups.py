@@ -22,9 +22,9 @@ def check_backups(
     """
     Return the finding about backups, and the time of the last one that covers the whole store.
 
-    :param disks: the nodes that have a disk.
+    :param disks: the nodes that have a disk. Those that are missing from ``records`` have not reported.
     :param max_age_seconds: the age at which a backup is overdue, or 0 if a missing backup is never a problem.
-    :param is_required: whether the store lacks redundancy, so that it needs a backup on another file system.
+    :param is_required: whether the store lacks redundancy, so that it needs a backup on another disk.
     """
 
     def problem(text: str, step: str) -> Finding:
@@ -35,19 +35,28 @@ def check_backups(
     # A record from a clock that was ahead would hide that backups have stopped.
     records = {node: [each for each in found if each.at <= now + _HOUR] for node, found in records.items()}
     external = {node: [each for each in found if each.is_external] for node, found in records.items()}
-    last = (_covering(external, disks) if is_required else None) or _covering(records, disks)
+    if is_required and _covering(external, disks):
+        records = external
+    last = _covering(records, disks)
+    whole = _covering(
+        {node: [each for each in found if not each.omits_s3] for node, found in records.items()}, disks
+    )
+    whole_at = None if whole is None else whole.at
+    if last is None and not records.keys() >= set(disks):
+        known = _covering(records, [node for node in disks if node in records])
+        last = known if known is not None and now - known.at > max_age_seconds * 1_000_000 > 0 else None
     step = f"run callfs backup{' --cluster' * (len(disks) > 1)} regularly, with a destination on another disk"
     if last is None:
         text = "no verified backup of the whole store is recorded"
         return problem(text, f"{step}; {_OTHER_TOOL}") if is_required else Finding(_SUBJECT, text, step), None
     text = f"the last verified backup is {_age_text(now - last.at)} old ({time_text(last.at)}, {last.destination})"
-    if last.omits_s3:
-        text += ", and lacks the content that is only in S3"
+    if whole_at != last.at:
+        text += ", and does not cover the whole store" + ": it lacks the content that is only in S3" * last.omits_s3
     if now - last.at > max_age_seconds * 1_000_000:
-        return problem(text, "check the job that makes the backups, or raise integrity.max_backup_age"), last.at
+        return problem(text, "check the job that makes the backups, or raise integrity.max_backup_age"), whole_at
     if is_required and not last.is_external:
-        return problem(f"{text}; it is on the same file system as the data", f"{step}; {_OTHER_TOOL}"), last.at
-    return Finding(_SUBJECT, text), last.at
+        return problem(f"{text}; it is not on a separate disk", f"{step}; {_OTHER_TOOL}"), whole_at
+    return Finding(_SUBJECT, text), whole_at
 
 
 def _covering(records: Records, disks: Collection[str]) -> LastBackup | None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
@@ -24,7 +24,7 @@ from callfs.fs.health.stored_alarms import CORRUPTION, CORRUPTION_SECONDS, read_
 from callfs.fs.placement.cluster_state import probe_cluster
 from callfs.fs.redundancy.assessment import judge
 from callfs.fs.redundancy.description import describe, describe_nodes
-from callfs.fs.redundancy.status import Status, read_status
+from callfs.fs.redundancy.status import Status, Survey, read_status
 from callfs.model import Instance
 from callfs.runtime.deferreds import shielded, with_timeout
 
@@ -43,7 +43,7 @@ class SelfReport(msgspec.Struct, frozen=True):
 
     :param at: the timestamp on its clock when it completed the report.
     :param findings: empty unless checks were requested.
-    :param machine: see :func:`callfs.fs.health.machine.machine_id`.
+    :param machine: see :func:`callfs.fs.health.machine.machine_id`. Versions up to 0.3.0 do not send it.
     :param backups: its recorded backups, or ``None`` if they are unknown or it has no disk to record them on.
     """
 
@@ -51,7 +51,7 @@ class SelfReport(msgspec.Struct, frozen=True):
     version: str
     at: int
     findings: Sequence[Finding] = ()
-    machine: str = ""
+    machine: str | None = None
     backups: Sequence[LastBackup] | None = None
 
 
@@ -60,13 +60,13 @@ class _Round:
     """
     The observations of one assessment, for the checks that compare nodes.
 
-    :param zones: the zone of each node that has a disk, or ``None`` if the store did not respond.
+    :param survey: the state of the nodes and files, or ``None`` if the store did not respond.
     :param job_alarms: the names of the alarms in this node's report that its jobs have raised.
     """
 
     in_background: bool
     reports: dict[str, SelfReport] = field(default_factory=dict)
-    zones: Mapping[str, str] | None = None
+    survey: Survey | None = None
     job_alarms: set[str] = field(default_factory=set)
 
 
@@ -135,6 +135,10 @@ class Inspector:
         self._max_backup_age = max_backup_age
         self._retention = RetentionWatch(context)
         self._assessed_alarms: list[Finding] = []
+        # The last known inputs of the backup check, so that an outage does not clear its alarm.
+        self._backups: dict[str, Sequence[LastBackup]] = {}
+        self._disks = [self.instance_id] if store_type == "sqlite" else ["any node"]
+        self._needs_backup = store_type == "sqlite"
         context.alarms.on_change = self._export_alarms
 
     async def assess(self, in_background: bool = False) -> Assessment:
@@ -153,7 +157,8 @@ class Inspector:
         found = await run_checks(checks, _CLUSTER_SECONDS, context.clock)
         found = await run_checks([("Raft", self._check_quorum())], LOCAL_SECONDS, context.clock) + found
         machines = {node: each.machine for node, each in seen.reports.items() if each.machine}
-        found += redundancy.check_machines(seen.zones or {}, machines)
+        if (survey := seen.survey) is not None:
+            found += redundancy.check_machines(survey.cluster.topology.zones, machines, survey.survives_loss_of)
         if len(seen.reports) > 1 and not any(each.alarm == "clock_skew" for each in found):
             found.append(Finding("clocks", f"the clocks of {len(seen.reports)} nodes agree"))
         backup, backup_at = self._check_backups(seen, found)
@@ -163,14 +168,18 @@ class Inspector:
 
     def _check_backups(self, seen: _Round, found: list[Finding]) -> tuple[Finding, int | None]:
         records = {node: each.backups for node, each in seen.reports.items() if each.backups is not None}
-        if not records:
-            return Finding("backup", "not checked: no node has a readable disk on which to record backups"), None
-        if seen.zones is None or not seen.zones.keys() <= records.keys():
-            # Only a cluster backup is known to cover the other nodes, and they may have recorded a later one.
-            finding, at = check_backups(records, [*records, "another node"], self.now(), 0, False)
-            return Finding("backup", f"not all nodes have reported; on the others, {finding.text}"), at
-        is_required = any(each.verdict is Verdict.NO_REDUNDANCY for each in found)
-        return check_backups(records, seen.zones, self.now(), self._max_backup_age, is_required)
+        self._backups |= records
+        if seen.survey is not None:
+            self._disks = list(seen.survey.cluster.topology.zones)
+            self._needs_backup = any(each.verdict is Verdict.NO_REDUNDANCY for each in found)
+        if not self._backups and not self._disks:
+            return Finding("backup", "not checked: no node has a disk on which to record backups"), None
+        finding, at = check_backups(
+            self._backups, self._disks, self.now(), self._max_backup_age, self._needs_backup
+        )
+        if not records.keys() >= set(self._disks):
+            finding = replace(finding, text=f"not all nodes have reported; as far as is known, {finding.text}")
+        return finding, at
 
     def _export(self, assessment: Assessment, seen: _Round) -> None:
         verdict = verdict_of(assessment.findings)
@@ -207,7 +216,7 @@ class Inspector:
     async def _check_redundancy(self, seen: _Round) -> list[Finding]:
         status = await read_status(self._context, self._raft_status())
         described = describe(status)
-        seen.zones = status.survey.cluster.topology.zones
+        seen.survey = status.survey
         found = [*redundancy.explain_files(described), *status.cluster_findings()]
         found += redundancy.check_gaps(described)
         found += redundancy.check_topology(described) or _check_single_copies(status)
@@ -235,7 +244,11 @@ class Inspector:
             return [check_heartbeat(node, asked_at) or unreachable(node, f"not checked: {error.message}")]
         seen.reports[node.id] = report
         first = check_responding(node, (report.at - self.now()) / MICROSECONDS, asked_at)
-        return [first, *(replace(each, node=node.id) for each in report.findings)]
+        found = [first, *(replace(each, node=node.id) for each in report.findings)]
+        if report.machine is None:
+            text = f"not checked on {node.id}, which runs an older version"
+            found.append(Finding("arrays and backups", text, "upgrade that node", is_advisory=True))
+        return found
 
     async def nodes(self) -> list[dict[str, Any]]:
         """Probe the registered nodes, and describe each. ``last_seen_at`` is a timestamp."""

@@ -15,7 +15,7 @@ from typing import Literal, get_args
 import msgspec
 
 from callfs.config.schema import Config
-from callfs.fs.health.arrays import volume_of
+from callfs.fs.health.arrays import is_on_other_disk
 from callfs.runtime.durable_files import replace_durably
 
 Scope = Literal["node", "cluster"]
@@ -28,7 +28,7 @@ class LastBackup(msgspec.Struct, frozen=True, kw_only=True):
     :param at: when the backup was made, in microseconds since the epoch.
     :param destination: the absolute path of the backup.
     :param omits_s3: whether the store had content only in S3 that the backup lacks.
-    :param is_external: whether it is on another file system than the data. :func:`record_backup` determines this.
+    :param is_external: whether it is on another disk than the data. :func:`record_backup` determines this.
     """
 
     at: int
@@ -59,7 +59,7 @@ def record_backup(config: Config, backup: LastBackup) -> None:
     owner = (status.st_uid, status.st_gid) if os.geteuid() == 0 and status.st_uid != 0 else None
     printable = os.fsencode(backup.destination).decode(errors="replace")
     destination = Path(backup.destination)
-    is_external = destination.exists() and volume_of(destination) not in map(volume_of, config.data_paths())
+    is_external = destination.exists() and is_on_other_disk(destination, config.data_paths())
     data = msgspec.json.encode(msgspec.structs.replace(backup, destination=printable, is_external=is_external))
     replace_durably(directory / _file_name(backup.scope, is_external), data, 0o644, owner)
 

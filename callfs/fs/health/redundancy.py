@@ -6,7 +6,7 @@ The input is the JSON form from :mod:`callfs.fs.redundancy.description`, because
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import Any, NamedTuple
 
 from msgspec.structs import replace
@@ -162,19 +162,28 @@ def check_quorum(voters: Collection[str], reached: Collection[str], has_leader: 
     return [Finding("Raft", text, step, Verdict.UNKNOWN)]
 
 
-def check_machines(zones: Mapping[str, str], machines: Mapping[str, str]) -> list[Finding]:
+def check_machines(
+    zones: Mapping[str, str], machines: Mapping[str, str], survives: Callable[[Collection[str]], bool]
+) -> list[Finding]:
     """
     Report the nodes that share a machine but not a zone.
 
     :param zones: the zone of each node that has a disk.
     :param machines: the machine of each node that has reported one.
+    :param survives: returns whether the files and Raft's majority survive the loss of some nodes.
     """
     groups: dict[str, list[str]] = {}
     for node in sorted(zones.keys() & machines.keys()):
         groups.setdefault(machines[node], []).append(node)
-    split = [", ".join(nodes) for nodes in groups.values() if len({zones[each] for each in nodes}) > 1]
+    split = {", ".join(nodes): nodes for nodes in groups.values() if len({zones[each] for each in nodes}) > 1}
     if len(groups) == 1:  # one node per disk, where no choice of zones would be better
         return [Finding("zones", f"{each} run on one machine, and do not survive its loss") for each in split]
     text = "run on one machine but are in different zones, so all copies of a file can be on that machine"
     step = "give them the same instance_discovery.zone, and restart them"
-    return [Finding("zones", f"{each} {text}", step, Verdict.AT_RISK, alarm="shared_machine") for each in split]
+    found = []
+    for names, nodes in split.items():
+        finding = Finding("zones", f"{names} {text}", step, Verdict.AT_RISK, alarm="shared_machine")
+        found.append(
+            replace(finding, verdict=Verdict.NEEDS_ATTENTION, is_advisory=True) if survives(nodes) else finding
+        )
+    return found

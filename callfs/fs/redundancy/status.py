@@ -55,6 +55,13 @@ class Survey:
         """The target of the root directory, which also applies to Raft."""
         return self.cluster.topology.target(self.policy.survive)
 
+    def survives_loss_of(self, nodes: Collection[str]) -> bool:
+        """Return whether Raft's majority and all files that have redundancy survive the loss of some nodes."""
+        if self.quorum is not None and self.quorum.tolerance(self.cluster, nodes) < 0:
+            return False
+        zone_of, layouts = self.cluster.topology.zone_of, (group.layout for group in self.groups)
+        return all(each.tolerance(zone_of, nodes) >= 0 for each in layouts if each.tolerance(zone_of) > 0)
+
     def index_gaps(self) -> list[str]:
         """Return the reasons why the index may not describe all files."""
         if self.is_upgrading:
