@@ -7,6 +7,7 @@ import random
 import shutil
 import signal
 import sqlite3
+import struct
 import sys
 from contextlib import closing
 
@@ -32,9 +33,10 @@ from callfs.offline.salvage.remains import Remains
 from callfs.offline.salvage.survey import locked_disk
 from callfs.permissions import Access
 from tests.acceptance.test_backup import Place, command
-from tests.support.daemon import Daemon
+from tests.support.daemon import Daemon, callfs_begun
 from tests.support.disk_calls import DiskCalls
 from tests.support.forking import run
+from tests.support.waiting import eventually
 
 PAGE = 4096
 SETTINGS = {
@@ -323,6 +325,7 @@ def test_a_rebuild_keeps_the_history_on(damaged):
     assert {user for user, _ in after.ways_in()} == {"alice"}
 
 
+@pytest.mark.full_if(is_behind=False)
 @pytest.mark.parametrize("is_behind", [False, True])
 def test_a_raft_node(tmp_path, is_behind):
     with closing(Place(tmp_path, "raft", {}).daemon) as node:
@@ -376,3 +379,33 @@ def test_the_reader_survives_damaged_chunk_checksums_and_a_damaged_shard(team, d
     node, inode = damaged([]), team.before.inodes["/open/coded"]
     BlobTree(node.root / "blobs").path(inode.blob.shards[0].id).write_bytes(bytes(inode.blob.shards[0].size))
     assert ContentReader([node.root]).can_read(InodeRecord(inode=inode, content=bytes(inode.blob.metadata_bytes)))
+
+
+def test_rows_that_vanish_from_a_well_formed_page(team, damaged):
+    node = damaged(pages_of(team, "blobs_by_place"))
+    with open(node.database, "r+b") as file:
+        file.seek((pages_of(team, "links")[0] - 1) * PAGE + 3)
+        file.write(b"\0\1")
+    assert "possibly lost: links" in salvage(team, node, has_backup=False)[0].stderr
+
+
+def test_a_free_page_that_a_table_leads_to_gives_no_access(team, damaged):
+    node = damaged(pages_of(team, "blobs_by_place"))
+    with open(node.database, "r+b") as file:
+        trunk = file.seek(0, os.SEEK_END) // PAGE + 1
+        file.write(struct.pack(">III", 0, 1, pages_of(team, "links")[0]).ljust(PAGE, b"\0"))
+        file.seek(28)
+        file.write(struct.pack(">III", trunk, trunk, 2))
+    assert salvage(team, node, has_backup=False)[1].ways_in() == set()
+
+
+def test_the_disk_of_another_store_is_refused(team, damaged, start_daemon):
+    node = damaged(pages_of(team, "blobs_by_place"))
+    auth = {"internal_proxy_secret": node.internal_secret}
+    other = start_daemon({"auth": auth, "instance_discovery": {"instance_id": "other"}})
+    other.terminate()
+    identity = (other.root / "identity.json").read_bytes()
+    with callfs_begun("fsck", "--serve-disk", "-c", str(other.config_path)):
+        eventually(other.health, what="a listening server")
+        assert "does not know the disk of other" in node.fsck("--salvage", f"--node={other.origin}").stderr
+    assert (other.root / "identity.json").read_bytes() == identity

@@ -14,6 +14,7 @@ from callfs.metadata.export.format import InodeRecord, fitted, has_damaged_conte
 from callfs.metadata.export.reader import record_problem
 from callfs.metadata.sql.rows import ERASURE_KIND, INLINE_KIND, LOCAL_KIND, S3_KIND, placement
 from callfs.metadata.sqlite.rows import pack_id
+from callfs.metadata.storage.stored import damaged_ids, with_stored
 from callfs.model import (
     CHECKSUM_BYTES,
     INLINE,
@@ -151,6 +152,8 @@ class ContentFinder:
         if has_damaged_content(record) and (saved := self._remains.saved("sha256", blob.sha256)) is not None:
             record = replace(record, content=saved.content)
         if blob.placement == INLINE:
+            if damaged_ids(record.inode) and not has_damaged_content(record):
+                record = replace(record, inode=with_stored(record.inode, None))
             return fitted(record), not has_damaged_content(record)
         is_readable = sum(self._ensure(file, each) for each in blob.stored_blobs()) >= blobs_needed(blob)
         # The end of a long row is in a page of its own, whose loss leaves the row's structure intact.

@@ -32,9 +32,11 @@ class PageReader:
     The pages of a database, with the commits in its write-ahead log applied.
 
     :ivar version: the ``user_version``, or ``None`` if the header is damaged.
+    :ivar has_read_free_pages: whether a tree led to a free page, according to :meth:`skip_free_pages`.
     """
 
     def __init__(self, database: BinaryIO, log: BinaryIO | None) -> None:
+        self.has_read_free_pages = False
         self._database = database
         self._log = log
         self._logged = {} if log is None else committed_pages(log)
@@ -73,6 +75,7 @@ class PageReader:
             return False
         for number in free:
             if number <= self._count:
+                self.has_read_free_pages |= bool(self._is_seen[number])
                 self._is_seen[number] = True
         return True
 
@@ -101,6 +104,7 @@ class PageReader:
             is_interior = kind in (_INDEX_INTERIOR, _TABLE_INTERIOR)
             count, pointers = int.from_bytes(page[start + 3 : start + 5]), start + (12 if is_interior else 8)
             offsets = struct.unpack_from(f">{count}H", page, pointers)
+            unread = _cell_bytes(page, start)
         except _DAMAGE:
             return [None]
         items: list[int | Values | None] = []
@@ -110,13 +114,20 @@ class PageReader:
                     raise ValueError("the cell is in the header")
                 if is_interior:
                     items += struct.unpack_from(">I", page, offset)
-                if kind != _TABLE_INTERIOR:
-                    items.append(self._row(page, offset + 4 * is_interior, kind == _TABLE_LEAF))
+                if kind == _TABLE_INTERIOR:
+                    _, end = _varint(page, offset + 4)
+                else:
+                    row, end = self._row(page, offset + 4 * is_interior, kind == _TABLE_LEAF)
+                    items.append(row)
+                unread -= max(end - offset, 4)
             except _DAMAGE:
                 items.append(None)
+        if unread and None not in items:
+            items.append(None)  # the page does not list all its cells
         return [*items, int.from_bytes(page[start + 8 : start + 12])] if is_interior else items
 
-    def _row(self, page: bytes, offset: int, has_rowid: bool) -> Values:
+    def _row(self, page: bytes, offset: int, has_rowid: bool) -> tuple[Values, int]:
+        """Return a row and the offset after its cell."""
         length, offset = _varint(page, offset)
         rowid, offset = _varint(page, offset) if has_rowid else (0, offset)
         most = self._size - 35 if has_rowid else (self._size - 12) * 64 // 255 - 23
@@ -131,7 +142,18 @@ class PageReader:
             payload += rest[4:]
         values = _decode(bytes(payload[:length]))
         # An INTEGER PRIMARY KEY is stored as NULL.
-        return (rowid, *values[1:]) if has_rowid and values[0] is None else values
+        row = (rowid, *values[1:]) if has_rowid and values[0] is None else values
+        return row, offset + local + 4 * (local < length)
+
+
+def _cell_bytes(page: bytes, start: int) -> int:
+    """Return the combined size of a page's cells according to its header and its free blocks."""
+    block, _, first_cell, free = struct.unpack_from(">HHHB", page, start + 1)
+    previous = 0
+    while previous < block <= len(page) - 4:
+        previous, (block, size) = block, struct.unpack_from(">HH", page, block)
+        free += size
+    return int(len(page) - first_cell - free)
 
 
 def _varint(data: bytes, offset: int) -> tuple[int, int]:

@@ -95,7 +95,9 @@ class Remains:
             } | (_TABLES.keys() - roots.keys())
             if "records" not in roots:
                 self.incomplete.remove("records")  # format 2 has no such table
-            self._read_strays(pages)
+            self._read_strays(pages, pages.skip_free_pages())
+            if pages.has_read_free_pages:
+                self.doubt = "a table leads to free pages, so some rows may have been deleted or changed"
 
     def _read_table(self, name: str, rows: Iterable[Values | None]) -> bool:
         """Add the rows of a table, and return whether it is complete."""
@@ -109,11 +111,10 @@ class Remains:
                 has_gap, last_key = False, row[0]
         return is_complete and not has_gap
 
-    def _read_strays(self, pages: PageReader) -> None:
+    def _read_strays(self, pages: PageReader, are_current: bool) -> None:
         """Add the rows below damaged interior pages."""
         if not (names := [name for name in _RECOGNIZABLE if name in self.incomplete]):
             return
-        are_current = pages.skip_free_pages()
         for row in pages.stray_rows():
             for name in names:
                 before = self._database.total_changes

@@ -95,6 +95,8 @@ class Salvage:
                 self._report_file = stack.enter_context(original.report())
                 if config.raft_metadata:
                     await in_thread(original.check_raft_log, self._remains, self._lose)
+                    if original.members(self._remains) != 1:
+                        self._lose("possibly lost: changes that this node had not received, including revocations")
             if config.raft_metadata and not log_has_cluster(config):
                 found_cluster(config)
             new = await self._begin("callfs fsck --salvage")
@@ -119,6 +121,10 @@ class Salvage:
             remains.read_database(original.database)
             if any(row[0] != store_id for row in remains.rows("store")):
                 raise CommandFailed(f"{original.database} belongs to another data directory. Nothing was changed")
+        known = {instance_from_row(row).root_id for row in remains.rows("instances")}
+        for disk in () if "instances" in remains.incomplete else self._disks[1:]:
+            if disk.instance.root_id not in known:
+                raise CommandFailed(f"the store does not know the disk of {disk.instance.id}. Nothing was changed")
         if config.raft_metadata and not force and (original is None or original.members(remains) != 1):
             raise CommandFailed(
                 "other nodes may have the metadata intact, so nothing was changed. If one has, move raft.data_dir "
