@@ -1,8 +1,8 @@
 """
 The secrets without which restored links, S3 keys and webhooks do not work. Functions block.
 
-The link secret yields no token without a link's random part, which is not stored, so every backup has it. The key
-secret yields the secrets of all S3 keys, so it is saved only on request.
+They are saved only on request, because they give a reader of the backup access to the running server. The link
+secret and a stored key's digest yield a browser session, and the key secret yields the secrets of all S3 keys.
 """
 
 from __future__ import annotations
@@ -21,11 +21,16 @@ from callfs.config.schema import Config
 from callfs.config.sources import ConfigurationError
 from callfs.fs.accounts.records import KEYS, digest_of
 from callfs.fs.accounts.s3_keys import derive_secret
+from callfs.fs.webhooks.signing import fingerprint
+from callfs.metadata.export.format import LinkRecord
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.offline.generation import SECRETS
+from callfs.offline.catalog import Inventory
+from callfs.offline.generation import CLUSTER, SECRETS
 from callfs.offline.reporting import CommandFailed, Reporter
 from callfs.runtime.durable_files import replace_durably
 from callfs.runtime.quantities import count_text
+
+_SETTINGS = ("single_use_link_secret", "key_secret")
 
 
 class SavedSecrets(msgspec.Struct, frozen=True):
@@ -33,21 +38,21 @@ class SavedSecrets(msgspec.Struct, frozen=True):
 
     single_use_link_secret: tuple[str, ...] = ()
     key_secret: tuple[str, ...] = ()
+    link_fingerprints: tuple[str, ...] = ()
+    """Identifies the link secrets, even if their values are not saved."""
 
     def missing_in(self, config: Config) -> dict[str, list[str]]:
         """Return the secrets that a configuration lacks, by the name of the setting."""
         have = msgspec.structs.asdict(secrets_of(config, True))
-        missing = {name: [each for each in getattr(self, name) if each not in have[name]] for name in have}
+        missing = {name: [each for each in getattr(self, name) if each not in have[name]] for name in _SETTINGS}
         return {name: values for name, values in missing.items() if values}
 
 
-def secrets_of(config: Config, includes_key_secret: bool) -> SavedSecrets:
-    """Return the secrets to save."""
-    auth = config.auth
-    keys = auth.key_secret if includes_key_secret else ()
-    return SavedSecrets(
-        *(tuple(each.reveal() for each in values) for values in (auth.single_use_link_secret, keys))
-    )
+def secrets_of(config: Config, includes_values: bool) -> SavedSecrets:
+    """Return what a backup saves of the secrets."""
+    links, keys = (tuple(each.reveal() for each in getattr(config.auth, name)) for name in _SETTINGS)
+    fingerprints = tuple(fingerprint(each.encode()) for each in links)
+    return SavedSecrets(links, keys, fingerprints) if includes_values else SavedSecrets((), (), fingerprints)
 
 
 def read_secrets(generation: Path) -> SavedSecrets | None:
@@ -93,13 +98,19 @@ def add_secrets(loaded: LoadedConfig, generation: Path, report: Reporter) -> Con
     return config
 
 
-async def secret_problems(store: IMetadataStore, config: Config, generation: Path) -> list[str]:
+def _usable_links(generation: Path, now: int) -> int:
+    links = (each.link for each in Inventory(generation, CLUSTER).records() if isinstance(each, LinkRecord))
+    return sum(link.used_at is None and link.expires_at > now for link in links)
+
+
+async def secret_problems(store: IMetadataStore, config: Config, generation: Path, now: int) -> list[str]:
     """Return which links and S3 keys of a restored store are known not to work with a configuration."""
     problems, saved = [], read_secrets(generation) or SavedSecrets()
-    if "single_use_link_secret" in saved.missing_in(config) and (links := (await store.statistics()).links):
+    lacks_secret = set(saved.link_fingerprints) - set(secrets_of(config, False).link_fingerprints)
+    if lacks_secret and (links := _usable_links(generation, now)):
         problems.append(
-            f"{count_text(links, 'link')} may not work until you add the values in {generation / SECRETS} to the "
-            "lists in the section auth"
+            f"{count_text(links, 'link')} may not work until you add the original auth.single_use_link_secret"
+            + (f", which is in {generation / SECRETS}" if saved.single_use_link_secret else "")
         )
     masters, broken = [each.reveal().encode() for each in config.auth.key_secret], 0
     async for key in KEYS.read_all(store):

@@ -12,17 +12,20 @@ import pytest
 
 from callfs.cli.options import load_configuration
 from callfs.fs.health.last_backup import read_backups
+from callfs.metadata.export.format import InstanceRecord
+from callfs.metadata.storage.stored import damaged_ids
 from callfs.offline.blob_tree import BlobTree
 from callfs.offline.generation import generations, read_identity
 from callfs.offline.reporting import SILENT, CommandFailed
 from callfs.offline.saved_secrets import add_secrets
 from tests.acceptance.test_backup import command
 from tests.acceptance.test_cluster_recovery import CODED, PLAIN, running, succeeds
-from tests.acceptance.test_salvage import SETTINGS, call
+from tests.acceptance.test_salvage import SETTINGS, Snapshot, call, overwrite
 from tests.cli.test_fsck_bucket import Bucket
 from tests.support.daemon import callfs
 from tests.support.disk_calls import DiskCalls
 from tests.support.s3 import end_shared_servers
+from tests.support.waiting import eventually
 
 
 @pytest.fixture
@@ -105,7 +108,7 @@ def test_blobs_newer_than_the_backup(start_daemon, backups, kind, decision):
     old.parent.mkdir(exist_ok=True)
     os.utime(node.blob_of(b"later").rename(old), (0, 0))
     for done in (command(node, "restore", backups), node.fsck("--repair", "--force")):
-        assert done.returncode == 1
+        assert done.returncode == 0
         assert set(re.findall("unclaimed_blob: (.*):", done.stdout)) == {"/changed", "/d/later"}
     output = succeeds(node, "fsck", decision).stdout
     succeeds(node, "fsck", "--repair", "--force")
@@ -134,25 +137,33 @@ def test_missing_grants_are_named(start_daemon, backups):
         assert (done.returncode, "callfs grant /home/dave user:dave manage" in done.stderr) == (1, True)
 
 
-@pytest.mark.parametrize("has_key_secret", [False, True])
-def test_secrets(start_daemon, backups, has_key_secret):
+@pytest.mark.parametrize("has_secrets", [False, True])
+def test_secrets(start_daemon, backups, has_secrets):
     secret = os.urandom(16).hex()
     node = start_daemon({"auth": {"stored_users": True, "key_secret": secret}})
     token = node.client().link(node.client().stored("/file"), 3600).json()["token"]
     call(node.client(), "POST", "/v1/keys", s3=True)
-    succeeds(node, "backup", backups, *["--include-key-secret"] * has_key_secret)
+    succeeds(node, "backup", backups, *["--include-secrets"] * has_secrets)
     saved = Path(newest(backups), "secrets.json")
-    assert (secret in saved.read_text(), saved.stat().st_mode & 0o077) == (has_key_secret, 0)
+    assert (secret in saved.read_text(), saved.stat().st_mode & 0o077) == (has_secrets, 0)
+    assert (node.link_secret in saved.read_text()) == has_secrets
     new = start_daemon(start=False)
     done = command(new, "restore", backups)
     assert (done.returncode, "1 link may not work" in done.stderr) == (1, True)
     assert node.link_secret not in new.config_path.read_text()
     lose_database(new)
     done = command(new, "restore", backups, "--secrets")
-    assert (done.returncode, "1 S3 key" in done.stderr) == (int(not has_key_secret), not has_key_secret), (
-        done.stderr
-    )
-    assert new.start().client(None).request("GET", f"/download/{token}").body == b"content"
+    assert (done.returncode, "1 S3 key" in done.stderr) == (int(not has_secrets), not has_secrets), done.stderr
+    assert new.start().client(None).request("GET", f"/download/{token}").status == (200 if has_secrets else 404)
+
+
+def test_a_used_link_needs_no_secret(start_daemon, backups):
+    node = start_daemon()
+    token = node.client().link(node.client().stored("/file"), 3600).json()["token"]
+    assert node.client(None).request("GET", f"/download/{token}").body == b"content"
+    node.terminate()
+    succeeds(node, "backup", backups)
+    succeeds(start_daemon(start=False), "restore", backups)
 
 
 def test_secrets_are_added_durably_after_a_file_reference(start_daemon, tmp_path, monkeypatch):
@@ -173,7 +184,7 @@ def test_secrets_are_added_durably_after_a_file_reference(start_daemon, tmp_path
 
 
 @pytest.mark.moto
-@pytest.mark.parametrize("kind", [(), ("--cluster",)])
+@pytest.mark.parametrize("kind", [pytest.param((), marks=pytest.mark.full), ("--cluster",)])
 def test_content_only_in_s3(start_daemon, backups, tmp_path, request, kind):
     request.addfinalizer(end_shared_servers)
     bucket = Bucket(f"restore-{len(kind)}/")
@@ -202,6 +213,7 @@ def test_content_only_in_s3(start_daemon, backups, tmp_path, request, kind):
     assert node.client().content("/file") == b"content"
 
 
+@pytest.mark.full
 @pytest.mark.slow
 @pytest.mark.timeout(140)
 def test_fewer_nodes(tmp_path, start_daemon):
@@ -220,3 +232,44 @@ def test_fewer_nodes(tmp_path, start_daemon):
             succeeds(node, "restore", site.backups, "--nodes=node-1,node-2")
         site.start()
         site.check(CODED | PLAIN)
+
+
+def test_an_inline_file_that_is_marked_as_lost(start_daemon, backups):
+    node = start_daemon(SETTINGS)
+    node.client().stored("/bad", b"bad")
+    succeeds(node, "backup", backups)
+    intact = newest(backups)
+    with closing(sqlite3.connect(node.database, isolation_level=None)) as connection:
+        connection.execute("UPDATE contents SET data = ?", (b"bAd",))
+        page = connection.execute("SELECT pageno FROM dbstat WHERE name = 'blobs_by_place'").fetchone()
+
+    def is_marked(each):
+        return bool(damaged_ids(Snapshot(each.database).inodes["/bad"]))
+
+    assert node.restart().client().get("/bad").code == "CONTENT_LOST"
+    eventually(lambda: is_marked(node), what="the mark")
+    new = start_daemon(SETTINGS, start=False)
+    for done in (command(node, "backup", "--keep=1", backups), node.fsck(), command(new, "restore", backups)):
+        assert (done.returncode, "/bad" in done.stdout + done.stderr) == (1, True), done.stderr
+    succeeds(new.start(), "restore", intact, "--path", "/bad")
+    assert (new.client().content("/bad"), is_marked(new)) == (b"bad", False)
+    succeeds(new, "fsck")
+    node.terminate()
+    overwrite(node.database, page)
+    succeeds(node, "fsck", "--salvage", "--backup", intact)
+    assert (is_marked(node), node.start().client().content("/bad")) == (False, b"bad")
+
+
+@pytest.mark.full
+@pytest.mark.slow
+@pytest.mark.timeout(140)
+def test_the_status_after_a_restore_onto_one_machine(tmp_path, start_daemon):
+    with running(tmp_path, "raft") as site:
+        succeeds(site.nodes[0], "backup", "--cluster", site.backups)
+    alone = start_daemon({"instance_discovery": {"instance_id": "other"}}, start=False)
+    succeeds(alone, "restore", site.backups)
+    records = Snapshot(alone.database).records
+    assert [each.instance.id for each in records if isinstance(each, InstanceRecord)] == ["other"]
+    output = command(alone.start(), "status").stdout
+    assert "No damage is known" in output
+    assert not re.search(r"node-\d", output)

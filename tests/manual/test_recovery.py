@@ -39,8 +39,7 @@ def test_damaged_and_lost_database(node, tmp_path):
     assert node.client().content("/later") == later
 
     node.run(f"{stop}; rm /var/lib/callfs/callfs.sqlite3")
-    assert node.attempt(block("recovery", "install -d").splitlines()[2])
-    assert "unclaimed_blob: /later" in node.output
+    assert "unclaimed_blob: /later" in node.run(block("recovery", "install -d").splitlines()[2])
     node.run(block("recovery", "--adopt-unclaimed") + start)
     assert (node.client().content("/small"), node.client().content("/later")) == (b"content", later)
 
@@ -58,7 +57,7 @@ def test_lost_cluster(new_machine, tmp_path, grows):
         assert dave.put("/coded", b"coded" * 20_000, "erasure=true").status == 201
         token = dave.link("/coded", 3600).json()["token"]
         dave.delete("/file-0")
-        succeeds(node, "backup", "--cluster", str(tmp_path / "backups"))
+        succeeds(node, "backup", "--cluster", "--include-secrets", str(tmp_path / "backups"))
     machine = with_package(new_machine, "10.0.0.1")
     shutil.copytree(tmp_path / "backups", machine.path("/backup"))
     output = machine.run(block("recovery", "cluster init"))

@@ -74,16 +74,17 @@ from callfs.telemetry.metrics import Metrics
     "--include-s3/--exclude-s3",
     default=None,
     help="Whether to save content that is only in S3. With neither option it is not saved, but an older backup "
-    "that has it is kept.",
+    "that has it is kept if any backup was made with --include-s3.",
 )
 @click.option(
-    "--include-key-secret",
+    "--include-secrets",
     is_flag=True,
-    help="Save auth.key_secret, which S3 keys and webhooks need. A reader of the backup can then use those keys.",
+    help="Save the secrets that links, S3 keys and webhooks need. A reader of the backup can then access the "
+    "running server as its users.",
 )
 @click.argument("folder", metavar="DIR", type=click.Path(file_okay=False, path_type=Path))
 def backup(
-    folder: Path, keep: int, verify: bool, cluster: bool, include_s3: bool | None, include_key_secret: bool
+    folder: Path, keep: int, verify: bool, cluster: bool, include_s3: bool | None, include_secrets: bool
 ) -> None:
     """
     Back up this node, or the whole cluster, to a new directory in DIR while the daemon is running.
@@ -108,11 +109,11 @@ def backup(
             raise click.UsageError("--keep cannot be combined with --verify, which removes nothing")
         if cluster:
             raise click.UsageError("--cluster cannot be combined with --verify, which detects the kind of backup")
-        if include_s3 is not None or include_key_secret:
+        if include_s3 is not None or include_secrets:
             raise click.UsageError("--verify cannot be combined with options that select what is saved")
         sys.exit(_verify(folder))
     config: Config = load_configuration(config_path(), warn=False).config
-    saved = secrets_of(config, include_key_secret)
+    saved = secrets_of(config, include_secrets)
     if cluster:
         run_with_store(
             "backup",

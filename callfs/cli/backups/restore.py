@@ -137,7 +137,7 @@ def restore(
         )
         await operation.verify()
         if with_secrets or (with_secrets is None and is_made_by_init(config) and is_unstarted_cluster(config)):
-            if read_secrets(generation) is None:
+            if (saved := read_secrets(generation)) is None or not saved.single_use_link_secret:
                 TERMINAL.warn("Warning: the backup has no secrets, so its links need the original configuration.")
             config = add_secrets(loaded, generation, TERMINAL)
         _remove_unused_store(config, manifest.store_id)
@@ -148,10 +148,10 @@ def restore(
             if not (is_cluster or problems):
                 if not await check_all(store, storage, config, replace(_CHECK_ONLY, deep=deep)):
                     problems.append("the final check found the problems listed above")
-            elif await list_unclaimed(store, storage, config):
-                problems.append("the disk has content that is not in the backup, as listed above")
+            else:
+                await list_unclaimed(store, storage, config)
         if operation.has_imported and with_secrets is not False:
-            problems += await secret_problems(store, config, generation)
+            problems += await secret_problems(store, config, generation, wall_clock())
         if problems:
             raise CommandFailed(". Also, ".join(problems))
 

@@ -414,18 +414,18 @@ async def check_all(store: IMetadataStore, storage: Storage, config: Config, opt
     if any(finding.backend == backend_of(INLINE) for finding in lost) and not options.remove_lost:
         click.echo("To recover an inline file from a backup, run 'callfs restore DIR --path PATH'.", err=True)
     remaining = len(results.findings) - await _repair(store, storage, check(backends), results, options)
+    remaining -= len(results.of(FindingKind.UNCLAIMED_BLOB))  # they are safe, and may be mere orphans
     found = len(results.findings)
     click.echo(f"{count_text(found, 'finding')}, {remaining} unresolved." if found else "Clean: no problems found.")
     return remaining == 0
 
 
-async def list_unclaimed(store: IMetadataStore, storage: Storage, config: Config) -> bool:
-    """Print the unclaimed blobs, and return whether there are any."""
+async def list_unclaimed(store: IMetadataStore, storage: Storage, config: Config) -> None:
+    """Print the unclaimed blobs."""
     instance_id, results = config.instance_discovery.instance_id, Findings()
     check = ConsistencyCheck(metadata=store, backends=storage.backends(), instance_id=instance_id, now=wall_clock)
     await _consume("Blobs", check.check_orphans(), results)
-    _print_findings(unclaimed := results.of(FindingKind.UNCLAIMED_BLOB), storage)
-    return bool(unclaimed)
+    _print_findings(results.of(FindingKind.UNCLAIMED_BLOB), storage)
 
 
 def _summarize_replaceable(results: Findings) -> None:

@@ -107,6 +107,9 @@ def prune_backups(
     if not (found := history(directory, instance_id)):
         return 0
     store_id = list(found.values())[-1].store_id
+    series = [each for each, about in found.items() if about.store_id == store_id]
+    # With tiering, every backup is the last one with some file, so none would ever be removed.
+    excludes_s3 = excludes_s3 or not any(found[each].includes_s3 for each in series)
 
     def examine(generation: Path, is_wanted: Callable[[bytes], bool]) -> Holdings | None:
         try:
@@ -115,7 +118,7 @@ def prune_backups(
             report.warn(f"Warning: {generation} does not count as a backup: {error}")
             return None
 
-    plan = plan_rotation([each for each, about in found.items() if about.store_id == store_id], keep, examine)
+    plan = plan_rotation(series, keep, examine)
     for generation, paths in plan.held.items():
         files = count_text(len(paths), "file")
         report.warn(f"Kept {generation}, because newer backups lack the content of {files}, such as {paths[0]}")

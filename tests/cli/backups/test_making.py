@@ -9,6 +9,7 @@ import os
 import shutil
 from pathlib import Path
 
+import msgspec
 import pytest
 from click.testing import CliRunner, Result
 
@@ -302,8 +303,16 @@ def test_the_last_intact_inline_file_is_kept(node, damaged):
     assert (result.exit_code, "damaged (inline): /f" in result.stderr) == (1, True)
 
 
-def test_the_last_backup_of_a_tiered_file_is_kept_unless_s3_is_excluded(node):
+def test_tiered_files_do_not_stop_the_rotation(node):
     node.backup()
+    node.placement = S3Placement()
+    assert prune_backups(node.backups, 1, node.name, created=node.backup()[1]) == 1
+
+
+def test_a_backup_that_includes_s3_is_kept_unless_s3_is_excluded(node):
+    first = node.backup()[1]
+    about = msgspec.structs.replace(read_manifest(first), includes_s3=True)
+    (first / MANIFEST).write_bytes(msgspec.json.encode(about))
     node.placement = S3Placement()
     newest = node.backup()[1]
     assert "omits the content of 1 file" in verify(newest).stdout
