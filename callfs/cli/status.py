@@ -84,7 +84,7 @@ def explain_failure(config: Config, error: CallFSError) -> Finding:
             if found := check_quorum(voters, {view["node_id"], *view["connected"]}, bool(view["leader_id"])):
                 return found[0]
     if running_pid(config) is None and config.backend.localfs_root_path is not None:
-        step = "run systemctl start callfs and check journalctl -u callfs"
+        step = "run systemctl start callfs and check journalctl -u callfs; callfs doctor checks the database"
         return Finding("daemon", "not running on this machine", step, Verdict.UNKNOWN)
     return Finding("daemon", f"it did not report its status: {error}", "check its log", Verdict.UNKNOWN)
 

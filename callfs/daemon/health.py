@@ -191,6 +191,9 @@ def _foreign_files(notice: str | None) -> list[Finding]:
 def _component(subject: str, state: Mapping[str, Any]) -> Finding:
     """Convert the state of a component in ``/health/ready``."""
     step = "check that it is running and reachable; the node's log has details"
+    if not state["ok"] and state.get("type") == "sqlite" and "is damaged" in state.get("message", ""):
+        step = "stop the daemon and run callfs fsck --salvage, with --backup DIR if you have one"
+        return Finding(subject, "the database is damaged", step, Verdict.UNAVAILABLE)
     if not state["ok"]:
         return Finding(subject, state.get("message", "it is not ready"), step, Verdict.UNKNOWN)
     if "message" in state:

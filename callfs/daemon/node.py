@@ -382,9 +382,8 @@ def build(
     inspector = Inspector(
         storage, reports, monitor.raft_status, config.metadata_store.type, config.integrity.max_backup_age
     )
-    metrics.error_listeners["blob_checksum_mismatch"] = partial(
-        reactor.callFromThread, CorruptionAlarm(storage).report
-    )
+    corruption = CorruptionAlarm(storage)
+    metrics.error_listeners["blob_checksum_mismatch"] = lambda: reactor.callFromThread(corruption.report)
     thumbnail_generator = build_generator(thumbnail_cache, reactor, filesystem)
     resources = _resources(
         config,

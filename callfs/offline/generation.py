@@ -119,11 +119,21 @@ def newest_by_store(directory: Path) -> dict[str, Path]:
 def other_store_warnings(directory: Path, store_id: str) -> list[str]:
     """Return a warning for each other metadata store that has backups in a directory."""
     return [
-        f"Warning: {generation} is a backup of another metadata store, {other}, whose backups are never removed "
-        "automatically. If this server has lost its data and started empty, restore that backup."
+        f"Warning: {generation} is a backup of another metadata store, {other} ({_describe_size(generation)}), "
+        "whose backups are never removed automatically. If this server has lost that data, restore it. Otherwise "
+        "move that store's backups away."
         for other, generation in newest_by_store(directory).items()
         if other != store_id
     ]
+
+
+def larger_predecessor(generation: Path) -> Path | None:
+    """Return a backup with more entries from another store of the node, which may have started empty."""
+    about = read_manifest(generation)
+    newest = {each.store_id: path for path, each in history(generation.parent, about.instance_id).items()}
+    own = _entry_count(generation) or 0
+    others = (path for store_id, path in newest.items() if store_id != about.store_id)
+    return next((path for path in others if (_entry_count(path) or 0) > own), None)
 
 
 def future_date_warnings(directory: Path, now: int) -> list[str]:
@@ -180,11 +190,19 @@ def _describe_size(generation: Path) -> str:
                 != read_manifest(generation).store_id
             ):
                 return f"{MANIFEST} does not match {METADATA}"
-            export.seek(max(0, export.seek(0, os.SEEK_END) - 4096))
-            end = msgspec.json.decode(export.read().splitlines()[-1], type=End)
     except (OSError, IndexError, ValueError, msgspec.DecodeError):
         return "damaged"
-    return count_text(end.counts.inodes, "entry", "entries")
+    return "damaged" if (count := _entry_count(generation)) is None else count_text(count, "entry", "entries")
+
+
+def _entry_count(generation: Path) -> int | None:
+    with (
+        suppress(OSError, IndexError, ValueError, msgspec.DecodeError),
+        open(generation / METADATA, "rb") as export,
+    ):
+        export.seek(max(0, export.seek(0, os.SEEK_END) - 4096))
+        return msgspec.json.decode(export.read().splitlines()[-1], type=End).counts.inodes
+    return None
 
 
 def read_manifest(generation: Path) -> About:

@@ -3,6 +3,7 @@
 import json
 import os
 import signal
+import sqlite3
 import sys
 import time
 
@@ -13,8 +14,10 @@ from callfs import __version__
 from callfs.cli.doctor import check_daemon
 from callfs.client import Client
 from callfs.config.loader import load
+from callfs.daemon.health import _component
 from callfs.fs.health.last_backup import LastBackup, record_backup
 from callfs.fs.redundancy.policies import SEARCH_PAGE_SIZE
+from callfs.metadata.sqlite.errors import to_client_error
 from callfs.model import Instance
 from callfs.web.openapi.document import ALL_OPERATIONS
 from callfs.web.openapi.policy import POLICY_SCHEMAS
@@ -334,3 +337,19 @@ def test_lasting_alarms_of_a_cluster(tmp_path):
         other.wrapper = ("unshare", "--mount", "sh", "-c", script, "sh")
         other.start(launcher=(sys.executable, "-m", "tests.support.later_daemon", "1"))
         assert alarms(asked) >= {"corruption", "clock_skew", "shared_machine"}
+
+
+def test_the_backup_of_a_server_that_started_empty_does_not_count(start_daemon, tmp_path):
+    lost, empty = start_daemon(), start_daemon()
+    lost.client().stored("/precious")
+    for node in (lost, empty):
+        assert command(node, "backup", str(tmp_path / "backups")).returncode == 0
+        report = json.loads(command(node, "status", "--json").stdout)
+        assert (report["last_backup_at"] is not None) == (node is lost)
+
+
+def test_a_damaged_database_is_to_be_salvaged():
+    error = sqlite3.DatabaseError("database disk image is malformed")
+    error.sqlite_errorcode, error.sqlite_errorname = sqlite3.SQLITE_CORRUPT, "SQLITE_CORRUPT"
+    found = _component("store", {"ok": False, "type": "sqlite", "message": to_client_error(error).message})
+    assert (found.verdict, "--salvage" in found.next_step) == ("unavailable", True)

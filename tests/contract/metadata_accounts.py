@@ -32,6 +32,7 @@ class AccountContract(StoreTests):
             users=Users([Principal("alice")], self.store),
             settings=EngineSettings(instance_id="node"),
             now=self.make.tick,
+            earliest=self.make.tick,
             clock=reactor,
             token_bytes=secrets.token_bytes,
         )

@@ -51,6 +51,7 @@ from callfs.offline.generation import (
     CLUSTER,
     NoBackup,
     future_date_warnings,
+    larger_predecessor,
     other_store_warnings,
     read_identity,
     read_manifest,
@@ -185,6 +186,9 @@ def _rotate(created: Path, keep: int, instance_id: str, include_s3: bool | None)
 def _record(config: Config, generation: Path, inventory: Inventory) -> None:
     """Record a complete and verified backup for the status."""
     about = read_manifest(generation)
+    if (lost := larger_predecessor(generation)) is not None:
+        click.echo(f"Warning: the status ignores this backup until {lost} is restored or moved away.", err=True)
+        return
     last = LastBackup(
         at=about.at,
         store_id=about.store_id,
@@ -252,7 +256,8 @@ def _verify(directory: Path) -> int:
     try:
         if verify_backups(directory, wall_clock(), TERMINAL, partial(_record_if_newest, config)):
             return 0
-        problem = "the problems listed above were found; check the disk, and create a new backup"
+        problem = "the problems listed above were found; check the disk, restore any files that the server "
+        problem += "has lost from an older backup, and create a new backup"
     except NoBackup as error:
         problem = str(error)
     except OSError as error:

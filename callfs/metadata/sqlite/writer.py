@@ -395,8 +395,8 @@ def report_fault(log: Logger, observer: Metrics, cause: sqlite3.Error, explanati
     observer.error("metadata", name)
     if is_damaged(cause):
         log.critical(
-            "the metadata database is DAMAGED ({error}) and no longer accepts changes. Stop the daemon, keep a "
-            "copy, and restore a backup",
+            "the metadata database is DAMAGED ({error}) and no longer accepts changes. Stop the daemon and run "
+            "'callfs fsck --salvage', with --backup DIR if you have one",
             error=str(cause),
             code=name,
             event="metadata_damaged",

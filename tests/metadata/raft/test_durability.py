@@ -47,7 +47,7 @@ def test_another_state_is_put_in_place(tmp_path: Path) -> None:
     arrived = tmp_path / "arrived"
     shutil.copy(old.path, arrived)
     with DiskCalls(tmp_path) as calls:
-        new = folder.replace(arrived, meta)
+        new = folder.replace(arrived, meta, lambda received: None)
     folder.close()
     assert calls.seen == [
         ("rename", f"state/{new.path.name}"),
