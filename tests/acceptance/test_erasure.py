@@ -236,7 +236,8 @@ def test_a_node_is_lost(request: pytest.FixtureRequest, tmp_path: Path, kind: st
     itself.
     """
     coding = {
-        "erasure": {"enabled": True, "repair_delay": "3s"},
+        # 4+2 shards would not be rebuilt, because they are no safer on two nodes.
+        "erasure": {"enabled": True, "repair_delay": "3s", "data_shards": 2, "parity_shards": 2},
         "server": {"file_op_timeout": "2s"},
         "limits": ROOMY_LIMITS,
     }
@@ -264,8 +265,6 @@ def test_a_node_is_lost(request: pytest.FixtureRequest, tmp_path: Path, kind: st
             # Deleting the directory would race with the writes of a node that is still running.
             victim.root.rename(victim.root.with_name("lost"))
             eventually(lambda: is_whole(first), within_seconds=90)
-        at_risk = status(first)  # six shards on two nodes cannot survive the loss of either
-        assert at_risk.returncode == 1
-        assert "at risk" in at_risk.stderr
+        eventually(lambda: "at risk" not in status(first).stderr, within_seconds=30)
         for number in range(4):
             assert second.client().content(f"/{number}") == CONTENT[number:]
