@@ -50,7 +50,7 @@ class Histories(OnDisk):
             await history.cluster.stop()
 
 
-class SqliteTests(Histories, TestCase, seeds=range(sized(12, 70))):
+class SqliteTests(Histories, TestCase, seeds=(*range(sized(12, 70)), 14)):  # 14 needs the scrubber's marks
     async def open_store(self):
         path, ids = self.folder() / "metadata.sqlite3", Commands().token_bytes
         store = SqliteStore(path, reactor=reactor, pool=self.pool(), token_bytes=ids, op_timeout_seconds=30.0)
