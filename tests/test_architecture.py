@@ -33,9 +33,9 @@ LEVELS = (
     VALUES,
     ("runtime", "telemetry", "redis", "config", "raft", "client"),
     ADAPTERS,
-    ("fs",),
+    ("storage", "fs", "jobs"),
     ("offline",),
-    ("web", "cli"),
+    ("auth", "web", "cli"),
     ("daemon", "callfs.tap", "callfs.__main__"),
 )
 """A module imports from its own level and from those above it in this table."""
@@ -49,7 +49,7 @@ PURE = (
     "metadata/sql",
     "metadata/storage",
     "web",
-    "web/access",
+    "auth",
     "web/semantics",
     "web/openapi",
 )
@@ -157,7 +157,8 @@ def test_adapters_are_known_by_their_interfaces() -> None:
     assert not [
         (module, name)
         for module, name in edges()
-        if package(module) in (*ADAPTERS, "fs", "web") and package(name) in set(ADAPTERS) - {package(module)}
+        if package(module) in (*ADAPTERS, "storage", "fs", "jobs", "auth", "web")
+        and package(name) in set(ADAPTERS) - {package(module)}
         if not name.endswith(".interfaces") and impurities(name)
     ]
 
@@ -170,7 +171,7 @@ def test_pure_modules_do_no_io() -> None:
 
 def test_the_http_core_knows_no_front_end() -> None:
     """The HTTP servers, routing and access control neither import nor name a protocol that they carry."""
-    core = ("web", "web/access", "web/http", "web/http2", "web/http3", "web/streams")
+    core = ("web", "auth", "web/server", *(f"web/server/{name}" for name in ("http", "http2", "http3", "streams")))
     for module in MODULES:
         if folder(module) in core and module != "callfs.web":
             assert {folder(name) for name in own_imports(module) if package(name) == "web"} <= set(core), module

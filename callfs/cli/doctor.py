@@ -30,10 +30,8 @@ from callfs.daemon.foreign_files import bucket_notice, data_directory_notice
 from callfs.daemon.process import wall_clock
 from callfs.daemon.storage import build_shared_bucket
 from callfs.errors import CallFSError, StartupError
-from callfs.fs.context import MICROSECONDS
-from callfs.fs.health.findings import Finding, Verdict, warning
-from callfs.fs.health.machine import check_machine
-from callfs.fs.health.store import (
+from callfs.jobs.health.machine import check_machine
+from callfs.jobs.health.store import (
     check_checksums,
     check_clock,
     check_heartbeat,
@@ -45,6 +43,8 @@ from callfs.metadata.go_server import GoServerDatabase
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import Instance, LocalPlacement, S3Placement
 from callfs.runtime.quantities import count_text
+from callfs.storage.context import MICROSECONDS
+from callfs.storage.findings import Finding, Verdict, warning
 from callfs.telemetry.metrics import Metrics
 
 

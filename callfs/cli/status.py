@@ -23,11 +23,11 @@ from callfs.cli.redundancy.report import optional_size, poll, subject_of
 from callfs.cli.running_daemon import running_pid
 from callfs.client import AuthenticationFailed, CallFSError, Client, PermissionDenied
 from callfs.config.schema import Config
-from callfs.fs.health.backups import check_backups
-from callfs.fs.health.findings import Assessment, Finding, Verdict
-from callfs.fs.health.last_backup import read_backups
-from callfs.fs.health.machine import check_machine
-from callfs.fs.health.redundancy import check_quorum
+from callfs.jobs.health.backups import check_backups
+from callfs.jobs.health.last_backup import read_backups
+from callfs.jobs.health.machine import check_machine
+from callfs.jobs.health.redundancy import check_quorum
+from callfs.storage.findings import Assessment, Finding, Verdict
 
 TIMEOUT_SECONDS = 30.0
 """Longer than the daemon's own limit, so that it can report what did not respond."""

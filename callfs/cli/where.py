@@ -11,8 +11,6 @@ from twisted.python.threadpool import ThreadPool
 from callfs.cli.options import config_option
 from callfs.cli.output import size_text, table
 from callfs.cli.store_job import CommandFailed, run_with_store
-from callfs.fs.display import display_path
-from callfs.fs.placement.rules import backend_of
 from callfs.ids import is_blob_id
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.storage.layout import ANY_ZONES, UNREADABLE, Layout
@@ -21,6 +19,8 @@ from callfs.metadata.storage.stored import COPIES, S3, Goal, Stored, damaged_ids
 from callfs.metadata.storage.topology import Topology, topology_of
 from callfs.model import INLINE, BlobRef, Inode, LocalPlacement
 from callfs.paths import ROOT, canonical
+from callfs.storage.display import display_path
+from callfs.storage.placement.rules import backend_of
 
 
 @click.command()

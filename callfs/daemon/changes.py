@@ -12,13 +12,13 @@ from callfs.config.schema import Config
 from callfs.daemon.process import CLOCK, wall_clock
 from callfs.daemon.settings import encode_secrets
 from callfs.fs.changes.feed import ChangeFeed
-from callfs.fs.changes.trimming import MAX_BYTES, MAX_ENTRIES, MAX_REDIS_BYTES, MAX_REDIS_ENTRIES, FeedTrimmer
-from callfs.fs.usage.job import UsageJob
 from callfs.fs.webhooks.addresses import AddressGuard
-from callfs.fs.webhooks.delivery import DeliveryContext
-from callfs.fs.webhooks.dispatcher import Dispatcher
 from callfs.fs.webhooks.registry import Webhooks
 from callfs.fs.webhooks.sender import Sender
+from callfs.jobs.feed_trimming import MAX_BYTES, MAX_ENTRIES, MAX_REDIS_BYTES, MAX_REDIS_ENTRIES, FeedTrimmer
+from callfs.jobs.usage import UsageJob
+from callfs.jobs.webhooks.delivery import DeliveryContext
+from callfs.jobs.webhooks.dispatcher import Dispatcher
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.telemetry.metrics import Metrics
 from callfs.web.semantics.dates import rfc3339

@@ -19,18 +19,18 @@ from callfs.config.schema import Config
 from callfs.daemon.foreign_files import bucket_notice, data_directory_notice
 from callfs.daemon.storage import LocalDisk, SharedBucket
 from callfs.errors import CallFSError, PeerUnavailable
-from callfs.fs.context import StorageContext
-from callfs.fs.health.findings import Finding, Verdict, warning
-from callfs.fs.health.inspector import LOCAL_SECONDS, Check, SelfReport, run_checks
-from callfs.fs.health.last_backup import LastBackup, read_backups, record_directory
-from callfs.fs.health.machine import check_machine, machine_id
-from callfs.fs.health.store import check_checksums
+from callfs.jobs.health.inspector import LOCAL_SECONDS, Check, SelfReport, run_checks
+from callfs.jobs.health.last_backup import LastBackup, read_backups, record_directory
+from callfs.jobs.health.machine import check_machine, machine_id
+from callfs.jobs.health.store import check_checksums
 from callfs.model import Instance, LocalPlacement, S3Placement
 from callfs.runtime.deferreds import with_timeout
 from callfs.runtime.http.errors import RequestFailed
 from callfs.runtime.http.response_body import BodyFailed
 from callfs.runtime.threads import ThreadRunner
-from callfs.web.resources.internal.health import SELF_REPORT
+from callfs.storage.context import StorageContext
+from callfs.storage.findings import Finding, Verdict, warning
+from callfs.web.internal.health import SELF_REPORT
 
 Parts = Mapping[str, Mapping[str, Any]]
 T = TypeVar("T")
@@ -41,7 +41,7 @@ _SCAN_SECONDS = 6 * 3600.0
 
 class NodeReports:
     """
-    The implementation of :class:`callfs.fs.health.inspector.Reports`.
+    The implementation of :class:`callfs.jobs.health.inspector.Reports`.
 
     :param jobs: threads that stay available while the disk is busy.
     :param readiness: the check behind ``/health/ready``.

@@ -15,7 +15,7 @@ from callfs.daemon.listen import listen_for_datagrams
 from callfs.daemon.tls.certificates import Certificates
 from callfs.daemon.workers.processes import ProcessModel
 from callfs.runtime.cores import usable_cores
-from callfs.web.http.site import CallFSSite
+from callfs.web.server.site import CallFSSite
 
 _KEY = "server.quic_listen_addr"
 _DEFAULT_PORT = 443

@@ -8,11 +8,11 @@ from callfs.config.schema import Config
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.thumbnails.service import Thumbnails
 from callfs.telemetry.metrics import Metrics
-from callfs.web.resources.links.browse import BrowseResource
-from callfs.web.resources.links.download import DownloadResource
-from callfs.web.resources.links.guard import LinkLimits
-from callfs.web.resources.links.resource import LinkResource
-from callfs.web.resources.links.upload import LinkUploadResource
+from callfs.web.links.browse import BrowseResource
+from callfs.web.links.download import DownloadResource
+from callfs.web.links.guard import LinkLimits
+from callfs.web.links.resource import LinkResource
+from callfs.web.links.upload import LinkUploadResource
 
 
 def link_resources(

@@ -13,6 +13,8 @@ from urllib.parse import urlsplit
 from twisted.python.threadpool import ThreadPool
 
 from callfs import __version__
+from callfs.auth.authenticator import PEPPER_BYTES, ApiKeys, Authenticator
+from callfs.auth.rate_limit import RateLimiter
 from callfs.config.schema import Config
 from callfs.daemon.changes import ChangeServices, build_change_services
 from callfs.daemon.health import NodeReports
@@ -38,63 +40,57 @@ from callfs.daemon.tls.server_tls import ServerTLS
 from callfs.daemon.uploads import upload_resources
 from callfs.daemon.workers.processes import ProcessModel
 from callfs.fs.accounts.lookups import KeyLookups
-from callfs.fs.buckets.lifecycle_job import LifecycleJob
-from callfs.fs.context import MAX_S3_CODED_UPLOADS, StorageContext, disk_is_present
 from callfs.fs.filesystem import Filesystem
-from callfs.fs.health.inspector import Inspector
-from callfs.fs.health.stored_alarms import CorruptionAlarm
-from callfs.fs.health.watch import StatusWatch
-from callfs.fs.history.early_purge import EarlyPurge
-from callfs.fs.history.held_retention import guarded_apply
-from callfs.fs.maintenance.clock import ClockWatch
-from callfs.fs.maintenance.janitor import Janitor
-from callfs.fs.placement.cluster_state import read_cluster
-from callfs.fs.placement.rules import LOCAL_BACKEND, S3_BACKEND
-from callfs.fs.redundancy.monitor import Monitor
-from callfs.fs.redundancy.policies import Policies
-from callfs.fs.redundancy.reconciler import Reconciler
-from callfs.fs.redundancy.scrubber import Scrubber
-from callfs.fs.settings import JanitorSettings
+from callfs.fs.policies import Policies
 from callfs.fs.thumbnails.generator import Generator
 from callfs.fs.thumbnails.service import Thumbnails
+from callfs.jobs.clock import ClockWatch
+from callfs.jobs.health.inspector import Inspector
+from callfs.jobs.health.watch import StatusWatch
+from callfs.jobs.lifecycle import LifecycleJob
+from callfs.jobs.maintenance.janitor import Janitor
+from callfs.jobs.purge.early_purge import EarlyPurge
+from callfs.jobs.purge.held_retention import guarded_apply
+from callfs.jobs.redundancy.monitor import Monitor
+from callfs.jobs.redundancy.reconciler import Reconciler
+from callfs.jobs.redundancy.scrubber import Scrubber
+from callfs.jobs.stored_alarms import CorruptionAlarm
 from callfs.metadata.instrumented import instrumented_store
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.runtime.failpoints import Failpoint
 from callfs.runtime.threads import ResilientThreadPool, ThreadRunner
+from callfs.storage.cluster_state import read_cluster
+from callfs.storage.context import MAX_S3_CODED_UPLOADS, StorageContext, disk_is_present
+from callfs.storage.placement.rules import LOCAL_BACKEND, S3_BACKEND
+from callfs.storage.settings import JanitorSettings
 from callfs.telemetry.metrics import Metrics
-from callfs.web.access.auth import PEPPER_BYTES, ApiKeys, Authenticator
-from callfs.web.access.cors import CorsPolicy
-from callfs.web.access.rate_limit import RateLimiter
-from callfs.web.http.context import SiteSettings
-from callfs.web.http.forwarded import TrustedProxies
-from callfs.web.http.front_end import FrontEnd
-from callfs.web.http.site import CallFSSite
+from callfs.web.cors import CorsPolicy
+from callfs.web.internal.blobs import InternalBlobResource
+from callfs.web.internal.cluster import ClusterResource
+from callfs.web.internal.enrollment import EnrollmentResource
+from callfs.web.internal.health import SelfReportResource
+from callfs.web.internal.imports import ImportResource
+from callfs.web.internal.inline import InlineContentResource
+from callfs.web.internal.nodes import NodeResource
+from callfs.web.internal.redundancy import RedundancyResource
+from callfs.web.links.guard import LinkLimits, embedded_limit
+from callfs.web.links.public import PublicResource
 from callfs.web.login.front_end import PasswordFrontEnd
-from callfs.web.resources.accounts.groups import GroupResource
-from callfs.web.resources.accounts.keys import KeyResource
-from callfs.web.resources.accounts.users import UserResource
-from callfs.web.resources.changes import ChangeResource
-from callfs.web.resources.endpoints import EndpointResource
-from callfs.web.resources.files.directories import DirectoryResource
-from callfs.web.resources.files.placement_options import PlacementValidator
-from callfs.web.resources.files.resource import FileResource
-from callfs.web.resources.files.search import SearchResource
-from callfs.web.resources.files.shards import ShardResource
-from callfs.web.resources.grants import GrantResource
-from callfs.web.resources.history import HistoryResource
-from callfs.web.resources.internal.blobs import InternalBlobResource
-from callfs.web.resources.internal.cluster import ClusterResource
-from callfs.web.resources.internal.enrollment import EnrollmentResource
-from callfs.web.resources.internal.health import SelfReportResource
-from callfs.web.resources.internal.imports import ImportResource
-from callfs.web.resources.internal.inline import InlineContentResource
-from callfs.web.resources.internal.nodes import NodeResource
-from callfs.web.resources.internal.redundancy import RedundancyResource
-from callfs.web.resources.links.guard import LinkLimits, embedded_limit
-from callfs.web.resources.policy import PolicyResource
-from callfs.web.resources.public import PublicResource
-from callfs.web.resources.status import StatusResource
-from callfs.web.resources.system import (
+from callfs.web.rest.accounts.groups import GroupResource
+from callfs.web.rest.accounts.keys import KeyResource
+from callfs.web.rest.accounts.users import UserResource
+from callfs.web.rest.changes import ChangeResource
+from callfs.web.rest.endpoints import EndpointResource
+from callfs.web.rest.files.directories import DirectoryResource
+from callfs.web.rest.files.placement_options import PlacementValidator
+from callfs.web.rest.files.resource import FileResource
+from callfs.web.rest.files.search import SearchResource
+from callfs.web.rest.files.shards import ShardResource
+from callfs.web.rest.grants import GrantResource
+from callfs.web.rest.history import HistoryResource
+from callfs.web.rest.policy import PolicyResource
+from callfs.web.rest.status import StatusResource
+from callfs.web.rest.system import (
     HealthResource,
     MetricsResource,
     OpenAPIResource,
@@ -102,12 +98,16 @@ from callfs.web.resources.system import (
     Readiness,
     Render,
 )
-from callfs.web.resources.usage import UsageResource
-from callfs.web.resources.webhooks import WebhookResource
+from callfs.web.rest.usage import UsageResource
+from callfs.web.rest.webhooks import WebhookResource
 from callfs.web.routing import Access, route_table
+from callfs.web.server.http.context import SiteSettings
+from callfs.web.server.http.forwarded import TrustedProxies
+from callfs.web.server.http.front_end import FrontEnd
+from callfs.web.server.site import CallFSSite
+from callfs.web.tus.front_end import TusFrontEnd
 from callfs.web.ui import link_files, page_files
 from callfs.web.ui.resource import SessionResource, WebUIResource
-from callfs.web.uploads.front_end import TusFrontEnd
 from callfs.web.webdav.front_end import WebdavFrontEnd
 from callfs.web.webdav.locks import LockResource
 from callfs.web.webdav.resource import WebdavResource

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from callfs.web.http.request_head import RequestHead
-from callfs.web.uploads.local import COLLECTION
+from callfs.web.server.http.request_head import RequestHead
+from callfs.web.tus.local import COLLECTION
 
 _PATHS_WITHOUT_METADATA = ("/metrics", "/v1/status", "/v1/whoami", "/v1/session", "/v1/openapi.json")
 

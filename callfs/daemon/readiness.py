@@ -15,9 +15,9 @@ from callfs.config.schema import Config
 from callfs.daemon.node import Node
 from callfs.daemon.storage import LocalDisk, SharedBucket
 from callfs.errors import CallFSError, MetadataUnavailable, StartupError
-from callfs.fs.placement.rules import LOCAL_BACKEND, S3_BACKEND
 from callfs.runtime.deferreds import returns_deferred, shielded, with_timeout
 from callfs.runtime.periodic_job import PeriodicJob
+from callfs.storage.placement.rules import LOCAL_BACKEND, S3_BACKEND
 
 if TYPE_CHECKING:
     from callfs.daemon.cluster import Membership

@@ -10,7 +10,7 @@ from twisted.logger import Logger
 from callfs.backends.localfs.identity import Identity
 from callfs.daemon.node import Node
 from callfs.errors import InsufficientStorage
-from callfs.fs.maintenance.heartbeat import Heartbeat
+from callfs.jobs.heartbeat import Heartbeat
 from callfs.metadata.storage.topology import NodeReport
 from callfs.runtime.clock import system_clock
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from callfs.config.schema import Config
 from callfs.daemon.node import Node, site_settings
 from callfs.daemon.settings import configured_users, encode_secrets, load_keys
-from callfs.web.resources.links.guard import embedded_limit
+from callfs.web.links.guard import embedded_limit
 
 
 def apply_config(node: Node, config: Config) -> None:

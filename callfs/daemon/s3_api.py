@@ -6,16 +6,16 @@ from typing import Any
 
 from twisted.internet.protocol import Factory
 
+from callfs.auth.authenticator import Authenticator
 from callfs.config.schema import Config
 from callfs.daemon.process import CLOCK
 from callfs.daemon.tls.server_tls import HTTP1TLS, ServerTLS
-from callfs.fs.erasure.interfaces import JobRunner
 from callfs.fs.filesystem import Filesystem
-from callfs.web.access.auth import Authenticator
-from callfs.web.http.site import CallFSSite
+from callfs.runtime.threads import JobRunner
 from callfs.web.s3.auth.authenticator import S3Authenticator
 from callfs.web.s3.front_end import S3FrontEnd
 from callfs.web.s3.request import S3Services, S3Settings
+from callfs.web.server.site import CallFSSite
 
 
 class S3Api:

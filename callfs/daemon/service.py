@@ -51,11 +51,11 @@ from callfs.errors import (
     PeerUnavailable,
     StartupError,
 )
-from callfs.fs.maintenance.heartbeat import Heartbeat
-from callfs.fs.placement.rules import LOCAL_BACKEND
+from callfs.jobs.heartbeat import Heartbeat
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.failpoints import Failpoint, no_failpoint
 from callfs.runtime.file_owner import foreign_owner_warning
+from callfs.storage.placement.rules import LOCAL_BACKEND
 from callfs.telemetry.audit import AuditLog
 from callfs.telemetry.log import LogObserver
 

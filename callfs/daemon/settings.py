@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+from callfs.auth.authenticator import INTERNAL, ApiKeys
 from callfs.config.schema import Config
 from callfs.config.secret import Secret
-from callfs.fs.redundancy.scrubber import ScrubSettings
-from callfs.fs.settings import EngineSettings, ErasureSettings
+from callfs.jobs.redundancy.scrubber import ScrubSettings
 from callfs.model import ROOT_USER, Principal
-from callfs.web.access.auth import INTERNAL, ApiKeys
+from callfs.storage.settings import EngineSettings, ErasureSettings
 
 
 def engine_settings(config: Config) -> EngineSettings:

@@ -10,7 +10,7 @@ from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 
 from callfs.daemon.node import Node
-from callfs.fs.maintenance.heartbeat import Heartbeat
+from callfs.jobs.heartbeat import Heartbeat
 from callfs.runtime.deferreds import shielded, with_timeout
 
 _log = Logger()

@@ -6,8 +6,8 @@ import time
 from typing import Any
 
 from callfs.config.schema import Config
-from callfs.fs.context import StorageContext
 from callfs.fs.filesystem import Filesystem
+from callfs.storage.context import StorageContext
 from callfs.web.login.attempts import Attempts
 from callfs.web.login.identities import Identities
 from callfs.web.login.oidc_routes import OidcResource

@@ -18,14 +18,14 @@ from callfs.backends.localfs.extents import shared_bytes
 from callfs.config.schema import Config, ServerConfig
 from callfs.daemon.storage import LocalDisk
 from callfs.daemon.workers.processes import ProcessModel
-from callfs.fs.context import StorageContext
-from callfs.fs.history.early_purge import EarlyPurge
-from callfs.fs.history.space_requests import Resource, SpaceRequests
-from callfs.fs.history.store_purge import StoreSpace, StoreTools
 from callfs.fs.thumbnails.cache import Cache
 from callfs.fs.users import Users
+from callfs.jobs.purge.early_purge import EarlyPurge
+from callfs.jobs.purge.space_requests import Resource, SpaceRequests
+from callfs.jobs.purge.store_purge import StoreSpace, StoreTools
 from callfs.metadata.sqlite.disk import MIN_FREE_BYTES
 from callfs.runtime.threads import ThreadRunner
+from callfs.storage.context import StorageContext
 
 _MARGIN_DIVISOR = 10
 """By default, no margin exceeds a tenth of its volume, or of Redis's ``maxmemory``."""
@@ -47,7 +47,7 @@ def store_low_bytes(server: ServerConfig, volume_bytes: int) -> int:
 
 @dataclass(frozen=True)
 class _BlobDisk:
-    """See :class:`callfs.fs.history.disk_purge.LocalSpace`."""
+    """See :class:`callfs.jobs.purge.disk_purge.LocalSpace`."""
 
     space: FreeSpace
     blob_path: Callable[[str], str]

@@ -9,10 +9,10 @@ from callfs.backends.peer.forwarding import PeerRequestForwarder
 from callfs.config.schema import Config
 from callfs.daemon.storage import PeerClients
 from callfs.fs.filesystem import Filesystem
-from callfs.web.resources.files.placement_options import PlacementValidator
-from callfs.web.uploads.local import LocalUploads
-from callfs.web.uploads.remote import RemoteUploads
-from callfs.web.uploads.routes import InternalUploadResource, UploadResource
+from callfs.web.rest.files.placement_options import PlacementValidator
+from callfs.web.tus.local import LocalUploads
+from callfs.web.tus.remote import RemoteUploads
+from callfs.web.tus.routes import InternalUploadResource, UploadResource
 
 
 def upload_resources(

@@ -10,44 +10,34 @@ from zope.interface import implementer
 
 from callfs.backends.interfaces import IBlobBackend, IBlobReader, IPartialUploadStore, IPeers
 from callfs.errors import PeerUnavailable
-from callfs.fs import access, namespace, write_locks
+from callfs.fs import access, namespace, read, write_locks
 from callfs.fs.accounts.registry import Accounts
 from callfs.fs.actions import actions_in
 from callfs.fs.buckets.service import Buckets
-from callfs.fs.content import read, write, write_checks
-from callfs.fs.content.shard import open_shard
-from callfs.fs.context import (
-    MAX_S3_CODED_UPLOADS,
-    FileContext,
-    Semaphore,
-    always_true,
-    disk_is_present,
-    do_nothing,
-)
+from callfs.fs.context import FileContext, always_true
 from callfs.fs.copies import copy_file
 from callfs.fs.copies.copy_tree import Copy
-from callfs.fs.erasure.interfaces import JobRunner
 from callfs.fs.grants import Grants
-from callfs.fs.history.items import Item
 from callfs.fs.history.service import History
+from callfs.fs.history_items import Item
 from callfs.fs.imports.service import Imports
 from callfs.fs.links import links
 from callfs.fs.links.shared import SharedLinks
 from callfs.fs.links.tokens import LinkTokens
 from callfs.fs.listing import Listing, list_page, open_listing
-from callfs.fs.placement.cluster_state import read_root
-from callfs.fs.redundancy import drain, scans
-from callfs.fs.redundancy.drain import DrainProgress
-from callfs.fs.redundancy.scans import ReplicaScan, ShardScan
 from callfs.fs.replace import Replacements
 from callfs.fs.search import Criteria, search
-from callfs.fs.settings import EngineSettings
 from callfs.fs.tree_reader import TreeReader
 from callfs.fs.types import NOT_CODED, Coding, ExpectedDigest, MoveRequest, OpenFile, Page, Replacement, Upload
 from callfs.fs.uploads.unfinished import UnfinishedUploads
-from callfs.fs.usage.reports import UsageReports
+from callfs.fs.usage_reports import UsageReports
 from callfs.fs.users import Users
+from callfs.fs.write import checks as write_checks
+from callfs.fs.write import pipeline as write
 from callfs.ids import TokenBytes
+from callfs.jobs.redundancy import drain, scans
+from callfs.jobs.redundancy.drain import DrainProgress
+from callfs.jobs.redundancy.scans import ReplicaScan, ShardScan
 from callfs.locks.interfaces import ILockService
 from callfs.metadata.commands import AttributeChanges, Locked, WriteLock, Written
 from callfs.metadata.decisions.instances import draining_in
@@ -55,7 +45,11 @@ from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import NO_PRECONDITIONS, BlobPlacement, Inode, Level, Preconditions, Principal, Shard
 from callfs.permissions import Access
 from callfs.runtime.failpoints import Failpoint, no_failpoint
-from callfs.runtime.threads import SynchronousRunner
+from callfs.runtime.threads import JobRunner, SynchronousRunner
+from callfs.storage.cluster_state import read_root
+from callfs.storage.content.shard import open_shard
+from callfs.storage.context import MAX_S3_CODED_UPLOADS, Semaphore, disk_is_present, do_nothing
+from callfs.storage.settings import EngineSettings
 from callfs.telemetry.metrics import Metrics
 
 
@@ -130,13 +124,14 @@ class Filesystem:
     :param peers: the other nodes, or ``None`` for a standalone node.
     :param on_garbage_queued: called when a command may have queued garbage. Normally the janitor's ``kick``.
     :param on_replication_queued: called when a command may have given the reconciler work. Normally its ``kick``.
-    :param has_disk: see :class:`callfs.fs.context.StorageContext`.
+    :param has_disk: see :class:`callfs.storage.context.StorageContext`.
     :param has_inline_space: a function that returns whether the metadata store's disk has space for inline content.
     :param free_inline_space: a function that purges history to make such space, and returns whether it has.
         If it does not, small files are stored as blobs.
     :param failpoint: a hook called at named points of a write, where a test can terminate the process.
     :param jobs: the runner for erasure encoding and decoding, or ``None`` to use the calling thread.
-    :param s3_upload_slots: see :class:`callfs.fs.context.StorageContext`. If ``None``, this process has all slots.
+    :param s3_upload_slots: see :class:`callfs.storage.context.StorageContext`. If ``None``, this process has all
+        slots.
     :param upload_store: the storage for resumable uploads on this node's disk.
     :param upload_expiry_seconds: see :class:`callfs.fs.uploads.unfinished.UnfinishedUploads`.
     :ivar accounts: the management of users, groups and keys.
@@ -268,7 +263,7 @@ class Filesystem:
         return await access.access_to(self._context.metadata, principal, path)
 
     async def stat_for_change(self, principal: Principal, path: str, directory_expected: bool = False) -> Inode:
-        """See :func:`callfs.fs.content.read.stat_for_change`."""
+        """See :func:`callfs.fs.read.stat_for_change`."""
         return await read.stat_for_change(self._context, principal, path, directory_expected)
 
     async def stat_for_removal(self, principal: Principal, path: str) -> Inode:
@@ -351,7 +346,7 @@ class Filesystem:
     def confine(
         self, principal: Principal, path: str, directory: str | None, preconditions: Preconditions
     ) -> Awaitable[Preconditions]:
-        """See :func:`callfs.fs.content.write_checks.confine`."""
+        """See :func:`callfs.fs.write.checks.confine`."""
         return write_checks.confine(self._context, principal, path, directory, preconditions)
 
     async def create_directory(

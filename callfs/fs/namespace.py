@@ -17,11 +17,10 @@ from msgspec.structs import replace
 from callfs.errors import FileNotFound
 from callfs.fs.access import access_to
 from callfs.fs.context import FileContext, locked
-from callfs.fs.history.items import Item
-from callfs.fs.placement.rules import METADATA_ONLY, backend_type
-from callfs.fs.redundancy.relocation import Relocation, check_target
+from callfs.fs.history_items import Item
+from callfs.fs.quotas import apply_with_usage
+from callfs.fs.relocation import Relocation, check_target
 from callfs.fs.types import MoveRequest
-from callfs.fs.usage.admission import apply_with_usage
 from callfs.metadata.commands import (
     AttributeChanges,
     Command,
@@ -42,6 +41,7 @@ from callfs.model import Inode, Preconditions, Principal
 from callfs.paths import is_hidden
 from callfs.permissions import check_scope
 from callfs.runtime.deferreds import returns_deferred
+from callfs.storage.placement.rules import METADATA_ONLY, backend_type
 
 R = TypeVar("R")
 

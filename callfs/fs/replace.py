@@ -17,13 +17,14 @@ from msgspec.structs import replace
 from callfs import paths
 from callfs.fs import namespace
 from callfs.fs.access import access_to
-from callfs.fs.content.write import put_file
-from callfs.fs.context import FileContext, microseconds
+from callfs.fs.context import FileContext
 from callfs.fs.types import MoveRequest, Replacement, Upload
+from callfs.fs.write.pipeline import put_file
 from callfs.metadata.commands import AttributeChanges, Written
 from callfs.metadata.features import Feature
 from callfs.model import Inode, Level, Preconditions, Principal
 from callfs.permissions import OTHERS_MAY_READ, owns
+from callfs.storage.context import microseconds
 
 SAVE_SECONDS = 60
 """The maximum time between renaming a file to a backup name and creating its successor."""

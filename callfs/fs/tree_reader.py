@@ -6,13 +6,14 @@ from array import array
 from collections.abc import AsyncIterator
 
 from callfs.errors import Conflict, FileNotFound, InvalidPath, NotADirectory, NotAFile, PermissionDenied
-from callfs.fs.content.read import open_file
-from callfs.fs.context import FileContext, microseconds
+from callfs.fs.context import FileContext
 from callfs.fs.listing import open_listing
+from callfs.fs.read import open_file
 from callfs.fs.types import OpenFile, Page
 from callfs.model import Inode, Principal
 from callfs.paths import is_hidden, is_too_long, parent
 from callfs.permissions import may_read_entry
+from callfs.storage.context import microseconds
 
 _MAX_CLOCK_SKEW = microseconds(300)
 """How far the clock of a node that moves an entry may be behind this node's."""

@@ -56,7 +56,7 @@ class Upload(msgspec.Struct, frozen=True, kw_only=True):
     :param mtime: the file's modification timestamp, or ``None`` for the time of the write.
     :param succeeds: the ID of a file whose links pass to the written file. They stay during a rolling upgrade.
     :param coding: the erasure coding options for a new file, or ``None`` to follow the configuration.
-    :param stores_checksums: whether to compute and store the checksums of :mod:`callfs.fs.content.checksums`.
+    :param stores_checksums: whether to compute and store the checksums of :mod:`callfs.fs.write.checksums`.
     :param final_headers: a function that returns further headers to store, once the body has been read.
     """
 

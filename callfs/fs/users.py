@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from callfs.errors import AuthenticationFailed
-from callfs.fs.accounts.records import (
+from callfs.metadata.accounts import (
     GROUPS,
     KEYS,
     REVISION_NAME,

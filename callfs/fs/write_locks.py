@@ -6,7 +6,7 @@ import uuid
 from contextlib import suppress
 
 from callfs.errors import Conflict
-from callfs.fs.context import FileContext, microseconds
+from callfs.fs.context import FileContext
 from callfs.metadata.commands import Locked, LockPath, RefreshLock, UnlockPath, WriteLock, WriteRecords
 from callfs.metadata.decisions import root_values
 from callfs.metadata.decisions.tree import lock_records
@@ -16,6 +16,7 @@ from callfs.metadata.features import Feature, require
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import Principal
 from callfs.paths import is_within
+from callfs.storage.context import microseconds
 
 _EXPIRY_BATCH_SIZE = 100
 

@@ -13,7 +13,6 @@ from typing import Any, BinaryIO, NamedTuple, Protocol
 import msgspec
 
 from callfs import paths
-from callfs.fs.display import ExportedPaths, displayed
 from callfs.metadata.export.format import InodeRecord, InstanceRecord, Record, has_damaged_content
 from callfs.metadata.export.reader import MAX_LINE_BYTES, ExportReader, ExportUnreadable
 from callfs.metadata.interfaces import IMetadataStore
@@ -22,6 +21,7 @@ from callfs.model import INLINE, BlobRef, ErasurePlacement, Inode, Instance, Loc
 from callfs.offline.generation import CLUSTER, METADATA, NoBackup
 from callfs.offline.reporting import Total
 from callfs.runtime.deferreds import returns_deferred
+from callfs.storage.display import ExportedPaths, displayed
 
 _PAGE_SIZE = 128
 _decode = msgspec.json.Decoder(InodeRecord).decode

@@ -12,11 +12,11 @@ from pathlib import Path
 from typing import NamedTuple, Protocol
 
 from callfs.backends.localfs.system_calls import READ_FLAGS
-from callfs.fs.erasure.codec import decode, encode
-from callfs.fs.erasure.stripes import ChunkChecksums, Stripes, StripeSplitter
 from callfs.metadata.export.format import InodeRecord
 from callfs.model import BlobRef, ErasurePlacement, InlinePlacement, LocalPlacement, Placement
 from callfs.offline.catalog import blobs_needed
+from callfs.storage.erasure.codec import decode, encode
+from callfs.storage.erasure.stripes import ChunkChecksums, Stripes, StripeSplitter
 
 Chunks = Generator[bytes, None, None]
 ReadAt = Callable[[int, int], bytes]

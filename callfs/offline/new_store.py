@@ -8,8 +8,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from callfs.errors import CallFSError
-from callfs.fs.maintenance.fsck_hold import HOLD_KEY, hold_record
 from callfs.ids import blob_created_at
+from callfs.jobs.maintenance.fsck_hold import HOLD_KEY, hold_record
 from callfs.metadata.export.copy_store import Import, ImportMismatch
 from callfs.metadata.export.format import Record, TableRecord, Tally, batch_records
 from callfs.metadata.export.reader import ExportUnreadable
@@ -67,7 +67,7 @@ class NewStore:
 
 def with_hold(records: Iterable[Record], now: int, root: Path | None) -> Iterator[Record]:
     """
-    Add the hold on all blobs that exist now; see :mod:`callfs.fs.maintenance.fsck_hold`.
+    Add the hold on all blobs that exist now; see :mod:`callfs.jobs.maintenance.fsck_hold`.
 
     :param root: this node's data directory. Its blobs are covered even if the clock is behind.
     """

@@ -19,9 +19,9 @@ from callfs.config.files import read_file, read_text
 from callfs.config.loader import LoadedConfig, load
 from callfs.config.schema import Config
 from callfs.config.sources import ConfigurationError
-from callfs.fs.accounts.records import KEYS, digest_of
 from callfs.fs.accounts.s3_keys import derive_secret
 from callfs.fs.webhooks.signing import fingerprint
+from callfs.metadata.accounts import KEYS, digest_of
 from callfs.metadata.export.format import LinkRecord
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.offline.catalog import Inventory

@@ -1,4 +1,4 @@
-"""A node's wall clock, which follows the system clock as far as :mod:`callfs.fs.maintenance.clock` trusts it."""
+"""A node's wall clock, which follows the system clock as far as :mod:`callfs.jobs.clock` trusts it."""
 
 from __future__ import annotations
 

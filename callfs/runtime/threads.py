@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from queue import SimpleQueue
-from typing import Any, Generic, ParamSpec, TypeVar
+from typing import Any, Generic, ParamSpec, Protocol, TypeVar
 
 from twisted.internet.defer import Deferred, execute
 from twisted.internet.interfaces import IReactorFromThreads
@@ -23,6 +23,13 @@ LINGER_SECONDS = 0.2
 """How long a thread waits for another job before it returns to the pool. Stopping the pool waits this long too."""
 
 _Job = tuple[Deferred[Any], Callable[[], Any]]
+
+
+class JobRunner(Protocol):
+    """A runner that executes slow functions in threads."""
+
+    def run(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> Deferred[T]:
+        """Run a function and return its result."""
 
 
 def start_thread(name: str, target: Callable[..., object], *args: Any) -> threading.Thread:

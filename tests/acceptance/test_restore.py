@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from callfs.cli.options import load_configuration
-from callfs.fs.health.last_backup import read_backups
+from callfs.jobs.health.last_backup import read_backups
 from callfs.metadata.export.format import InstanceRecord
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.offline.blob_tree import BlobTree

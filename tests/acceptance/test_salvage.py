@@ -15,7 +15,7 @@ import pytest
 
 from callfs import paths
 from callfs.cli.options import load_configuration
-from callfs.fs.accounts.records import USERS
+from callfs.metadata.accounts import USERS
 from callfs.metadata.export.format import InodeRecord, LinkRecord, TableRecord, has_damaged_content
 from callfs.metadata.history.access import access_to_item, former_chain
 from callfs.metadata.history.items import retained_of

@@ -15,8 +15,8 @@ from callfs.cli.doctor import check_daemon
 from callfs.client import Client
 from callfs.config.loader import load
 from callfs.daemon.health import _component
-from callfs.fs.health.last_backup import LastBackup, record_backup
-from callfs.fs.redundancy.policies import SEARCH_PAGE_SIZE
+from callfs.fs.policies import SEARCH_PAGE_SIZE
+from callfs.jobs.health.last_backup import LastBackup, record_backup
 from callfs.metadata.sqlite.errors import to_client_error
 from callfs.model import Instance
 from callfs.web.openapi.document import ALL_OPERATIONS
@@ -278,7 +278,7 @@ def test_the_command(start_daemon, monkeypatch):
     record(str(node.folder))
     record("/dev/shm")
     expect("status", 1, "not on a separate disk")
-    monkeypatch.setattr("callfs.fs.health.last_backup.is_on_other_disk", lambda *_: True)
+    monkeypatch.setattr("callfs.jobs.health.last_backup.is_on_other_disk", lambda *_: True)
     record("/dev/shm", days=4)
     expect("status", 1, "4 days old")
     assert alarms(node) == {"backup"}

@@ -8,7 +8,7 @@ from playwright.sync_api import expect
 from standardwebhooks import Webhook
 
 from callfs.client import Client
-from callfs.fs.redundancy.policies import ESTIMATE_PAGE_SIZE
+from callfs.fs.policies import ESTIMATE_PAGE_SIZE
 from tests.browser.test_admin_accounts import submit
 from tests.browser.test_admin_health import assert_accessible_at_both_widths, row
 from tests.support.browser import button, dialog, sign_in

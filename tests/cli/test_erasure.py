@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from callfs.cli import erasure
 from callfs.fs.filesystem import Coding
-from callfs.fs.redundancy.marks import mark
-from callfs.fs.settings import ErasureSettings
 from callfs.model import Shard
-from callfs.web.resources.files.shards import build_manifest
+from callfs.storage.marks import mark
+from callfs.storage.settings import ErasureSettings
+from callfs.web.rest.files.shards import build_manifest
 from callfs.web.semantics.representation import tolerance_header
 from tests.cli.test_node import CommandCase
 from tests.support.engine import ALICE, NODE

@@ -12,7 +12,6 @@ from callfs.backends.labels import ShardLabel
 from callfs.backends.localfs.labels import write_label, write_shard_label
 from callfs.backends.localfs.root import DataDirectory
 from callfs.cli.fsck.command import fsck
-from callfs.fs.erasure.upload import StripeEncoder
 from callfs.ids import new_blob_id
 from callfs.metadata.export.format import GarbageRecord, InodeRecord
 from callfs.metadata.storage.stored import damaged_ids
@@ -21,6 +20,7 @@ from callfs.offline.blob_tree import BlobTree
 from callfs.offline.salvage import reassembly, survey
 from callfs.offline.salvage.recovered_tree import RecoveredTree
 from callfs.runtime.written_file import WrittenFile
+from callfs.storage.shards.upload import StripeEncoder
 
 LAYOUT = ErasurePlacement(2, 2, 4096)
 CONTENT = os.urandom(50_001)

@@ -24,8 +24,8 @@ from callfs.config.schema import (
 )
 from callfs.config.secret import Secret
 from callfs.config.sources import ConfigurationError, Problem
-from callfs.fs.settings import ErasureSettings
 from callfs.model import ErasurePlacement
+from callfs.storage.settings import ErasureSettings
 from tests.config.support import Folder
 
 

@@ -6,11 +6,11 @@ from twisted.internet import reactor
 
 from callfs.errors import BadRequest, PermissionDenied
 from callfs.fs.filesystem import Filesystem
-from callfs.fs.settings import EngineSettings
 from callfs.locks.local import LocalLocks
 from callfs.metadata.commands import BeginImport, ImportRecords
 from callfs.metadata.decisions.tree.grants import SHARED, SetAccess
 from callfs.model import Level, Principal
+from callfs.storage.settings import EngineSettings
 from callfs.telemetry.metrics import Metrics
 from tests.contract.metadata_base import StoreTests
 from tests.contract.permission_model import ADMIN, Run

@@ -10,11 +10,11 @@ from callfs import paths
 from callfs.errors import CallFSError, PermissionDenied
 from callfs.fs.buckets.pages import KeyRange
 from callfs.fs.filesystem import Filesystem
-from callfs.fs.settings import EngineSettings
 from callfs.locks.local import LocalLocks
 from callfs.metadata.decisions.tree.grants import SetAccess
 from callfs.metadata.system_attributes import IMPLICIT
 from callfs.model import Level, Principal
+from callfs.storage.settings import EngineSettings
 from callfs.telemetry.metrics import Metrics
 from tests.contract.metadata_base import StoreTests, failure
 from tests.support.engine import started

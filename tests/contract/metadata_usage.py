@@ -9,10 +9,10 @@ from twisted.internet.task import Clock
 
 from callfs import paths
 from callfs.errors import CallFSError, Conflict
-from callfs.fs.display import ExportedPaths
-from callfs.fs.usage import job, ledger, pages
+from callfs.fs.usage import ledger, pages
 from callfs.fs.usage.reader import Accuracy, UsageReader
 from callfs.fs.usage.records import DIRECTORIES, NO_FILES, ROOTS, STATE_NAME, STATES, TOTALS
+from callfs.jobs import usage as job
 from callfs.metadata.commands import TakeApart, WriteRecords
 from callfs.metadata.feed import CHANGES
 from callfs.metadata.history.commands import Purge, PurgeReason, Restore
@@ -22,6 +22,7 @@ from callfs.metadata.quotas import NOTHING, Totals, user_account, writer_of
 from callfs.metadata.records import DropRecords, prefix_range
 from callfs.metadata.storage.commands import SetDirectory
 from callfs.model import ROOT_INODE_ID, Principal
+from callfs.storage.display import ExportedPaths
 from tests import tiers
 from tests.contract.metadata_base import StoreTests
 

@@ -20,8 +20,8 @@ from callfs.errors import (
     ParentNotADirectory,
     PermissionDenied,
 )
-from callfs.fs.changes.entries import latest_cursor
 from callfs.fs.changes.feed import ChangeFeed
+from callfs.fs.feed_entries import latest_cursor
 from callfs.fs.grants import change_grants
 from callfs.fs.types import MoveRequest, Upload
 from callfs.metadata.commands import AttributeChanges

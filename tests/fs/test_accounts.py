@@ -8,6 +8,9 @@ import pytest
 from msgspec.structs import replace
 from twisted.internet.defer import fail
 
+from callfs.auth.authenticator import ApiKeys, Authenticator
+from callfs.auth.browser_session import LIFETIME_SECONDS, cookie_name
+from callfs.auth.rate_limit import RateLimiter
 from callfs.daemon.outages import needs_account
 from callfs.errors import (
     AuthenticationFailed,
@@ -23,17 +26,14 @@ from callfs.errors import (
 from callfs.fs import users
 from callfs.fs.accounts import groups, keys
 from callfs.fs.accounts.lookups import MAX_WAITING, MISS_SECONDS, SUSPECT_SECONDS, KeyLookups
-from callfs.fs.accounts.records import KEYS, SESSIONS, Identity, User
 from callfs.fs.uploads.plan import UploadPlan
+from callfs.metadata.accounts import KEYS, SESSIONS, Identity, User
 from callfs.metadata.commands import LockPath
 from callfs.metadata.decisions.tree.lock_records import read_locks_of_user
 from callfs.model import Level, Principal
 from callfs.telemetry.metrics import Metrics
-from callfs.web.access.auth import ApiKeys, Authenticator
-from callfs.web.access.browser_session import LIFETIME_SECONDS, cookie_name
-from callfs.web.access.rate_limit import RateLimiter
-from callfs.web.http.request_head import RequestHead
 from callfs.web.routing import Access
+from callfs.web.server.http.request_head import RequestHead
 from tests.backends.support import make_local
 from tests.support.engine import ADMIN, ALICE, BOB, USERS, EngineCase, Feed, outcome, settled, started
 from tests.support.routes import MemoryBody

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from callfs.fs.health.arrays import check_arrays, check_btrfs, is_on_other_disk
+from callfs.jobs.health.arrays import check_arrays, check_btrfs, is_on_other_disk
 
 BLOCK = "sys/devices/virtual/block"
 

@@ -7,11 +7,11 @@ from twisted.internet.defer import CancelledError, Deferred, succeed
 
 from callfs.errors import CursorExpired, MetadataUnavailable, ServiceUnavailable
 from callfs.fs.changes import feed as feed_module
-from callfs.fs.changes.entries import latest_cursor
 from callfs.fs.changes.feed import ChangeFeed
 from callfs.fs.changes.tail import POLL_SECONDS
-from callfs.fs.changes.trimming import MAX_AGE_SECONDS, FeedTrimmer
+from callfs.fs.feed_entries import latest_cursor
 from callfs.fs.types import MoveRequest
+from callfs.jobs.feed_trimming import MAX_AGE_SECONDS, FeedTrimmer
 from callfs.metadata.commands import AttributeChanges
 from callfs.metadata.feed import CHANGES
 from callfs.telemetry.metrics import Metrics

@@ -23,10 +23,7 @@ from callfs.errors import (
     PreconditionFailed,
     ServiceUnavailable,
 )
-from callfs.fs.erasure.damage_reports import REPORT_INTERVAL_SECONDS
 from callfs.fs.filesystem import NOT_CODED, Coding
-from callfs.fs.placement.rules import backend_of
-from callfs.fs.settings import ErasureSettings
 from callfs.fs.types import ExpectedDigest
 from callfs.model import (
     ErasurePlacement,
@@ -36,6 +33,9 @@ from callfs.model import (
     S3Placement,
     Shard,
 )
+from callfs.storage.erasure.damage_reports import REPORT_INTERVAL_SECONDS
+from callfs.storage.placement.rules import backend_of
+from callfs.storage.settings import ErasureSettings
 from callfs.web.semantics.representation import erasure_tolerance
 from tests.support.engine import ALICE, NODE, Feed, read_all, settled, upload
 from tests.support.nodes import NODES, SECOND, THIRD, NodesCase

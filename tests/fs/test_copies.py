@@ -4,14 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
-from callfs.fs.placement.rules import (
-    copy_at,
-    lacks_replica,
-    legacy_task,
-    with_copies,
-    without_blob,
-)
 from callfs.model import BlobRef, ErasurePlacement, LocalPlacement, Placement, ReplicationTask, S3Placement, Shard
+from callfs.storage.placement.rules import copy_at, lacks_replica, legacy_task, with_copies, without_blob
 
 A, B, C = (LocalPlacement(name) for name in "abc")
 S3 = S3Placement()

@@ -10,19 +10,15 @@ from twisted.internet.defer import Deferred, fail, succeed
 from callfs.config.schema import ServerConfig
 from callfs.daemon.space import disk_low_bytes, store_low_bytes
 from callfs.errors import InsufficientStorage, MetadataUnavailable, PermissionDenied, ServiceUnavailable
-from callfs.fs.changes.trimming import FeedTrimmer
-from callfs.fs.history import candidates, disk_purge, store_purge
-from callfs.fs.history.early_purge import EarlyPurge
-from callfs.fs.history.quota_purge import QuotaPurge
-from callfs.fs.history.space_requests import Resource, SpaceRequests
-from callfs.fs.history.store_purge import StoreSpace, StoreTools
-from callfs.fs.placement.cluster import Cluster, NodeState
-from callfs.fs.placement.new_content import _ordered_nodes
-from callfs.fs.redundancy.executor import layout_of
-from callfs.fs.redundancy.rebalancing import excess_bytes
-from callfs.fs.settings import EngineSettings
 from callfs.fs.usage.records import STATE_NAME, STATES
 from callfs.ids import new_blob_id
+from callfs.jobs.feed_trimming import FeedTrimmer
+from callfs.jobs.purge import candidates, disk_purge, store_purge
+from callfs.jobs.purge.early_purge import EarlyPurge
+from callfs.jobs.purge.quota_purge import QuotaPurge
+from callfs.jobs.purge.space_requests import Resource, SpaceRequests
+from callfs.jobs.purge.store_purge import StoreSpace, StoreTools
+from callfs.jobs.redundancy.rebalancing import excess_bytes
 from callfs.metadata.commands import ConsumeLink, WriteRecords
 from callfs.metadata.feed import CHANGES
 from callfs.metadata.history.policy import HistoryPolicy
@@ -30,6 +26,10 @@ from callfs.metadata.storage.commands import AbandonBlobs, SetDirectory
 from callfs.metadata.storage.topology import NodeReport, Topology
 from callfs.model import HISTORY_ID, BlobRef, LocalPlacement, Quota
 from callfs.runtime.periodic_job import PeriodicJob
+from callfs.storage.content.executor import layout_of
+from callfs.storage.content.new_content import _ordered_nodes
+from callfs.storage.placement.cluster import Cluster, NodeState
+from callfs.storage.settings import EngineSettings
 from callfs.telemetry.metrics import Metrics
 from tests.fs.test_history_usage import HistoryCase
 from tests.support.engine import ADMIN, ALICE, BOB, NODE, SECOND

@@ -8,10 +8,10 @@ from random import Random
 from twisted.internet.defer import Deferred, gatherResults
 
 from callfs.errors import CallFSError, InsufficientStorage, MetadataUnavailable, PeerUnavailable
-from callfs.fs.maintenance.janitor import Janitor
-from callfs.fs.placement.rules import lacks_replica
-from callfs.fs.settings import JanitorSettings
+from callfs.jobs.maintenance.janitor import Janitor
 from callfs.metadata.storage.stored import damaged_ids
+from callfs.storage.placement.rules import lacks_replica
+from callfs.storage.settings import JanitorSettings
 from tests.support.engine import ADMIN, ALICE, settled, started
 from tests.support.nodes import NODES, S3, NodesCase
 

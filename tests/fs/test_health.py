@@ -14,21 +14,21 @@ from callfs.cli.tls import self_signed_pair
 from callfs.config.schema import Config, ServerConfig
 from callfs.daemon.health import NodeReports
 from callfs.errors import MetadataUnavailable
-from callfs.fs.health import machine, retention
-from callfs.fs.health.backups import check_backups
-from callfs.fs.health.findings import SUMMARIES, Finding, Verdict, verdict_of
-from callfs.fs.health.inspector import Inspector, SelfReport, run_checks
-from callfs.fs.health.last_backup import LastBackup
-from callfs.fs.health.machine import check_certificates, check_directories
-from callfs.fs.health.redundancy import FILE_PROBLEMS, check_gaps, check_machines, explain_files
-from callfs.fs.health.store import check_clock, check_heartbeat, check_responding
-from callfs.fs.health.stored_alarms import CORRUPTION, CORRUPTION_SECONDS, read_alarm, store_alarm
-from callfs.fs.health.watch import INTERVAL_SECONDS, StatusWatch
-from callfs.fs.redundancy.assessment import FINDINGS
-from callfs.fs.redundancy.policies import Policies, PolicyChange
+from callfs.fs.policies import Policies, PolicyChange
+from callfs.jobs.health import machine, retention
+from callfs.jobs.health.backups import check_backups
+from callfs.jobs.health.inspector import Inspector, SelfReport, run_checks
+from callfs.jobs.health.last_backup import LastBackup
+from callfs.jobs.health.machine import check_certificates, check_directories
+from callfs.jobs.health.redundancy import FILE_PROBLEMS, check_gaps, check_machines, explain_files
+from callfs.jobs.health.store import check_clock, check_heartbeat, check_responding
+from callfs.jobs.health.watch import INTERVAL_SECONDS, StatusWatch
+from callfs.jobs.stored_alarms import CORRUPTION, CORRUPTION_SECONDS, read_alarm, store_alarm
 from callfs.metadata.history.policy import HistoryPolicy
 from callfs.model import Instance, Principal
 from callfs.runtime.threads import SynchronousRunner
+from callfs.storage.findings import SUMMARIES, Finding, Verdict, verdict_of
+from callfs.storage.placement.assessment import FINDINGS
 from callfs.telemetry.metrics import Metrics
 from tests.fs.test_coded_content import CODED, CONTENT, CodedCase
 from tests.support.engine import NODE

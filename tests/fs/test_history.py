@@ -4,19 +4,20 @@ import base64
 from unittest import mock
 
 from callfs.errors import BadRequest, FileNotFound, LinkNotFound, PermissionDenied
-from callfs.fs.changes.entries import latest_cursor
+from callfs.fs import history_items as items
 from callfs.fs.changes.feed import ChangeFeed
+from callfs.fs.feed_entries import latest_cursor
 from callfs.fs.grants import change_grants
-from callfs.fs.history import items, service
-from callfs.fs.maintenance.janitor import Janitor
-from callfs.fs.settings import JanitorSettings
+from callfs.fs.history import service
 from callfs.fs.types import MoveRequest, Replacement
+from callfs.jobs.maintenance.janitor import Janitor
 from callfs.metadata.commands import AttributeChanges
 from callfs.metadata.history.items import Kind
 from callfs.metadata.history.policy import HistoryPolicy
 from callfs.metadata.storage.commands import SetDirectory
 from callfs.model import Level, Preconditions, Principal
 from callfs.runtime.periodic_job import TRIGGER_DELAY_SECONDS
+from callfs.storage.settings import JanitorSettings
 from tests.contract.history_model import Run, check_indexes
 from tests.support.commands import Commands
 from tests.support.engine import ADMIN, ALICE, BOB, DAY_SECONDS, NODE, EngineCase, read_all

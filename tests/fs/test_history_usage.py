@@ -3,11 +3,12 @@
 from msgspec.structs import replace
 
 from callfs.errors import QuotaExceeded, ServiceUnavailable
-from callfs.fs.usage import ledger, reader, reports
-from callfs.fs.usage.job import INTERVAL_SECONDS, UsageJob
+from callfs.fs import usage_reports as reports
+from callfs.fs.usage import ledger, reader
 from callfs.fs.usage.reader import Accuracy
 from callfs.fs.usage.records import STATE_NAME, STATES, USERS
-from callfs.fs.usage.reports import HistoryTotals
+from callfs.fs.usage_reports import HistoryTotals
+from callfs.jobs.usage import INTERVAL_SECONDS, UsageJob
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.history.policy import HistoryPolicy
 from callfs.metadata.quotas import NOTHING, Totals

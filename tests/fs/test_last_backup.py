@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from callfs.config.loader import LoadedConfig
 from callfs.config.schema import Config
 from callfs.daemon.foreign_files import data_directory_notice
-from callfs.fs.health.last_backup import LastBackup, read_backups, record_backup
+from callfs.jobs.health.last_backup import LastBackup, read_backups, record_backup
 
 BACKUP = LastBackup(at=5, store_id="a", scope="node", destination="/backups/1")
 

@@ -23,11 +23,11 @@ from callfs.errors import (
     PreconditionFailed,
     ResourceLocked,
 )
-from callfs.fs import tree_walk
 from callfs.fs.filesystem import MoveRequest
-from callfs.fs.settings import EngineSettings
 from callfs.metadata.commands import AttributeChanges
 from callfs.model import Preconditions
+from callfs.storage import tree_walk
+from callfs.storage.settings import EngineSettings
 from tests.support.commands import Commands
 from tests.support.engine import ADMIN, ALICE, BOB, NODE, SECOND, EngineCase, outcome, settled, started
 

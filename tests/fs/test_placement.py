@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from callfs.fs.placement.rules import (
+from callfs.model import ROOT_INODE, BlobRef, LocalPlacement, S3Placement
+from callfs.storage.placement.rules import (
     backend_of,
     backend_type,
     is_local,
@@ -11,7 +12,6 @@ from callfs.fs.placement.rules import (
     placement_for,
     read_sources,
 )
-from callfs.model import ROOT_INODE, BlobRef, LocalPlacement, S3Placement
 
 HERE = LocalPlacement("here")
 THERE = LocalPlacement("there")

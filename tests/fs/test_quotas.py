@@ -1,7 +1,7 @@
 """Quotas are exact for sequential writes, copies, moves and resumable uploads."""
 
 from callfs.errors import PermissionDenied, QuotaExceeded
-from callfs.fs.redundancy.policies import Policies
+from callfs.fs.policies import Policies
 from callfs.fs.types import MoveRequest
 from callfs.fs.uploads.concatenation import Part, concatenate
 from callfs.fs.uploads.plan import UploadPlan

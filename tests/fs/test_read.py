@@ -6,13 +6,13 @@ import msgspec
 from twisted.internet.defer import CancelledError
 
 from callfs.errors import ContentLost, FileNotFound, NotADirectory, NotAFile, PeerUnavailable
-from callfs.fs.content.read import MAX_LOOKUP_ATTEMPTS, open_with_retry
 from callfs.fs.context import FileContext
 from callfs.fs.filesystem import NoPeers
-from callfs.fs.settings import EngineSettings
+from callfs.fs.read import MAX_LOOKUP_ATTEMPTS, open_with_retry
 from callfs.metadata.commands import CreateFile
 from callfs.metadata.interfaces import StoredFile
 from callfs.model import BlobRef, LocalPlacement
+from callfs.storage.settings import EngineSettings
 from tests.support.engine import ALICE, BOB, NODE, EngineCase, read_all, settled, started
 
 

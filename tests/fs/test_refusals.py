@@ -17,13 +17,13 @@ from callfs.errors import (
     QuotaExceeded,
     ResourceLocked,
 )
-from callfs.fs.buckets.lifecycle_job import LifecycleJob
-from callfs.fs.content.one_copy import is_intact_content
 from callfs.fs.uploads import unfinished
 from callfs.fs.uploads.plan import UploadPlan
+from callfs.jobs.lifecycle import LifecycleJob
 from callfs.metadata.decisions.buckets import directories
 from callfs.metadata.export.copy_store import Import, ImportMismatch
 from callfs.model import Level, Principal, Quota
+from callfs.storage.content.one_copy import is_intact_content
 from callfs.telemetry.metrics import Metrics
 from tests.backends.support import make_local, new_folder
 from tests.fs.test_history_usage import HistoryCase

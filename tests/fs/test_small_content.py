@@ -20,9 +20,9 @@ from callfs.errors import (
     PermissionDenied,
 )
 from callfs.fs.filesystem import Filesystem, MoveRequest
-from callfs.fs.maintenance.fsck import ConsistencyCheck, Finding, FindingKind
-from callfs.fs.settings import EngineSettings
+from callfs.jobs.maintenance.fsck import ConsistencyCheck, Finding, FindingKind
 from callfs.model import INLINE, Inode, LocalPlacement, S3Placement
+from callfs.storage.settings import EngineSettings
 from tests.fs import test_write_in_memory
 from tests.fs.test_write_in_memory import at_hand
 from tests.support.engine import (

@@ -5,10 +5,10 @@ import os
 from msgspec.structs import replace
 
 from callfs.backends.localfs.partial_uploads import LocalPartialUpload
-from callfs.fs.settings import EngineSettings, ErasureSettings
 from callfs.fs.uploads.concatenation import Part, concatenate
 from callfs.fs.uploads.plan import UploadPlan
 from callfs.model import ErasurePlacement, InlinePlacement, LocalPlacement
+from callfs.storage.settings import EngineSettings, ErasureSettings
 from callfs.telemetry.metrics import Metrics
 from tests.backends.support import make_local
 from tests.support.engine import ALICE, NODE, EngineCase

@@ -2,10 +2,11 @@
 
 from callfs.errors import NotFound, PermissionDenied
 from callfs.fs.types import Replacement
-from callfs.fs.usage import job, ledger, pages, reader
-from callfs.fs.usage.job import INTERVAL_SECONDS, UsageJob
+from callfs.fs.usage import ledger, pages, reader
 from callfs.fs.usage.reader import Accuracy
 from callfs.fs.usage.records import DIRECTORIES, STATE_NAME, STATES, DirectoryUsage
+from callfs.jobs import usage as job
+from callfs.jobs.usage import INTERVAL_SECONDS, UsageJob
 from callfs.metadata.commands import AttributeChanges, BeginImport, FinishImport, ImportRecords, WriteRecords
 from callfs.metadata.export.format import InodeRecord, TableRecord
 from callfs.metadata.quotas import Totals

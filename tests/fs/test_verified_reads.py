@@ -11,14 +11,14 @@ import msgspec
 from callfs.backends.interfaces import IBlobReader
 from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.errors import ContentLost, PeerUnavailable
-from callfs.fs.content import verified
-from callfs.fs.content.read import AllCopiesMissing, open_blob
-from callfs.fs.content.verified import verify_blob
-from callfs.fs.context import StorageContext
-from callfs.fs.placement.copy_blob import copy_blob
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import BlobRef, S3Placement
 from callfs.runtime.threads import SynchronousRunner
+from callfs.storage.content import verified
+from callfs.storage.content.copy_blob import copy_blob
+from callfs.storage.content.read import AllCopiesMissing, open_blob
+from callfs.storage.content.verified import verify_blob
+from callfs.storage.context import StorageContext
 from tests.backends.support import make_local, new_folder
 from tests.contract.backends import content, put
 from tests.support.damage import blob_path, flip, sidecar_path

@@ -15,14 +15,14 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from callfs.errors import BadRequest, Conflict, MetadataUnavailable, ServiceUnavailable
 from callfs.fs.changes.feed import ChangeFeed
-from callfs.fs.changes.trimming import FeedTrimmer
 from callfs.fs.webhooks.addresses import AddressGuard, is_allowed
-from callfs.fs.webhooks.delivery import DeliveryContext
-from callfs.fs.webhooks.dispatcher import LEASE_SECONDS, Dispatcher
 from callfs.fs.webhooks.records import PROGRESS, Hook, write
 from callfs.fs.webhooks.registry import MAX_HOOKS, Webhooks
 from callfs.fs.webhooks.sender import TIMEOUT_SECONDS, Outcome, Sender, retry_after_seconds
 from callfs.fs.webhooks.signing import fingerprint
+from callfs.jobs.feed_trimming import FeedTrimmer
+from callfs.jobs.webhooks.delivery import DeliveryContext
+from callfs.jobs.webhooks.dispatcher import LEASE_SECONDS, Dispatcher
 from callfs.telemetry.metrics import Metrics
 from tests.support.engine import ADMIN, EngineCase
 from tests.support.feed import CountingStore
@@ -135,7 +135,7 @@ class TestDelivery(EngineCase):
     def patch_lease(self, seconds):
         """Let the clock move in large steps without losing the lease."""
         patch = pytest.MonkeyPatch()
-        patch.setattr("callfs.fs.webhooks.dispatcher.LEASE_SECONDS", seconds)
+        patch.setattr("callfs.jobs.webhooks.dispatcher.LEASE_SECONDS", seconds)
         self.addCleanup(patch.undo)
 
     async def test_a_successful_test_ends_the_backoff(self):

@@ -25,9 +25,9 @@ from callfs.errors import (
     ResourceLocked,
 )
 from callfs.fs.filesystem import ExpectedDigest
-from callfs.fs.settings import EngineSettings
 from callfs.metadata.features import Feature
 from callfs.model import LocalPlacement, Preconditions
+from callfs.storage.settings import EngineSettings
 from tests.support.engine import (
     ADMIN,
     ALICE,

@@ -26,8 +26,8 @@ from callfs.errors import (
     ResourceLocked,
 )
 from callfs.fs.filesystem import ExpectedDigest, Upload
-from callfs.fs.settings import EngineSettings
 from callfs.model import Preconditions, S3Placement
+from callfs.storage.settings import EngineSettings
 from tests.support.engine import (
     ALICE,
     BOB,

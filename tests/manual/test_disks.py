@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from callfs.backends.localfs.root import DataDirectory
-from callfs.fs.health.machine import check_copy_on_write
+from callfs.jobs.health.machine import check_copy_on_write
 from callfs.runtime.copy_on_write import has_no_cow
 from tests.acceptance.importing.conftest import importing
 from tests.acceptance.test_backup import command

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from callfs.fs.redundancy.assessment import Condition
-from callfs.fs.redundancy.status import read_status
+from callfs.jobs.redundancy.status import read_status
 from callfs.metadata.commands import IssueLink
 from callfs.metadata.history.policy import HistoryPolicy
 from callfs.metadata.storage.commands import SetDirectory
 from callfs.model import FIRM_ID, LinkKind, LinkTerms
+from callfs.storage.placement.assessment import Condition
 from tests.model.cluster import REPAIR_DELAY_SECONDS, THRESHOLD
 from tests.model.oracle import pieces_of
 from tests.support.engine import ADMIN, SECOND

@@ -12,8 +12,6 @@ from contextlib import suppress
 from twisted.internet.defer import Deferred
 
 from callfs.errors import CallFSError
-from callfs.fs.context import StorageContext
-from callfs.fs.maintenance.heartbeat import HEARTBEAT_SECONDS
 from callfs.fs.types import NOT_CODED, Coding, MoveRequest, Replacement, Upload
 from callfs.fs.uploads.plan import UploadPlan
 from callfs.metadata.storage.commands import SetDirectory
@@ -22,6 +20,8 @@ from callfs.model import Preconditions
 from callfs.offline.backup.cluster import ClusterBackup
 from callfs.offline.backup.rotation import prune_backups
 from callfs.offline.generation import CLUSTER
+from callfs.storage.cluster_state import HEARTBEAT_SECONDS
+from callfs.storage.context import StorageContext
 from tests.model.cluster import PROFILES, THRESHOLD, Process
 from tests.model.oracle import UNREADABLE, holder_of, is_coded, pieces_of
 from tests.model.properties import describe, digests_of, goal_of

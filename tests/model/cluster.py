@@ -11,18 +11,18 @@ from twisted.internet.task import deferLater
 from zope.interface import directlyProvides, implementer, providedBy
 
 from callfs.backends.interfaces import IBlobReader, IPartialUpload, IPeers, IStagedBlob
-from callfs.fs.context import StorageContext
 from callfs.fs.filesystem import Filesystem
-from callfs.fs.maintenance.clock import ClockWatch
-from callfs.fs.maintenance.heartbeat import Heartbeat
-from callfs.fs.maintenance.janitor import Janitor
-from callfs.fs.redundancy.reconciler import Reconciler
-from callfs.fs.redundancy.scrubber import Scrubber
-from callfs.fs.settings import EngineSettings, ErasureSettings, JanitorSettings
+from callfs.jobs.clock import ClockWatch
+from callfs.jobs.heartbeat import Heartbeat
+from callfs.jobs.maintenance.janitor import Janitor
+from callfs.jobs.redundancy.reconciler import Reconciler
+from callfs.jobs.redundancy.scrubber import Scrubber
 from callfs.locks.local import LocalLocks
 from callfs.metadata.interfaces import StoredFile
 from callfs.metadata.storage.topology import NodeReport
 from callfs.runtime.clock import NodeClock
+from callfs.storage.context import StorageContext
+from callfs.storage.settings import EngineSettings, ErasureSettings, JanitorSettings
 from tests.model.disks import Disk, PartialUploads
 from tests.model.scheduler import Scheduler, State
 from tests.support.engine import START_AT, USERS

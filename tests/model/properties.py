@@ -16,8 +16,7 @@ import json
 from functools import partial
 
 from callfs.errors import OutcomeUnknown
-from callfs.fs.redundancy.assessment import Condition, file_tolerance
-from callfs.fs.redundancy.status import read_status
+from callfs.jobs.redundancy.status import read_status
 from callfs.metadata.commands import CreateFile, PutFile, Relocate
 from callfs.metadata.decisions.instances import draining_in
 from callfs.metadata.records import prefix_range
@@ -25,6 +24,7 @@ from callfs.metadata.storage.commands import RepairInline, SetDirectory, UpdateG
 from callfs.metadata.storage.layout import INDEX_PREFIX, index_record
 from callfs.offline.blob_tree import BlobTree
 from callfs.offline.restore.cluster_content import ClusterContent
+from callfs.storage.placement.assessment import Condition, file_tolerance
 from tests.model.cluster import THRESHOLD
 from tests.model.oracle import (
     ALL_ZONES,

@@ -13,7 +13,7 @@ from pathlib import Path
 from twisted.internet import reactor
 from twisted.trial.unittest import TestCase
 
-from callfs.fs.redundancy import reconciler, walker
+from callfs.jobs.redundancy import reconciler, walker
 from callfs.metadata.sqlite.store import SqliteStore
 from tests.metadata.ondisk import OnDisk
 from tests.metadata.postgres.binding import PostgresBinding

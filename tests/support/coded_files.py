@@ -8,11 +8,11 @@ import zlib
 from collections.abc import Callable, Sequence
 
 from callfs.backends.interfaces import IBlobBackend
-from callfs.fs.erasure.codec import decode, encode
-from callfs.fs.erasure.stripes import checksums
 from callfs.ids import new_blob_id, new_shard_ids
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import BlobPlacement, BlobRef, ErasurePlacement, Shard
+from callfs.storage.erasure.codec import decode, encode
+from callfs.storage.erasure.stripes import checksums
 from tests.support.commands import Commands
 
 Backends = Callable[[BlobPlacement], IBlobBackend]

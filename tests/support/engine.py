@@ -27,7 +27,6 @@ from callfs.backends.interfaces import (
     IStagedBlob,
 )
 from callfs.fs.filesystem import Filesystem, OpenFile, Upload
-from callfs.fs.settings import EngineSettings
 from callfs.locks.interfaces import ILease, ILockService
 from callfs.locks.local import LocalLocks
 from callfs.metadata.commands import Command
@@ -35,6 +34,7 @@ from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.sqlite.store import SqliteStore
 from callfs.model import Inode, Instance, Principal
 from callfs.runtime.deferreds import returns_deferred
+from callfs.storage.settings import EngineSettings
 from tests.support.clock import IdleClock
 from tests.support.memory_backend import MemoryBackend
 

@@ -20,12 +20,9 @@ from callfs.backends.interfaces import (
 )
 from callfs.backends.whole_blobs import store_in_steps
 from callfs.errors import PeerUnavailable
-from callfs.fs.context import StorageContext
 from callfs.fs.filesystem import Filesystem, MoveRequest
-from callfs.fs.redundancy.executor import layout_of
-from callfs.fs.redundancy.reconciler import INTERVAL_SECONDS, Reconciler
-from callfs.fs.redundancy.scrubber import Scrubber, ScrubSettings
-from callfs.fs.settings import EngineSettings
+from callfs.jobs.redundancy.reconciler import INTERVAL_SECONDS, Reconciler
+from callfs.jobs.redundancy.scrubber import Scrubber, ScrubSettings
 from callfs.metadata.commands import RegisterInstance
 from callfs.metadata.storage.commands import SetDirectory
 from callfs.metadata.storage.policy import StoragePolicy
@@ -33,6 +30,9 @@ from callfs.metadata.storage.stored import damaged_ids
 from callfs.metadata.storage.topology import NodeReport
 from callfs.model import BlobRef, Inode, LocalPlacement, Placement, Principal, S3Placement
 from callfs.runtime.deferreds import returns_deferred
+from callfs.storage.content.executor import layout_of
+from callfs.storage.context import StorageContext
+from callfs.storage.settings import EngineSettings
 from tests.support.engine import ALICE, NODE, USERS, Counts, EngineCase, SteppedBackend, read_all, upload
 from tests.support.memory_backend import MemoryBackend
 

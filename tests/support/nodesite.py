@@ -13,15 +13,15 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IListeningPort
 from twisted.internet.threads import deferToThread
 
-from callfs.fs.placement.cluster_state import read_cluster
-from callfs.fs.redundancy.monitor import Monitor
-from callfs.fs.redundancy.walker import Walker
+from callfs.auth.authenticator import ApiKeys, Authenticator
+from callfs.jobs.redundancy.monitor import Monitor
+from callfs.jobs.redundancy.walker import Walker
 from callfs.metadata.commands import RegisterInstance
-from callfs.web.access.auth import ApiKeys, Authenticator
-from callfs.web.http.context import SiteSettings
-from callfs.web.http.site import CallFSSite
-from callfs.web.resources.internal.nodes import NodeResource
-from callfs.web.resources.internal.redundancy import RedundancyResource
+from callfs.storage.cluster_state import read_cluster
+from callfs.web.internal.nodes import NodeResource
+from callfs.web.internal.redundancy import RedundancyResource
+from callfs.web.server.http.context import SiteSettings
+from callfs.web.server.site import CallFSSite
 from tests.support.engine import NODE
 from tests.support.http import Answer, Client
 from tests.support.nodes import NODES, NodesCase

@@ -17,13 +17,13 @@ from twisted.internet.endpoints import TCP4ClientEndpoint, connectProtocol
 from twisted.internet.protocol import Protocol
 from twisted.logger import LogEvent, Logger
 
+from callfs.auth.authenticator import ApiKeys, Authenticator
 from callfs.runtime.tcp import unacked_bytes, underlying_transport
 from callfs.telemetry.metrics import Metrics
-from callfs.web.access.auth import ApiKeys, Authenticator
-from callfs.web.http.context import SiteSettings
-from callfs.web.http.site import CallFSSite
-from callfs.web.resources.files.placement_options import PlacementValidator
-from callfs.web.resources.files.resource import FileResource
+from callfs.web.rest.files.placement_options import PlacementValidator
+from callfs.web.rest.files.resource import FileResource
+from callfs.web.server.http.context import SiteSettings
+from callfs.web.server.site import CallFSSite
 from callfs.web.websocket.connection import ConnectionLimits, TransferConnection
 from callfs.web.websocket.front_end import WebSocketFrontEnd
 from callfs.web.websocket.transfers import WebSocketTransfers

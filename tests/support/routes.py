@@ -10,29 +10,29 @@ from urllib.parse import quote
 
 from twisted.internet.defer import succeed
 
+from callfs.auth.rate_limit import RateLimiter
 from callfs.errors import CallFSError, PayloadTooLarge
 from callfs.model import Principal
 from callfs.telemetry.metrics import Metrics
-from callfs.web.access.rate_limit import RateLimiter
 from callfs.web.application import Application
 from callfs.web.errors import error_response
+from callfs.web.links.browse import BrowseResource
+from callfs.web.links.download import DownloadResource
+from callfs.web.links.guard import LinkLimits
+from callfs.web.links.public import PublicResource
+from callfs.web.links.resource import LinkResource
+from callfs.web.links.upload import LinkUploadResource
 from callfs.web.messages import BlobBody, Request, Response
 from callfs.web.query import query_parameters
-from callfs.web.resources.files.directories import DirectoryResource
-from callfs.web.resources.files.placement_options import PlacementValidator
-from callfs.web.resources.files.resource import FileResource
-from callfs.web.resources.files.search import SearchResource
-from callfs.web.resources.files.shards import ShardResource
-from callfs.web.resources.grants import GrantResource
-from callfs.web.resources.history import HistoryResource
-from callfs.web.resources.links.browse import BrowseResource
-from callfs.web.resources.links.download import DownloadResource
-from callfs.web.resources.links.guard import LinkLimits
-from callfs.web.resources.links.resource import LinkResource
-from callfs.web.resources.links.upload import LinkUploadResource
-from callfs.web.resources.public import PublicResource
-from callfs.web.resources.system import HealthResource, MetricsResource
-from callfs.web.resources.usage import UsageResource
+from callfs.web.rest.files.directories import DirectoryResource
+from callfs.web.rest.files.placement_options import PlacementValidator
+from callfs.web.rest.files.resource import FileResource
+from callfs.web.rest.files.search import SearchResource
+from callfs.web.rest.files.shards import ShardResource
+from callfs.web.rest.grants import GrantResource
+from callfs.web.rest.history import HistoryResource
+from callfs.web.rest.system import HealthResource, MetricsResource
+from callfs.web.rest.usage import UsageResource
 from callfs.web.routing import Access
 from tests.support.engine import ALICE, NODE, EngineCase
 

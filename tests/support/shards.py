@@ -12,12 +12,12 @@ from zope.interface import implementer
 
 from callfs.backends.interfaces import CommittedBlob, IBlobReader, IStagedBlob
 from callfs.errors import InsufficientStorage, PeerUnavailable
-from callfs.fs.erasure.interfaces import CodedBlob
-from callfs.fs.erasure.reader import CodedContent, CodedReader, ShardAccess
-from callfs.fs.erasure.staged_shards import StagedShards
-from callfs.fs.erasure.upload import CodedUpload, EnsureMinShards
 from callfs.model import BlobPlacement, ErasurePlacement, LocalPlacement, Shard
 from callfs.runtime.deferreds import returns_deferred
+from callfs.storage.erasure.interfaces import CodedBlob
+from callfs.storage.erasure.reader import CodedContent, CodedReader, ShardAccess
+from callfs.storage.shards.staged_shards import StagedShards
+from callfs.storage.shards.upload import CodedUpload, EnsureMinShards
 from tests.support.memory_backend import MemoryBackend
 
 
@@ -25,7 +25,7 @@ class JobsAtOnce:
     """Runs each job when it is asked for."""
 
     def run(self, function: Callable[..., Any], *args: Any, **kwargs: Any) -> Deferred[Any]:
-        """See :class:`callfs.fs.erasure.interfaces.JobRunner`."""
+        """See :class:`callfs.runtime.threads.JobRunner`."""
         return maybeDeferred(function, *args, **kwargs)
 
 

@@ -26,13 +26,13 @@ from callfs.cli.tls import self_signed_pair
 from callfs.daemon.tls.server_tls import ServerTLS
 from callfs.errors import AuthenticationFailed
 from callfs.model import ByteRange, Principal
-from callfs.web.http.context import SiteSettings
-from callfs.web.http.front_end import FrontEnd
-from callfs.web.http.request_head import RequestHead
-from callfs.web.http.site import CallFSSite
-from callfs.web.http.tls_negotiator import HTTP_1, HTTP_2
 from callfs.web.messages import BlobBody, Request, Response
 from callfs.web.routing import Access, RouteEntry, route
+from callfs.web.server.http.context import SiteSettings
+from callfs.web.server.http.front_end import FrontEnd
+from callfs.web.server.http.request_head import RequestHead
+from callfs.web.server.http.tls_negotiator import HTTP_1, HTTP_2
+from callfs.web.server.site import CallFSSite
 from tests.support.http import Answer, Trust, Wire
 from tests.support.http2 import HTTP2Wire
 
@@ -126,29 +126,29 @@ class Counted:
     refused: int = 0
 
     def http_request(self, method: str, route: str, status: int, seconds: float) -> None:
-        """See :class:`callfs.web.http.context.HTTPMetrics`."""
+        """See :class:`callfs.web.server.http.context.HTTPMetrics`."""
         self.requests.append((method, route, status))
 
     def internal_request(self, method: str, route: str, status: int) -> None:
-        """See :class:`callfs.web.http.context.HTTPMetrics`."""
+        """See :class:`callfs.web.server.http.context.HTTPMetrics`."""
         self.internal.append((method, route, status))
 
     def request_started(self) -> None:
-        """See :class:`callfs.web.http.context.HTTPMetrics`."""
+        """See :class:`callfs.web.server.http.context.HTTPMetrics`."""
         self.in_flight += 1
 
     def request_ended(self, received_bytes: int, sent_bytes: int) -> None:
-        """See :class:`callfs.web.http.context.HTTPMetrics`."""
+        """See :class:`callfs.web.server.http.context.HTTPMetrics`."""
         self.in_flight -= 1
         self.received += received_bytes
         self.sent += sent_bytes
 
     def connections(self, count: int) -> None:
-        """See :class:`callfs.web.http.context.HTTPMetrics`."""
+        """See :class:`callfs.web.server.http.context.HTTPMetrics`."""
         self.open = count
 
     def connection_refused(self) -> None:
-        """See :class:`callfs.web.http.context.HTTPMetrics`."""
+        """See :class:`callfs.web.server.http.context.HTTPMetrics`."""
         self.refused += 1
 
 

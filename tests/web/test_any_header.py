@@ -9,19 +9,19 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from callfs.auth.authenticator import bearer_token
+from callfs.auth.browser_session import BrowserSessions, cookie_name
 from callfs.errors import CallFSError
 from callfs.model import Principal
-from callfs.web.access.auth import bearer_token
-from callfs.web.access.browser_session import BrowserSessions, cookie_name
 from callfs.web.errors import status_of
-from callfs.web.http.forwarded import TrustedProxies
-from callfs.web.http.request_head import MAX_HEADER_LINE_BYTES, declared_length, is_host, tokens
 from callfs.web.semantics import tus
 from callfs.web.semantics.conditional import evaluate_read, range_applies, write_preconditions
 from callfs.web.semantics.dates import rfc3339
 from callfs.web.semantics.digests import expected_digests
 from callfs.web.semantics.ranges import select
 from callfs.web.semantics.representation import prefers, storable_content_type, stored_headers
+from callfs.web.server.http.forwarded import TrustedProxies
+from callfs.web.server.http.request_head import MAX_HEADER_LINE_BYTES, declared_length, is_host, tokens
 from callfs.web.webdav import if_header
 from callfs.web.websocket.handshake import authorization, parse_handshake
 from tests.support.examples import TIMES, examples

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
+from callfs.auth.authenticator import ApiKeys, Authenticator
+from callfs.auth.browser_session import cookie_name
+from callfs.auth.rate_limit import RateLimiter
 from callfs.errors import AuthenticationFailed, CallFSError
 from callfs.model import Principal
-from callfs.web.access.auth import ApiKeys, Authenticator
-from callfs.web.access.browser_session import cookie_name
-from callfs.web.access.rate_limit import RateLimiter
-from callfs.web.http.request_head import RequestHead
 from callfs.web.routing import Access
+from callfs.web.server.http.request_head import RequestHead
 from tests.support.waiting import completed
 
 SECRET = "internal-secret-of-the-peers"

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from callfs.model import Principal
-from callfs.web.access.browser_session import (
+from callfs.auth.browser_session import (
     LIFETIME_SECONDS,
     BrowserSessions,
     cookie_name,
     may_read_by_cookie,
     session_headers,
 )
-from callfs.web.http.request_head import RequestHead
+from callfs.model import Principal
+from callfs.web.server.http.request_head import RequestHead
 
 ALICE, BOB = Principal("alice"), Principal("bob", is_admin=True)
 NOW = 1_800_000_000_000_000

@@ -6,11 +6,11 @@ import re
 from pathlib import Path
 
 import callfs
-from callfs.web.access.cors import CorsPolicy, Vocabulary
-from callfs.web.http.context import SiteSettings
+from callfs.web.cors import CorsPolicy, Vocabulary
+from callfs.web.front_end import RestFrontEnd
 from callfs.web.messages import Policy, Request, Response
-from callfs.web.rest import RestFrontEnd
-from callfs.web.uploads.front_end import TusFrontEnd
+from callfs.web.server.http.context import SiteSettings
+from callfs.web.tus.front_end import TusFrontEnd
 from callfs.web.webdav.front_end import WebdavFrontEnd
 from callfs.web.webdav.headers import OPTIONS
 from tests.support.site import KEY, SiteCase

@@ -9,8 +9,8 @@ import pytest
 from callfs.errors import BadRequest
 from callfs.web.application import Application
 from callfs.web.query import Parameter, ParameterCheck
-from callfs.web.resources.files.directories import DirectoryResource
-from callfs.web.resources.files.resource import FileResource
+from callfs.web.rest.files.directories import DirectoryResource
+from callfs.web.rest.files.resource import FileResource
 from callfs.web.routing import RouteEntry, route_table
 from callfs.web.websocket.handshake import ENTRY
 from tests.support.routes import MemoryBody, RouteCase

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from callfs.web.access.rate_limit import RateLimiter, client_key
+from callfs.auth.rate_limit import RateLimiter, client_key
 
 
 class TestRateLimiter:

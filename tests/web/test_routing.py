@@ -8,11 +8,11 @@ from twisted.internet.defer import Deferred
 
 from callfs.errors import MethodNotAllowed, NotFound
 from callfs.web.application import Application, is_served_before_ready
-from callfs.web.http.headers import header_lines, static_block, status_line
 from callfs.web.messages import Policy, Request, Response
-from callfs.web.resources.files.directories import DirectoryResource
-from callfs.web.resources.system import MetricsResource, PublicMetricsResource
+from callfs.web.rest.files.directories import DirectoryResource
+from callfs.web.rest.system import MetricsResource, PublicMetricsResource
 from callfs.web.routing import Access, RouteEntry, entries_of, route, route_table
+from callfs.web.server.http.headers import header_lines, static_block, status_line
 from tests.support.site import Health, Routes, hello
 
 

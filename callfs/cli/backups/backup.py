@@ -33,11 +33,8 @@ from callfs.config.sources import ConfigurationError
 from callfs.daemon.process import wall_clock
 from callfs.daemon.storage import build_peer_clients, build_shared_bucket
 from callfs.errors import ServiceUnavailable
-from callfs.fs.context import StorageContext
-from callfs.fs.health.last_backup import LastBackup, read_backups, record_backup
-from callfs.fs.maintenance.backup_lease import RENEW_SECONDS
-from callfs.fs.placement.rules import LOCAL_BACKEND, S3_BACKEND
-from callfs.fs.settings import EngineSettings
+from callfs.jobs.backup_lease import RENEW_SECONDS
+from callfs.jobs.health.last_backup import LastBackup, read_backups, record_backup
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import LocalPlacement, Placement
 from callfs.offline.backup.cluster import ClusterBackup
@@ -59,6 +56,9 @@ from callfs.offline.generation import (
 from callfs.offline.reporting import CommandFailed, Total
 from callfs.offline.saved_secrets import SavedSecrets, secrets_of
 from callfs.runtime.threads import ThreadRunner
+from callfs.storage.context import StorageContext
+from callfs.storage.placement.rules import LOCAL_BACKEND, S3_BACKEND
+from callfs.storage.settings import EngineSettings
 from callfs.telemetry.metrics import Metrics
 
 

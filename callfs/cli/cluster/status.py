@@ -32,7 +32,7 @@ class PeerView(msgspec.Struct, frozen=True):
 
 class NodeView(msgspec.Struct, frozen=True):
     """
-    A node's report on itself and the cluster. See :func:`callfs.web.resources.internal.cluster.status_as_json`.
+    A node's report on itself and the cluster. See :func:`callfs.web.internal.cluster.status_as_json`.
     """
 
     node_id: str

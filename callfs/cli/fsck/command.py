@@ -31,15 +31,8 @@ from callfs.daemon.metadata import tool_store
 from callfs.daemon.process import wall_clock
 from callfs.daemon.storage import SharedBucket, build_shared_bucket
 from callfs.errors import BadRequest, CallFSError, PeerUnavailable, S3Unusable, StartupError
-from callfs.fs.maintenance.fsck import (
-    ConsistencyCheck,
-    Finding,
-    FindingKind,
-    Progress,
-    Report,
-)
-from callfs.fs.maintenance.fsck_repair import Removed, Repair, TooManyOrphans
-from callfs.fs.placement.rules import LOCAL_BACKEND, S3_BACKEND, backend_of
+from callfs.jobs.maintenance.fsck import ConsistencyCheck, Finding, FindingKind, Progress, Report
+from callfs.jobs.maintenance.fsck_repair import Removed, Repair, TooManyOrphans
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import INLINE
 from callfs.offline.blob_tree import BlobTree
@@ -47,6 +40,7 @@ from callfs.offline.generation import BLOBS
 from callfs.offline.store_files import has_not_joined
 from callfs.runtime.file_owner import preserve_ownership
 from callfs.runtime.threads import ResilientThreadPool
+from callfs.storage.placement.rules import LOCAL_BACKEND, S3_BACKEND, backend_of
 from callfs.telemetry.metrics import Metrics
 
 FAILURE_STATUS = 1

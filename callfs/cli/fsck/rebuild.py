@@ -22,7 +22,7 @@ from callfs.cli.store_job import FAILURE_STATUS, job_environment, run_with_store
 from callfs.config.schema import Config
 from callfs.daemon.process import wall_clock
 from callfs.errors import StartupError
-from callfs.fs.maintenance.fsck_hold import release_hold
+from callfs.jobs.maintenance.fsck_hold import release_hold
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.offline.catalog import index_error
 from callfs.offline.generation import read_identity

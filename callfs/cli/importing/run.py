@@ -19,7 +19,7 @@ from callfs.cli.importing.node import Node
 from callfs.cli.importing.plan import ImportOptions
 from callfs.cli.importing.source import Source, SourceEntry
 from callfs.errors import BadRequest
-from callfs.fs.accounts.records import check_name
+from callfs.metadata.accounts import check_name
 
 
 class Stopped(Exception):

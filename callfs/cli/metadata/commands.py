@@ -14,7 +14,6 @@ from callfs.cli.options import config_option
 from callfs.cli.output import count_text
 from callfs.cli.store_job import TERMINAL, job_environment, run_with_store
 from callfs.daemon.process import wall_clock
-from callfs.fs.display import display_path
 from callfs.ids import is_blob_id
 from callfs.metadata.export.copy_store import export_metadata
 from callfs.metadata.export.format import Counts, Record, batch_records
@@ -24,6 +23,7 @@ from callfs.metadata.interfaces import IMetadataStore
 from callfs.offline.catalog import FileFinder, read_records
 from callfs.offline.new_store import NewStore
 from callfs.offline.reporting import CommandFailed
+from callfs.storage.display import display_path
 
 
 @click.group()

@@ -13,7 +13,7 @@ from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.redundancy.each_node import post_to_nodes
 from callfs.cli.redundancy.report import OTHER_CONDITIONS, ROUTES, fetch_status, gaps, poll, render, with_alarms
 from callfs.config.schema import Config
-from callfs.fs.health.redundancy import FILE_PROBLEMS
+from callfs.jobs.health.redundancy import FILE_PROBLEMS
 
 PAGE_SIZE = 500
 

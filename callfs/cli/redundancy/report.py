@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 from callfs.cli.output import count_text, size_text, table
 from callfs.client.daemon import DaemonClient, DaemonFailure
 from callfs.config.schema import Config
-from callfs.fs.health.redundancy import (
+from callfs.jobs.health.redundancy import (
     DATABASES,
     check_files,
     check_gaps,

@@ -15,7 +15,7 @@ from callfs.daemon.storage import PeerClients
 from callfs.daemon.tls.certificate_watch import PEERS, SERVER, CertificateWatch
 from callfs.daemon.tls.server_tls import ServerTLS
 from callfs.errors import StartupError
-from callfs.web.http.tls_negotiator import HTTP_1, HTTP_2
+from callfs.web.server.http.tls_negotiator import HTTP_1, HTTP_2
 
 _log = Logger()
 

@@ -17,7 +17,7 @@ from zope.interface import implementer
 
 from callfs.config.encodings import UnknownEncoding, to_utf8
 from callfs.errors import StartupError
-from callfs.web.http.tls_negotiator import HTTP_1
+from callfs.web.server.http.tls_negotiator import HTTP_1
 
 _CIPHERS = b"ECDHE+AESGCM:ECDHE+CHACHA20"
 """Only ciphers with forward secrecy and authenticated encryption, as HTTP/2 requires (RFC 9113, section 9.2.2)."""

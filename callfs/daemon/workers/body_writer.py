@@ -16,8 +16,8 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
 from callfs.daemon.workers.channel import Channel
-from callfs.fs.erasure.interfaces import JobRunner
 from callfs.runtime.deferreds import Signal
+from callfs.runtime.threads import JobRunner
 
 WRITE = "write"
 CANCEL_WRITE = "withdraw"

@@ -12,7 +12,7 @@ from twisted.internet.protocol import Factory, Protocol
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from callfs.web.http.site import CallFSSite
+from callfs.web.server.site import CallFSSite
 
 _MESSAGE = struct.Struct("=QB")
 """The numbers of a connection and of the listener that accepted it."""
@@ -107,13 +107,14 @@ class HandoffConnection(Protocol):
         self._ended(self)
 
     def close_gracefully(self) -> None:
-        """See :class:`callfs.web.http.tls_negotiator.SiteConnection`. A worker is notified separately."""
+        """See :class:`callfs.web.server.http.tls_negotiator.SiteConnection`. A worker is notified separately."""
         if self._local_protocol is not None:
             self._local_protocol.close_gracefully()
 
     def abort(self) -> None:
         """
-        See :class:`callfs.web.http.tls_negotiator.SiteConnection`. A worker enforces the same deadline itself.
+        See :class:`callfs.web.server.http.tls_negotiator.SiteConnection`. A worker enforces the same deadline
+        itself.
         """
         if self._local_protocol is not None:
             self._local_protocol.abort()

@@ -22,10 +22,10 @@ from twisted.internet.protocol import DatagramProtocol
 from callfs.daemon.workers.channel import Channel
 from callfs.errors import MetadataUnavailable
 from callfs.runtime.ipc import IpcHandlers
-from callfs.web.http.site import CallFSSite
+from callfs.web.server.site import CallFSSite
 
 if TYPE_CHECKING:
-    from callfs.web.http3.connection import HTTP3Connection
+    from callfs.web.server.http3.connection import HTTP3Connection
 
 
 class DelegatedPort(DatagramProtocol):
@@ -61,8 +61,8 @@ class DelegatedPort(DatagramProtocol):
 
 class _RemoteConnection:
     """
-    A placeholder :class:`callfs.web.http.tls_negotiator.SiteConnection` for a connection that a worker owns and
-    closes.
+    A placeholder :class:`callfs.web.server.http.tls_negotiator.SiteConnection` for a connection that a worker owns
+    and closes.
     """
 
     def close_gracefully(self) -> None:
@@ -105,7 +105,8 @@ class PortConnectionTracker:
 
 class RemoteAdmission:
     """
-    A :class:`callfs.web.http3.endpoint.Admission` that admits connections and has the main process count them.
+    A :class:`callfs.web.server.http3.endpoint.Admission` that admits connections and has the main process count
+    them.
 
     The handshake does not wait for the main process. Its reply arrives before the client's first request, and a
     connection over the limit is closed at that point.
@@ -147,7 +148,7 @@ def serve_port(
     """
     Serve a site on a UDP port that the main process has opened.
 
-    :param certificate: see :class:`callfs.web.http3.endpoint.Certificate`.
+    :param certificate: see :class:`callfs.web.server.http3.endpoint.Certificate`.
     """
     protocol = site.build_http3_protocol(certificate, RemoteAdmission(site, channel))
     reactor.adoptDatagramPort(port.fileno(), port.family, protocol)

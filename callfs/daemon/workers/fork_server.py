@@ -175,7 +175,7 @@ def extra_modules(config: Config) -> Sequence[str]:
         *(["callfs.metadata.raft.shared_store"] if config.raft_metadata else []),
         *([f"callfs.metadata.{store}.store"] if store in ("postgres", "redis") else []),
         *(["callfs.backends.s3.backend"] if config.backend.s3_bucket_name is not None else []),
-        *(["callfs.web.http3.endpoint"] if config.server.enable_quic else []),
+        *(["callfs.web.server.http3.endpoint"] if config.server.enable_quic else []),
         *(["callfs.daemon.s3_api"] if config.s3.listen_addr else []),
     ]
 

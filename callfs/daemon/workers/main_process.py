@@ -9,6 +9,7 @@ from typing import Any
 
 from twisted.internet.defer import Deferred, DeferredList, DeferredSemaphore
 
+from callfs.auth.rate_limit import RateLimiter
 from callfs.backends.localfs.reservations import SLOT_BYTES, ReservationTable
 from callfs.backends.peer.suspicion import TABLE_BYTES, SuspicionTable
 from callfs.daemon.process import CLOCK
@@ -19,17 +20,16 @@ from callfs.daemon.workers.processes import ProcessModel, ServedNode
 from callfs.daemon.workers.rate_limits import SharedRateLimiter, shared_tables
 from callfs.daemon.workers.requests import ForwardedRequestHandler
 from callfs.daemon.workers.semaphore import WorkerPermits
-from callfs.fs.context import Semaphore
 from callfs.metadata.sqlite.store import SqliteStore
 from callfs.runtime.clock import SHARED_BYTES
 from callfs.runtime.deferreds import returns_deferred, with_timeout
 from callfs.runtime.ipc import IpcHandlers, Procedure
 from callfs.runtime.shared_memory import shared_memory
+from callfs.storage.context import Semaphore
 from callfs.telemetry.aggregation import AggregatingCollector
 from callfs.telemetry.metrics import Metrics
 from callfs.telemetry.registry import exposition
-from callfs.web.access.rate_limit import RateLimiter
-from callfs.web.resources.system import Render
+from callfs.web.rest.system import Render
 
 _RATE_LIMIT_COUNT = 6
 _SAMPLES_TIMEOUT_SECONDS = 1.0

@@ -9,18 +9,18 @@ from twisted.internet.defer import Deferred, DeferredSemaphore, succeed
 from twisted.internet.protocol import DatagramProtocol
 from twisted.python.threadpool import ThreadPool
 
+from callfs.auth.rate_limit import RateLimiter
 from callfs.backends.peer.suspicion import SuspicionTable
 from callfs.config.schema import Config
 from callfs.daemon.metadata import Locks
 from callfs.daemon.storage import LocalDisk, SharedBucket
-from callfs.fs.context import Semaphore
 from callfs.locks.interfaces import ILockService
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.runtime.ipc import Procedure
+from callfs.storage.context import Semaphore
 from callfs.telemetry.metrics import Metrics
-from callfs.web.access.rate_limit import RateLimiter
-from callfs.web.http.site import CallFSSite
-from callfs.web.resources.system import Render
+from callfs.web.rest.system import Render
+from callfs.web.server.site import CallFSSite
 
 if TYPE_CHECKING:
     from callfs.daemon.cluster import Membership

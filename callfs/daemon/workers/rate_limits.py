@@ -9,8 +9,8 @@ import struct
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from callfs.auth.rate_limit import RateLimiter, client_key
 from callfs.runtime.shared_memory import shared_memory
-from callfs.web.access.rate_limit import RateLimiter, client_key
 
 _BUCKET = struct.Struct("=8sd")
 _SLOTS_PER_SET = 8
@@ -20,7 +20,7 @@ TABLE_BYTES = _SET_COUNT * _SLOTS_PER_SET * _BUCKET.size
 
 class SharedRateLimiter(RateLimiter):
     """
-    A :class:`callfs.web.access.rate_limit.RateLimiter` that stores its token buckets in a shared hash table.
+    A :class:`callfs.auth.rate_limit.RateLimiter` that stores its token buckets in a shared hash table.
 
     Each client hashes to a set of eight slots. If all eight are in use, the bucket that refills first is evicted.
     The table is protected by a kernel file lock, which is released automatically if a process is killed.
@@ -36,7 +36,7 @@ class SharedRateLimiter(RateLimiter):
         self._memory = mmap.mmap(descriptor, 0)
 
     def take(self, client: str, now: float) -> float:
-        """See :meth:`callfs.web.access.rate_limit.RateLimiter.take`. ``now`` must come from a system-wide clock."""
+        """See :meth:`callfs.auth.rate_limit.RateLimiter.take`. ``now`` must come from a system-wide clock."""
         with self._bucket(client) as (offset, full_at):
             full_at, wait = self._charge(full_at, now)
             if not wait:

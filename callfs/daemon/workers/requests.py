@@ -33,10 +33,10 @@ from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.ipc import IpcHandlers
 from callfs.telemetry import tracing
 from callfs.web.errors import error_response, internal_error
-from callfs.web.http.request_body import BodyStream
-from callfs.web.http.response_body import CHUNK_BYTES, prepare_body, release
 from callfs.web.messages import AuditDetails, BlobBody, Policy, Request, Response, ResponseBody
 from callfs.web.routing import RouteEntry, entries_of
+from callfs.web.server.http.request_body import BodyStream
+from callfs.web.server.http.response_body import CHUNK_BYTES, prepare_body, release
 
 _MAX_BUFFERED_BODY_BYTES = 64 * 1024
 _log = Logger()
@@ -229,7 +229,7 @@ class RequestForwarder:
 
 
 class _NullBodySource:
-    """A no-op :class:`callfs.web.http.request_body.BodySource` for a body that is pulled from a worker."""
+    """A no-op :class:`callfs.web.server.http.request_body.BodySource` for a body that is pulled from a worker."""
 
     def body_requested(self) -> None:
         """Do nothing: each chunk is requested explicitly."""

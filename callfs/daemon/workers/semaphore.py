@@ -26,11 +26,11 @@ class RemoteSemaphore:
         self._channel = channel
 
     def acquire(self) -> Deferred[Any]:
-        """See :class:`callfs.fs.context.Semaphore`."""
+        """See :class:`callfs.storage.context.Semaphore`."""
         return release_if_cancelled(self._channel.call(_ACQUIRE), lambda _: self.release())
 
     def release(self) -> None:
-        """See :class:`callfs.fs.context.Semaphore`."""
+        """See :class:`callfs.storage.context.Semaphore`."""
         self._channel.notify(_RELEASE)
 
 

@@ -15,6 +15,7 @@ from twisted.internet.task import LoopingCall
 from twisted.logger import Logger, globalLogBeginner
 from twisted.python.threadpool import ThreadPool
 
+from callfs.auth.rate_limit import RateLimiter
 from callfs.backends.localfs.disk_watch import INTERVAL_SECONDS, DiskWatch
 from callfs.backends.localfs.reservations import ReservationTable
 from callfs.backends.peer.suspicion import SuspicionTable
@@ -37,7 +38,6 @@ from callfs.daemon.workers.requests import RequestForwarder
 from callfs.daemon.workers.semaphore import RemoteSemaphore
 from callfs.daemon.workers.stores import StoreShare, uses_database_server, with_connections
 from callfs.errors import InsufficientStorage, MetadataUnavailable
-from callfs.fs.context import Semaphore
 from callfs.locks.interfaces import ILockService
 from callfs.metadata.commands import Command
 from callfs.metadata.interfaces import IMetadataStore
@@ -47,28 +47,28 @@ from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.failpoints import no_failpoint
 from callfs.runtime.ipc import Procedure
 from callfs.runtime.threads import ThreadRunner
+from callfs.storage.context import Semaphore
 from callfs.telemetry.aggregation import encode_samples
 from callfs.telemetry.audit import AuditLog
 from callfs.telemetry.log import LogObserver
 from callfs.telemetry.log_stream import standard_output
 from callfs.telemetry.metrics import Metrics
-from callfs.web.access.rate_limit import RateLimiter
-from callfs.web.resources.changes import ChangeResource
-from callfs.web.resources.files.directories import DirectoryResource
-from callfs.web.resources.files.resource import FileResource
-from callfs.web.resources.files.search import SearchResource
-from callfs.web.resources.files.shards import ShardResource
-from callfs.web.resources.grants import GrantResource
-from callfs.web.resources.history import HistoryResource
-from callfs.web.resources.internal.blobs import InternalBlobResource
-from callfs.web.resources.internal.imports import ImportResource
-from callfs.web.resources.links.browse import BrowseResource
-from callfs.web.resources.links.download import DownloadResource
-from callfs.web.resources.links.resource import LinkResource
-from callfs.web.resources.links.upload import LinkUploadResource
-from callfs.web.resources.public import PublicResource
-from callfs.web.resources.system import OpenAPIResource
-from callfs.web.resources.usage import UsageResource
+from callfs.web.internal.blobs import InternalBlobResource
+from callfs.web.internal.imports import ImportResource
+from callfs.web.links.browse import BrowseResource
+from callfs.web.links.download import DownloadResource
+from callfs.web.links.public import PublicResource
+from callfs.web.links.resource import LinkResource
+from callfs.web.links.upload import LinkUploadResource
+from callfs.web.rest.changes import ChangeResource
+from callfs.web.rest.files.directories import DirectoryResource
+from callfs.web.rest.files.resource import FileResource
+from callfs.web.rest.files.search import SearchResource
+from callfs.web.rest.files.shards import ShardResource
+from callfs.web.rest.grants import GrantResource
+from callfs.web.rest.history import HistoryResource
+from callfs.web.rest.system import OpenAPIResource
+from callfs.web.rest.usage import UsageResource
 from callfs.web.ui.resource import SessionResource, WebUIResource
 from callfs.web.webdav.locks import LockResource
 from callfs.web.webdav.resource import WebdavResource

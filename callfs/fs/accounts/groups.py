@@ -7,9 +7,9 @@ from collections.abc import Iterable, Sequence
 from msgspec.structs import replace
 
 from callfs.errors import BadRequest, Conflict, NotFound
-from callfs.fs.accounts.records import GROUPS, MAX_GROUPS, USERS, Group, User, check_name, is_name, is_oidc_group
 from callfs.fs.accounts.writer import Change, Write, commit, read_account, require_support
 from callfs.fs.context import FileContext
+from callfs.metadata.accounts import GROUPS, MAX_GROUPS, USERS, Group, User, check_name, is_name, is_oidc_group
 from callfs.metadata.records import Stored
 
 MAX_MEMBERS_PER_CHANGE = 500

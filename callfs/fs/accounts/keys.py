@@ -8,12 +8,13 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from callfs.errors import AuthenticationFailed, Conflict, NotFound, PermissionDenied
-from callfs.fs.accounts.records import KEY_ID_PATTERN, KEYS, MAX_KEYS, SESSIONS, Key, User, digest_of, is_session
 from callfs.fs.accounts.s3_keys import derive_secret
 from callfs.fs.accounts.writer import Account, Change, Write, commit, drop, read_account, require_support
-from callfs.fs.context import MICROSECONDS, FileContext
+from callfs.fs.context import FileContext
+from callfs.metadata.accounts import KEY_ID_PATTERN, KEYS, MAX_KEYS, SESSIONS, Key, User, digest_of, is_session
 from callfs.metadata.records import DropRecords, Stored
 from callfs.model import Level, Principal
+from callfs.storage.context import MICROSECONDS
 
 SESSION_SECONDS = 12 * 3600
 MAX_KEY_SECONDS = 100 * 365 * 86_400

@@ -12,7 +12,6 @@ from callfs.errors import CallFSError, Conflict
 from callfs.fs.accounts.groups import Groups
 from callfs.fs.accounts.homes import create_home
 from callfs.fs.accounts.keys import Keys, first_key
-from callfs.fs.accounts.records import IDENTITIES, KEYS, REMOVED_USERS, USERS, Identity, User, check_name, is_name
 from callfs.fs.accounts.used_names import was_used
 from callfs.fs.accounts.writer import (
     Account,
@@ -26,6 +25,7 @@ from callfs.fs.accounts.writer import (
 )
 from callfs.fs.buckets.multipart import MultipartUploads
 from callfs.fs.context import FileContext
+from callfs.metadata.accounts import IDENTITIES, KEYS, REMOVED_USERS, USERS, Identity, User, check_name, is_name
 from callfs.metadata.decisions.tree import lock_records
 from callfs.metadata.features import Feature
 from callfs.metadata.records import Stored

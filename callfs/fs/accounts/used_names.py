@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from callfs.errors import ServiceUnavailable
 from callfs.fs.accounts.homes import HOMES
-from callfs.fs.accounts.records import REMOVED_USERS, USERS
 from callfs.fs.context import FileContext
 from callfs.fs.usage.reader import Accuracy
 from callfs.grants import USER
+from callfs.metadata.accounts import REMOVED_USERS, USERS
 from callfs.metadata.decisions.tree.grants import SHARED
 from callfs.metadata.quotas import NOTHING, user_account
 from callfs.metadata.records import SEPARATOR

@@ -10,9 +10,9 @@ import msgspec
 from twisted.internet.task import deferLater
 
 from callfs.errors import Conflict, NotFound, ServiceUnavailable
-from callfs.fs.accounts.records import IDENTITIES, KEYS, REVISION_NAME, REVISIONS, USERS, User, is_name
 from callfs.fs.context import FileContext
 from callfs.fs.users import TRUST_SECONDS
+from callfs.metadata.accounts import IDENTITIES, KEYS, REVISION_NAME, REVISIONS, USERS, User, is_name
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.features import Feature, require
 from callfs.metadata.records import DropRecords, RecordKind, SetRecord, key_range

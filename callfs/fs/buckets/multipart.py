@@ -26,13 +26,12 @@ from callfs.errors import BadRequest, ContentLost, NotFound, PeerUnavailable
 from callfs.fs.access import access_to
 from callfs.fs.buckets.keys import check_listable
 from callfs.fs.buckets.pages import KeyPage, KeyRange, read_page, storable_start
-from callfs.fs.content.read import AllCopiesMissing, Unreadable, open_with_retry, require_blob
-from callfs.fs.content.write import put_command_factory, write_content
-from callfs.fs.content.write_checks import CheckedWrite, check_put, check_upload
-from callfs.fs.context import FileContext, microseconds
-from callfs.fs.placement.copy_blob import read_source
+from callfs.fs.context import FileContext
+from callfs.fs.quotas import check_size
+from callfs.fs.read import open_with_retry
 from callfs.fs.types import Upload
-from callfs.fs.usage.admission import check_size
+from callfs.fs.write.checks import CheckedWrite, check_put, check_upload
+from callfs.fs.write.pipeline import put_command_factory, write_content
 from callfs.metadata.buckets.multipart import (
     MAX_PARTS,
     AbortUpload,
@@ -56,6 +55,9 @@ from callfs.metadata.interfaces import StoredFile
 from callfs.metadata.records import SEPARATOR, prefix_range, truncated
 from callfs.model import BlobRef, Inode, Preconditions, Principal
 from callfs.permissions import Access, check_scope
+from callfs.storage.content.copy_blob import read_source
+from callfs.storage.content.read import AllCopiesMissing, Unreadable, require_blob
+from callfs.storage.context import microseconds
 
 _PAGE_SIZE = 1000
 _UPLOADS_PER_READ = 100

@@ -10,10 +10,9 @@ from msgspec.structs import replace
 from callfs.errors import FileNotFound
 from callfs.fs.buckets.pages import KeyPage, KeyRange, read_page
 from callfs.fs.buckets.version_listing import Entry, newest_record, position_of_id, version_cursor
-from callfs.fs.content.read import open_with_retry
 from callfs.fs.context import FileContext
 from callfs.fs.namespace import apply_locked
-from callfs.fs.placement.rules import METADATA_ONLY, backend_type
+from callfs.fs.read import open_with_retry
 from callfs.fs.types import OpenFile
 from callfs.metadata.buckets.versioning import (
     VERSIONS,
@@ -29,6 +28,7 @@ from callfs.metadata.interfaces import StoredFile
 from callfs.metadata.system_attributes import VERSION, with_attribute
 from callfs.model import NO_PRECONDITIONS, Inode, Level, Preconditions, Principal
 from callfs.permissions import check_scope
+from callfs.storage.placement.rules import METADATA_ONLY, backend_type
 
 
 class IsDeleteMarker(FileNotFound):
@@ -102,7 +102,7 @@ class Versions:
         return None if item is None else replace(item, path=path)
 
     async def open(self, principal: Principal, path: str, version_id: str) -> OpenFile:
-        """Open a version. Raises the errors of :meth:`find` and :func:`callfs.fs.content.read.open_with_retry`."""
+        """Open a version. Raises the errors of :meth:`find` and :func:`callfs.fs.read.open_with_retry`."""
 
         async def find() -> StoredFile:
             return StoredFile(await self.find(principal, path, version_id))

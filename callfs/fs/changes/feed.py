@@ -9,9 +9,9 @@ from twisted.internet.interfaces import IReactorTime
 
 from callfs.errors import PermissionDenied
 from callfs.fs.access import is_waypoint
-from callfs.fs.changes.entries import BATCH_ENTRIES, Cursor, cursor_of, latest_cursor, read_after
 from callfs.fs.changes.tail import Tail
 from callfs.fs.changes.view import Event, View
+from callfs.fs.feed_entries import BATCH_ENTRIES, Cursor, cursor_of, latest_cursor, read_after
 from callfs.metadata.features import Feature, require
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import Principal

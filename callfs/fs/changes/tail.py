@@ -16,8 +16,8 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from callfs.errors import CallFSError
-from callfs.fs.changes.entries import BATCH_ENTRIES, Cursor, cursor_of, read_after
 from callfs.fs.changes.view import affects_descendants, states
+from callfs.fs.feed_entries import BATCH_ENTRIES, Cursor, cursor_of, read_after
 from callfs.metadata.feed import Change
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.paths import ancestors, is_within

@@ -20,7 +20,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from callfs.errors import ServiceUnavailable
-from callfs.fs.changes.entries import Cursor, Entry, cursor_of
+from callfs.fs.feed_entries import Cursor, Entry, cursor_of
 from callfs.grants import settings_of, subjects_of
 from callfs.metadata.feed import Change, ChangeKind, EntryState
 from callfs.metadata.interfaces import IMetadataStore

@@ -7,18 +7,12 @@ from contextlib import aclosing
 
 from callfs.backends.interfaces import BlobMissing, ContentReader, ICopyingBackend, prepare_read
 from callfs.errors import ChecksumMismatch, ContentMoved, PeerUnavailable
-from callfs.fs.content.commit import publish_content
-from callfs.fs.content.read import open_file, require_blob, stat
-from callfs.fs.content.write import create_command_factory, create_file, put_command_factory, put_file, with_goal
-from callfs.fs.content.write_checks import check_create, check_put
-from callfs.fs.content.writers import CopyWriter
 from callfs.fs.context import FileContext
-from callfs.fs.placement.copy_blob import NewContent, iter_chunks
-from callfs.fs.placement.discard import discard
-from callfs.fs.placement.new_content import CopiesPlan, may_be_inline, plan_blob
-from callfs.fs.placement.rules import backend_type
-from callfs.fs.redundancy.marks import log_corrupt
+from callfs.fs.read import open_file, stat
 from callfs.fs.types import Coding, ExpectedDigest, OpenFile, Upload
+from callfs.fs.write.checks import check_create, check_put
+from callfs.fs.write.commit import publish_content
+from callfs.fs.write.pipeline import create_command_factory, create_file, put_command_factory, put_file, with_goal
 from callfs.ids import new_blob_id
 from callfs.metadata.commands import Written
 from callfs.metadata.storage.layout import location_of
@@ -28,6 +22,13 @@ from callfs.model import FILE_MODE, BlobRef, Inode, Preconditions, Principal
 from callfs.paths import is_within
 from callfs.permissions import OTHERS_MAY_READ
 from callfs.runtime.deferreds import returns_deferred
+from callfs.storage.content.copy_blob import NewContent, iter_chunks
+from callfs.storage.content.new_content import CopiesPlan, may_be_inline, plan_blob
+from callfs.storage.content.read import require_blob
+from callfs.storage.content.writers import CopyWriter
+from callfs.storage.discard import discard
+from callfs.storage.marks import log_corrupt
+from callfs.storage.placement.rules import backend_type
 
 _PRIVATE_MODE = 0o600
 

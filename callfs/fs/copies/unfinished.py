@@ -11,11 +11,12 @@ from twisted.internet.task import LoopingCall
 from callfs import paths
 from callfs.errors import CallFSError, FileNotFound, ServiceUnavailable
 from callfs.fs import namespace
-from callfs.fs.context import FileContext, microseconds
+from callfs.fs.context import FileContext
 from callfs.metadata.commands import AttributeChanges, NoteCopy
 from callfs.metadata.features import Feature
 from callfs.model import Preconditions, Principal
 from callfs.runtime.deferreds import returns_deferred
+from callfs.storage.context import microseconds
 
 LEASE_SECONDS = 600.0
 """Time without a lease renewal after which a copy counts as abandoned."""

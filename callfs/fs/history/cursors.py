@@ -14,9 +14,8 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from callfs.errors import BadRequest
+from callfs.fs.history_items import Position
 from callfs.ids import TokenBytes
-
-Position = tuple[str, ...]
 
 _NONCE_BYTES = 12
 

@@ -20,8 +20,7 @@ from callfs import paths
 from callfs.errors import BadRequest, Conflict, FileNotFound, PermissionDenied, QuotaExceeded, ResourceLocked
 from callfs.fs.access import access_to
 from callfs.fs.context import FileContext
-from callfs.fs.history.cursors import Position
-from callfs.fs.history.items import Item, ItemReader
+from callfs.fs.history_items import Item, ItemReader, Position
 from callfs.fs.listing import list_page
 from callfs.fs.namespace import restore
 from callfs.metadata.buckets.versioning import VERSIONS

@@ -11,15 +11,14 @@ from twisted.internet.task import deferLater
 
 from callfs import paths
 from callfs.errors import BadRequest, FileNotFound, NotADirectory, PermissionDenied
-from callfs.fs.content.read import open_with_retry
 from callfs.fs.context import FileContext
-from callfs.fs.history.cursors import Cursors, Position
-from callfs.fs.history.expiry import BATCH_SIZE
-from callfs.fs.history.items import Item, ItemReader
+from callfs.fs.history.cursors import Cursors
 from callfs.fs.history.rollback import Rollback, Step
+from callfs.fs.history_items import Item, ItemReader, Position
 from callfs.fs.namespace import restore
-from callfs.fs.placement.rules import backend_type
+from callfs.fs.read import open_with_retry
 from callfs.fs.types import OpenFile
+from callfs.jobs.maintenance.expiry import BATCH_SIZE
 from callfs.metadata.features import Feature, require
 from callfs.metadata.history.access import access_to_item
 from callfs.metadata.history.commands import Purge, PurgeReason, Restored
@@ -27,6 +26,7 @@ from callfs.metadata.history.items import Kind
 from callfs.metadata.interfaces import StoredFile
 from callfs.model import Level, Principal
 from callfs.permissions import Access, check_scope
+from callfs.storage.placement.rules import backend_type
 
 MAX_EXAMINED = 10_000
 """The number of items after which a page ends, even if it is not full."""
@@ -109,7 +109,7 @@ class History:
         return (await self._readable(principal, path, version))[0]
 
     async def open(self, principal: Principal, path: str, version: str) -> OpenFile:
-        """Open a version of a file. Raises the errors of :func:`callfs.fs.content.read.open_with_retry`."""
+        """Open a version of a file. Raises the errors of :func:`callfs.fs.read.open_with_retry`."""
 
         async def find() -> StoredFile:
             return StoredFile((await self.find(principal, path, version)).inode)

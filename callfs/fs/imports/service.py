@@ -15,8 +15,7 @@ from twisted.internet.defer import Deferred
 from callfs import paths
 from callfs.backends.interfaces import BlobDamaged, IPartialUploadStore
 from callfs.errors import BadRequest, CallFSError, ChecksumMismatch, Conflict, InvalidPath
-from callfs.fs import namespace
-from callfs.fs.content import read, write
+from callfs.fs import namespace, read
 from callfs.fs.context import FileContext
 from callfs.fs.imports.operations import (
     MOVED,
@@ -28,12 +27,12 @@ from callfs.fs.imports.operations import (
     Verify,
     origin_mark,
 )
-from callfs.fs.placement.copy_blob import iter_chunks
 from callfs.fs.replace import OWNER_BITS
 from callfs.fs.types import ExpectedDigest, MoveRequest, Upload
 from callfs.fs.uploads.plan import UploadPlan
 from callfs.fs.uploads.publish import publish_upload
 from callfs.fs.users import Users
+from callfs.fs.write import pipeline as write
 from callfs.ids import new_content_id
 from callfs.metadata.commands import AttributeChanges
 from callfs.metadata.features import Feature, require
@@ -41,6 +40,7 @@ from callfs.metadata.system_attributes import IMPORTED, of_content
 from callfs.model import NO_PRECONDITIONS, ROOT_USER, Inode, Preconditions, Principal
 from callfs.permissions import OTHERS_MAY_READ
 from callfs.runtime.deferreds import gather_all
+from callfs.storage.content.copy_blob import iter_chunks
 from callfs.telemetry import tracing
 
 _ADMINISTRATOR = Principal(ROOT_USER, is_admin=True)

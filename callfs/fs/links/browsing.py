@@ -6,13 +6,14 @@ from collections.abc import Sequence
 
 from callfs import paths
 from callfs.errors import FileNotFound, NotADirectory, PermissionDenied
-from callfs.fs.content.read import open_with_retry, require_blob
 from callfs.fs.context import FileContext
 from callfs.fs.listing import list_page
+from callfs.fs.read import open_with_retry
 from callfs.fs.types import FoundLink, OpenFile
 from callfs.metadata.interfaces import StoredFile
 from callfs.model import Inode, Level
 from callfs.permissions import Access
+from callfs.storage.content.read import require_blob
 
 _MIN_PAGE_SIZE = 200
 

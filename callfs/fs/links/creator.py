@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from callfs.fs.content.read import MAX_LOOKUP_ATTEMPTS
-from callfs.fs.context import FileContext, microseconds
+from callfs.fs.context import FileContext
+from callfs.fs.read import MAX_LOOKUP_ATTEMPTS
 from callfs.model import (
     ROOT_USER,
     SHORT_LINK_SECONDS,
@@ -24,6 +24,7 @@ from callfs.model import (
 )
 from callfs.paths import is_reachable
 from callfs.permissions import Access
+from callfs.storage.context import microseconds
 
 
 def is_lasting(terms: LinkTerms, lifetime: int) -> bool:

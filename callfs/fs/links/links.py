@@ -6,19 +6,21 @@ import msgspec
 
 from callfs.backends.interfaces import ILazyReader
 from callfs.errors import LinkExpired, LinkNotFound, LinkUsed, PermissionDenied
-from callfs.fs.accounts.records import is_session
-from callfs.fs.content.read import open_with_retry, require_blob, stat
-from callfs.fs.context import FileContext, microseconds
+from callfs.fs.context import FileContext
 from callfs.fs.links.creator import as_seen_by, creator_of, is_lasting, linkable, without_admin
 from callfs.fs.links.tokens import NOT_FOUND, LinkTokens, parse_token, token_hash
-from callfs.fs.placement.rules import backend_type
+from callfs.fs.read import open_with_retry, stat
 from callfs.fs.types import FoundLink, IssuedLink, OpenFile
+from callfs.metadata.accounts import is_session
 from callfs.metadata.commands import ConsumeLink, IssueLink
 from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import StoredFile
 from callfs.model import DEFAULT_LINK_TERMS, Inode, Level, Link, LinkKind, LinkTerms, Principal
 from callfs.paths import is_reachable
 from callfs.runtime.deferreds import returns_deferred
+from callfs.storage.content.read import require_blob
+from callfs.storage.context import microseconds
+from callfs.storage.placement.rules import backend_type
 
 
 async def issue(

@@ -11,12 +11,11 @@ from twisted.logger import Logger
 
 from callfs import paths
 from callfs.errors import CallFSError, Conflict, LinkNotFound, LinkUsed, PermissionDenied, ServiceUnavailable
-from callfs.fs.context import FileContext, microseconds
+from callfs.fs.context import FileContext
 from callfs.fs.links import browsing, links, passwords
 from callfs.fs.links.creator import as_seen_by, is_lasting
 from callfs.fs.links.tokens import LinkTokens
 from callfs.fs.links.use import LinkUse
-from callfs.fs.placement.rules import backend_type
 from callfs.fs.types import FoundLink, IssuedLink, OpenFile
 from callfs.metadata.commands import RevokeLink
 from callfs.metadata.decisions.link_uses import is_overbooked
@@ -36,6 +35,8 @@ from callfs.model import (
     Principal,
 )
 from callfs.runtime.deferreds import returns_deferred
+from callfs.storage.context import microseconds
+from callfs.storage.placement.rules import backend_type
 
 PAGE_SIZE = 1000
 MAX_LASTING_LINKS = 10_000

@@ -22,11 +22,12 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from callfs.errors import CallFSError, LinkNotFound, LinkUsed, MetadataUnavailable, OutcomeUnknown
-from callfs.fs.context import FileContext, microseconds
+from callfs.fs.context import FileContext
 from callfs.metadata.commands import ClaimLink, SettleClaim
 from callfs.metadata.features import Feature
 from callfs.model import Claim, Delivery
 from callfs.runtime.deferreds import release_if_cancelled, returns_deferred
+from callfs.storage.context import microseconds
 
 CLAIM_SECONDS = 30.0
 RENEWAL_SECONDS = 10.0

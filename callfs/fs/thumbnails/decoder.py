@@ -22,8 +22,8 @@ from twisted.logger import Logger
 
 from callfs.backends.interfaces import IBlobReader
 from callfs.errors import PeerUnavailable
-from callfs.fs.erasure.interfaces import JobRunner
 from callfs.fs.thumbnails.types import NoThumbnail, Result, Thumbnail
+from callfs.runtime.threads import JobRunner
 
 IDLE_SECONDS = 30.0
 STARVED_SECONDS = 3.0

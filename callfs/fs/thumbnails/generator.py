@@ -13,12 +13,12 @@ from twisted.python.threadpool import ThreadPool
 
 from callfs.backends.interfaces import prepare_read
 from callfs.errors import CallFSError, ContentLost
-from callfs.fs.erasure.interfaces import JobRunner
 from callfs.fs.thumbnails.cache import Cache
 from callfs.fs.thumbnails.decoder import Decoder
 from callfs.fs.thumbnails.types import NoThumbnail, Order, Result, Thumbnail, decode_result, encode
 from callfs.fs.types import OpenFile
 from callfs.runtime.deferreds import returns_deferred
+from callfs.runtime.threads import JobRunner
 
 MAX_QUEUED = 1000
 MAX_QUEUED_PER_CLIENT = 250

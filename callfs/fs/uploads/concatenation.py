@@ -8,11 +8,11 @@ from contextlib import suppress
 import msgspec
 
 from callfs.errors import CallFSError
-from callfs.fs.placement.copy_blob import iter_chunks
 from callfs.fs.uploads.plan import Progress, UploadPlan
 from callfs.fs.uploads.unfinished import UnfinishedUploads
 from callfs.model import Principal
 from callfs.runtime.deferreds import returns_deferred
+from callfs.storage.content.copy_blob import iter_chunks
 
 
 class Part(msgspec.Struct, frozen=True):

@@ -10,22 +10,22 @@ from twisted.internet.defer import succeed
 
 from callfs.backends.interfaces import IPartialUpload
 from callfs.errors import ChecksumMismatch, ContentMoved, ResourceLocked
-from callfs.fs.content.commit import publish_content
-from callfs.fs.content.mtime import with_mtime
-from callfs.fs.content.write import put_command_factory, put_file, with_goal
-from callfs.fs.content.write_checks import check_put
-from callfs.fs.content.writers import CopyWriter
 from callfs.fs.context import FileContext
-from callfs.fs.placement.copy_blob import NewContent, iter_chunks
-from callfs.fs.placement.new_content import CopiesPlan, may_be_inline, plan_blob
 from callfs.fs.types import ExpectedDigest, Upload
 from callfs.fs.uploads.plan import UploadPlan
+from callfs.fs.write.checks import check_put
+from callfs.fs.write.commit import publish_content
+from callfs.fs.write.mtime import with_mtime
+from callfs.fs.write.pipeline import put_command_factory, put_file, with_goal
 from callfs.fs.write_locks import locks_at
 from callfs.ids import new_blob_id
 from callfs.metadata.commands import Written
 from callfs.metadata.features import require_for_headers
 from callfs.model import LocalPlacement, Principal
 from callfs.runtime.written_file import set_written_path
+from callfs.storage.content.copy_blob import NewContent, iter_chunks
+from callfs.storage.content.new_content import CopiesPlan, may_be_inline, plan_blob
+from callfs.storage.content.writers import CopyWriter
 
 
 def upload_of(plan: UploadPlan) -> Upload:

@@ -7,10 +7,10 @@ from collections.abc import Iterable
 from callfs.backends.interfaces import IPartialUpload
 from callfs.errors import MetadataUnavailable, PayloadTooLarge, QuotaExceeded
 from callfs.fs.context import FileContext
+from callfs.fs.quotas import check_size
 from callfs.fs.types import ExpectedDigest
 from callfs.fs.uploads.intake import Source, append_body
 from callfs.fs.uploads.plan import UploadPlan
-from callfs.fs.usage.admission import check_size
 from callfs.model import Principal
 
 
@@ -36,7 +36,7 @@ class Reservation:
         ]
 
     async def check(self, size: int) -> int | None:
-        """Check that the upload may have this size. See :func:`callfs.fs.usage.admission.check_size`."""
+        """Check that the upload may have this size. See :func:`callfs.fs.quotas.check_size`."""
         context, path = self._context, self._plan.path
         try:
             principal = await context.users.current(self._principal)

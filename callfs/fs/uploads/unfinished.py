@@ -33,7 +33,7 @@ from callfs.errors import (
     ResourceLocked,
     RetryableError,
 )
-from callfs.fs.context import FileContext, microseconds
+from callfs.fs.context import FileContext
 from callfs.fs.types import ExpectedDigest
 from callfs.fs.uploads.errors import (
     length_exceeded,
@@ -51,6 +51,7 @@ from callfs.ids import new_blob_id
 from callfs.model import Level, Principal
 from callfs.runtime.deferreds import Signal, returns_deferred, with_timeout
 from callfs.runtime.periodic_job import PeriodicJob
+from callfs.storage.context import microseconds
 
 MAX_OPEN_UPLOADS = 1000
 """Maximum number of unfinished uploads per user and node."""

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from callfs import paths
 from callfs.errors import CursorExpired
-from callfs.fs.changes.entries import Cursor, cursor_of, latest_cursor, read_after
+from callfs.fs.feed_entries import Cursor, cursor_of, latest_cursor, read_after
 from callfs.fs.usage.overlay import Overlay
 from callfs.fs.usage.pages import Page, read_page
 from callfs.fs.usage.records import (

@@ -17,9 +17,9 @@ from twisted.internet.defer import DeferredLock
 from twisted.internet.interfaces import IReactorTime
 
 from callfs.errors import Conflict, InsufficientStorage, OutcomeUnknown, ServiceUnavailable
-from callfs.fs.usage.job import take_step
 from callfs.fs.usage.ledger import ALL_USERS, Ledger, RecountNeeded
 from callfs.fs.usage.records import NO_FILES, STATE_NAME, STATES, VERSION, UsageState, UserTotals
+from callfs.fs.usage.steps import take_step
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.quotas import NOTHING, USER_PREFIX, Totals
 from callfs.metadata.records import Stored

@@ -11,9 +11,9 @@ from msgspec.structs import replace
 from twisted.logger import Logger
 
 from callfs.errors import Conflict, CursorExpired, NotFound
-from callfs.fs.changes.entries import Cursor, latest_cursor
 from callfs.fs.changes.feed import ChangeFeed
 from callfs.fs.changes.view import Event
+from callfs.fs.feed_entries import Cursor, latest_cursor
 from callfs.fs.webhooks.records import HOOKS, PROGRESS, READER, Hook, Progress, write
 from callfs.fs.webhooks.sender import Outcome, Sender
 from callfs.fs.webhooks.signing import fingerprint, secret_text, signing_key

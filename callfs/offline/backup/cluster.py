@@ -21,8 +21,7 @@ from twisted.python.failure import Failure
 
 from callfs.backends.interfaces import BlobMissing
 from callfs.errors import CallFSError, ContentLost
-from callfs.fs.context import StorageContext
-from callfs.fs.maintenance.backup_lease import BACKUP_LEASES, RENEW_SECONDS, release_lease, renew_lease
+from callfs.jobs.backup_lease import BACKUP_LEASES, RENEW_SECONDS, release_lease, renew_lease
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import BlobRef, Inode, LocalPlacement, Placement
 from callfs.offline.backup.unfinished import UnfinishedBackup
@@ -31,6 +30,7 @@ from callfs.offline.catalog import File, Inventory, blobs_needed
 from callfs.offline.generation import CLUSTER
 from callfs.offline.reporting import CommandFailed, Total
 from callfs.runtime.deferreds import returns_deferred
+from callfs.storage.context import StorageContext
 
 SetLease = Callable[[str, bool], Awaitable[None]]
 """A function that renews (``True``) or releases (``False``) the lease with a name. It raises ``CallFSError``."""

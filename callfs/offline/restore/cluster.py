@@ -7,7 +7,6 @@ from collections.abc import AsyncIterator, Container, Sequence
 from itertools import islice
 
 from callfs.backends.localfs.identity import VERSION, Identity
-from callfs.fs.display import former_path
 from callfs.metadata.export.format import InodeRecord
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import BlobRef, Instance
@@ -18,6 +17,7 @@ from callfs.offline.restore.base import Restore
 from callfs.offline.restore.target import PAGE_SIZE, RestoreTarget
 from callfs.offline.store_files import has_not_joined, is_made_by_init, move_stale_wal_aside
 from callfs.runtime.quantities import count_text
+from callfs.storage.display import former_path
 
 
 class ClusterRestore(Restore):

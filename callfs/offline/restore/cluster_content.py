@@ -9,7 +9,6 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from callfs.backends.localfs.labels import write_label, write_shard_label
-from callfs.fs.erasure.labels import label_of
 from callfs.metadata.export.format import InodeRecord
 from callfs.metadata.storage.stored import written_at
 from callfs.model import BlobRef, LocalPlacement
@@ -18,6 +17,7 @@ from callfs.offline.catalog import File, Inventory
 from callfs.offline.content import Chunks, ContentReader, ContentUnreadable, encode_stripes
 from callfs.offline.generation import CLUSTER
 from callfs.runtime.written_file import WrittenFile
+from callfs.storage.shards.labels import label_of
 
 
 class ClusterContent:

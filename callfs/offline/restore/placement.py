@@ -9,13 +9,13 @@ from functools import cached_property
 
 from msgspec.structs import replace
 
-from callfs.fs.placement.rules import with_copies
 from callfs.metadata.decisions.instances import DRAINING
 from callfs.metadata.export.format import GarbageRecord, InodeRecord, InstanceRecord, Record, ReplicationRecord
 from callfs.metadata.storage.stored import S3, Goal, Stored, damaged_ids, stored_of, with_stored, written_at
 from callfs.metadata.storage.topology import Topology, topology_of, with_topology
 from callfs.metadata.system_attributes import TOPOLOGY, with_attribute
 from callfs.model import ROOT_INODE_ID, Inode, Instance, LocalPlacement, Placement
+from callfs.storage.placement.rules import with_copies
 
 
 @dataclass(frozen=True)

@@ -15,18 +15,8 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from callfs.fs.accounts.records import (
-    GROUPS,
-    IDENTITIES,
-    KEYS,
-    REMOVED_USERS,
-    USERS,
-    Group,
-    Key,
-    User,
-    is_oidc_group,
-)
 from callfs.fs.webhooks.records import HOOKS
+from callfs.metadata.accounts import GROUPS, IDENTITIES, KEYS, REMOVED_USERS, USERS, Group, Key, User, is_oidc_group
 from callfs.metadata.buckets.settings import BUCKET_SETTINGS
 from callfs.metadata.buckets.versioning import NULL_POSITIONS, VERSIONS, add_version
 from callfs.metadata.export.format import LinkRecord, TableRecord

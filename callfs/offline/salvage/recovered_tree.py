@@ -22,7 +22,6 @@ from operator import itemgetter
 import msgspec
 
 from callfs.errors import InvalidPath
-from callfs.fs.placement.rules import with_copies
 from callfs.ids import blob_created_at, is_blob_id
 from callfs.metadata.export.format import GarbageRecord, InodeRecord
 from callfs.metadata.storage.stored import Stored, implied_goal, with_stored
@@ -40,6 +39,7 @@ from callfs.offline.salvage.reassembly import is_plausible, reassemble
 from callfs.offline.salvage.remains import scratch_database
 from callfs.offline.salvage.survey import FoundBlob, NodeDisk
 from callfs.paths import ancestors, canonical, name, parent
+from callfs.storage.placement.rules import with_copies
 
 RECOVERED = "/recovered"
 """The directory for content whose path is unknown."""

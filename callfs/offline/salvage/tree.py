@@ -21,7 +21,6 @@ import msgspec
 from msgspec.structs import replace
 
 from callfs import paths
-from callfs.fs.display import ExportedPaths
 from callfs.grants import ACCESS_ATTRIBUTE, DirectoryAccess, encode_settings, settings_of
 from callfs.ids import new_inode_id
 from callfs.metadata.buckets.versioning import VERSIONS
@@ -52,6 +51,7 @@ from callfs.offline.catalog import File
 from callfs.offline.salvage.file_content import DAMAGED, OUTDATED, UNVERIFIED, ContentFinder
 from callfs.offline.salvage.recovered_tree import RECOVERED, hash_id
 from callfs.offline.salvage.remains import BLOB_INDEX, NAME_INDEX, Remains, scratch_database
+from callfs.storage.display import ExportedPaths
 
 _TABLES = """
 CREATE TABLE entries (id PRIMARY KEY, parent, name, is_directory, data, UNIQUE (parent, name));

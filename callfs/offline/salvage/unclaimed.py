@@ -1,4 +1,4 @@
-"""Turns the unclaimed blobs on the disks into files; see :mod:`callfs.fs.maintenance.fsck_hold`."""
+"""Turns the unclaimed blobs on the disks into files; see :mod:`callfs.jobs.maintenance.fsck_hold`."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ from callfs.errors import (
     ParentNotADirectory,
     PermissionDenied,
 )
-from callfs.fs.maintenance.fsck_hold import held_blobs
 from callfs.ids import new_content_id, new_inode_ids
+from callfs.jobs.maintenance.fsck_hold import held_blobs
 from callfs.metadata.commands import CreateDirectory, CreateFile
 from callfs.metadata.export.format import InodeRecord
 from callfs.metadata.interfaces import IMetadataStore

@@ -7,15 +7,15 @@ from contextlib import contextmanager
 
 from twisted.logger import Logger
 
+from callfs.auth.rate_limit import RateLimiter
 from callfs.errors import AuthenticationFailed, PermissionDenied, RateLimited
 from callfs.fs.accounts.keys import Keys
-from callfs.fs.accounts.records import User
+from callfs.metadata.accounts import User
 from callfs.metadata.features import Feature, require
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.telemetry.metrics import Metrics
-from callfs.web.access.rate_limit import RateLimiter
 from callfs.web.messages import Request, Response
-from callfs.web.resources.responses import json_response
+from callfs.web.responses import json_response
 from callfs.web.semantics.dates import rfc3339
 
 NO_STORE = {"Cache-Control": "no-store"}

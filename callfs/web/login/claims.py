@@ -8,7 +8,7 @@ from typing import Any
 
 from callfs.config.schema import OidcConfig
 from callfs.errors import AuthenticationFailed, Conflict, PermissionDenied, ServiceUnavailable
-from callfs.fs.accounts.records import OIDC_PREFIX, is_oidc_group
+from callfs.metadata.accounts import OIDC_PREFIX, is_oidc_group
 
 Claims = Mapping[str, Any]
 

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from callfs.errors import PermissionDenied
-from callfs.web.http.front_end import Incoming, Upgraded
-from callfs.web.http.request_head import RequestHead
+from callfs.web.front_end import RestFrontEnd
 from callfs.web.messages import Response
-from callfs.web.rest import RestFrontEnd
+from callfs.web.server.http.front_end import Incoming, Upgraded
+from callfs.web.server.http.request_head import RequestHead
 from callfs.web.webdav.front_end import is_confidential
 
 

@@ -12,8 +12,8 @@ from msgspec.structs import replace
 from callfs.config.schema import OidcConfig
 from callfs.errors import BadRequest, Conflict, PermissionDenied
 from callfs.fs.accounts.groups import with_groups
-from callfs.fs.accounts.records import Identity, User, check_name, is_oidc_group
 from callfs.fs.filesystem import Filesystem
+from callfs.metadata.accounts import Identity, User, check_name, is_oidc_group
 from callfs.web.login.claims import check_admitted, groups_of, require_known, require_known_groups
 
 

@@ -18,15 +18,15 @@ from klein import Klein
 from msgspec.structs import replace
 
 from callfs.errors import AuthenticationFailed, BadRequest, Conflict
-from callfs.fs.accounts.records import Identity, User
 from callfs.fs.accounts.registry import Accounts
+from callfs.metadata.accounts import Identity, User
 from callfs.web.login.attempts import NO_STORE, Attempts
 from callfs.web.login.id_tokens import MAX_SUBJECT_LENGTH
 from callfs.web.login.identities import Identities, with_claimed_groups
 from callfs.web.login.provider import Flow, Provider
 from callfs.web.messages import Request, Response
-from callfs.web.resources.accounts.common import audited, read_json, require_administrator
-from callfs.web.resources.responses import json_response
+from callfs.web.responses import json_response
+from callfs.web.rest.accounts.common import audited, read_json, require_administrator
 from callfs.web.routing import Access, route
 
 

@@ -7,13 +7,13 @@ from klein import Klein
 from msgspec.structs import replace
 
 from callfs.errors import AuthenticationFailed, BadRequest, Conflict, PermissionDenied
-from callfs.fs.accounts.records import User, is_session
 from callfs.fs.filesystem import Filesystem
+from callfs.metadata.accounts import User, is_session
 from callfs.web.login.attempts import NO_STORE, Attempts
 from callfs.web.login.passwords import Passwords
 from callfs.web.messages import Request, Response
-from callfs.web.resources.accounts.common import audited, read_json, require_administrator
-from callfs.web.resources.responses import json_response
+from callfs.web.responses import json_response
+from callfs.web.rest.accounts.common import audited, read_json, require_administrator
 from callfs.web.routing import Access, route
 
 

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from twisted.internet.defer import Deferred, DeferredSemaphore
 
 from callfs.errors import BadRequest, ServiceUnavailable
-from callfs.fs.erasure.interfaces import JobRunner
 from callfs.runtime.deferreds import BackgroundTasks
+from callfs.runtime.threads import JobRunner
 
 if TYPE_CHECKING:
     from argon2 import PasswordHasher

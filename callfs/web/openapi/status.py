@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from callfs.fs.health.findings import SUMMARIES
+from callfs.storage.findings import SUMMARIES
 from callfs.web.openapi.operations import Operation
 from callfs.web.openapi.schemas import Schema, integer, json_content, object_schema, ref, text
 

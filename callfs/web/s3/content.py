@@ -8,10 +8,10 @@ from typing import Any
 
 from twisted.internet.defer import Deferred
 
-from callfs.fs.erasure.interfaces import JobRunner
 from callfs.fs.types import ExpectedDigest, Upload
 from callfs.metadata.system_attributes import CHECKSUM, ETAG
 from callfs.model import IN_BUCKET, Preconditions
+from callfs.runtime.threads import JobRunner
 from callfs.web.s3 import checksums, xml
 from callfs.web.s3.checksums import FULL_OBJECT, HASHERS, Checksum
 from callfs.web.s3.errors import S3Error

@@ -8,7 +8,6 @@ from msgspec.structs import replace
 
 from callfs.backends.interfaces import prepare_read
 from callfs.errors import ChecksumMismatch, PeerUnavailable, PreconditionFailed
-from callfs.fs.placement.copy_blob import iter_chunks
 from callfs.fs.types import ExpectedDigest, OpenFile, Upload
 from callfs.metadata import user_attributes
 from callfs.metadata.buckets.objects import etag_of
@@ -16,6 +15,7 @@ from callfs.metadata.commands import AttributeChanges
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.metadata.system_attributes import RETENTION
 from callfs.model import DEFAULT_CONTENT_TYPE, IN_BUCKET, Inode
+from callfs.storage.content.copy_blob import iter_chunks
 from callfs.web.messages import Response
 from callfs.web.s3 import acl, attributes, checksums, keys, lifecycle, versioning
 from callfs.web.s3.attributes import ObjectAttributes

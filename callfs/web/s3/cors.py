@@ -10,15 +10,15 @@ import msgspec
 from callfs.errors import FileNotFound
 from callfs.fs.buckets.service import Buckets
 from callfs.model import Level
-from callfs.web.http.request_head import MAX_HEADERS, TOKEN, tokens
+from callfs.web.links.public import VISITOR
 from callfs.web.messages import Response
-from callfs.web.resources.public import VISITOR
 from callfs.web.s3 import keys
 from callfs.web.s3.content import read_xml
 from callfs.web.s3.errors import S3Error
 from callfs.web.s3.operations import BUCKET, Operations
 from callfs.web.s3.request import S3Request
 from callfs.web.s3.xml import Node, Xml, element, malformed, xml_response
+from callfs.web.server.http.request_head import MAX_HEADERS, TOKEN, tokens
 
 OPERATIONS = Operations()
 

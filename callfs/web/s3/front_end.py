@@ -7,12 +7,10 @@ from collections.abc import Awaitable, Callable, Mapping
 from msgspec.structs import replace
 
 from callfs.errors import CallFSError, PermissionDenied
-from callfs.web.access.cors import Vocabulary
-from callfs.web.http.front_end import FrontEnd, Incoming
-from callfs.web.http.request_head import RequestHead
+from callfs.web.cors import Vocabulary
+from callfs.web.links.public import VISITOR
 from callfs.web.messages import Response
 from callfs.web.query import MUTATING_METHODS
-from callfs.web.resources.public import VISITOR
 from callfs.web.s3 import (
     acl,
     buckets,
@@ -35,6 +33,8 @@ from callfs.web.s3.errors import to_s3_error
 from callfs.web.s3.operations import BUCKET, OBJECT, SERVICE, Operations
 from callfs.web.s3.request import Caller, S3Request, S3Services
 from callfs.web.s3.xml import error_response
+from callfs.web.server.http.front_end import FrontEnd, Incoming
+from callfs.web.server.http.request_head import RequestHead
 
 Authenticate = Callable[[Incoming, keys.Address], Awaitable[Caller]]
 

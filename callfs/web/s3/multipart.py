@@ -10,11 +10,11 @@ from urllib.parse import quote
 from callfs.backends.interfaces import prepare_read
 from callfs.errors import CallFSError
 from callfs.fs.buckets.multipart import MultipartUpload
-from callfs.fs.placement.copy_blob import iter_chunks
 from callfs.fs.types import Upload
 from callfs.metadata.buckets.multipart import MAX_PARTS, UploadState, no_such_upload, part_number
 from callfs.metadata.buckets.objects import etag_of
 from callfs.model import ByteRange, Inode
+from callfs.storage.content.copy_blob import iter_chunks
 from callfs.web.messages import Response
 from callfs.web.s3 import checksums, completion, copies, keys, lifecycle, listing, versioning
 from callfs.web.s3.acl import owner_element

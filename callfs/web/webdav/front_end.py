@@ -5,15 +5,15 @@ from __future__ import annotations
 from contextlib import suppress
 from ipaddress import ip_address
 
+from callfs.auth.authenticator import Authenticator, basic_credentials, has_key
 from callfs.errors import AuthenticationFailed, CallFSError, NotSignedIn, PermissionDenied
 from callfs.model import Principal
-from callfs.web.access.auth import Authenticator, basic_credentials, has_key
-from callfs.web.access.cors import Vocabulary
-from callfs.web.http.front_end import Incoming, Upgraded
-from callfs.web.http.request_head import RequestHead
+from callfs.web.cors import Vocabulary
+from callfs.web.front_end import RestFrontEnd
 from callfs.web.messages import Response
-from callfs.web.rest import RestFrontEnd
 from callfs.web.routing import Access
+from callfs.web.server.http.front_end import Incoming, Upgraded
+from callfs.web.server.http.request_head import RequestHead
 from callfs.web.webdav.headers import OPTIONS, PREFIX
 
 _MAX_DISCARDED_BODY_BYTES = 64 * 1024

@@ -19,7 +19,7 @@ from xml.sax.saxutils import escape, quoteattr  # nosec B406
 from msgspec.structs import replace
 
 from callfs import paths
-from callfs.fs.content.checksums import checksums_of
+from callfs.fs.write.checksums import checksums_of
 from callfs.metadata.decisions.tree.properties import property_names
 from callfs.model import DEFAULT_CONTENT_TYPE, Inode, InodeType, Principal
 from callfs.permissions import may_read_entry

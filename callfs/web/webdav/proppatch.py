@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from callfs.errors import BadRequest
-from callfs.fs.content.checksums import checksums_of
+from callfs.fs.write.checksums import checksums_of
 from callfs.metadata.commands import AttributeChanges
 from callfs.metadata.decisions.tree.properties import property_names
 from callfs.model import Inode

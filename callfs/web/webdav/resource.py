@@ -25,10 +25,10 @@ from callfs.errors import (
 )
 from callfs.fs.filesystem import Filesystem, Replacement, Upload
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
+from callfs.web.bodies import has_empty_body
 from callfs.web.messages import Request, Response
-from callfs.web.resources.bodies import has_empty_body
-from callfs.web.resources.files.resource import FileResource
-from callfs.web.resources.history import retention_headers
+from callfs.web.rest.files.resource import FileResource
+from callfs.web.rest.history import retention_headers
 from callfs.web.routing import route
 from callfs.web.semantics import conditional, initial_attributes
 from callfs.web.semantics.representation import tolerance_header, validators

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from callfs.fs.usage.reports import UsageReports
+from callfs.fs.usage_reports import UsageReports
 from callfs.metadata.quotas import own_quota
 from callfs.model import Inode, Principal
 from callfs.web.webdav.properties import QUOTA_AVAILABLE, QUOTA_USED, PropertyGetter, PropertySelection

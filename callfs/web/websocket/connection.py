@@ -30,7 +30,7 @@ from txaio import tx
 from zope.interface import implementer
 
 from callfs.runtime.tcp import bytes_acked, underlying_socket, underlying_transport
-from callfs.web.http.idle_timer import MIN_READ_RATE, IdleTimer, SlowReaderTimer
+from callfs.web.server.http.idle_timer import MIN_READ_RATE, IdleTimer, SlowReaderTimer
 from callfs.web.websocket.backpressure import WriteFlowControl
 from callfs.web.websocket.close_codes import MESSAGE_TOO_BIG, NORMAL_CLOSURE, truncate_reason
 from callfs.web.websocket.handshake import VERSION, Handshake
@@ -51,7 +51,7 @@ class ConnectionLimits:
 
     :param read_timeout_seconds: how long to wait for a client that sends nothing while data is expected.
     :param write_timeout_seconds: how long to wait for a client that reads nothing.
-    :param min_read_rate: in bytes per second; see :class:`callfs.web.http.idle_timer.SlowReaderTimer`.
+    :param min_read_rate: in bytes per second; see :class:`callfs.web.server.http.idle_timer.SlowReaderTimer`.
     :param linger_seconds: how long to wait for the client's reply to a Close frame that reported an error.
     """
 

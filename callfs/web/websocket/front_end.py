@@ -12,12 +12,12 @@ from callfs.errors import BadRequest
 from callfs.model import Principal
 from callfs.paths import from_url
 from callfs.web.application import Target
-from callfs.web.http.front_end import Incoming, Upgraded
-from callfs.web.http.request_head import RequestHead
+from callfs.web.front_end import RestFrontEnd
 from callfs.web.messages import Request, Sender
 from callfs.web.query import query_parameters
-from callfs.web.rest import RestFrontEnd
 from callfs.web.routing import Access
+from callfs.web.server.http.front_end import Incoming, Upgraded
+from callfs.web.server.http.request_head import RequestHead
 from callfs.web.websocket.handshake import ENTRY, Mode, authorization
 
 _PREFIX = ENTRY.pattern.removesuffix("{path}")

@@ -14,10 +14,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from callfs.errors import BadRequest, PermissionDenied
-from callfs.web.access.cors import CorsPolicy
+from callfs.web.cors import CorsPolicy
 from callfs.web.openapi.schemas import integer, text
+from callfs.web.parameters import parse_integer
 from callfs.web.query import Parameter
-from callfs.web.resources.parameters import parse_integer
 from callfs.web.routing import Access, RouteEntry
 
 SUBPROTOCOL = "callfs"

@@ -14,10 +14,10 @@ from twisted.logger import Logger
 from callfs.errors import ServiceUnavailable
 from callfs.fs.filesystem import Filesystem
 from callfs.telemetry.metrics import Metrics
-from callfs.web.access.cors import CorsPolicy
-from callfs.web.http.front_end import Upgraded
-from callfs.web.http.headers import static_fields
+from callfs.web.cors import CorsPolicy
 from callfs.web.messages import Policy, Request, Sender
+from callfs.web.server.http.front_end import Upgraded
+from callfs.web.server.http.headers import static_fields
 from callfs.web.websocket.connection import ConnectionLimits, TransferConnection
 from callfs.web.websocket.download import DownloadSource, DownloadTransfer
 from callfs.web.websocket.handshake import Handshake, Mode, parse_handshake

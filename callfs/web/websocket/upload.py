@@ -11,8 +11,8 @@ from twisted.python.failure import Failure
 from callfs.errors import BadRequest, CallFSError, PayloadTooLarge, RequestTimeout, ServiceUnavailable
 from callfs.fs.filesystem import Filesystem, Upload
 from callfs.web.errors import internal_error
-from callfs.web.http.request_body import BodyStream
 from callfs.web.messages import AuditDetails, Sender
+from callfs.web.server.http.request_body import BodyStream
 from callfs.web.websocket.close_codes import NORMAL_CLOSURE, close_code, close_reason
 from callfs.web.websocket.connection import TransferConnection
 
@@ -105,7 +105,7 @@ class UploadTransfer:
         self._rejected = True
         self._body.fail(error)
 
-    # Implementation of callfs.web.http.request_body.BodySource.
+    # Implementation of callfs.web.server.http.request_body.BodySource.
 
     def consumed(self, count: int) -> None:
         """Do nothing. Only TCP flow control throttles a WebSocket client."""

@@ -20,6 +20,7 @@ from twisted.python.failure import Failure
 from twisted.trial.unittest import TestCase
 from twisted.web.iweb import IPolicyForHTTPS
 
+from callfs.auth.authenticator import ApiKeys, Authenticator
 from callfs.backends.interfaces import IBlobBackend
 from callfs.backends.peer.circuit_breaker import BreakerSettings, BreakerState
 from callfs.backends.peer.client import PeerClient
@@ -31,10 +32,9 @@ from callfs.backends.peer.tls import VerifiedPeers
 from callfs.config.secret import Secret
 from callfs.model import Instance
 from callfs.runtime.threads import ThreadRunner
-from callfs.web.access.auth import ApiKeys, Authenticator
-from callfs.web.http.context import SiteSettings
-from callfs.web.http.site import CallFSSite
-from callfs.web.resources.internal.blobs import InternalBlobResource
+from callfs.web.internal.blobs import InternalBlobResource
+from callfs.web.server.http.context import SiteSettings
+from callfs.web.server.site import CallFSSite
 from tests.backends.support import start_pool
 from tests.support.site import Counted
 

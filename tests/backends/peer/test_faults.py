@@ -18,7 +18,7 @@ from zope.interface import implementer
 from callfs.backends.interfaces import BlobMissing, IBlobBackend, IStagedBlob
 from callfs.errors import InsufficientStorage, PayloadTooLarge, PeerUnavailable
 from callfs.runtime.deferreds import returns_deferred
-from callfs.web.http.context import SiteSettings
+from callfs.web.server.http.context import SiteSettings
 from tests.backends.peer.support import (
     HERE,
     THERE,

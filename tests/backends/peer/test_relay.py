@@ -20,12 +20,12 @@ from zope.interface import implementer
 from callfs.backends.interfaces import BlobStat, DetachedSocket, IBlobBackend, IBlobReader, ISocketReader
 from callfs.backends.peer.backend import PeerBackend
 from callfs.backends.peer.circuit_breaker import BreakerSettings
-from callfs.fs.content.read import open_blob
-from callfs.fs.context import StorageContext
-from callfs.fs.settings import EngineSettings
 from callfs.model import BlobRef, LocalPlacement, S3Placement
 from callfs.runtime.deferreds import returns_deferred
-from callfs.web.http.context import SiteSettings
+from callfs.storage.content.read import open_blob
+from callfs.storage.context import StorageContext
+from callfs.storage.settings import EngineSettings
+from callfs.web.server.http.context import SiteSettings
 from tests.backends.peer.support import (
     BEARER,
     HERE,

@@ -11,7 +11,7 @@ from twisted.trial.unittest import TestCase
 from callfs.backends.interfaces import BlobDamaged, IBlobReader
 from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.errors import PeerUnavailable
-from callfs.fs.content import verified
+from callfs.storage.content import verified
 from tests.backends.peer.support import THERE, Holder, Observed, make_peers
 from tests.backends.support import make_local, new_folder
 from tests.contract.backends import MIB, content, put

@@ -13,14 +13,11 @@ from callfs.backends.localfs.labels import read_label
 from callfs.cli.fsck.command import Disk, Options, Storage, check_all
 from callfs.cli.options import load_configuration
 from callfs.cli.store_job import TERMINAL
-from callfs.fs.context import StorageContext
-from callfs.fs.erasure.upload import StripeEncoder
-from callfs.fs.maintenance.backup_lease import BACKUP_LEASES, LEASE_SECONDS, renew_lease
-from callfs.fs.maintenance.fsck import ConsistencyCheck, Finding
-from callfs.fs.maintenance.fsck_repair import Removed, Repair
-from callfs.fs.maintenance.garbage import GarbageQueue
-from callfs.fs.placement.rules import with_copies
 from callfs.ids import new_blob_id
+from callfs.jobs.backup_lease import BACKUP_LEASES, LEASE_SECONDS, renew_lease
+from callfs.jobs.maintenance.fsck import ConsistencyCheck, Finding
+from callfs.jobs.maintenance.fsck_repair import Removed, Repair
+from callfs.jobs.maintenance.garbage import GarbageQueue
 from callfs.metadata.storage.commands import MarkDamaged
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import BlobRef, ErasurePlacement, LocalPlacement, Shard
@@ -33,6 +30,9 @@ from callfs.offline.restore.base import RestoreOptions
 from callfs.offline.restore.cluster import ClusterRestore
 from callfs.offline.restore.cluster_content import ClusterContent
 from callfs.runtime.deferreds import returns_deferred
+from callfs.storage.context import StorageContext
+from callfs.storage.placement.rules import with_copies
+from callfs.storage.shards.upload import StripeEncoder
 from tests.support.commands import Commands
 from tests.support.daemon import Daemon
 from tests.support.engine import ADMIN, HOUR_SECONDS, NODE, started

@@ -61,7 +61,7 @@ from callfs.raft.membership import Member, Membership, encoded
 from callfs.raft.messages import Entry, EntryKind
 from callfs.raft.types import HardState, Write
 from callfs.redis.access import RedisAccess
-from callfs.web.resources import links as link_resource
+from callfs.web import links as link_resource
 from tests.support import tus
 from tests.support.commands import TO_S3, Commands
 from tests.support.daemon import Daemon, callfs

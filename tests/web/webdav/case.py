@@ -7,8 +7,8 @@ from xml.etree import ElementTree
 
 from callfs.model import Inode, Principal
 from callfs.web.application import Application
-from callfs.web.resources.files.placement_options import PlacementValidator
-from callfs.web.resources.files.resource import FileResource
+from callfs.web.rest.files.placement_options import PlacementValidator
+from callfs.web.rest.files.resource import FileResource
 from callfs.web.webdav.locks import LockResource
 from callfs.web.webdav.resource import WebdavResource
 from tests.support.engine import ALICE, NODE

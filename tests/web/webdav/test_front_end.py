@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
+from callfs.auth.authenticator import ApiKeys, Authenticator
+from callfs.auth.rate_limit import RateLimiter
 from callfs.errors import CallFSError
-from callfs.web.access.auth import ApiKeys, Authenticator
-from callfs.web.access.rate_limit import RateLimiter
-from callfs.web.http.request_head import RequestHead
 from callfs.web.routing import Access
+from callfs.web.server.http.request_head import RequestHead
 from callfs.web.webdav.front_end import WebdavFrontEnd
 from tests.support.waiting import completed
 

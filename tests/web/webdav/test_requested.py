@@ -7,7 +7,7 @@ from typing import cast
 from urllib.parse import quote
 
 from callfs.errors import BadRequest, PermissionDenied
-from callfs.web.resources.files.resource import FileResource
+from callfs.web.rest.files.resource import FileResource
 from callfs.web.webdav.resource import WebdavResource
 from tests.support.engine import ALICE, EngineCase, outcome, upload
 from tests.support.routes import MemoryBody, made_request

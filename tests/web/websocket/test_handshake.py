@@ -8,7 +8,7 @@ from collections.abc import Mapping
 import pytest
 
 from callfs.errors import BadRequest, FileNotFound, InternalError, PermissionDenied
-from callfs.web.access.cors import CorsPolicy
+from callfs.web.cors import CorsPolicy
 from callfs.web.websocket.close_codes import (
     INTERNAL_ERROR,
     MAX_REASON_BYTES,

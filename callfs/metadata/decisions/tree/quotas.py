@@ -3,7 +3,7 @@ Refuses writes and moves that would exceed a quota, and charges content to its w
 
 The stored totals lag behind the change feed, which a decision cannot read. A command therefore carries the current
 totals of the accounts whose quotas it affects. If any are missing, the decision rejects the command and names them;
-see :mod:`callfs.fs.usage.admission`. Commands that run concurrently do not see each other's growth.
+see :mod:`callfs.fs.quotas`. Commands that run concurrently do not see each other's growth.
 """
 
 from __future__ import annotations

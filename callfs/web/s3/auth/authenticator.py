@@ -6,10 +6,8 @@ import hmac
 from collections.abc import Mapping
 from functools import partial
 
+from callfs.auth.authenticator import ANONYMOUS, Authenticator
 from callfs.model import Principal
-from callfs.web.access.auth import ANONYMOUS, Authenticator
-from callfs.web.http.front_end import Incoming
-from callfs.web.http.request_head import RequestHead
 from callfs.web.messages import Sender
 from callfs.web.query import query_parameters
 from callfs.web.s3.auth import signature_v2, signature_v4
@@ -18,6 +16,8 @@ from callfs.web.s3.auth.payloads import payload_of
 from callfs.web.s3.errors import S3Error
 from callfs.web.s3.keys import Address
 from callfs.web.s3.request import Caller, S3Services
+from callfs.web.server.http.front_end import Incoming
+from callfs.web.server.http.request_head import RequestHead
 
 _SESSION_TOKEN = "x-amz-security-token"  # noqa: S105 - the name of a header
 _EMPTY_CRC32 = "AAAAAA=="

@@ -7,11 +7,11 @@ from collections.abc import Callable, Mapping, Sequence
 
 import msgspec
 
-from callfs.web.http.parser import HTTP1Head
-from callfs.web.http.request_head import TOKEN, VALUE, RequestHead
 from callfs.web.s3.auth.scope import Scope
 from callfs.web.s3.errors import S3Error
 from callfs.web.semantics.dates import SECOND, parse_http_date, rfc3339
+from callfs.web.server.http.parser import HTTP1Head
+from callfs.web.server.http.request_head import TOKEN, VALUE, RequestHead
 
 MAX_SKEW_SECONDS = 15 * 60
 MAX_URL_SECONDS = 7 * 86_400

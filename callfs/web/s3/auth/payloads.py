@@ -6,13 +6,13 @@ import re
 from collections.abc import AsyncIterator, Mapping
 from types import MappingProxyType
 
-from callfs.web.http.request_body import BodyStream
-from callfs.web.http.request_head import tokens
 from callfs.web.s3.auth.chunked import MAX_TRAILER_BYTES, ChunkDecoder, SignatureChain
 from callfs.web.s3.auth.claims import Claim
 from callfs.web.s3.auth.signature_v4 import PAYLOAD_HEADER, UNSIGNED_PAYLOAD
 from callfs.web.s3.errors import S3Error, invalid_argument
 from callfs.web.s3.request import Payload
+from callfs.web.server.http.request_body import BodyStream
+from callfs.web.server.http.request_head import tokens
 
 _DECODED_LENGTH = "x-amz-decoded-content-length"
 _SHA256 = re.compile("[0-9A-Fa-f]{64}")

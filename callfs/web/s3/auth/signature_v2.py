@@ -7,7 +7,6 @@ import hmac
 import re
 from collections.abc import Mapping
 
-from callfs.web.http.request_head import RequestHead
 from callfs.web.s3.auth.claims import (
     AMZ_PREFIX,
     MAX_SKEW_SECONDS,
@@ -22,6 +21,7 @@ from callfs.web.s3.auth.claims import (
 from callfs.web.s3.errors import S3Error
 from callfs.web.s3.keys import Address
 from callfs.web.semantics.dates import SECOND
+from callfs.web.server.http.request_head import RequestHead
 
 SCHEME = "AWS"
 URL_PARAMETERS = ("AWSAccessKeyId", "Signature", "Expires")

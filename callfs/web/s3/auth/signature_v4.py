@@ -9,7 +9,6 @@ from datetime import datetime
 from functools import lru_cache
 from urllib.parse import quote_from_bytes, unquote_to_bytes
 
-from callfs.web.http.request_head import RequestHead
 from callfs.web.s3.auth.claims import (
     AMZ_PREFIX,
     MAX_SKEW_SECONDS,
@@ -23,6 +22,7 @@ from callfs.web.s3.auth.claims import (
 from callfs.web.s3.auth.scope import Scope
 from callfs.web.s3.errors import S3Error
 from callfs.web.semantics.dates import SECOND, rfc3339
+from callfs.web.server.http.request_head import RequestHead
 
 ALGORITHM = "AWS4-HMAC-SHA256"
 PAYLOAD_HEADER = "x-amz-content-sha256"

@@ -1,0 +1,104 @@
+"""Reads by path: look up the file, check access, and open its content."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+
+from callfs.backends.interfaces import ContentReader
+from callfs.errors import ContentLost, FileNotFound, NotADirectory, PeerUnavailable
+from callfs.fs.access import access_to, find_readable, readable_or_waypoint
+from callfs.fs.context import FileContext
+from callfs.fs.types import OpenFile
+from callfs.metadata.interfaces import StoredFile
+from callfs.metadata.storage.stored import damaged_ids
+from callfs.model import Inode, Level, Principal
+from callfs.storage.content.one_copy import is_intact_content
+from callfs.storage.content.one_copy import open_copy as open_copy
+from callfs.storage.content.read import AllCopiesMissing, Unreadable, open_blob, report_unreadable, require_blob
+from callfs.storage.placement.rules import backend_type
+
+MAX_LOOKUP_ATTEMPTS = 8
+"""Maximum number of consecutive times that a file may change between looking up its inode and opening its blob."""
+
+
+async def stat(context: FileContext, principal: Principal, path: str, directory_expected: bool = False) -> Inode:
+    """
+    Return the inode at ``path``, if it is readable or a waypoint (see :mod:`callfs.fs.access`).
+
+    :raises callfs.errors.FileNotFound: the path does not exist.
+    :raises callfs.errors.NotADirectory: ``directory_expected`` is true and the path is a file.
+    """
+    inode = (await find_readable(context, principal, path, with_content=False)).inode
+    _check_type(inode, directory_expected)
+    return inode
+
+
+async def stat_for_change(context: FileContext, principal: Principal, path: str, directory_expected: bool) -> Inode:
+    """Return an inode that the principal may change or move. The errors of :func:`stat` take precedence."""
+    access = await access_to(context.metadata, principal, path)
+    is_allowed = access.inode.path == path and (access.level >= Level.WRITE or access.may_delete())
+    inode = access.inode if is_allowed else await readable_or_waypoint(context.metadata, access, path)
+    _check_type(inode, directory_expected)
+    if not is_allowed:
+        raise access.refusal(Level.WRITE, path, "only the owner may move or change this file or directory")
+    return inode
+
+
+def _check_type(inode: Inode, directory_expected: bool) -> None:
+    if directory_expected and not inode.is_directory:
+        raise NotADirectory(f"{inode.path} is a file, but a trailing slash indicates a directory")
+
+
+async def open_file(
+    context: FileContext, principal: Principal, path: str, directory_expected: bool = False
+) -> OpenFile:
+    """Open a file for reading. See :meth:`callfs.fs.filesystem.Filesystem.open`."""
+
+    async def find() -> StoredFile:
+        found = await find_readable(context, principal, path, with_content=True)
+        _check_type(found.inode, directory_expected)
+        return found
+
+    opened = await open_with_retry(context, find)
+    context.metrics.file_operation("read", backend_type(opened.inode))
+    return opened
+
+
+async def open_by_id(context: FileContext, inode_id: str) -> OpenFile:
+    """Open the file with an inode ID, without checking permissions. Raises the errors of :func:`open_file`."""
+
+    async def find() -> StoredFile:
+        inode = await context.metadata.get_by_id(inode_id)
+        if inode is None:
+            raise FileNotFound("the file has been deleted")
+        return StoredFile(inode)
+
+    return await open_with_retry(context, find)
+
+
+async def open_with_retry(context: FileContext, find: Callable[[], Awaitable[StoredFile]]) -> OpenFile:
+    """
+    Open the file that ``find`` returns. Repeat the lookup if its copies change before the first byte is read.
+
+    :param find: a function that looks up the inode and may also return its inline content. Its errors propagate.
+    :raises callfs.errors.NotAFile: the inode is a directory.
+    :raises callfs.errors.PeerUnavailable: the content is temporarily unreadable. This is never reported as "not
+        found", because the file exists.
+    :raises callfs.errors.ContentLost: every holder of the content reports it missing or damaged.
+    """
+    found = await find()
+    for _ in range(MAX_LOOKUP_ATTEMPTS):
+        inode, blob = found.inode, require_blob(found.inode)
+        if found.content is not None and is_intact_content(context, found.content, blob):
+            return OpenFile(inode, ContentReader(found.content))
+        try:
+            return OpenFile(inode, await open_blob(context, inode.path, blob, damaged_ids(inode)))
+        except Unreadable as unreadable:
+            failure = unreadable
+        found = await find()
+        if found.inode.blob == blob:
+            report_unreadable(context, found.inode.path, blob, failure)
+            if isinstance(failure, AllCopiesMissing):
+                raise ContentLost(f"the content of {found.inode.path} is lost")
+            raise PeerUnavailable(f"the content of {found.inode.path} is temporarily unavailable")
+    raise PeerUnavailable(f"{found.inode.path} is being replaced faster than it can be opened")

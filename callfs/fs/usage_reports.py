@@ -1,0 +1,177 @@
+"""The usage of directories and users, as far as a principal may see it."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from callfs import paths
+from callfs.errors import NotFound, PermissionDenied
+from callfs.fs.access import require_level
+from callfs.fs.context import FileContext
+from callfs.fs.history.service import History
+from callfs.fs.usage.ledger import ALL_USERS
+from callfs.fs.usage.reader import Accuracy, Reading
+from callfs.fs.usage.records import NO_FILES
+from callfs.fs.usage.steps import start_recount
+from callfs.metadata.decisions.tree.quotas import write_demands
+from callfs.metadata.features import Feature, require
+from callfs.metadata.quotas import NO_QUOTA, NOTHING, USER_PREFIX, Totals, own_quota, user_account
+from callfs.model import FIRM_ID, HISTORY_ID, Inode, Level, Principal, Quota
+
+MAX_HISTORY_ITEMS = 2000
+_TREES_PER_READ = 100
+"""A read delays the writes that wait for their quota."""
+
+
+class HistoryTotals(NamedTuple):
+    """
+    The retained files of a path or user.
+
+    :param is_complete: false if the path has too many items to add up, so that the totals are lower bounds.
+    """
+
+    ordinary: Totals = NOTHING
+    firm: Totals = NOTHING
+    is_complete: bool = True
+
+
+@dataclass(frozen=True)
+class Report:
+    """
+    The usage of a file, directory or user, and its own quota.
+
+    :param totals: the live files.
+    :param history: the retained files, or ``None`` if they were not requested or the key may not see them.
+    """
+
+    totals: Totals
+    quota: Quota
+    accuracy: Accuracy
+    history: HistoryTotals | None
+
+
+class Space(NamedTuple):
+    """The bytes that are left under a quota, and those that count against it."""
+
+    available: int
+    used: int
+
+
+class UsageReports:
+    """The queries for usage. All but :meth:`space` raise ``ServiceUnavailable`` during a rolling upgrade."""
+
+    def __init__(self, context: FileContext, history: History) -> None:
+        self._context = context
+        self._history = history
+
+    async def of_path(self, principal: Principal, path: str, with_history: bool = True) -> tuple[Inode, Report]:
+        """
+        Return a file or directory and its usage, which includes the entries that the principal cannot read.
+
+        The history comprises the items that the principal may see, and the time depends on their number. A key
+        below ``write`` sees none. For an administrator, the history of the root is that of the whole store.
+
+        Raises the errors of :func:`callfs.fs.access.require_level`.
+        """
+        self._require()
+        inode = await require_level(self._context, principal, path, Level.READ)
+        with_history &= principal.level >= Level.WRITE
+        if not inode.is_directory and not with_history:
+            return inode, Report(Totals(1, inode.size), NO_QUOTA, Accuracy.CURRENT, None)
+        reading = await self._read([inode.id, HISTORY_ID, FIRM_ID] if with_history else [inode.id])
+        history = None
+        if with_history:
+            history = HistoryTotals(reading.totals[HISTORY_ID], reading.totals[FIRM_ID])
+            is_whole_store = path == paths.ROOT and principal.is_admin
+            if not is_whole_store and (history != HistoryTotals() or reading.accuracy is not Accuracy.CURRENT):
+                history = await self._history_at(principal, path)
+        if not inode.is_directory:
+            return inode, Report(Totals(1, inode.size), NO_QUOTA, Accuracy.CURRENT, history)
+        return inode, Report(reading.totals[inode.id], own_quota(inode), reading.accuracy, history)
+
+    async def _history_at(self, principal: Principal, path: str) -> HistoryTotals:
+        """Add up the first items at and below a path."""
+        page = await self._history.list(principal, path, recursive=True, limit=MAX_HISTORY_ITEMS)
+        trees: dict[str, Totals] = {}
+        tree_ids, is_complete = (
+            [item.inode.id for item in page.items if item.inode.is_directory],
+            page.cursor is None,
+        )
+        for start in range(0, len(tree_ids), _TREES_PER_READ):
+            reading = await self._read(tree_ids[start : start + _TREES_PER_READ])
+            trees |= reading.totals
+            is_complete &= reading.accuracy is Accuracy.CURRENT
+        sums = {False: NOTHING, True: NOTHING}
+        for item in page.items:
+            sums[item.is_firm] += trees.get(item.inode.id, Totals(1, item.inode.size))
+        return HistoryTotals(sums[False], sums[True], is_complete)
+
+    async def of_user(self, principal: Principal, user: str) -> Report:
+        """
+        Return the usage of a user. A removed user has one for as long as files are charged to them.
+
+        :raises callfs.errors.PermissionDenied: the user is another one, and the principal is not an administrator.
+        :raises callfs.errors.NotFound: there is no such user.
+        """
+        if user != principal.user and not principal.is_admin:
+            raise PermissionDenied("only administrators may see the usage of other users")
+        self._require()
+        account = user_account(user)
+        reading = await self._read([account])
+        is_unused = reading.users[account] == NO_FILES
+        if is_unused and user != principal.user and not await self._context.users.has_user(user):
+            raise NotFound(f"unknown user {user}; 'callfs du --users' shows the users who have files")
+        return await self._of_user(user, reading)
+
+    async def of_all_users(self, principal: Principal) -> tuple[dict[str, Report], Accuracy]:
+        """
+        Return the usage of every user who has files or history, sorted by name, and the accuracy of the list.
+
+        :raises callfs.errors.PermissionDenied: the principal is not an administrator.
+        """
+        if not principal.is_admin:
+            raise PermissionDenied("only administrators may list the usage of all users")
+        self._require()
+        reading = await self._read([ALL_USERS])
+        users = sorted(name.removeprefix(USER_PREFIX) for name, each in reading.users.items() if each != NO_FILES)
+        return {user: await self._of_user(user, reading) for user in users}, reading.accuracy
+
+    async def space(self, principal: Principal, path: str) -> Space | None:
+        """
+        Return the space in a directory under its tightest quota on bytes, or ``None`` if it has none.
+
+        The quotas of directories that the principal may not read are left out.
+        """
+        demands = [
+            each
+            for each in write_demands(principal, await self._chain(path), None, 0, self._context.now())
+            if each.quota.bytes is not None and each.is_visible_to(principal)
+        ]
+        if not demands:
+            return None
+        totals = (await self._read([each.account for each in demands])).totals
+        limits = [(each.quota.bytes or 0, totals[each.account].bytes) for each in demands]
+        return min(Space(max(0, limit - used), used) for limit, used in limits)
+
+    async def start_recount(self) -> None:
+        """Discard all totals and count the tree again. The usage job finishes a recount that takes long."""
+        self._require()
+        await start_recount(self._context.metadata, self._context.now())
+
+    async def _chain(self, path: str) -> Sequence[Inode]:
+        return await self._context.metadata.get_chain(path) if paths.is_addressable(path) else ()
+
+    async def _of_user(self, user: str, reading: Reading) -> Report:
+        record = await self._context.users.record(user)
+        quota = None if record is None else record.quota
+        totals = reading.users[user_account(user)]
+        return Report(totals.live, quota or NO_QUOTA, reading.accuracy, HistoryTotals(totals.ordinary, totals.firm))
+
+    async def _read(self, accounts: Collection[str]) -> Reading:
+        context = self._context
+        return await context.usage.read(context.metadata, context.clock, context.now(), accounts)
+
+    def _require(self) -> None:
+        require(self._context.metadata, Feature.FORMAT_3, "reporting usage")

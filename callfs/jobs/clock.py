@@ -1,0 +1,209 @@
+"""
+The one judgement of whether the system clock can be trusted. It sets :class:`callfs.runtime.clock.NodeClock`.
+
+The witnesses are the system clock, the other nodes' system clocks as their heartbeats show them, and the *anchor*,
+which is the last accepted time advanced by the uptime. The time on which most witnesses, and at least two, agree is
+accepted. A node with a wrong clock therefore keeps working, with the time of the others.
+
+Otherwise the time is in doubt: periods start at the latest possible time and expire by the earliest. A node without
+live peers accepts a step of its clock once it has lasted as long as its size, or :data:`MAX_DOUBT`.
+
+All times in this module are in microseconds, and all witnesses are offsets from the uptime.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import NamedTuple
+
+import msgspec
+from twisted.logger import Logger
+
+from callfs.errors import CallFSError, MetadataUnavailable
+from callfs.jobs.periodic import new_job
+from callfs.metadata.commands import WriteRecords
+from callfs.metadata.features import Feature
+from callfs.metadata.records import RecordKind
+from callfs.model import Instance
+from callfs.runtime.clock import TOLERANCE, NodeClock
+from callfs.runtime.deferreds import returns_deferred
+from callfs.runtime.periodic_job import PeriodicService
+from callfs.storage.cluster_state import ALIVE_SECONDS
+from callfs.storage.context import MICROSECONDS, StorageContext, microseconds
+from callfs.storage.findings import Finding, warning
+
+INTERVAL_SECONDS = 5.0
+_DAY = microseconds(86_400)
+MAX_DOUBT = _DAY
+MAX_DOUBT_BACKWARD = microseconds(600)
+"""The limit for a step back. It is short, because timestamps lie in the future meanwhile if the step was right."""
+MAX_DOWNTIME = 7 * _DAY
+"""The longest time since its last run that a single node believes at startup."""
+_SAVE_INTERVAL = microseconds(3600)
+
+_log = Logger()
+
+
+class _Saved(msgspec.Struct, frozen=True):
+    """A recent accepted time, and the system time at which a step forward began that is still in doubt."""
+
+    seen_at: int
+    jumped_at: int | None = None
+
+
+_SAVED = RecordKind("job", _Saved)
+_NAME = "history"
+
+
+class _Heartbeat(NamedTuple):
+    """
+    A peer's last heartbeat.
+
+    :param uptime: when this node first saw it.
+    :param is_recent: whether it was new then. An old heartbeat says nothing about the peer's clock.
+    """
+
+    at: int
+    uptime: int
+    is_recent: bool
+
+
+def _agree(one: int, other: int | None) -> bool:
+    return other is not None and abs(one - other) <= TOLERANCE
+
+
+def majority(own: int, anchor: int | None, peers: Sequence[int]) -> int | None:
+    """Return the best supported offset, if two witnesses agree. Two peers outvote a node and its anchor."""
+
+    def support(offset: int) -> float:
+        return sum(_agree(offset, each) for each in (own, *peers)) + _agree(offset, anchor) / 2
+
+    # Heartbeats arrive late, so the most advanced one is the most accurate.
+    best = max((own, anchor or own, *sorted(peers, reverse=True)), key=support)
+    return None if support(best) <= 1 else own if _agree(best, own) else best
+
+
+class ClockWatch(PeriodicService):
+    """The job that sets a node's clock. :meth:`check` must succeed once before anything can expire."""
+
+    def __init__(self, context: StorageContext, clock: NodeClock) -> None:
+        super().__init__(new_job(context, "clock", "clock", "clock_check_failed", self._run, INTERVAL_SECONDS))
+        self._context = context
+        self._clock = clock
+        self._heartbeats: dict[str, _Heartbeat] = {}
+        self._checked_uptime: int | None = None
+        self._anchor: int | None = None
+        self._floor = 0
+        """The offset that the stored times proved at startup. It stands in for the anchor until there is one."""
+        self._own = self._own_since = 0
+        """The offset of the system clock, and the uptime of its last step."""
+        self._saved: _Saved | None = None
+
+    async def _run(self) -> None:
+        with suppress(MetadataUnavailable):  # the store logs its own outages, and the last judgement stands
+            await self.check()
+
+    @returns_deferred
+    async def check(self) -> None:
+        """Judge the system clock, set the node's clock, and update the alarm."""
+        context, clock = self._context, self._clock
+        others = [node for node in await context.metadata.instances() if node.id != context.settings.instance_id]
+        if self._checked_uptime is None:
+            await self._load(others)
+        uptime = clock.uptime()
+        own = clock.system() - uptime
+        if not _agree(own, self._own):
+            self._own, self._own_since = own, uptime
+        peers = self._peer_offsets(others, self._anchor or own, uptime)
+        accepted, previous = majority(own, self._anchor, peers), self._anchor or self._floor
+        alone_since = max([self._own_since, *(each.uptime for each in self._heartbeats.values())])
+        has_lasted = uptime - alone_since >= min(
+            abs(own - previous), MAX_DOUBT if own > previous else MAX_DOUBT_BACKWARD
+        )
+        if accepted is None and not peers and (has_lasted or _agree(own, previous)):
+            accepted = own
+        if accepted is None:
+            possible = [own, *self._plausible(peers, own), *([previous] if self._anchor or not peers else [])]
+            earliest, latest = min(possible), max(possible)
+        else:
+            # The anchor drifts with the system clock, so it cannot overrule the only peer about what has expired.
+            is_confirmed = any(_agree(accepted, each) for each in peers)
+            earliest, latest = accepted if is_confirmed else min([accepted, *peers]), accepted
+        self._anchor = accepted or self._anchor
+        clock.set(earliest, latest)
+        self._report(own, earliest, latest, is_downtime=self._anchor is None and not peers and own == latest)
+        is_ahead = accepted is None and own > earliest
+        if accepted is not None or is_ahead:
+            await self._save(
+                _Saved(uptime + (accepted or earliest), self._own_since + self._own if is_ahead else None)
+            )
+
+    def _plausible(self, peers: Sequence[int], own: int) -> Sequence[int]:
+        """Omit the peers that are far ahead, unless the saved time shows that this node is behind."""
+        return (
+            peers if own < self._floor - TOLERANCE else [each for each in peers if each < own + 2 * _SAVE_INTERVAL]
+        )
+
+    async def _load(self, others: Sequence[Instance]) -> None:
+        """Find the time that had certainly been reached before this start."""
+        metadata = self._context.metadata
+        stored = await _SAVED.read(metadata, _NAME) if metadata.supports(Feature.FORMAT_3) else None
+        uptime, system = self._clock.uptime(), self._clock.system()
+        self._saved = saved = None if stored is None else stored.value
+        self._own, self._own_since = system - uptime, uptime
+        known_at = max([node.last_seen_at for node in others] + ([saved.seen_at] if saved else []), default=system)
+        if saved is not None and saved.jumped_at is not None and 0 <= system - saved.jumped_at < 2 * MAX_DOUBT:
+            self._own_since -= system - saved.jumped_at  # a restart does not end the doubt
+        elif not others and system - known_at <= MAX_DOWNTIME:
+            known_at = system
+        self._floor = max(min(known_at, system), saved.seen_at if saved else 0) - uptime
+
+    def _peer_offsets(self, others: Sequence[Instance], expected: int, uptime: int) -> list[int]:
+        """Return the offsets of the nodes that are sending heartbeats."""
+        was_watching = self._checked_uptime is not None and uptime - self._checked_uptime <= TOLERANCE // 2
+        before, self._heartbeats, self._checked_uptime = self._heartbeats, {}, uptime
+        for node in others:
+            at, known = node.last_seen_at, before.get(node.id)
+            is_recent = (was_watching and known is not None) or at - uptime >= expected - TOLERANCE
+            self._heartbeats[node.id] = known if known and known.at == at else _Heartbeat(at, uptime, is_recent)
+        since = uptime - microseconds(ALIVE_SECONDS)
+        return [
+            each.at - each.uptime for each in self._heartbeats.values() if each.is_recent and each.uptime > since
+        ]
+
+    def _report(self, own: int, earliest: int, latest: int, is_downtime: bool) -> None:
+        alarms, error = self._context.alarms, max(own - earliest, own - latest, key=abs)
+        if not error:
+            alarms.set("clock", None)
+            return
+        text = f"the system clock is {abs(error) // MICROSECONDS} s {'ahead of' if error > 0 else 'behind'}"
+        if earliest == latest:
+            finding = warning(
+                "clock", f"{text} the other nodes, whose time this node uses", "correct it with chrony"
+            )
+        elif is_downtime:
+            step = "check the clock, unless all nodes were stopped for that long"
+            finding = Finding(
+                "clock", f"{text} the last run, so expiry is delayed for up to a day", step, is_advisory=True
+            )
+        else:
+            step = "check the clocks of all nodes; a single node accepts the new time within a day"
+            finding = warning("clock", f"{text} the expected time, so expiry is delayed", step)
+        if "clock" not in alarms.active or alarms.active["clock"].next_step != finding.next_step:
+            if earliest == latest:
+                _log.error("{reason}", event="clock_wrong", reason=finding.line)
+            else:
+                _log.warn("{reason}", event="history_expiry_paused", reason=finding.line, days=error // _DAY)
+        alarms.set("clock", finding)
+
+    async def _save(self, new: _Saved) -> None:
+        metadata, old = self._context.metadata, self._saved
+        is_current = old and old.jumped_at == new.jumped_at and abs(new.seen_at - old.seen_at) < _SAVE_INTERVAL
+        if is_current or not metadata.supports(Feature.FORMAT_3):
+            return
+        with suppress(CallFSError):  # another node came first, or the store is full; the next check tries again
+            stored = await _SAVED.read(metadata, _NAME)
+            write = _SAVED.create(_NAME, new) if stored is None else stored.replace(new)
+            await metadata.apply(WriteRecords(at=self._clock.now(), lock=_NAME, writes=(write,)))
+            self._saved = new

@@ -1,0 +1,129 @@
+"""
+Checks of the btrfs, md and ZFS arrays below a node's data. Everything in this module blocks.
+
+The state comes from ``/sys`` and ``/proc``, and needs no privileges. An unrecognized device yields no finding.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+
+from callfs.runtime.copy_on_write import btrfs_of
+from callfs.runtime.mounts import mount_of
+from callfs.storage.findings import Finding, Verdict
+
+_UNMIRRORED_PROFILES = {"single", "dup", "raid0"}
+_VOLATILE = {"tmpfs", "devtmpfs", "ramfs", "rootfs", "overlay", "fuse.fuse-overlayfs"}
+
+
+def check_arrays(directories: Iterable[Path], system: Path = Path("/")) -> list[Finding]:
+    """
+    Return a finding for each array that holds one of the directories.
+
+    :param system: the directory that contains ``sys`` and ``proc``.
+    """
+    found: list[Finding] = []
+    for directory in directories:
+        mount = mount_of(str(directory), system / "proc/self/mountinfo")
+        if mount is None:
+            continue
+        if mount.kind == "zfs":
+            found.append(_check_pool(system / "proc/spl/kstat/zfs" / mount.source.parts[0]))
+        elif mount.kind == "btrfs" and (btrfs := btrfs_of(directory)):
+            state = system / "sys/fs/btrfs" / btrfs.uuid
+            found += [check_btrfs(state)] if btrfs.devices > 1 else []
+            found += [each for device in state.glob("devices/*") for each in _check_device(device)]
+        else:
+            found += _check_device(system / "sys/dev/block" / mount.device)
+    return list(dict.fromkeys(found))
+
+
+def is_on_other_disk(path: Path, others: Iterable[Path], system: Path = Path("/")) -> bool:
+    """Return whether a path is on permanent storage that shares no disk with any of ``others``."""
+    disks = _disks_of(path, system)
+    return bool(disks) and all(disks.isdisjoint(_disks_of(each, system)) for each in others)
+
+
+def _disks_of(path: Path, system: Path) -> set[str]:
+    """Identify the devices below a path. A ZFS pool or a network file system counts as one."""
+    mount = mount_of(str(path), system / "proc/self/mountinfo")
+    if mount is None or mount.kind in _VOLATILE:
+        return set()
+    if mount.kind == "zfs":
+        return {mount.source.parts[0]}
+    links = [system / "sys/dev/block" / mount.device]
+    if mount.kind == "btrfs" and (btrfs := btrfs_of(path if path.is_dir() else path.parent)):
+        links += (system / "sys/fs/btrfs" / btrfs.uuid).glob("devices/*")
+    return {str(device) for link in links for device in _devices(link)}
+
+
+def _devices(link: Path) -> Iterator[Path]:
+    """Yield the whole block devices at and below a device, through partitions, LUKS, LVM and md."""
+    device = link.resolve()
+    if _read(device / "partition"):
+        device = device.parent
+    yield device
+    for lower in sorted(device.glob("slaves/*")):
+        yield from _devices(lower)
+
+
+def check_btrfs(state: Path) -> Finding:
+    """Check a btrfs file system that has several devices, given its directory in sysfs."""
+    subject, devices = f"btrfs array {state.name}", list(state.glob("devinfo/*"))
+    if not devices:
+        return Finding(subject, "its state is not visible", "monitor it with btrfs device stats")
+    if missing := sum(_read(each / "missing") == "1" for each in devices):
+        step = "reconnect the disk or run btrfs replace, and then run btrfs scrub and btrfs balance"
+        return _degraded(subject, f"degraded: {missing} of {len(devices)} devices missing", step)
+    # A degraded mount creates unmirrored chunks. Even empty ones prevent a writable mount without their device.
+    used = [each for each in state.glob("allocation/*/*/total_bytes") if _read(each) != "0"]
+    profiles = {each.parent.name for each in used}
+    mirrored = {each.parents[1].name for each in used if each.parent.name not in _UNMIRRORED_PROFILES}
+    if mirrored & {"data", "mixed"} and profiles & _UNMIRRORED_PROFILES:
+        step = "run btrfs scrub, and then btrfs balance with -dconvert and -mconvert"
+        return _degraded(subject, "some of its chunks are on only one device", step)
+    # A disk that fails while it is mounted does not count as missing.
+    counters = [line.split() for each in devices for line in _read(each / "error_stats").splitlines()]
+    if errors := sorted({name for name, count in counters if count != "0"}):
+        step = "check the disks, run btrfs scrub, and reset the counters with btrfs device stats -z"
+        # The counters outlast a repair and a reboot, so the array may be healthy.
+        text = f"its devices have had errors ({', '.join(errors)})"
+        return Finding(subject, text, step, Verdict.AT_RISK, alarm="array", is_advisory=True)
+    remark = ", but its data is not mirrored" if profiles & _UNMIRRORED_PROFILES else ""
+    return Finding(subject, f"all {len(devices)} devices are present{remark}")
+
+
+def _check_pool(pool: Path) -> Finding:
+    subject, state = f"ZFS pool {pool.name}", _read(pool / "state")
+    if not state:
+        return Finding(subject, "its state is not visible", "monitor it with zpool status")
+    if state == "ONLINE":
+        return Finding(subject, "its state is ONLINE")
+    return _degraded(subject, f"its state is {state}", "run zpool status, and replace the failed disk")
+
+
+def _check_device(link: Path) -> Iterator[Finding]:
+    """Check the md arrays at and below a block device."""
+    for device in _devices(link):
+        if not (level := _read(device / "md/level")):
+            continue
+        subject, missing = f"md array {device.name}", _read(device / "md/degraded")
+        if not missing:
+            yield Finding(subject, f"{level} has no redundancy")
+        elif missing == "0":
+            yield Finding(subject, f"all devices of the {level} are present")
+        else:
+            step = f"run mdadm --detail /dev/{device.name}, and replace the failed disk or wait for the rebuild"
+            yield _degraded(subject, f"degraded: the {level} lacks {missing} of its devices", step)
+
+
+def _degraded(subject: str, text: str, next_step: str) -> Finding:
+    return Finding(subject, text, next_step, Verdict.AT_RISK, alarm="array")
+
+
+def _read(file: Path) -> str:
+    try:
+        return file.read_text().strip()
+    except OSError:
+        return ""

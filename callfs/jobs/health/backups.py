@@ -1,0 +1,73 @@
+"""Judges the age of the last verified backup from the records of all nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+
+from callfs.jobs.health.last_backup import LastBackup
+from callfs.runtime.quantities import count_text
+from callfs.storage.findings import Finding, Verdict, time_text
+
+_SUBJECT = "backup"
+_HOUR = 3600 * 1_000_000
+_OTHER_TOOL = "if another tool protects the data, set integrity.max_backup_age to 0"
+
+Records = Mapping[str, Sequence[LastBackup]]
+"""The recorded backups by node."""
+
+
+def check_backups(
+    records: Records, disks: Collection[str], now: int, max_age_seconds: float, is_required: bool
+) -> tuple[Finding, int | None]:
+    """
+    Return the finding about backups, and the time of the last one that covers the whole store.
+
+    :param disks: the nodes that have a disk. Those that are missing from ``records`` have not reported.
+    :param max_age_seconds: the age at which a backup is overdue, or 0 if a missing backup is never a problem.
+    :param is_required: whether the store lacks redundancy, so that it needs a backup on another disk.
+    """
+
+    def problem(text: str, step: str) -> Finding:
+        if not max_age_seconds:
+            return Finding(_SUBJECT, text)
+        return Finding(_SUBJECT, text, step, Verdict.NEEDS_ATTENTION, alarm="backup", is_advisory=True)
+
+    # A record from a clock that was ahead would hide that backups have stopped.
+    records = {node: [each for each in found if each.at <= now + _HOUR] for node, found in records.items()}
+    external = {node: [each for each in found if each.is_external] for node, found in records.items()}
+    if is_required and _covering(external, disks):
+        records = external
+    last = _covering(records, disks)
+    whole = _covering(
+        {node: [each for each in found if not each.omits_s3] for node, found in records.items()}, disks
+    )
+    whole_at = None if whole is None else whole.at
+    if last is None and not records.keys() >= set(disks):
+        known = _covering(records, [node for node in disks if node in records])
+        last = known if known is not None and now - known.at > max_age_seconds * 1_000_000 > 0 else None
+    step = f"run callfs backup{' --cluster' * (len(disks) > 1)} regularly, with a destination on another disk"
+    if last is None:
+        text = "no verified backup of the whole store is recorded"
+        return problem(text, f"{step}; {_OTHER_TOOL}") if is_required else Finding(_SUBJECT, text, step), None
+    text = f"the last verified backup is {_age_text(now - last.at)} old ({time_text(last.at)}, {last.destination})"
+    if whole_at != last.at:
+        text += ", and does not cover the whole store" + ": it lacks the content that is only in S3" * last.omits_s3
+    if now - last.at > max_age_seconds * 1_000_000:
+        return problem(text, "check the job that makes the backups, or raise integrity.max_backup_age"), whole_at
+    if is_required and not last.is_external:
+        return problem(f"{text}; it is not on a separate disk", f"{step}; {_OTHER_TOOL}"), whole_at
+    return Finding(_SUBJECT, text), whole_at
+
+
+def _covering(records: Records, disks: Collection[str]) -> LastBackup | None:
+    """Return the newest backup of the disk that has gone longest without one. A cluster backup covers all."""
+    shared = [each for found in records.values() for each in found if each.scope == "cluster" or not disks]
+    by_disk = [[*shared, *records.get(node, ())] for node in disks] or [shared]
+    if not all(by_disk):
+        return None
+    return min((max(found, key=lambda each: each.at) for found in by_disk), key=lambda each: each.at)
+
+
+def _age_text(age: int) -> str:
+    hours = age // _HOUR
+    return "less than an hour" if hours < 1 else count_text(hours, "hour") if hours < 72 else f"{hours // 24} days"

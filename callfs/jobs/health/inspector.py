@@ -1,0 +1,295 @@
+"""Runs the health checks of the whole cluster from within a daemon, and lists its nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Protocol
+
+import msgspec
+from msgspec.structs import replace
+from twisted.internet.defer import Deferred, FirstError, gatherResults
+from twisted.internet.interfaces import IReactorTime
+
+from callfs.cluster.interfaces import ClusterStatus
+from callfs.errors import CallFSError, PeerUnavailable
+from callfs.jobs.health import redundancy
+from callfs.jobs.health.backups import check_backups
+from callfs.jobs.health.last_backup import LastBackup
+from callfs.jobs.health.retention import RetentionWatch
+from callfs.jobs.health.store import check_heartbeat, check_responding, describe_history, node_subject, unreachable
+from callfs.jobs.redundancy.description import describe, describe_nodes
+from callfs.jobs.redundancy.status import Status, Survey, read_status
+from callfs.jobs.stored_alarms import CORRUPTION, CORRUPTION_SECONDS, read_alarm
+from callfs.model import Instance
+from callfs.runtime.deferreds import shielded, with_timeout
+from callfs.storage.cluster_state import probe_cluster
+from callfs.storage.context import MICROSECONDS, StorageContext
+from callfs.storage.findings import Assessment, Finding, Verdict, limitation, verdict_of
+from callfs.storage.placement.assessment import judge
+
+LOCAL_SECONDS = 8.0
+"""The timeout of each check that a node runs on itself."""
+_PEER_SECONDS = LOCAL_SECONDS + 2
+_VERSION_SECONDS = 2.0
+_CLUSTER_SECONDS = 20.0
+
+Check = Coroutine[Any, Any, list[Finding]]
+
+
+class SelfReport(msgspec.Struct, frozen=True):
+    """
+    A node's report on itself.
+
+    :param at: the timestamp on its clock when it completed the report.
+    :param findings: empty unless checks were requested.
+    :param machine: see :func:`callfs.jobs.health.machine.machine_id`. Versions up to 0.3.0 do not send it.
+    :param backups: its recorded backups, or ``None`` if they are unknown or it has no disk to record them on.
+    """
+
+    instance_id: str
+    version: str
+    at: int
+    findings: Sequence[Finding] = ()
+    machine: str | None = None
+    backups: Sequence[LastBackup] | None = None
+
+
+@dataclass
+class _Round:
+    """
+    The observations of one assessment, for the checks that compare nodes.
+
+    :param survey: the state of the nodes and files, or ``None`` if the store did not respond.
+    :param job_alarms: the names of the alarms in this node's report that its jobs have raised.
+    """
+
+    in_background: bool
+    reports: dict[str, SelfReport] = field(default_factory=dict)
+    survey: Survey | None = None
+    job_alarms: set[str] = field(default_factory=set)
+
+
+class Reports(Protocol):
+    """The source of the nodes' reports on themselves."""
+
+    async def own(self, with_checks: bool, cached: bool = False) -> SelfReport:
+        """Return the report of this node. With ``cached``, it may reuse recent results."""
+
+    async def of_peer(
+        self, node: Instance, with_checks: bool, timeout_seconds: float, cached: bool = False
+    ) -> SelfReport:
+        """
+        Request the report of another node.
+
+        :raises callfs.errors.PeerUnavailable: the node did not send one.
+        """
+
+
+async def run_checks(checks: Sequence[tuple[str, Check]], seconds: float, clock: IReactorTime) -> list[Finding]:
+    """
+    Run checks concurrently. A check that fails or times out results in a finding with the verdict "unknown".
+
+    :param checks: each check with its subject.
+    """
+
+    async def run(subject: str, check: Check) -> list[Finding]:
+        try:
+            return await with_timeout(shielded(Deferred.fromCoroutine(check)), seconds, clock, TimeoutError)
+        except TimeoutError:
+            reason = f"no result within {seconds:.0f} s"
+        except (CallFSError, OSError) as error:
+            reason = str(error)
+        except FirstError as error:
+            reason = error.subFailure.getErrorMessage()
+        step = "fix the cause and check again; callfs doctor and the node's log have details"
+        return [Finding(subject, f"not checked: {reason}", step, Verdict.UNKNOWN)]
+
+    results = await gatherResults([Deferred.fromCoroutine(run(*each)) for each in checks], consumeErrors=True)
+    return [finding for result in results for finding in result]
+
+
+class Inspector:
+    """
+    The health of the cluster as this node sees it.
+
+    :param raft_status: returns this node's Raft status, or ``None`` with another metadata store.
+    :param store_type: the value of ``metadata_store.type``.
+    :param max_backup_age: the value of ``integrity.max_backup_age``.
+    """
+
+    def __init__(
+        self,
+        context: StorageContext,
+        reports: Reports,
+        raft_status: Callable[[], ClusterStatus | None],
+        store_type: str,
+        max_backup_age: float,
+    ) -> None:
+        self._reports = reports
+        self.instance_id = context.settings.instance_id
+        self.now = context.now
+        self._context = context
+        self._raft_status = raft_status
+        self._store_type = store_type
+        self._max_backup_age = max_backup_age
+        self._retention = RetentionWatch(context)
+        self._assessed_alarms: list[Finding] = []
+        # The last known inputs of the backup check, so that an outage does not clear its alarm.
+        self._backups: dict[str, Sequence[LastBackup]] = {}
+        self._disks = [self.instance_id] if store_type == "sqlite" else ["any node"]
+        self._needs_backup = store_type == "sqlite"
+        context.alarms.on_change = self._export_alarms
+
+    async def assess(self, in_background: bool = False) -> Assessment:
+        """
+        Run all checks on all nodes, and update the metrics. This works during an outage.
+
+        :param in_background: whether the nodes may reuse the results of their expensive checks.
+        """
+        context, seen = self._context, _Round(in_background)
+        checks = [
+            (redundancy.SUBJECT, self._check_redundancy(seen)),
+            ("history and alarms", self._check_store(seen)),
+            ("this node", self._check_self(seen)),
+            ("other nodes", self._check_peers(seen)),
+        ]
+        found = await run_checks(checks, _CLUSTER_SECONDS, context.clock)
+        found = await run_checks([("Raft", self._check_quorum())], LOCAL_SECONDS, context.clock) + found
+        machines = {node: each.machine for node, each in seen.reports.items() if each.machine}
+        if (survey := seen.survey) is not None:
+            found += redundancy.check_machines(survey.cluster.topology.zones, machines, survey.survives_loss_of)
+        if len(seen.reports) > 1 and not any(each.alarm == "clock_skew" for each in found):
+            found.append(Finding("clocks", f"the clocks of {len(seen.reports)} nodes agree"))
+        backup, backup_at = self._check_backups(seen, found)
+        assessment = Assessment(self.instance_id, self.now(), [*found, backup], backup_at)
+        self._export(assessment, seen)
+        return assessment
+
+    def _check_backups(self, seen: _Round, found: list[Finding]) -> tuple[Finding, int | None]:
+        records = {node: each.backups for node, each in seen.reports.items() if each.backups is not None}
+        self._backups |= records
+        if seen.survey is not None:
+            self._disks = list(seen.survey.cluster.topology.zones)
+            self._needs_backup = any(each.verdict is Verdict.NO_REDUNDANCY for each in found)
+        if not self._backups and not self._disks:
+            return Finding("backup", "not checked: no node has a disk on which to record backups"), None
+        finding, at = check_backups(
+            self._backups, self._disks, self.now(), self._max_backup_age, self._needs_backup
+        )
+        if not records.keys() >= set(self._disks):
+            finding = replace(finding, text=f"not all nodes have reported; as far as is known, {finding.text}")
+        return finding, at
+
+    def _export(self, assessment: Assessment, seen: _Round) -> None:
+        verdict = verdict_of(assessment.findings)
+        verdicts = {each.value: each is verdict for each in Verdict}
+        self._context.metrics.status(verdicts, assessment.needs_action, (assessment.backup_at or 0) / MICROSECONDS)
+        self._assessed_alarms = [
+            each
+            for each in assessment.findings
+            if each.alarm and each.node in (None, self.instance_id) and each.alarm not in seen.job_alarms
+        ]
+        self._export_alarms()
+
+    def _export_alarms(self) -> None:
+        """Export the alarms of this node and of the cluster. Those of jobs do not wait for an assessment."""
+        active = [*self._assessed_alarms, *self._context.alarms.findings()]
+        self._context.metrics.alarms(
+            {(each.alarm, "critical" if each.severity == "critical" else "warning") for each in active}
+        )
+
+    async def _check_quorum(self) -> list[Finding]:
+        if (status := self._raft_status()) is None:
+            return []
+        raft = status.raft
+        voters = [each.node_id for each in raft.membership.members if each.voter]
+        return redundancy.check_quorum(voters, {raft.node_id, *status.connected}, raft.leader is not None)
+
+    async def _check_store(self, seen: _Round) -> list[Finding]:
+        context = self._context
+        found = await self._retention.check() + await read_alarm(context, CORRUPTION, CORRUPTION_SECONDS)
+        if not seen.in_background:  # this cannot find a problem
+            found += await describe_history(context.metadata, context.clock, context.now())
+        return found
+
+    async def _check_redundancy(self, seen: _Round) -> list[Finding]:
+        status = await read_status(self._context, self._raft_status())
+        described = describe(status)
+        seen.survey = status.survey
+        found = [*redundancy.explain_files(described), *status.cluster_findings()]
+        found += redundancy.check_gaps(described)
+        found += redundancy.check_topology(described) or _check_single_copies(status)
+        return [
+            *(found or [Finding(redundancy.SUBJECT)]),
+            *redundancy.check_capacity(described),
+            redundancy.check_metadata(described, self._store_type),
+        ]
+
+    async def _check_self(self, seen: _Round) -> list[Finding]:
+        report = seen.reports[self.instance_id] = await self._reports.own(True, seen.in_background)
+        seen.job_alarms.update(self._context.alarms.active)
+        return [replace(each, node=self.instance_id) for each in report.findings]
+
+    async def _check_peers(self, seen: _Round) -> list[Finding]:
+        peers = [node for node in await self._context.metadata.instances() if node.id != self.instance_id]
+        checks = [(node_subject(node), self._check_peer(node, seen)) for node in peers]
+        return await run_checks(checks, _CLUSTER_SECONDS, self._context.clock)
+
+    async def _check_peer(self, node: Instance, seen: _Round) -> list[Finding]:
+        asked_at = self.now()
+        try:
+            report = await self._reports.of_peer(node, True, _PEER_SECONDS, seen.in_background)
+        except PeerUnavailable as error:
+            return [check_heartbeat(node, asked_at) or unreachable(node, f"not checked: {error.message}")]
+        seen.reports[node.id] = report
+        first = check_responding(node, (report.at - self.now()) / MICROSECONDS, asked_at)
+        found = [first, *(replace(each, node=node.id) for each in report.findings)]
+        if report.machine is None:
+            text = f"not checked on {node.id}, which runs an older version"
+            found.append(Finding("arrays and backups", text, "upgrade that node", is_advisory=True))
+        return found
+
+    async def nodes(self) -> list[dict[str, Any]]:
+        """Probe the registered nodes, and describe each. ``last_seen_at`` is a timestamp."""
+        instances = {node.id: node for node in await self._context.metadata.instances()}
+        pending = {name: Deferred.fromCoroutine(self._version(node)) for name, node in instances.items()}
+        cluster, raft = await probe_cluster(self._context), self._raft_status()
+        return [
+            {"reclaimable_bytes": 0, **each}
+            | {
+                "url": node.api_endpoint,
+                "last_seen_at": node.last_seen_at,
+                "version": await pending[node.id],
+                "role": raft and _role(raft, node),
+            }
+            for each in describe_nodes(cluster)
+            if (node := instances.get(each["instance_id"]))
+        ]
+
+    async def _version(self, node: Instance) -> str | None:
+        if node.id == self.instance_id:
+            return (await self._reports.own(False)).version
+        try:
+            return (await self._reports.of_peer(node, False, _VERSION_SECONDS)).version
+        except PeerUnavailable:
+            return None
+
+
+def _check_single_copies(status: Status) -> list[Finding]:
+    """Report intentional single copies, which meet their target and therefore are in no count of problems."""
+    verdicts = [judge(group, status.survey.cluster) for group in status.survey.groups]
+    if not any(each.tolerance == each.target == 0 for each in verdicts):
+        return []
+    text = "some files have one copy because their policy sets survive to 0; a disk failure loses them"
+    step = "run callfs redundancy list --condition single_copy for the paths; set survive to 1 or back them up"
+    return [limitation(redundancy.SUBJECT, text, step)]
+
+
+def _role(status: ClusterStatus, node: Instance) -> str | None:
+    """Return a node's role in Raft. ``raft.node_id`` may differ from the instance ID, but the URL is the same."""
+    members = status.raft.membership.members
+    matches = [each for each in members if each.node_id == node.id]
+    for member in matches or [each for each in members if each.api_endpoint == node.api_endpoint]:
+        return "leader" if member.node_id == status.raft.leader else "follower" if member.voter else "learner"
+    return None

@@ -1,0 +1,141 @@
+"""Checks of the machine that a node runs on. Everything in this module blocks."""
+
+from __future__ import annotations
+
+import os
+import resource
+import shutil
+from collections.abc import Iterator
+from contextlib import suppress
+from datetime import UTC, datetime
+from itertools import islice
+from pathlib import Path
+
+from cryptography import x509
+
+from callfs.config.schema import Config
+from callfs.jobs.health.arrays import check_arrays
+from callfs.runtime.copy_on_write import btrfs_of, has_no_cow
+from callfs.runtime.disk_space import DiskState, describe_free_space, disk_state
+from callfs.runtime.quantities import size_text
+from callfs.storage.findings import Finding, Verdict, warning
+
+_MIN_OPEN_FILES = 4096
+_EXPIRY_WARNING_DAYS = 30
+_SAMPLED_DIRECTORIES = 64
+
+
+def check_machine(config: Config, pid: int | None) -> list[Finding]:
+    """
+    Run all checks of this module.
+
+    :param pid: the daemon's process ID, or ``None`` if it is not running.
+    """
+    return [
+        *check_directories(config),
+        *check_arrays(_directories(config)),
+        *check_copy_on_write(config),
+        *check_certificates(config),
+        _open_files(pid),
+    ]
+
+
+def machine_id() -> str:
+    """Return an ID that the nodes on one running kernel share, also in containers, or an empty string."""
+    with suppress(OSError):
+        return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+    return ""
+
+
+def _directories(config: Config) -> list[Path]:
+    return list(dict.fromkeys(path if path.is_dir() else path.parent for path in config.data_paths()))
+
+
+def check_directories(config: Config) -> Iterator[Finding]:
+    """Check the permissions and free space of the data directories."""
+    for directory in _directories(config):
+        subject = f"directory {directory}"
+        if not directory.is_dir():
+            step = "check that its disk is mounted. A new node creates the last path component itself"
+            yield warning(subject, "it does not exist", step)
+        elif not os.access(directory, os.R_OK | os.W_OK | os.X_OK):
+            yield warning(subject, "the current user cannot write to it", "it must be owned by the daemon's user")
+        elif (state := disk_state(directory)) is DiskState.FULL:
+            yield warning(subject, f"a test write failed with {describe_free_space(directory)}", "free up space")
+        elif state is not DiskState.WRITABLE:
+            yield warning(subject, f"a test write failed because the disk is {state.value}", "check the kernel log")
+        elif (free := shutil.disk_usage(directory).free) < 2 * (needed := config.server.min_free_bytes):
+            text = f"{size_text(free)} free, and uploads are rejected below {size_text(needed)}"
+            yield warning(subject, text, "free up space")
+        else:
+            yield Finding(subject)
+
+
+def check_copy_on_write(config: Config) -> Iterator[Finding]:
+    """Check the no-COW attribute on btrfs. See :mod:`callfs.runtime.copy_on_write`."""
+    databases: set[Path] = set()
+    if (path := config.metadata_path) is not None:
+        databases = {path if config.raft_metadata else path.resolve().parent}
+        databases |= {each.parent for each in path.glob("**/*.sqlite3")} if config.raft_metadata else set()
+    for directory in sorted({*databases, *filter(None, [config.backend.localfs_root_path])}):
+        if (btrfs := btrfs_of(directory)) is None:
+            continue
+        if btrfs.devices > 1 and any(map(has_no_cow, _sample(directory))):
+            yield Finding(
+                f"files in {directory}",
+                "they have the no-COW attribute, so btrfs cannot repair them, and one failed disk can lose them",
+                "stop the daemon, copy the directory with cp -a --reflink=never to a place without that attribute, "
+                "and replace it with the copy",
+                Verdict.AT_RISK,
+                alarm="no_cow",
+            )
+        elif btrfs.devices == 1 and directory in databases and not has_no_cow(directory):
+            yield warning(
+                f"database directory {directory}",
+                "it has copy-on-write enabled on btrfs, so a full disk or quota crashes the daemon",
+                f"stop the daemon, run chattr +C {directory}, and start it again",
+            )
+
+
+def _sample(directory: Path) -> Iterator[Path]:
+    """Yield a directory and some of its oldest files, which keep the attribute that it had."""
+    yield directory
+    # A database must not be opened here. Its reserve file was created with it.
+    yield from directory.glob("*reserve")
+    for shard in islice(directory.glob("blobs/??"), _SAMPLED_DIRECTORIES):
+        with suppress(OSError), os.scandir(shard) as entries:  # btrfs lists entries in the order of their creation
+            yield from [Path(each) for each in islice(entries, 1)]
+
+
+def check_certificates(config: Config) -> Iterator[Finding]:
+    """Check the expiry dates of the configured certificates."""
+    step = "install a new certificate, then run systemctl reload callfs"
+    for key in ("server.cert_file", "raft.tls_cert_file", "raft.tls_ca_file", "backend.internal_proxy_ca_file"):
+        section, _, name = key.partition(".")
+        path: Path | None = getattr(getattr(config, section), name)
+        if path is None:
+            continue
+        try:
+            certificates = x509.load_pem_x509_certificates(path.read_bytes())
+        except (OSError, ValueError) as error:
+            yield warning(key, f"cannot read {path}: {error}", step)
+            continue
+        if (starts_at := max(each.not_valid_before_utc for each in certificates)) > datetime.now(UTC):
+            text = f"it is not valid before {starts_at:%Y-%m-%d %H:%M} UTC, so the clock is probably behind"
+            yield warning(key, text, "correct this machine's clock")
+            continue
+        expires_at = min(each.not_valid_after_utc for each in certificates)
+        is_expiring = (expires_at - datetime.now(UTC)).days < _EXPIRY_WARNING_DAYS
+        yield warning(key, f"it expires on {expires_at.date()}", step) if is_expiring else Finding(key)
+
+
+def _open_files(pid: int | None) -> Finding:
+    """Check the daemon's open file limit, or this process's limit if the daemon is not running."""
+    try:
+        limit = resource.prlimit(pid or 0, resource.RLIMIT_NOFILE)[1]
+    except OSError:
+        return Finding("open files")
+    if 0 <= limit < _MIN_OPEN_FILES:
+        text = f"the daemon's limit is {limit}, including connections"
+        return warning("open files", text, "set LimitNOFILE=65536 in its systemd unit")
+    return Finding("open files")

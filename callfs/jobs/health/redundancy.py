@@ -1,0 +1,189 @@
+"""
+The findings of a redundancy assessment.
+
+The input is the JSON form from :mod:`callfs.jobs.redundancy.description`, because the commands receive only that.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+from typing import Any, NamedTuple
+
+from msgspec.structs import replace
+
+from callfs.runtime.quantities import count_text
+from callfs.storage.findings import Finding, Verdict, limitation, warning
+
+SUBJECT = "redundancy"
+
+
+class FileProblem(NamedTuple):
+    """The description of a condition that is a problem."""
+
+    name: str
+    explanation: str
+    verdict: Verdict
+    next_step: str
+
+
+_REPAIR = "run callfs replication status to follow the automatic repair, which needs free space in another zone"
+
+FILE_PROBLEMS = {
+    "lost": FileProblem(
+        "lost",
+        "restore from a backup or remove",
+        Verdict.UNAVAILABLE,
+        "run callfs redundancy list --condition lost for the paths, and restore those files from a backup",
+    ),
+    "unreadable": FileProblem(
+        "unreadable",
+        "start the nodes that are down",
+        Verdict.UNAVAILABLE,
+        "run callfs redundancy list --condition unreadable for the paths and the nodes that hold them",
+    ),
+    "at_risk": FileProblem("at risk", "one more failure can destroy data", Verdict.AT_RISK, _REPAIR),
+    "below_target": FileProblem(
+        "below target", "fewer failures are tolerated than the policy asks for", Verdict.AT_RISK, _REPAIR
+    ),
+    "unprotected": FileProblem(
+        "unprotected",
+        "no policy sets survive; run 'callfs policy set / --survive 1', or --survive 0 to accept single copies",
+        Verdict.AT_RISK,
+        "set survive in the policy of /; existing files are then replicated in the background",
+    ),
+    "damaged": FileProblem(
+        "damaged",
+        "a copy or shard is corrupt or missing, and awaits replacement",
+        Verdict.AT_RISK,
+        "run callfs replication status to follow the automatic repair, and check the kernel log for disk errors",
+    ),
+    "missing_replica": FileProblem(
+        "without a replica",
+        "the copy on ha.replica_backend does not exist yet",
+        Verdict.AT_RISK,
+        "run callfs replication status to follow the replication",
+    ),
+}
+
+DATABASES = {"postgres": "PostgreSQL", "redis": "Redis"}
+_FULL_BYTES = 1 << 20
+
+
+def check_files(counts: Mapping[str, int]) -> list[Finding]:
+    """Return a finding for each problem that some files have."""
+    return [
+        Finding(
+            SUBJECT, f"{count_text(count, 'file')} {each.name}: {each.explanation}", each.next_step, each.verdict
+        )
+        for condition, each in FILE_PROBLEMS.items()
+        if (count := counts[condition])
+    ]
+
+
+def explain_files(status: Any) -> list[Finding]:
+    """Like :func:`check_files`, but with advice that fits the state of the nodes."""
+    steps = ["start any nodes that are down"] if any(each["state"] == "down" for each in status["nodes"]) else []
+    if full := _full_nodes(status):
+        steps.append(f"free up space on {', '.join(full)} or add a node")
+    step = "; ".join([*steps, _REPAIR])
+    found = check_files(status["files"])
+    return [replace(each, next_step=step) if each.next_step == _REPAIR else each for each in found]
+
+
+def _full_nodes(status: Any) -> list[str]:
+    return [
+        node["instance_id"]
+        for node in status["nodes"]
+        if node["state"] != "down"
+        and node["free_bytes"] is not None
+        and node["free_bytes"] + node.get("reclaimable_bytes", 0) < _FULL_BYTES
+    ]
+
+
+def check_gaps(status: Any) -> list[Finding]:
+    """Return a finding for each reason why the assessment is incomplete."""
+    step = "check again when this is resolved; until then, the numbers of files may be too low"
+    return [Finding(SUBJECT, f"incomplete: {reason}", step, Verdict.UNKNOWN) for reason in status["incomplete"]]
+
+
+def check_capacity(status: Any) -> list[Finding]:
+    """Return the full disks, and the zones that Raft depends on."""
+    found = [
+        warning(f"disk of {node}", "it is full and takes no new copies", "free up space or add a node")
+        for node in _full_nodes(status)
+    ]
+    if zones := status["raft"] and status["raft"]["critical_zones"]:
+        text = f"losing zone {' or '.join(zones)} loses the majority"
+        found.append(Finding("Raft", text, "spread the voters over at least three zones", Verdict.NO_REDUNDANCY))
+    return found
+
+
+def disk_count(status: Any) -> int:
+    """Return the number of nodes that have a disk."""
+    return sum(each["zone"] is not None for each in status["nodes"])
+
+
+def check_topology(status: Any) -> list[Finding]:
+    """Return a finding if the cluster is too small to replicate files. The commands print it as a remark."""
+    if disk_count(status) == 1:
+        text = "There is one disk. A file that is not in S3 has one copy and does not survive its loss."
+        step = "run callfs backup regularly, with a destination on another disk, or add nodes"
+    elif status["zones"] == 1:
+        text = "All nodes are in one zone, so files are not replicated between them."
+        step = "give the nodes different values of instance_discovery.zone, or run callfs backup regularly"
+    else:
+        return []
+    return [limitation(SUBJECT, text, step)]
+
+
+def check_metadata(status: Any, store_type: str) -> Finding:
+    """Describe the redundancy of the metadata. The commands print it as a remark."""
+    if raft := status["raft"]:
+        text = f"Raft: {raft['available']} of {raft['voters']} voters available, tolerance {raft['tolerance']}."
+        if raft["tolerance"]:
+            return Finding("metadata", text)
+        return limitation("metadata", text, "keep three or more voters running in separate zones")
+    if database := DATABASES.get(store_type):
+        text = f"The metadata in {database} is not assessed; replicate and back up the database separately."
+        step = "verify the database's replication and backups, and run callfs doctor to check its settings"
+        return Finding("metadata", text, step, Verdict.CONTENT_SAFE, is_advisory=True)
+    text = "The metadata, which includes the content of small files, is in one SQLite database on one disk."
+    step = "run callfs backup regularly, with a destination on another disk"
+    return limitation("metadata", text, step)
+
+
+def check_quorum(voters: Collection[str], reached: Collection[str], has_leader: bool) -> list[Finding]:
+    """Return a finding if a Raft member has no leader. ``reached`` includes the member itself."""
+    if has_leader or not voters:
+        return []
+    absent = ", ".join(sorted(set(voters) - set(reached)))
+    text = "the daemon is running, but the cluster has no quorum" + f"; it cannot reach {absent}" * bool(absent)
+    step = "start or reconnect the other voters; run callfs cluster status for details"
+    return [Finding("Raft", text, step, Verdict.UNKNOWN)]
+
+
+def check_machines(
+    zones: Mapping[str, str], machines: Mapping[str, str], survives: Callable[[Collection[str]], bool]
+) -> list[Finding]:
+    """
+    Report the nodes that share a machine but not a zone.
+
+    :param zones: the zone of each node that has a disk.
+    :param machines: the machine of each node that has reported one.
+    :param survives: returns whether the files and Raft's majority survive the loss of some nodes.
+    """
+    groups: dict[str, list[str]] = {}
+    for node in sorted(zones.keys() & machines.keys()):
+        groups.setdefault(machines[node], []).append(node)
+    split = {", ".join(nodes): nodes for nodes in groups.values() if len({zones[each] for each in nodes}) > 1}
+    if len(groups) == 1:  # one node per disk, where no choice of zones would be better
+        return [Finding("zones", f"{each} run on one machine, and do not survive its loss") for each in split]
+    text = "run on one machine but are in different zones, so all copies of a file can be on that machine"
+    step = "give them the same instance_discovery.zone, and restart them"
+    found = []
+    for names, nodes in split.items():
+        finding = Finding("zones", f"{names} {text}", step, Verdict.AT_RISK, alarm="shared_machine")
+        found.append(
+            replace(finding, verdict=Verdict.NEEDS_ATTENTION, is_advisory=True) if survives(nodes) else finding
+        )
+    return found

@@ -1,0 +1,94 @@
+"""Checks that read the metadata store: missing checksums, the history, and the registered nodes."""
+
+from __future__ import annotations
+
+import time
+
+from twisted.internet.interfaces import IReactorTime
+
+from callfs.config.schema import Config
+from callfs.fs.usage.reader import Accuracy, UsageReader
+from callfs.jobs.maintenance.sidecar_census import ReadSidecar, count_without_sidecar
+from callfs.metadata.features import Feature
+from callfs.metadata.history.policy import rule_of
+from callfs.metadata.interfaces import IMetadataStore
+from callfs.model import FIRM_ID, HISTORY_ID, Instance, LocalPlacement, Placement
+from callfs.paths import ROOT
+from callfs.runtime.quantities import count_text, size_text
+from callfs.storage.cluster_state import ALIVE_SECONDS
+from callfs.storage.context import MICROSECONDS
+from callfs.storage.findings import Finding, Verdict, warning
+
+_CENSUS_SECONDS = 5
+_MAX_SKEW_SECONDS = 5.0
+
+
+async def check_checksums(
+    config: Config, store: IMetadataStore, placement: Placement, read: ReadSidecar
+) -> list[Finding]:
+    """Count the blobs in one location that have no checksums. They are a problem only with ``integrity.strict``."""
+    if not config.integrity.verify_reads:
+        return []
+    deadline = time.monotonic() + _CENSUS_SECONDS
+    census = await count_without_sidecar(store, placement, read, lambda: time.monotonic() < deadline)
+    is_local = isinstance(placement, LocalPlacement)
+    subject = f"blobs without checksums {'on this disk' if is_local else 'in S3'}: {census.count}"
+    if not census.is_complete:
+        subject += f" found in {_CENSUS_SECONDS} s, not all were examined"
+    step = "wait for the scrubber to add them" if is_local else "download each file once in full to add them"
+    if census.count and config.integrity.strict:
+        return [warning(subject, "integrity.strict refuses ranges that cannot be verified", step)]
+    return [Finding(subject)] if census.count or not census.is_complete else []
+
+
+async def describe_history(store: IMetadataStore, clock: IReactorTime, now: int) -> list[Finding]:
+    """Report the size of the history, and whether deleted files are kept. Neither is a problem."""
+    if not store.supports(Feature.FORMAT_3):
+        return []
+    found = []
+    if await store.get_by_id(HISTORY_ID) is not None:
+        reading = await UsageReader(may_write=False).read(store, clock, now, [HISTORY_ID, FIRM_ID])
+        total, firm = reading.totals[HISTORY_ID] + reading.totals[FIRM_ID], reading.totals[FIRM_ID]
+        size = f"{size_text(total.bytes)} in {count_text(total.files, 'file')}, {size_text(firm.bytes)} firm"
+        found.append(Finding("history", size if reading.accuracy is Accuracy.CURRENT else "being counted"))
+    if not rule_of(await store.get_chain(ROOT), now).keep:
+        scope = ", except in directories with their own policy" if found else ""
+        step = "to keep them, run callfs policy set / --keep 7d"
+        found.append(Finding("history", f"deleted files are not kept{scope}", step))
+    return found
+
+
+def node_subject(node: Instance) -> str:
+    """Return the subject of the findings about a registered node."""
+    return f"node {node.id} at {node.api_endpoint}"
+
+
+def check_heartbeat(node: Instance, now: int) -> Finding | None:
+    """Return a finding if a node has stopped sending heartbeats."""
+    silent_seconds = now // MICROSECONDS - node.last_seen_at // MICROSECONDS
+    return unreachable(node, f"last seen {silent_seconds} s ago") if silent_seconds > ALIVE_SECONDS else None
+
+
+def unreachable(node: Instance, text: str) -> Finding:
+    """Return the finding for a node that could not be checked."""
+    step = f"start it or, if it is permanently gone, run callfs node drain {node.id}"
+    return Finding(node_subject(node), text, step, Verdict.UNKNOWN)
+
+
+def check_clock(node: Instance, skew_seconds: float) -> Finding:
+    """Check the difference between the clock of a node that has responded and the local clock."""
+    if abs(skew_seconds) <= _MAX_SKEW_SECONDS:
+        return Finding(node_subject(node))
+    text = f"its clock differs from the local clock by {abs(skew_seconds):.0f} s"
+    step = "synchronize both with chrony"
+    return Finding(node_subject(node), text, step, Verdict.NEEDS_ATTENTION, alarm="clock_skew")
+
+
+def check_responding(node: Instance, skew_seconds: float, now: int) -> Finding:
+    """Check the clock and the heartbeat of a node that has responded."""
+    clock = check_clock(node, skew_seconds)
+    # A slow clock makes heartbeats look old, so it is the better explanation.
+    if clock.is_problem or check_heartbeat(node, now) is None:
+        return clock
+    step = "check that the metadata store is available, and that its disk is neither full nor read-only"
+    return Finding(node_subject(node), "it is running, but cannot record its heartbeat", step, Verdict.UNKNOWN)

@@ -1,0 +1,153 @@
+"""Periodic registration of a node in the metadata store, which tells its peers that it is alive and where it is."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+
+from msgspec import UNSET
+from msgspec.structs import replace
+from twisted.application.service import Service
+from twisted.internet.interfaces import IReactorTime
+from twisted.logger import Logger
+
+from callfs.errors import CallFSError, Conflict, ServiceUnavailable
+from callfs.metadata.commands import RegisterInstance
+from callfs.metadata.features import Feature
+from callfs.metadata.interfaces import IMetadataStore
+from callfs.metadata.storage.topology import NodeReport
+from callfs.runtime.deferreds import returns_deferred
+from callfs.runtime.failure_log import log_failed
+from callfs.runtime.periodic_job import PeriodicJob
+from callfs.storage.cluster_state import HEARTBEAT_SECONDS
+from callfs.telemetry.metrics import Metrics
+
+_log = Logger()
+
+
+class Heartbeat(Service):
+    """
+    A service that keeps a node registered in the metadata store while it runs.
+
+    An unavailable store only costs a heartbeat. If a different data directory is registered under this node's ID,
+    two nodes share one ID, for example because a hung node was replaced. This is logged as critical and the node
+    must stop, because content that it stores would be looked for on the other node.
+
+    :param metadata: an open metadata store.
+    :param root_id: the ID of the data directory, or ``None`` if there is none.
+    :param api_endpoint: the base URL at which peers reach this node.
+    :param now: a function that returns the current wall-clock timestamp.
+    :param clock: the clock that schedules the heartbeats.
+    :param has_data_directory: a function that returns whether the data directory still exists. Without the
+        directory the node sends no heartbeats, so its peers eventually treat its content as lost.
+    :param zone: the node's zone, or ``None`` if it is its own.
+    :param initial_keep: for how many seconds a new store keeps deleted entries.
+    :param report: a function that returns the state to publish.
+    :param on_displaced: called with a message for the operator if another data directory has taken this node's ID.
+    """
+
+    def __init__(
+        self,
+        *,
+        metadata: IMetadataStore,
+        instance_id: str,
+        root_id: str | None,
+        api_endpoint: str,
+        now: Callable[[], int],
+        clock: IReactorTime,
+        metrics: Metrics,
+        on_displaced: Callable[[str], None],
+        has_data_directory: Callable[[], Awaitable[bool]] | None = None,
+        zone: str | None = None,
+        initial_keep: int = 0,
+        report: Callable[[], NodeReport] = NodeReport,
+        interval_seconds: float = HEARTBEAT_SECONDS,
+    ) -> None:
+        self._zone = zone or instance_id
+        self._initial_keep = initial_keep
+        self._report = report
+        self._metadata = metadata
+        self._instance_id = instance_id
+        self._root_id = root_id
+        self._api_endpoint = api_endpoint
+        self._now = now
+        self._metrics = metrics
+        self._on_displaced = on_displaced
+        self._has_data_directory = has_data_directory
+        self._job = PeriodicJob(
+            "heartbeat",
+            self._beat,
+            interval_seconds=interval_seconds,
+            overdue_seconds=4 * interval_seconds,
+            clock=clock,
+            metrics=metrics,
+            on_failure=self._failed,
+        )
+
+    @returns_deferred
+    async def register(self) -> None:
+        """
+        Register the node once.
+
+        :raises callfs.errors.Conflict: another data directory is registered under this ID, or an import into the
+            store is unfinished.
+        :raises callfs.errors.MetadataUnavailable: the store is unavailable.
+        """
+        command = RegisterInstance(
+            at=self._now(), instance_id=self._instance_id, root_id=self._root_id, api_endpoint=self._api_endpoint
+        )
+        if self._metadata.supports(Feature.FORMAT_3):
+            command = replace(
+                command, zone=self._zone, report=self._report(), initial_keep=self._initial_keep or UNSET
+            )
+        await self._metadata.apply(command)
+
+    def beat_soon(self) -> None:
+        """Send a heartbeat ahead of schedule, because the report has changed."""
+        self._job.trigger()
+
+    def startService(self) -> None:
+        """Start the service. The node is already registered, so the first heartbeat is sent after one interval."""
+        Service.startService(self)
+        self._job.start()
+
+    @returns_deferred
+    async def stopService(self) -> None:
+        """Stop the service and wait for any heartbeat in flight."""
+        if self.running:
+            Service.stopService(self)
+            await self._job.stop()
+
+    async def _beat(self) -> None:
+        if self._has_data_directory is not None and not await self._has_data_directory():
+            raise ServiceUnavailable("the data directory is missing; check that its disk is mounted")
+        try:
+            await self.register()
+        except Conflict as error:
+            self._metrics.error("presence", "instance_id_taken")
+            _log.critical(
+                "{reason}. Each node must have a unique instance_discovery.instance_id",
+                event="instance_id_taken",
+                reason=error.message,
+                instance_id=self._instance_id,
+            )
+            await self._report_if_displaced(error.message)
+            raise
+
+    def _failed(self, error: Exception) -> None:
+        if isinstance(error, Conflict):
+            return  # already logged
+        self._metrics.error("presence", "heartbeat_failed")
+        log_failed(_log, "this node could not send its heartbeat", error, event="heartbeat_failed")
+
+    async def _report_if_displaced(self, reason: str) -> None:
+        """Report that the node must stop if its ID has definitely been taken. A conflict can have other causes."""
+        try:
+            registered = {instance.id: instance.root_id for instance in await self._metadata.instances()}
+        except CallFSError:
+            return  # the next heartbeat checks again
+        if (
+            self.running
+            and self._root_id is not None
+            and registered.get(self._instance_id) not in (None, self._root_id)
+        ):
+            self._on_displaced(reason)

@@ -1,0 +1,290 @@
+"""Background cleanup of expired history, garbage, ended links and locks, abandoned work, and orphaned blobs."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any, TypeVar
+
+from twisted.application.service import Service
+from twisted.internet.defer import CancelledError, Deferred, gatherResults
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import deferLater
+from twisted.logger import Logger
+
+from callfs.backends.interfaces import IBlobBackend
+from callfs.errors import ResourceLocked
+from callfs.fs import write_locks
+from callfs.jobs.maintenance.abandoned_copies import remove_abandoned
+from callfs.jobs.maintenance.expiry import Expiry
+from callfs.jobs.maintenance.garbage import GarbageQueue
+from callfs.jobs.maintenance.orphans import Sweep
+from callfs.locks.interfaces import ILockService
+from callfs.metadata.commands import PurgeLinks, TakeApart
+from callfs.metadata.features import Feature
+from callfs.metadata.interfaces import IMetadataStore
+from callfs.runtime.deferreds import returns_deferred
+from callfs.runtime.failure_log import log_failed
+from callfs.runtime.periodic_job import HandledByAnotherNode, PeriodicJob
+from callfs.storage.alarms import Alarms
+from callfs.storage.context import microseconds
+from callfs.storage.placement.rules import LOCAL_BACKEND
+from callfs.storage.settings import JanitorSettings
+from callfs.telemetry.metrics import Metrics
+
+_log = Logger()
+T = TypeVar("T")
+
+_LINK_PURGE_BATCH_SIZE = 1000
+_TREE_PURGE_BATCH_SIZE = 25
+"""Number of inodes purged per command. This keeps the store's writer busy for less than 10 ms."""
+
+
+class Janitor(Service):
+    """
+    A service that runs the cleanup jobs, periodically and on :meth:`kick`.
+
+    Each kind of work on each backend is a separate job, so a hung backend blocks nothing else. Only the owning node
+    cleans a local disk. On shared storage, all nodes collect garbage concurrently, which at worst deletes a blob
+    twice. They sweep one at a time, each with its own record of its previous pass.
+
+    All state is in the store or on disk, except for the findings of the sweep's last pass.
+
+    :param metadata: an open metadata store.
+    :param backends: this node's backends, by name.
+    :param locks: the lock service that serializes sweeps of shared storage. If ``None``, shared storage is not
+        swept.
+    :param now: a function that returns the current wall-clock timestamp.
+    :param earliest: see :meth:`callfs.storage.context.StorageContext.earliest`. It defaults to ``now``.
+    :param clock: the clock that schedules the jobs.
+    """
+
+    def __init__(
+        self,
+        *,
+        metadata: IMetadataStore,
+        backends: Mapping[str, IBlobBackend],
+        settings: JanitorSettings,
+        now: Callable[[], int],
+        clock: IReactorTime,
+        metrics: Metrics,
+        locks: ILockService | None = None,
+        earliest: Callable[[], int] | None = None,
+        alarms: Alarms | None = None,
+    ) -> None:
+        self._earliest = earliest or now
+        self._alarms = alarms or Alarms()
+        self._metadata = metadata
+        self._locks = locks
+        self._settings = settings
+        self._now = now
+        self._clock = clock
+        self._metrics = metrics
+        self._cancellable: set[Deferred[Any]] = set()
+        self._statistics = self._job("statistics", self._update_statistics, settings.statistics_interval_seconds)
+        self._links = self._job("links", self._purge_links, settings.link_purge_interval_seconds)
+        self._copies = self._job("copies", self._remove_copies, settings.copies_interval_seconds)
+        self._write_locks = self._job(
+            "write_locks", self._delete_expired_locks, settings.link_purge_interval_seconds
+        )
+        self._removed_trees = self._job(
+            "removed_trees", self._purge_removed_trees, settings.garbage_interval_seconds
+        )
+        expiry = Expiry(
+            metadata,
+            now,
+            self._earliest,
+            clock,
+            microseconds(settings.garbage_delay_seconds),
+            self._collect,
+            lambda: self._history.should_stop(),
+        )
+        self._history: PeriodicJob = self._job("history", expiry.run, settings.garbage_interval_seconds)
+        self._garbage = [self._garbage_job(name, backend) for name, backend in backends.items()]
+        self._staging = [self._staging_job(name, backend) for name, backend in backends.items()]
+        sweeps = [
+            self._sweep_jobs(name, backend)
+            for name, backend in backends.items()
+            if name == LOCAL_BACKEND or locks is not None
+        ]
+        self._restores = [restore for restore, _ in sweeps]
+        self._sweeps = [sweep for _, sweep in sweeps]
+
+    def startService(self) -> None:
+        """
+        Start the jobs. Garbage collection, restores and statistics run immediately, the rest after one interval.
+        """
+        Service.startService(self)
+        for job in (self._history, self._removed_trees, *self._garbage, *self._restores, self._statistics):
+            job.start(immediately=True)
+        for job in (self._links, self._copies, self._write_locks, *self._staging, *self._sweeps):
+            job.start()
+
+    @returns_deferred
+    async def stopService(self) -> None:
+        """Stop the jobs and wait for work in progress, after which the store and backends can be closed."""
+        if not self.running:
+            return
+        Service.stopService(self)
+        jobs = (self._removed_trees, *self._garbage, *self._restores, self._statistics, self._links)
+        jobs += (self._history, self._copies, self._write_locks, *self._staging, *self._sweeps)
+        stopped = [job.stop() for job in jobs]
+        for pending in list(self._cancellable):
+            pending.cancel()
+        await gatherResults(stopped)
+
+    def on_backend_available(self) -> None:
+        """Schedule the startup work again, because a backend that was unreachable at startup is now available."""
+        self.kick()
+        for job in self._restores:
+            job.trigger()
+
+    def kick(self) -> None:
+        """Schedule a check for expired history, removed trees and garbage. Repeated calls are coalesced."""
+        self._history.trigger()
+        self._collect()
+
+    def _collect(self) -> None:
+        self._removed_trees.trigger()
+        for job in self._garbage:
+            job.trigger()
+
+    def _job(self, name: str, work: Callable[[], Awaitable[None]], interval_seconds: float) -> PeriodicJob:
+        def failed(error: Exception) -> None:
+            self._metrics.error("janitor", type(error).__name__)
+            # If the change was applied despite the error, the next run repeats it harmlessly.
+            text = "the background job {work} failed; it will be retried"
+            log_failed(_log, text, error, event="janitor_failed", work=name)
+
+        return PeriodicJob(
+            name,
+            work,
+            interval_seconds=interval_seconds,
+            clock=self._clock,
+            metrics=self._metrics,
+            on_failure=failed,
+        )
+
+    def _garbage_job(self, name: str, backend: IBlobBackend) -> PeriodicJob:
+        queue = GarbageQueue(
+            name=name,
+            backend=backend,
+            metadata=self._metadata,
+            instance_id=self._settings.instance_id,
+            now=self._now,
+            clock=self._clock,
+            metrics=self._metrics,
+            stopping=lambda: job.should_stop(),
+        )
+        job = self._job(f"garbage_{name}", queue.drain, self._settings.garbage_interval_seconds)
+        return job
+
+    def _staging_job(self, name: str, backend: IBlobBackend) -> PeriodicJob:
+        async def remove_stale() -> None:
+            before_at = self._earliest() - microseconds(self._settings.staged_age_seconds)
+            self._metrics.staged_removed(name, await backend.remove_stale_staged(before_at))
+
+        return self._job(f"staging_{name}", remove_stale, self._settings.staging_interval_seconds)
+
+    def _sweep_jobs(self, name: str, backend: IBlobBackend) -> tuple[PeriodicJob, PeriodicJob]:
+        """Return the job that restores wrongly quarantined blobs, and the sweep job."""
+        sweep = Sweep(
+            backend=backend,
+            metadata=self._metadata,
+            settings=self._settings,
+            now=self._now,
+            clock=self._clock,
+            metrics=self._metrics,
+            stopping=lambda: sweeping.should_stop(),
+            earliest=self._earliest,
+            alarms=self._alarms,
+        )
+        interval_seconds = self._settings.sweep_interval_seconds
+        restoring = self._job(
+            f"put_back_{name}", self._with_sweep_lock(name, sweep.restore_referenced), interval_seconds
+        )
+        sweeping = self._job(f"sweep_{name}", self._with_sweep_lock(name, sweep.run), interval_seconds)
+        return restoring, sweeping
+
+    def _with_sweep_lock(self, name: str, work: Callable[[], Awaitable[None]]) -> Callable[[], Awaitable[None]]:
+        """
+        Wrap work on shared storage in the sweep lock, for which other nodes and this node's other jobs compete.
+
+        The job must wait for the lock. With a zero timeout, jobs with the same interval would collide on every run,
+        and the same job would always lose.
+        """
+        locks = self._locks
+        if name == LOCAL_BACKEND or locks is None:
+            return work
+
+        async def run_locked() -> None:
+            acquiring = locks.acquire((f"sweep:{name}",), self._settings.sweep_lock_timeout_seconds)
+            try:
+                leases = await self._cancel_on_stop(acquiring)
+            except CancelledError:
+                return  # the node is shutting down
+            except ResourceLocked:
+                _log.info("another node is sweeping {backend}", event="sweep_left", backend=name)
+                raise HandledByAnotherNode from None
+            try:
+                await work()
+            finally:
+                for lease in leases:
+                    await lease.release()
+
+        return run_locked
+
+    async def _cancel_on_stop(self, pending: Deferred[T]) -> T:
+        """Wait for a slow operation without side effects, and cancel it if the node stops."""
+        self._cancellable.add(pending)
+        try:
+            return await pending
+        finally:
+            self._cancellable.discard(pending)
+
+    async def _update_statistics(self) -> None:
+        counted = await self._cancel_on_stop(self._metadata.statistics())
+        self._metrics.stored(counted.files, counted.directories, counted.bytes)
+        self._metrics.garbage_queue_length(counted.garbage)
+
+    async def _purge_removed_trees(self) -> None:
+        """
+        Purge removed trees in batches, pausing after each batch for as long as it occupied the store.
+
+        :raises callfs.errors.MetadataUnavailable: the store is unavailable. A later run resumes the purge.
+        """
+        # A Raft cluster enables the newer rules only when all nodes support them.
+        while self._metadata.supports(Feature.BACKGROUND_PURGE) and not self._removed_trees.should_stop():
+            began_seconds, at = self._clock.seconds(), self._now()
+            not_before_at = at + microseconds(self._settings.garbage_delay_seconds)
+            result = await self._metadata.apply(
+                TakeApart(at=at, garbage_not_before_at=not_before_at, limit=_TREE_PURGE_BATCH_SIZE)
+            )
+            if result.count:
+                for job in self._garbage:
+                    job.trigger()
+            if result.count < _TREE_PURGE_BATCH_SIZE:
+                return
+            await deferLater(self._clock, self._clock.seconds() - began_seconds)
+
+    async def _remove_copies(self) -> None:
+        delay = microseconds(self._settings.garbage_delay_seconds)
+        if await remove_abandoned(self._metadata, self._now, self._earliest(), delay):
+            self.kick()
+
+    async def _delete_expired_locks(self) -> None:
+        await write_locks.delete_expired(self._metadata, self._earliest())
+
+    async def _purge_links(self) -> None:
+        purged = _LINK_PURGE_BATCH_SIZE
+        while purged == _LINK_PURGE_BATCH_SIZE and not self._links.should_stop():
+            at = self._earliest()
+            result = await self._metadata.apply(
+                PurgeLinks(
+                    at=at,
+                    expired_before_at=at,
+                    used_before_at=at - microseconds(self._settings.used_link_age_seconds),
+                    limit=_LINK_PURGE_BATCH_SIZE,
+                )
+            )
+            purged = result.count
+            self._metrics.links_purged(purged)

@@ -1,0 +1,324 @@
+"""
+Finds, counts and purges the files of the ordinary history whose purge would relieve one shortage.
+
+A purge takes the oldest files of the largest *holders*, the users who wrote them. It spares a user who holds less
+than half as much as the largest, so that one user's churn does not destroy the history of the others.
+
+Each scan resumes where it stopped, so repeated calls read only new items. A scan misses what changes behind it,
+such as a piece that moves to this node. The scans therefore start over at times, and less often if they are slow.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Literal, NamedTuple, TypeVar
+
+from twisted.logger import Logger
+
+from callfs.metadata.history.commands import MAX_PURGE_PATHS, Destroyed, Purge, PurgeReason
+from callfs.metadata.history.items import retained_of
+from callfs.metadata.quotas import writer_of
+from callfs.model import HISTORY_ID, Inode
+from callfs.paths import ELLIPSIS, is_too_long, name
+from callfs.storage.context import StorageContext, microseconds
+from callfs.storage.tree_walk import with_deep_descendants
+
+Reason = Literal["disk", "metadata", "quota"]
+
+_MAX_AGE_SECONDS = 300.0
+"""How long background work trusts a scan that took little time."""
+_AGE_PER_BUSY_SECOND = 50
+_AGE_LIMIT_SECONDS = 6 * 3600.0
+_SETTLED = microseconds(2)
+"""
+Commands can commit out of order, so every call reads the items younger than this again. A longer time would make a
+busy node read each item many times. An item that commits later still is found when the scans start over.
+"""
+_PAGE_SIZE = 200
+_ENTRIES_PER_CALL = 1000
+_FINISHED = "\U0010ffff"
+
+_log = Logger()
+T = TypeVar("T")
+
+
+class _Entry(NamedTuple):
+    """
+    An item, or an entry in a retained tree.
+
+    :param position: its path in a walk of the item, or ``_FINISHED`` for the item itself, which comes last.
+    """
+
+    item: Inode
+    position: str
+    inode: Inode
+    weight: int
+
+    @property
+    def holder(self) -> str:
+        """The user against whom the entry counts."""
+        return writer_of(self.inode) or self.inode.owner
+
+    @property
+    def path(self) -> str:
+        """The hidden path."""
+        return self.item.path + ("" if self.position == _FINISHED else self.position.removeprefix(ELLIPSIS))
+
+
+@dataclass
+class _Scan:
+    """
+    The progress of a scan.
+
+    :param after: the version up to which all items are finished.
+    :param positions: the last visited position in later items, by version.
+    :param weight: the weight of the visited entries. ``by_holder`` divides it.
+    :param shared: their further space, which a purge would not free.
+    """
+
+    after: str = ""
+    positions: dict[str, str] = field(default_factory=dict)
+    weight: int = 0
+    by_holder: Counter[str] = field(default_factory=Counter)
+    shared: int = 0
+
+    def add(self, item: Inode, position: str, inode: Inode, size: int, shared: int) -> _Entry:
+        """Count an entry, and return it."""
+        entry = _Entry(item, position, inode, size - shared)
+        self.weight, self.shared = self.weight + entry.weight, self.shared + shared
+        self.by_holder[entry.holder] += entry.weight
+        return entry
+
+    def has_visited(self, entry: _Entry) -> bool:
+        """Return whether the scan has passed an entry."""
+        version = name(entry.item.path)
+        return version <= self.after or entry.position <= self.positions.get(version, "")
+
+
+async def _nothing_shared(inodes: Sequence[Inode]) -> Sequence[int]:
+    return [0] * len(inodes)
+
+
+class Candidates:
+    """
+    The files of the ordinary history that have a weight. Only one method may run at a time.
+
+    :param weigh: returns how much of the short resource an inode occupies.
+    :param find_shared: returns the part of that which stays occupied after a purge. The rest is the weight.
+    :ivar weight: the total weight as of the last finished count, less what has been purged here since.
+    """
+
+    def __init__(
+        self,
+        context: StorageContext,
+        reason: Reason,
+        weigh: Callable[[Inode], int],
+        find_shared: Callable[[Sequence[Inode]], Awaitable[Sequence[int]]] = _nothing_shared,
+    ) -> None:
+        self.weight = 0
+        self._find_shared = find_shared
+        self._by_holder = Counter[str]()
+        """The weights as of the last finished count, which stand in while a long count is in progress."""
+        self._context = context
+        self._reason = reason
+        self._weigh = weigh
+        self._unreported_files = self._unreported_bytes = 0
+        self._restart()
+
+    def _restart(self) -> None:
+        self._counted, self._purged, self._offered = _Scan(), _Scan(), _Scan()
+        self._spared: set[str] = set()
+        """The holders whose files the scan of the purge passes over."""
+        self._started_seconds = self._context.clock.seconds()
+        self._busy_seconds = 0.0
+
+    @property
+    def shared(self) -> int:
+        """The counted space that a purge would not free."""
+        return self._counted.shared
+
+    async def unoffered(self) -> AsyncIterator[tuple[Inode, int]]:
+        """Yield the entries, with their weights, that no call has yielded since the scans started over."""
+        async for entry in self._advance(self._offered):
+            yield entry.inode, entry.weight
+
+    def refresh(self, max_age_seconds: float = _MAX_AGE_SECONDS) -> None:
+        """Start the scans over if they are older than this, unless that would keep the store busy."""
+        allowed = max(max_age_seconds, min(_AGE_PER_BUSY_SECOND * self._busy_seconds, _AGE_LIMIT_SECONDS))
+        if self._context.clock.seconds() - self._started_seconds > allowed:
+            self._restart()
+
+    async def count(self) -> bool:
+        """Continue the count for a short time, and return whether it has finished and updated :attr:`weight`."""
+        remaining = _ENTRIES_PER_CALL
+        async for _ in self._advance(self._counted):
+            if not (remaining := remaining - 1):
+                return False
+        self.weight, self._by_holder = self._counted.weight, self._counted.by_holder.copy()
+        return True
+
+    async def suffice(self, wanted: int) -> bool:
+        """Return whether the total weight is at least ``wanted``."""
+        if await self._reaches(self._counted, wanted):
+            # The count includes items that have since expired or been restored.
+            recount = _Scan() if self._spared else _Scan(self._purged.after, dict(self._purged.positions))
+            if await self._reaches(recount, wanted):
+                return True
+            self._counted = recount
+        self.weight = self._counted.weight
+        return False
+
+    async def _reaches(self, scan: _Scan, wanted: int) -> bool:
+        if scan.weight < wanted:
+            async for _ in self._advance(scan):
+                if scan.weight >= wanted:
+                    break
+        return scan.weight >= wanted
+
+    async def purge(self, wanted: int) -> int | None:
+        """
+        Purge files until their weight reaches ``wanted``, but only for a short time.
+
+        :return: the purged weight, or ``None`` if the history has no more such files.
+        """
+        batch: list[_Entry] = []
+        visited = total = 0
+        if (holders := await self._choose_holders()) is None:
+            return 0
+        largest = max(holders.values(), default=0)
+        try:
+            async for entry in self._advance(self._purged):
+                visited += 1
+                if entry.weight and 2 * max(holders[entry.holder], entry.weight) < largest:
+                    self._spared.add(entry.holder)
+                elif entry.weight and entry.holder not in self._spared:
+                    batch.append(entry)
+                    total += entry.weight
+                    holders[entry.holder] -= entry.weight
+                    largest = max(holders.values())
+                    if any(holders[each] >= largest for each in self._spared):
+                        break
+                if total >= wanted or len(batch) == MAX_PURGE_PATHS or visited == _ENTRIES_PER_CALL:
+                    break
+            if batch:
+                await self._destroy(batch)
+        except Exception:
+            self._restart()  # the scan has passed entries that may still exist
+            raise
+        if visited or not self._spared:
+            return total if visited else None
+        # The other holders have nothing left. Their counts included items that have expired or been restored.
+        for counts in (self._by_holder, self._counted.by_holder):
+            for holder in counts.keys() - self._spared:
+                del counts[holder]
+        self._purged, self._spared = _Scan(), set()
+        return 0
+
+    async def _choose_holders(self) -> Counter[str] | None:
+        """Return each holder's weight once it is known, and rewind the purge if it has spared the now largest."""
+        if self._reason == "quota":
+            return Counter()  # all candidates are one user's
+        if not await self.count() and not self._by_holder:
+            return None
+        holders = self._by_holder | self._counted.by_holder
+        largest = max(holders.values(), default=0)
+        if any(holders[each] >= largest for each in self._spared):
+            self._purged, self._spared = _Scan(), set()
+        return holders
+
+    def report(self, **fields: str) -> None:
+        """Log what has been purged since the last report, if anything."""
+        if self._unreported_files:
+            _log.warn(
+                "purged {files} files ({bytes} bytes) from the history early, to free {reason} space",
+                event="history_purged_early",
+                reason=self._reason,
+                files=self._unreported_files,
+                bytes=self._unreported_bytes,
+                **fields,
+            )
+        self._unreported_files = self._unreported_bytes = 0
+
+    async def _destroy(self, batch: Sequence[_Entry]) -> None:
+        """Purge some entries, and then the trees in which no file remains."""
+        for entry in batch:
+            self._by_holder[entry.holder] -= entry.weight
+            if self._counted.has_visited(entry):
+                self._counted.weight -= entry.weight
+                self._counted.by_holder[entry.holder] -= entry.weight
+        self.weight = max(0, self.weight - sum(entry.weight for entry in batch))
+        trees = {entry.item.id: entry for entry in batch if entry.item.is_directory}
+        if files := [entry.path for entry in batch if entry.position != _FINISHED or not entry.item.is_directory]:
+            destroyed = await self._apply(files)
+            self._unreported_files += len(destroyed.paths)
+            self._unreported_bytes += destroyed.bytes
+            self._context.metrics.history_purged_early(self._reason, destroyed.bytes)
+        emptied = [
+            last.item.path
+            for last in trees.values()
+            # Looking ahead first avoids reading the emptied directories again for every batch.
+            if not (await self._has_file(last.item, last.position) or await self._has_file(last.item, ""))
+        ]
+        if emptied:
+            await self._apply(emptied)
+
+    async def _apply(self, paths: Sequence[str]) -> Destroyed:
+        at = self._context.now()
+        # Running downloads need the delay. Only a disk gains from skipping it.
+        not_before_at = at if self._reason == "disk" else self._context.garbage_not_before(at)
+        command = Purge(at=at, paths=tuple(paths), garbage_not_before_at=not_before_at, reason=PurgeReason.EARLY)
+        return await self._context.metadata.apply(command)
+
+    async def _has_file(self, tree: Inode, after: str) -> bool:
+        async for page in self._descendants(tree, after, page_size=20):
+            if any(not inode.is_directory or is_too_long(inode.path) for inode in page):
+                return True
+        return False
+
+    async def _advance(self, scan: _Scan) -> AsyncIterator[_Entry]:
+        """Yield the entries that a scan has not visited yet, and record each in the scan."""
+        context, after = self._context, scan.after
+        settled_at = context.now() - _SETTLED
+        while items := await self._timed(partial(context.metadata.list_children, HISTORY_ID, after, _PAGE_SIZE)):
+            for item, item_shared in await self._with_shared(items):
+                after = name(item.path)
+                async for page in self._descendants(item, scan.positions.get(after, "")):
+                    for inode, shared in await self._with_shared(page):
+                        size = await self._weigh_descendant(inode)
+                        scan.positions[after] = inode.path
+                        yield scan.add(item, inode.path, inode, size, shared)
+                is_new = scan.positions.pop(after, "") != _FINISHED
+                if retained_of(item).at < settled_at:
+                    scan.after = after
+                else:
+                    scan.positions[after] = _FINISHED
+                if is_new:
+                    yield scan.add(item, _FINISHED, item, self._weigh(item), item_shared)
+
+    async def _with_shared(self, page: Sequence[Inode]) -> Iterable[tuple[Inode, int]]:
+        return zip(page, await self._timed(partial(self._find_shared, page)), strict=True)
+
+    async def _descendants(
+        self, item: Inode, after: str, page_size: int = _PAGE_SIZE
+    ) -> AsyncIterator[Sequence[Inode]]:
+        while item.is_directory and after != _FINISHED:
+            page = await self._timed(partial(self._context.metadata.walk_below, item.id, after, page_size))
+            yield page
+            after = page[-1].path if page else _FINISHED
+
+    async def _weigh_descendant(self, inode: Inode) -> int:
+        """Return an entry's weight. A directory whose entries are too deep to have paths is purged as a whole."""
+        if not inode.is_directory:
+            return self._weigh(inode)
+        if not is_too_long(inode.path):
+            return 0
+        return sum([self._weigh(each) async for each in with_deep_descendants(self._context.metadata, [inode])])
+
+    async def _timed(self, read: Callable[[], Awaitable[T]]) -> T:
+        began_seconds = self._context.clock.seconds()
+        page = await read()
+        self._busy_seconds += self._context.clock.seconds() - began_seconds
+        return page

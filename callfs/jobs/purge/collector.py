@@ -1,0 +1,125 @@
+"""Frees the space of what cannot be restored anyway: garbage, removed trees and expired items."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+
+from callfs.errors import InsufficientStorage
+from callfs.fs.feed_entries import Cursor, latest_cursor
+from callfs.jobs.maintenance.expiry import Expiry
+from callfs.jobs.maintenance.garbage import GarbageQueue
+from callfs.jobs.purge.pacing import Pacer
+from callfs.metadata.commands import TakeApart
+from callfs.metadata.features import Feature
+from callfs.model import HISTORY_ID
+from callfs.storage.context import StorageContext
+from callfs.storage.placement.rules import LOCAL_BACKEND
+
+_TREE_BATCH_SIZE = 50
+_MAX_DELAYED_ROWS = 10_000
+
+Missing = Callable[[], Awaitable[int]]
+"""Measures how many bytes are still to be freed."""
+
+
+async def purge_expired(context: StorageContext, stopping: Callable[[], bool]) -> bool:
+    """Purge one batch of expired items, and return whether there was one."""
+    batches = list[None]()
+    expiry = Expiry(
+        context.metadata,
+        context.now,
+        context.earliest,
+        context.clock,
+        garbage_delay=context.garbage_not_before(0),
+        on_purged=lambda: batches.append(None),
+        stopping=lambda: bool(batches) or stopping(),
+    )
+    with suppress(InsufficientStorage):  # a store with no space for its records may still accept a purge
+        await expiry.run()
+    return bool(batches)
+
+
+class Collector:
+    """
+    Does the janitor's work on demand.
+
+    :ivar has_history: whether a policy has ever kept history. If not, nothing is deleted sooner than usual.
+    """
+
+    def __init__(self, context: StorageContext, pacer: Pacer) -> None:
+        self.has_history = False
+        self._context = context
+        self._pacer = pacer
+        self._no_trees_at: Cursor | None = None
+        """The end of the feed when no removed tree was left. Every removal appends to the feed."""
+        self._garbage = None
+        if LOCAL_BACKEND in context.backends:
+            self._garbage = GarbageQueue(
+                name=LOCAL_BACKEND,
+                backend=context.backends[LOCAL_BACKEND],
+                metadata=context.metadata,
+                instance_id=context.settings.instance_id,
+                now=context.now,
+                clock=context.clock,
+                metrics=context.metrics,
+                stopping=pacer.should_stop,
+            )
+
+    async def look_for_history(self) -> bool:
+        """Update and return :attr:`has_history`."""
+        metadata = self._context.metadata
+        if not self.has_history and metadata.supports(Feature.FORMAT_3):
+            self.has_history = await metadata.get_by_id(HISTORY_ID) is not None
+        return self.has_history
+
+    async def is_paused(self) -> bool:
+        """Return whether a cluster backup keeps garbage from being deleted."""
+        return self._garbage is not None and await self._garbage.is_paused()
+
+    async def collect(self, missing: Missing, is_urgent: bool = False) -> int:
+        """
+        Delete while bytes are missing, and return how many still are.
+
+        :param is_urgent: whether to ignore ``backend.garbage_delay`` on this disk, which can break downloads.
+        """
+        while await missing() > 0 and await self._pacer.step(partial(self.collect_some, is_urgent)):
+            pass
+        return await missing()  # the janitor may have deleted the last blobs meanwhile
+
+    async def collect_some(self, is_urgent: bool = False) -> bool:
+        """Delete some garbage, entries of removed trees or expired items, and return whether more may remain."""
+        if await self._delete_garbage(is_urgent):
+            return True
+        if not self.has_history:
+            return False
+        if await self._purge_removed_trees() or await purge_expired(self._context, self._pacer.is_interrupted):
+            return True
+        self._pacer.check()
+        return await self._delete_garbage(is_urgent)  # the janitor may have queued some meanwhile
+
+    async def delayed_bytes(self, since_at: int) -> int:
+        """Return the size of the garbage on this node's disk that was not due yet at ``since_at``."""
+        context = self._context
+        due_at = context.garbage_not_before(context.now())
+        rows = await context.metadata.garbage(
+            due_at, LOCAL_BACKEND, context.settings.instance_id, _MAX_DELAYED_ROWS
+        )
+        return sum(row.blob.size for row in rows if row.not_before_at > since_at)
+
+    async def _delete_garbage(self, is_urgent: bool) -> bool:
+        at = self._context.now()
+        due_at = self._context.garbage_not_before(at) if is_urgent else at
+        return self._garbage is not None and await self._garbage.delete_batch(due_at)
+
+    async def _purge_removed_trees(self) -> bool:
+        context, at = self._context, self._context.now()
+        # Even a command without effect uses up the reserve of a full Raft log.
+        if (cursor := await latest_cursor(context.metadata)) == self._no_trees_at:
+            return False
+        command = TakeApart(at=at, garbage_not_before_at=context.garbage_not_before(at), limit=_TREE_BATCH_SIZE)
+        count = (await context.metadata.apply(command)).count
+        if count < _TREE_BATCH_SIZE:
+            self._no_trees_at = cursor
+        return count > 0

@@ -1,0 +1,145 @@
+"""
+Purges ordinary history before it expires, while this node's disk, the metadata store or a quota is short of space.
+
+A periodic job keeps a margin free, so that writes rarely wait. A write that still lacks space sends a request,
+which interrupts the job. Both use up garbage and expired items before they touch anything that can be restored.
+
+The purge first checks that the history suffices, and moves what it can to other nodes. It then proceeds in growing
+steps, each of which must show up as free space.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from typing import TypeVar
+
+import msgspec
+from twisted.internet.defer import succeed
+from twisted.logger import Logger
+
+from callfs.errors import CallFSError, InsufficientStorage, MetadataUnavailable, OutcomeUnknown
+from callfs.fs.users import Users
+from callfs.jobs.purge.collector import Collector
+from callfs.jobs.purge.disk_purge import DiskPurge, LocalSpace
+from callfs.jobs.purge.pacing import Interrupted, Pacer
+from callfs.jobs.purge.quota_purge import QuotaPurge
+from callfs.jobs.purge.space_requests import MAX_WAIT_FRACTION, Resource, SpaceRequest, Verdict
+from callfs.jobs.purge.store_purge import StorePurge, StoreTools
+from callfs.runtime.deferreds import returns_deferred
+from callfs.runtime.failure_log import log_failed
+from callfs.runtime.periodic_job import PeriodicJob, PeriodicService
+from callfs.storage.context import StorageContext
+
+INTERVAL_SECONDS = 10.0
+
+_log = Logger()
+T = TypeVar("T")
+
+
+class EarlyPurge(PeriodicService):
+    """
+    The service in a node's main process that frees space.
+
+    :param disk: ``None`` if the node has no local backend.
+    :param release_caches: frees the space of caches before any history is purged. Its argument says whether a write
+        has been refused.
+    """
+
+    def __init__(
+        self,
+        context: StorageContext,
+        users: Users,
+        disk: LocalSpace | None,
+        store: StoreTools,
+        release_caches: Callable[[bool], Awaitable[None]] = lambda _: succeed(None),
+    ) -> None:
+        super().__init__(
+            PeriodicJob(
+                "early_purge",
+                self._run,
+                interval_seconds=INTERVAL_SECONDS,
+                clock=context.clock,
+                metrics=context.metrics,
+                on_failure=self._failed,
+            )
+        )
+        self._context = context
+        self._release_caches = release_caches
+        self._pacer = Pacer(context.clock, self.job.should_stop)
+        self._collector = Collector(context, self._pacer)
+        self._disk = None if disk is None else DiskPurge(context, disk, self._pacer, self._collector)
+        self._store = StorePurge(context, store, self._disk, self._pacer, self._collector)
+        self._quotas = QuotaPurge(context, users, self.job.should_stop)
+
+    @property
+    def reclaimable_bytes(self) -> int:
+        """An estimate of the space that ordinary history occupies on this node's disk, and would give up."""
+        return 0 if self._disk is None or self._disk.is_sparing else self._disk.candidates.weight
+
+    @returns_deferred
+    async def handle(self, data: bytes) -> bytes:
+        """Handle an encoded :class:`SpaceRequest`, and return the value of a :class:`Verdict`."""
+        request = msgspec.msgpack.decode(data, type=SpaceRequest)
+        try:
+            verdict = await self._locked(partial(self._grant, request, self._context.clock.seconds()))
+        except InsufficientStorage:
+            return Verdict.REFUSED.value
+        except (Interrupted, CallFSError) as error:
+            if isinstance(error, CallFSError):
+                self._failed(error)
+            return Verdict.LATER.value if self._collector.has_history else Verdict.REFUSED.value
+        if verdict is Verdict.GRANTED and request.resource is not Resource.DECLARED:
+            self.job.trigger()  # the margin is used up
+        return verdict.value
+
+    async def _grant(self, request: SpaceRequest, refused_seconds: float) -> Verdict:
+        context = self._context
+        if context.clock.seconds() > refused_seconds + MAX_WAIT_FRACTION * context.settings.file_op_timeout_seconds:
+            return Verdict.LATER  # the write has given up
+        self._pacer.check()
+        if request.resource in (Resource.DISK, Resource.METADATA):
+            await self._release_caches(True)
+        has_history = await self._collector.look_for_history()
+        if request.resource is Resource.METADATA:
+            return await self._store.free(request, refused_seconds) if has_history else Verdict.REFUSED
+        if request.resource is Resource.INLINE:
+            return Verdict.GRANTED if has_history and await self._store.free_pages() else Verdict.REFUSED
+        assert self._disk is not None
+        if request.resource is Resource.DECLARED:
+            return Verdict.GRANTED if await self._disk.should_reserve_in_steps(request.size) else Verdict.REFUSED
+        return await self._disk.free(self._disk.min_free_bytes + request.size)
+
+    async def _run(self) -> None:
+        if not await self._collector.look_for_history():
+            return
+        await self._in_background(self._keep_margins)
+        await self._quotas.run()
+        if self._disk is not None:
+            await self._in_background(self._disk.count)
+
+    async def _keep_margins(self) -> None:
+        await self._release_caches(False)
+        await self._store.keep_margin(Verdict.GRANTED if self._disk is None else await self._disk.keep_margin())
+
+    async def _in_background(self, work: Callable[[], Awaitable[None]]) -> None:
+        """Run work that gives way to requests, and resumes after them."""
+        while not self.job.should_stop():
+            with suppress(Interrupted):
+                await self._locked(work, is_background=True)
+                return
+
+    async def _locked(self, work: Callable[[], Awaitable[T]], is_background: bool = False) -> T:
+        try:
+            return await self._pacer.run(work, is_background)
+        finally:
+            self._store.report()
+            if self._disk is not None:
+                self._disk.candidates.report()
+
+    def _failed(self, error: Exception) -> None:
+        self._context.metrics.error("early_purge", type(error).__name__)
+        # The store and the disk watch log their own faults.
+        if not isinstance(error, MetadataUnavailable | OutcomeUnknown | InsufficientStorage | OSError):
+            log_failed(_log, "cannot purge history to free space", error, event="early_purge_failed")

@@ -1,0 +1,157 @@
+"""
+Lets a write in any process of a node wait while the main process frees space for it.
+
+A write that lacks disk space fails in one place, the reservation in :mod:`callfs.backends.localfs.disk`. The step
+then sends a request to the main process, waits without a thread, and is repeated. So is a command that a full store
+refuses. The wait is limited to half of ``server.file_op_timeout``, so that a sending node does not take it for an
+outage.
+
+A declared size costs a client nothing. If reserving it would displace history, the upload therefore reserves space
+only as its data arrives.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Any, TypeVar
+
+import msgspec
+from twisted.internet.defer import Deferred, fail
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import deferLater
+from twisted.python.failure import Failure
+
+from callfs.errors import InsufficientStorage, ServiceUnavailable
+from callfs.metadata.commands import ClaimLink, Command, ConsumeLink, RevokeLink, SettleClaim
+from callfs.metadata.decisions.tree.write_locks import TOO_MANY_LOCKS
+from callfs.metadata.history.commands import Purge
+from callfs.runtime.deferreds import returns_deferred, shielded, with_timeout
+from callfs.runtime.ipc import Procedure
+
+R = TypeVar("R")
+
+MAX_WAIT_FRACTION = 0.5
+"""
+The part of ``server.file_op_timeout`` for which a write waits. The write may come from another node, which would
+take a longer silence for an outage.
+"""
+_MIN_DELAY_SECONDS = 0.01
+_MAX_DELAY_SECONDS = 0.25
+_RETRY_AFTER_SECONDS = 5.0
+
+
+class Resource(enum.Enum):
+    """The kind of space that a write requests."""
+
+    DISK = "disk"
+    DECLARED = "declared"
+    """Disk space for content that has not arrived. Nothing is purged; a grant means to reserve it in steps."""
+    METADATA = "metadata"
+    INLINE = "inline"
+    """Free pages in the database, without which a small file cannot be stored inline on a full disk."""
+
+
+class SpaceRequest(msgspec.Struct, frozen=True, array_like=True):
+    """
+    A request to free space for ``size`` bytes.
+
+    :param is_repeated: whether the write has failed again after an earlier request was granted.
+    """
+
+    resource: Resource
+    size: int
+    is_repeated: bool
+
+
+class Verdict(enum.Enum):
+    """The result of a :class:`SpaceRequest`."""
+
+    GRANTED = b"granted"
+    REFUSED = b"refused"
+    """Purging all ordinary history would not free enough."""
+    LATER = b"later"
+    """The space cannot be freed at the moment."""
+
+
+def _still_full() -> ServiceUnavailable:
+    return ServiceUnavailable(
+        "the space for this write has not been freed from the history yet; try again later", _RETRY_AFTER_SECONDS
+    )
+
+
+class SpaceRequests:
+    """
+    The client of :class:`callfs.jobs.purge.early_purge.EarlyPurge`.
+
+    :param request: sends an encoded :class:`SpaceRequest`, and returns the value of a :class:`Verdict`.
+    :param timeout_seconds: ``server.file_op_timeout``.
+    """
+
+    def __init__(self, request: Procedure, clock: IReactorTime, timeout_seconds: float) -> None:
+        self._request = request
+        self._clock = clock
+        self._timeout_seconds = MAX_WAIT_FRACTION * timeout_seconds
+
+    async def attempts(self, resource: Resource, size: int = 0) -> AsyncIterator[None]:
+        """
+        Yield each time that the space is free. Another write can take it first. End if it cannot be freed.
+
+        :raises callfs.errors.ServiceUnavailable: the space was not freed in time.
+        """
+        deadline, delay = self._clock.seconds() + self._timeout_seconds, _MIN_DELAY_SECONDS
+        while (seconds := deadline - self._clock.seconds()) > 0:
+            request = msgspec.msgpack.encode(SpaceRequest(resource, size, is_repeated=delay > _MIN_DELAY_SECONDS))
+            response = await with_timeout(shielded(self._request(request)), seconds, self._clock, _still_full)
+            verdict = Verdict(response)
+            if verdict is Verdict.REFUSED:
+                return
+            if verdict is Verdict.LATER:
+                break
+            yield
+            await deferLater(self._clock, delay)
+            delay = min(2 * delay, _MAX_DELAY_SECONDS)
+        raise _still_full()
+
+    async def free_inline_space(self) -> bool:
+        """Free space for inline content, and return whether there is some now."""
+        return await self._ask(Resource.INLINE, 0, if_late=False)
+
+    async def should_reserve_in_steps(self, declared_bytes: int) -> bool:
+        """Return whether an upload can fit, but reserving its whole size now would displace history."""
+        return await self._ask(Resource.DECLARED, declared_bytes, if_late=True)
+
+    async def _ask(self, resource: Resource, size: int, if_late: bool) -> bool:
+        try:
+            async for _ in self.attempts(resource, size):
+                return True
+        except ServiceUnavailable:
+            return if_late
+        return False
+
+    def retrying(self, apply: Callable[[Command[R]], Deferred[R]]) -> Callable[[Command[R]], Deferred[R]]:
+        """Return a function that applies commands, and repeats those that a full store has refused."""
+
+        def failed(failure: Failure, command: Command[R]) -> Deferred[R]:
+            error = failure.value
+            if not isinstance(error, InsufficientStorage) or error.message == TOO_MANY_LOCKS or _is_upkeep(command):
+                return fail(failure)
+            return self._retry(error, len(getattr(command, "content", None) or b""), lambda: apply(command))
+
+        return lambda command: apply(command).addErrback(failed, command)
+
+    @returns_deferred
+    async def _retry(self, error: InsufficientStorage, size: int, apply: Callable[[], Awaitable[R]]) -> R:
+        async for _ in self.attempts(Resource.METADATA, size):
+            try:
+                return await apply()
+            except InsufficientStorage as repeated:
+                error = repeated
+        raise error
+
+
+def _is_upkeep(command: Command[Any]) -> bool:
+    """Return whether a command may be part of freeing space, and must therefore not wait for it."""
+    if isinstance(command, ConsumeLink | ClaimLink | SettleClaim | RevokeLink):
+        return False
+    return isinstance(command, Purge) or not (command.needs_space or hasattr(command, "principal"))

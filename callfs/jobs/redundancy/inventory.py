@@ -1,0 +1,112 @@
+"""The inventory, which compares the blobs that files reference with a backend's listing and marks missing ones."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import closing
+
+from twisted.logger import Logger
+
+from callfs.backends.interfaces import BlobMissing
+from callfs.errors import ServiceUnavailable
+from callfs.jobs.maintenance.blob_inventory import Inventory
+from callfs.jobs.maintenance.orphans import blob_pages
+from callfs.jobs.stored_alarms import BUCKET_CONTENT, store_alarm
+from callfs.model import BlobPlacement, Inode, LocalPlacement
+from callfs.runtime.deferreds import gather_all, returns_deferred
+from callfs.storage.context import StorageContext
+from callfs.storage.findings import Finding, Verdict
+from callfs.storage.marks import mark
+from callfs.storage.placement.rules import backend_of
+
+PAGE_SIZE = 500
+_LIST_PAGE_SIZE = 1000
+_BATCH_SIZE = 16
+
+_log = Logger()
+
+
+async def take_inventory(context: StorageContext, placement: BlobPlacement, should_stop: Callable[[], bool]) -> int:
+    """
+    Mark the blobs that are missing from this node's disk or from the bucket, or that have the wrong size.
+
+    :return: the number of new marks.
+    :raises callfs.errors.ServiceUnavailable: the disk is not mounted, and would look empty.
+    """
+    node = placement.instance_id if isinstance(placement, LocalPlacement) else None
+    with closing(Inventory()) as inventory:
+        after = ""
+        while not should_stop() and (page := await context.metadata.list_blobs(after, PAGE_SIZE, node)):
+            await context.jobs.run(
+                inventory.expect, [blob for blob, path in page if path and blob.placement == placement]
+            )
+            after = page[-1][0].id
+        expected = len(inventory)
+        if expected:
+            async for listed in blob_pages(context.backends[backend_of(placement)], _LIST_PAGE_SIZE):
+                if should_stop():
+                    return 0
+                await context.jobs.run(inventory.mark_seen, listed)
+        is_implausible = node is None and len(inventory) > 1 and 2 * len(inventory) > expected
+        if is_implausible and await _confirm_any(context, placement, inventory, should_stop):
+            await _report_wrong_bucket(context, len(inventory), expected)
+            return 0
+        after, count = "", 0
+        while not is_implausible and not should_stop() and (missing := inventory.missing(after, _BATCH_SIZE)):
+            if node is not None and not await context.has_disk():
+                raise ServiceUnavailable("the data directory is missing; check that its disk is mounted")
+            count += sum(await gather_all([_mark_if_missing(context, placement, each) for each in missing]))
+            after = missing[-1]
+        if node is None and not should_stop():
+            await store_alarm(context, BUCKET_CONTENT, None)
+        return count
+
+
+async def _confirm_any(
+    context: StorageContext, placement: BlobPlacement, inventory: Inventory, should_stop: Callable[[], bool]
+) -> bool:
+    """Return whether a blob is really missing. The files may have been deleted during the inventory."""
+    after = ""
+    while not should_stop() and (missing := inventory.missing(after, 1)):
+        after = missing[0]
+        if await _file_lacking(context, placement, after):
+            return True
+    return False
+
+
+async def _report_wrong_bucket(context: StorageContext, missing: int, expected: int) -> None:
+    context.metrics.error("repair", "most_of_the_bucket_missing")
+    _log.critical(
+        "{count} of {all} blobs are missing from the bucket listing, so nothing will be rebuilt. Check that the "
+        "correct bucket is configured",
+        event="most_of_the_bucket_missing",
+        count=missing,
+        all=expected,
+    )
+    text = f"{missing} of {expected} objects are missing from S3; they are not rebuilt, in case the bucket is wrong"
+    step = (
+        "correct the bucket's settings or restore its objects, or run callfs fsck to list the affected files; "
+        "then run callfs redundancy scrub"
+    )
+    await store_alarm(context, BUCKET_CONTENT, Finding("redundancy", text, step, Verdict.UNAVAILABLE))
+
+
+@returns_deferred
+async def _mark_if_missing(context: StorageContext, placement: BlobPlacement, blob_id: str) -> int:
+    inode = await _file_lacking(context, placement, blob_id)
+    return 0 if inode is None else await mark(context, inode, [blob_id])
+
+
+async def _file_lacking(context: StorageContext, placement: BlobPlacement, blob_id: str) -> Inode | None:
+    """Return a blob's file if it still references the blob and the backend confirms the finding."""
+    inode = await context.metadata.get_by_blob(blob_id)
+    pieces = () if inode is None or inode.blob is None else inode.blob.stored_blobs()
+    size = next((piece.size for piece in pieces if piece.id == blob_id), None)
+    if inode is None or size is None:
+        return None
+    try:
+        if (await context.backends[backend_of(placement)].stat(blob_id)).size == size:
+            return None
+    except BlobMissing:
+        pass
+    return inode

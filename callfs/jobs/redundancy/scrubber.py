@@ -1,0 +1,275 @@
+"""
+The scrubber, the one background job that detects damage. It sets and clears marks, and repairs inline content.
+
+It takes an inventory of this node's disk at startup and hourly, and of the bucket once per pass. A slow pass
+verifies every local blob, and the inline content. The marked pieces of lost files are verified again whenever they
+change, so a restored blob or a remounted disk takes effect at once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from twisted.application.service import Service
+from twisted.internet.defer import gatherResults
+from twisted.internet.task import deferLater
+from twisted.logger import Logger
+
+from callfs.backends.interfaces import BlobMissing, BlobStat, OutOfResources
+from callfs.errors import PeerUnavailable
+from callfs.jobs.periodic import new_job
+from callfs.jobs.redundancy.inline_scrub import InlineScrub
+from callfs.jobs.redundancy.inventory import take_inventory
+from callfs.metadata.features import Feature
+from callfs.metadata.records import SEPARATOR, prefix_range
+from callfs.metadata.storage.layout import BUCKET, UNREADABLE, Layout, location_of
+from callfs.metadata.storage.stored import damaged_ids
+from callfs.model import INLINE, BlobRef, Inode, LocalPlacement, S3Placement
+from callfs.runtime.deferreds import TaskGroup, returns_deferred
+from callfs.runtime.periodic_job import PeriodicJob
+from callfs.storage.cluster_state import read_cluster, read_groups
+from callfs.storage.content.verified import verify_blob
+from callfs.storage.context import StorageContext, do_nothing
+from callfs.storage.display import display_path
+from callfs.storage.marks import log_corrupt, mark
+from callfs.storage.placement.cluster import responsible_node
+from callfs.storage.placement.rules import LOCAL_BACKEND, S3_BACKEND, backend_of
+from callfs.storage.shards.labels import label_shards
+
+INVENTORY_SECONDS = 3600.0
+RECHECK_SECONDS = 10.0
+PAGE_SIZE = 100
+_PASS_OVERDUE_SECONDS = 30 * 24 * 3600.0
+"""Time after which the pass counts as overdue. Its duration depends on the rate limit."""
+_ROW_BYTES = 8192
+"""The cost of listing a blob that is not on this disk, for the rate limit."""
+_MAX_REMEMBERED = 100_000
+
+_log = Logger()
+
+
+@dataclass(frozen=True, kw_only=True)
+class ScrubSettings:
+    """
+    The settings of the scrubber.
+
+    :param rate_bytes: the read rate of a pass, in bytes per second.
+    :param interval_seconds: the time between the starts of two passes, unless a pass takes longer.
+    :param position: the file that stores the progress of a pass, or ``None`` if the node has no disk.
+    """
+
+    rate_bytes: int
+    interval_seconds: float
+    position: Path | None
+
+
+class Scrubber(Service):
+    """
+    A service that checks this node's disk and the bucket.
+
+    :param context: this node's context, with its store and backends open.
+    :ivar is_checked: whether the disk's first inventory has ended.
+    :ivar on_checked: called when it has.
+    """
+
+    def __init__(self, context: StorageContext, settings: ScrubSettings) -> None:
+        self.is_checked = LOCAL_BACKEND not in context.backends
+        self.on_checked: Callable[[], None] = do_nothing
+        self.inline = InlineScrub(context)
+        self._context = context
+        self._settings = settings
+        self._own_id = context.settings.instance_id
+        self._tasks = TaskGroup()
+        self._still_damaged: dict[str, BlobStat] = {}
+        self._recheck_cursors: dict[str, str] = {}
+        self._recheck = self._new_job("marks", "scrub_failed", self.recheck_marks, RECHECK_SECONDS)
+        self._inventory = self._new_job("shard_census", "shard_watch_failed", self.check_disk, INVENTORY_SECONDS)
+        self._pass = self._new_job("scrub", "scrub_failed", self.verify_disk, settings.interval_seconds)
+        self._bucket = self._new_job(
+            "bucket_census", "bucket_census_failed", self.check_bucket, settings.interval_seconds
+        )
+        self._jobs = [self._recheck]
+        self._jobs += [self._inventory, self._pass] if LOCAL_BACKEND in context.backends else [self._pass]
+        self._jobs += [self._bucket] if S3_BACKEND in context.backends else []
+
+    def _new_job(self, name: str, event: str, work: Callable[[], Awaitable[None]], seconds: float) -> PeriodicJob:
+        overdue_seconds = _PASS_OVERDUE_SECONDS if name == "scrub" else None
+        return new_job(self._context, "scrub", name, event, work, seconds, overdue_seconds)
+
+    def startService(self) -> None:
+        """Start the jobs."""
+        Service.startService(self)
+        self._tasks = TaskGroup()
+        for job in self._jobs:
+            job.start(immediately=job is not self._recheck)
+
+    @returns_deferred
+    async def stopService(self) -> None:
+        """Stop the jobs and wait for work in progress."""
+        if self.running:
+            Service.stopService(self)
+            stopped = [job.stop() for job in self._jobs]
+            self._tasks.stop()
+            await gatherResults(stopped)
+
+    def scrub_now(self) -> None:
+        """Schedule an inventory and a pass, in addition to the periodic ones."""
+        for job in self._jobs:
+            job.trigger()
+
+    def on_bucket_available(self) -> None:
+        """Schedule the inventory of the bucket, which was unreachable at startup."""
+        self._bucket.trigger()
+
+    async def check_disk(self) -> None:
+        """Take an inventory of this node's disk."""
+        context = self._context
+        if not context.metadata.supports(Feature.FORMAT_3):
+            return
+        count = await take_inventory(context, LocalPlacement(self._own_id), self._inventory.should_stop)
+        if count:
+            context.metrics.error("repair", "shards_missing")
+            _log.error(
+                "{count} copies or shards are missing or damaged on this node's disk; they will be rebuilt where "
+                "possible",
+                event="shards_missing",
+                count=count,
+            )
+        if self.running and not self.is_checked:
+            self.is_checked = True
+            self.on_checked()
+
+    async def check_bucket(self) -> None:
+        """Take an inventory of the bucket, if this node is responsible for it."""
+        if self._context.metadata.supports(Feature.FORMAT_3) and await self._minds_bucket():
+            await take_inventory(self._context, S3Placement(), self._bucket.should_stop)
+
+    async def _minds_bucket(self) -> bool:
+        return S3_BACKEND in self._context.backends and await self._is_responsible(BUCKET)
+
+    async def _is_responsible(self, key: str) -> bool:
+        live = [node.id for node in (await read_cluster(self._context)).nodes.values() if node.has_heartbeat]
+        return responsible_node(key, live) == self._own_id
+
+    async def verify_disk(self) -> None:
+        """Run or resume a pass over the local blobs, and any inline content that it is responsible for."""
+        context = self._context
+        here = LocalPlacement(self._own_id) if LOCAL_BACKEND in context.backends else None
+        with_inline = context.settings.has_metadata_replica or await self._is_responsible("inline")
+        after: str = await context.jobs.run(self._load_position)
+        while page := await context.metadata.list_blobs(after, PAGE_SIZE, None if with_inline else self._own_id):
+            for piece, path in page:
+                if self._pass.should_stop():
+                    return
+                if path and piece.placement == here:
+                    await self._tasks.run(self._verify(piece, self._pace))
+            if others := [(piece, path) for piece, path in page if piece.placement != here]:
+                inline = [piece for piece, path in others if path and piece.placement == INLINE]
+                await self._tasks.run(self.inline.verify(inline))
+                await self._tasks.run(self._pace(_ROW_BYTES * len(others) + sum(each.size for each in inline)))
+            after = page[-1][0].id
+            await context.jobs.run(self._save_position, after)
+        await context.jobs.run(self._save_position, "")
+
+    async def _pace(self, size: int) -> None:
+        await deferLater(self._context.clock, size / self._settings.rate_bytes)
+
+    def _load_position(self) -> str:
+        try:
+            return "" if self._settings.position is None else self._settings.position.read_text("ascii").strip()
+        except (OSError, UnicodeDecodeError):
+            return ""
+
+    def _save_position(self, blob_id: str) -> None:
+        with suppress(OSError):  # a full disk only costs the progress
+            if self._settings.position is not None:
+                self._settings.position.touch(0o600)
+                self._settings.position.write_text(blob_id, "ascii")
+
+    async def _verify(self, piece: BlobRef, pace: Callable[[int], Awaitable[None]] | None = None) -> bool:
+        """Read a copy or shard in full, update its mark, and return whether it is intact."""
+        context, is_local = self._context, isinstance(piece.placement, LocalPlacement)
+        is_missing = False
+        try:
+            is_intact = await verify_blob(context.backends[backend_of(piece.placement)], context.jobs, piece, pace)
+        except BlobMissing:
+            is_intact, is_missing = False, True
+        except PeerUnavailable as error:
+            if not is_local or isinstance(error, OutOfResources):
+                raise
+            is_intact = False
+        if not is_intact and is_local and not await context.has_disk():
+            raise PeerUnavailable("the data directory is missing; check that its disk is mounted")
+        inode = await context.metadata.get_by_blob(piece.id)
+        if inode is None or inode.blob is None:
+            return is_intact
+        if is_intact:
+            await mark(context, inode, intact=[piece.id])
+            await label_shards(context, inode, only=(piece.id,))
+        elif piece.id not in damaged_ids(inode):
+            await mark(context, inode, [piece.id])
+            await self._report(inode, piece, is_missing)
+        return is_intact
+
+    async def _report(self, inode: Inode, piece: BlobRef, is_missing: bool) -> None:
+        assert inode.blob is not None
+        path = await display_path(self._context.metadata, inode.path)
+        if not is_missing:
+            log_corrupt(self._context.metrics, path, piece)
+        if Layout.of(inode.blob, {*damaged_ids(inode), piece.id}).tolerance(str) == UNREADABLE:
+            _log.critical(
+                "{path} is damaged and has no intact copy, so it was left unchanged. Restore it from a backup "
+                "with 'callfs restore --deep'",
+                event="blob_damaged",
+                path=path,
+                blob_id=piece.id,
+            )
+
+    async def recheck_marks(self) -> None:
+        """Verify a page of the marked pieces of lost files. Also repeat a first inventory that has failed."""
+        context = self._context
+        if not context.metadata.supports(Feature.FORMAT_3):
+            return
+        await self.inline.retry(self._recheck.should_stop)
+        if not self.is_checked and not self._inventory.is_busy:
+            self._inventory.trigger()
+        cluster, cursors = await read_cluster(context), {}
+        # A marked inline file has no pieces at all.
+        groups = [
+            each for each in await read_groups(context, cluster) if each.layout.damaged or not each.layout.intact
+        ]
+        own = {self._own_id, BUCKET} if groups and await self._minds_bucket() else {self._own_id}
+        for group in groups:
+            layout = group.layout
+            is_elsewhere = bool(layout.damaged) and own.isdisjoint(layout.damaged)
+            if is_elsewhere or layout.tolerance(str, cluster.down(layout.intact)) != UNREADABLE:
+                continue
+            start, end = prefix_range(group.prefix)
+            rows = await context.metadata.records(self._recheck_cursors.get(group.prefix, start), end, PAGE_SIZE)
+            for key, _ in rows:
+                if self._recheck.should_stop():
+                    return
+                await self._recheck_file(key.removeprefix(group.prefix), own)
+            if len(rows) == PAGE_SIZE:
+                cursors[group.prefix] = rows[-1][0] + SEPARATOR
+        self._recheck_cursors = cursors
+
+    async def _recheck_file(self, inode_id: str, own: set[str]) -> None:
+        context = self._context
+        inode = await context.metadata.get_by_id(inode_id)
+        if inode is not None and inode.blob is not None and inode.blob.placement == INLINE:
+            await self.inline.recheck(inode.blob)
+        for piece in () if inode is None or inode.blob is None else inode.blob.stored_blobs():
+            if inode is None or piece.id not in damaged_ids(inode) or location_of(piece) not in own:
+                continue
+            try:
+                stat = await context.backends[backend_of(piece.placement)].stat(piece.id)
+            except BlobMissing:
+                continue
+            if stat.size != piece.size or self._still_damaged.get(piece.id) == stat:
+                continue
+            if not await self._tasks.run(self._verify(piece)) and len(self._still_damaged) < _MAX_REMEMBERED:
+                self._still_damaged[piece.id] = stat

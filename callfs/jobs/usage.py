@@ -1,0 +1,113 @@
+"""The job that stores the usage totals. Its lease only avoids duplicate work; see :mod:`callfs.fs.usage.steps`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+
+from twisted.internet.interfaces import IReactorTime
+from twisted.logger import Logger
+
+from callfs.errors import (
+    Conflict,
+    CursorExpired,
+    InsufficientStorage,
+    MetadataUnavailable,
+    OutcomeUnknown,
+    ServiceUnavailable,
+)
+from callfs.fs.feed_entries import Cursor, read_after
+from callfs.fs.usage.ledger import Ledger
+from callfs.fs.usage.records import STATE_NAME, STATES, VERSION, UsageState
+from callfs.fs.usage.steps import take_step
+from callfs.jobs.leases import LeaseWatch
+from callfs.metadata.features import Feature
+from callfs.metadata.interfaces import IMetadataStore
+from callfs.metadata.records import Stored
+from callfs.model import FIRM_ID, HISTORY_ID
+from callfs.runtime.failure_log import log_failed
+from callfs.runtime.periodic_job import HandledByAnotherNode, PeriodicJob, PeriodicService
+from callfs.telemetry.metrics import Metrics
+
+INTERVAL_SECONDS = 5.0
+"""Readers apply the rest of the feed themselves, so this affects only how much they have to apply."""
+
+LEASE_SECONDS = 9.0
+"""How long the holder may leave work undone before another node takes over."""
+
+_log = Logger()
+
+
+class UsageJob(PeriodicService):
+    """The job that applies the change feed to the stored totals. It writes nothing while the feed is unchanged."""
+
+    def __init__(
+        self,
+        instance_id: str,
+        metadata: IMetadataStore,
+        now: Callable[[], int],
+        clock: IReactorTime,
+        metrics: Metrics,
+    ) -> None:
+        super().__init__(
+            PeriodicJob(
+                "usage",
+                self._run,
+                interval_seconds=INTERVAL_SECONDS,
+                clock=clock,
+                metrics=metrics,
+                on_failure=self._failed,
+            )
+        )
+        self._instance_id = instance_id
+        self._metadata = metadata
+        self._now = now
+        self._clock = clock
+        self._metrics = metrics
+        self._leases = LeaseWatch(clock, LEASE_SECONDS)
+        self._measured_step = -1
+        """The step whose totals the gauge of the history shows."""
+
+    async def _run(self) -> None:
+        metadata = self._metadata
+        while metadata.supports(Feature.FORMAT_3) and not self.job.should_stop():
+            stored = await STATES.read(metadata, STATE_NAME)
+            if stored is not None:
+                await self._measure_history(stored.value)
+            if stored is not None and not await self._has_work(stored.value):
+                return
+            if stored is not None and self._is_leased_to_another(stored):
+                raise HandledByAnotherNode
+            with suppress(Conflict):
+                if await take_step(metadata, self._now(), stored, self._instance_id):
+                    self._metrics.usage_progress(0.0, is_recounting=False)
+                    return
+
+    async def _measure_history(self, state: UsageState) -> None:
+        if state.step != self._measured_step and state.recount_started_at is None:
+            totals = await Ledger(self._metadata, state).totals([HISTORY_ID, FIRM_ID])
+            self._metrics.history_size(totals[HISTORY_ID].bytes, totals[FIRM_ID].bytes)
+            self._measured_step = state.step
+
+    async def _has_work(self, state: UsageState) -> bool:
+        """Return whether a step would change anything, and update the metrics."""
+        try:
+            entries = await read_after(self._metadata, Cursor.parse(state.cursor), 1)
+        except CursorExpired:
+            self._metrics.usage_progress(0.0, is_recounting=True)
+            return True
+        is_recounting = state.recount_started_at is not None
+        lag = max(0, self._now() - entries[0].value.at) if entries else 0
+        self._metrics.usage_progress(lag / 1e6, is_recounting)
+        return bool(entries or is_recounting or state.has_moved or state.carries or state.version != VERSION)
+
+    def _is_leased_to_another(self, stored: Stored[UsageState]) -> bool:
+        if stored.value.holder in ("", self._instance_id):
+            return False
+        return not self._leases.expired([stored], self._clock.seconds())
+
+    def _failed(self, error: Exception) -> None:
+        self._metrics.error("usage", type(error).__name__)
+        # The store logs its own outages, and a full disk.
+        if not isinstance(error, MetadataUnavailable | OutcomeUnknown | InsufficientStorage | ServiceUnavailable):
+            log_failed(_log, "cannot update the usage totals", error, event="usage_update_failed")

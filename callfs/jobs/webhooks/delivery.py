@@ -1,0 +1,183 @@
+"""
+The delivery loop of one webhook.
+
+The loop sends one message, retries it until it is accepted, and then stores the message's cursor. A crash between
+the last two steps repeats that message. Each write asserts the webhook and its previous progress, so a node that
+has lost the lease cannot move the cursor back, and a removed webhook leaves no record.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from http import HTTPStatus
+
+from msgspec.structs import replace
+from twisted.internet.defer import CancelledError, Deferred, succeed
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import deferLater
+from twisted.logger import Logger
+
+from callfs.errors import CallFSError, CursorExpired
+from callfs.fs.changes.feed import ChangeFeed
+from callfs.fs.feed_entries import Cursor, latest_cursor
+from callfs.fs.webhooks.records import HOOKS, PROGRESS, READER, Hook, Progress, write
+from callfs.fs.webhooks.sender import Outcome, Sender
+from callfs.metadata.interfaces import IMetadataStore
+from callfs.metadata.records import Stored
+from callfs.telemetry.metrics import Metrics
+
+FIRST_RETRY_SECONDS = 1.0
+MAX_RETRY_SECONDS = 3600.0
+_RETRY_FACTOR = 1.5
+
+_CHECKPOINT_SECONDS = 10.0
+"""How long a webhook waits for a change before it stores its progress past unrelated ones."""
+
+_log = Logger()
+
+
+@dataclass(frozen=True, kw_only=True)
+class DeliveryContext:
+    """The dependencies that all delivery loops share."""
+
+    instance_id: str
+    metadata: IMetadataStore
+    feed: ChangeFeed
+    sender: Sender
+    now: Callable[[], int]
+    clock: IReactorTime
+    metrics: Metrics
+
+
+class Delivery:
+    """
+    A running delivery loop. It ends when it is stopped or the webhook's record changes.
+
+    :ivar backlog: the number of undelivered messages that are known so far.
+    :ivar oldest_at: the time of the message that is being delivered. It is meaningless without a backlog.
+    """
+
+    def __init__(self, context: DeliveryContext, hook: Stored[Hook]) -> None:
+        self.hook = hook
+        self.backlog = 0
+        self.oldest_at = 0
+        self._context = context
+        self._progress: Stored[Progress] | None = None
+        self._counted: Cursor | None = None
+        """The cursor up to which ``backlog`` counts."""
+        self._is_stopped = False
+        self._running = Deferred.fromCoroutine(self._run())
+
+    def stop(self) -> None:
+        """End the loop, and abort its request."""
+        self._is_stopped = True
+        self._running.cancel()
+
+    async def count_backlog(self) -> None:
+        """Add the next page of changes to the backlog, if the loop is behind."""
+        start = self._counted
+        if self.backlog and start is not None:
+            with suppress(CursorExpired):
+                page = await self._context.feed.read(READER, self.hook.value.path, start)
+                if self._counted is start:
+                    self.backlog, self._counted = self.backlog + len(page.events), page.cursor
+
+    async def _run(self) -> None:
+        with suppress(CancelledError):
+            while True:
+                try:
+                    await self._follow()
+                except CancelledError:
+                    return
+                except CallFSError:
+                    pass  # the store is unavailable or a record has changed, so start again from the records
+                except Exception:
+                    _log.failure("webhook {webhook} failed", event="webhook_crashed", webhook=self.hook.name)
+                if self._is_stopped:
+                    return
+                await deferLater(self._context.clock, FIRST_RETRY_SECONDS)
+
+    async def _follow(self) -> None:
+        context, hook = self._context, self.hook.value
+        self._counted = None
+        self._progress = await PROGRESS.read(context.metadata, hook.id)
+        progress = await self._begin_reset() if self._progress is None else self._progress.value
+        cursor = Cursor.parse(progress.cursor)
+        while not self._is_stopped:
+            if progress.reset_at is not None:
+                self.backlog, self._counted = 1, cursor
+                send = partial(context.sender.send_notice, hook, "reset", progress.reset_at)
+                progress = await self._deliver(send, progress.reset_at, cursor)
+            try:
+                page = await context.feed.poll(lambda: succeed(READER), hook.path, cursor, _CHECKPOINT_SECONDS)
+            except CursorExpired:
+                progress = await self._begin_reset()
+                cursor = Cursor.parse(progress.cursor)
+                continue
+            cursor = page.cursor
+            if self._counted is None or cursor.position >= self._counted.position:
+                self.backlog, self._counted = len(page.events), cursor
+            for event in page.events:
+                progress = await self._deliver(
+                    partial(context.sender.send_change, hook, event), event.change.at, event.cursor
+                )
+            if not page.events and str(cursor) != progress.cursor:
+                progress = await self._save(Progress(str(cursor)))
+
+    async def _begin_reset(self) -> Progress:
+        # Take the cursor before the receiver lists the directory, so that no change falls between the two.
+        cursor = await latest_cursor(self._context.metadata)
+        progress = await self._save(Progress(str(cursor), reset_at=self._context.now()))
+        _log.warn(
+            "webhook {webhook} may have missed changes, so its receiver gets a reset message",
+            event="webhook_reset",
+            webhook=self.hook.name,
+        )
+        return progress
+
+    async def _deliver(self, send: Callable[[], Awaitable[Outcome]], at: int, cursor: Cursor) -> Progress:
+        """Send a message until it is accepted, and then store ``cursor``."""
+        context, name = self._context, self.hook.name
+        self.oldest_at, delay = at, FIRST_RETRY_SECONDS
+        while True:
+            # Another node may have removed the webhook since the dispatcher last looked.
+            if await HOOKS.read(context.metadata, name) != self.hook or self._is_stopped:
+                raise CancelledError
+            outcome = await send()
+            context.metrics.webhook_attempted(outcome.error is None)
+            assert self._progress is not None
+            progress = self._progress.value
+            if outcome.error is None:
+                break
+            # A test can succeed on another node, whose settings or network differ.
+            error = f"{outcome.error} (sent by {context.instance_id})"
+            if outcome.status == HTTPStatus.GONE:
+                await self._save(replace(progress, error=error), disable=True)
+                _log.warn("webhook {webhook} was disabled by its receiver", event="webhook_disabled", webhook=name)
+                raise CancelledError
+            if error != progress.error:
+                await self._save(replace(progress, error=error))
+                _log.warn(
+                    "webhook {webhook} failed and will be retried: {reason}",
+                    event="webhook_failed",
+                    webhook=name,
+                    reason=outcome.error,
+                )
+            await deferLater(context.clock, max(delay, outcome.retry_after_seconds))
+            delay = min(delay * _RETRY_FACTOR, MAX_RETRY_SECONDS)
+        if progress.error is not None:
+            _log.info("webhook {webhook} works again", event="webhook_recovered", webhook=name)
+        self.backlog -= 1
+        return await self._save(Progress(str(cursor)))
+
+    async def _save(self, progress: Progress, disable: bool = False) -> Progress:
+        hook, name = self.hook, self.hook.name
+        change = PROGRESS.create(name, progress) if self._progress is None else self._progress.replace(progress)
+        guard = hook.replace(replace(hook.value, is_disabled=disable))
+        await self._context.metadata.apply(write(self._context.now(), name, guard, change))
+        assert change.new is not None
+        self._progress = Stored(change.key, name, progress, change.new)
+        return progress

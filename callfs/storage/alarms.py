@@ -1,0 +1,33 @@
+"""Alarms: problems that a background job has observed, such as a safety brake that stopped it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from msgspec.structs import replace
+
+from callfs.storage.findings import Finding
+
+
+class Alarms:
+    """The active alarms of a node's main process. They are part of the node's findings until they are cleared."""
+
+    def __init__(self) -> None:
+        self.active: dict[str, Finding] = {}
+        self.on_change: Callable[[], None] = lambda: None
+
+    def findings(self) -> list[Finding]:
+        """Return the active alarms, each with its name."""
+        return [replace(finding, alarm=name) for name, finding in self.active.items()]
+
+    def set(self, name: str, finding: Finding | None) -> None:
+        """
+        Raise or update an alarm, or clear it if ``finding`` is ``None``.
+
+        :param name: a stable identifier, which is also a metric label.
+        """
+        if finding is None:
+            self.active.pop(name, None)
+        else:
+            self.active[name] = finding
+        self.on_change()

@@ -1,0 +1,159 @@
+"""Opening of one copy of a blob, wherever it is stored. All reads of content are verified here."""
+
+from __future__ import annotations
+
+import hashlib
+from functools import partial
+
+from twisted.internet.defer import Deferred
+from twisted.logger import Logger
+
+from callfs.backends.interfaces import (
+    BlobDamaged,
+    BlobMissing,
+    ContentReader,
+    IBatchingBackend,
+    IBlobBackend,
+    IBlobReader,
+    IVerifyingBackend,
+)
+from callfs.backends.sidecars import CHUNK_BYTES, Checksums
+from callfs.errors import PeerUnavailable
+from callfs.model import BlobRef, ErasurePlacement, InlinePlacement, LocalPlacement, S3Placement
+from callfs.runtime.deferreds import is_settled, release_if_cancelled, returns_deferred, with_timeout
+from callfs.storage.content.inline_repair import recover
+from callfs.storage.content.verified import CopyReader, local_checksums, read_whole, stored_checksums
+from callfs.storage.context import StorageContext
+from callfs.storage.marks import log_corrupt, report_damaged
+from callfs.storage.shards.content import open_coded
+
+_log = Logger()
+
+
+def open_copy(context: StorageContext, path: str, copy: BlobRef, timeout_seconds: float) -> Deferred[IBlobReader]:
+    """
+    Open one copy of a blob. Any damage that is found, now or by the reader, is logged and reported.
+
+    :param path: the file's path, for logging.
+    :param timeout_seconds: how long to wait for the backend or node that holds the copy.
+    :return: a reader of erasure-coded content, a ``ContentReader`` if the content is inline or a single chunk, and
+        a :class:`CopyReader` otherwise.
+    :raises callfs.backends.interfaces.BlobMissing: the copy does not exist.
+    :raises callfs.backends.interfaces.BlobDamaged: the copy has the wrong size or digest.
+    :raises callfs.errors.PeerUnavailable: the backend did not respond in time.
+    """
+    own = context.own_backend(copy.placement) if copy.size <= CHUNK_BYTES and _is_stored(copy) else None
+    started = None if own is None else own.open(copy.id)
+    if started is not None and is_settled(started) and _is_intact(context, started.result, copy):
+        return started  # the hot path of small files, where a coroutine would cost more than the verification
+    opening = _open(context, path, copy, started)
+    if is_settled(opening):
+        return opening
+    claim = release_if_cancelled(opening, lambda reader: reader.close())
+    return with_timeout(
+        claim, timeout_seconds, context.clock, lambda: PeerUnavailable("the backend is not responding")
+    )
+
+
+@returns_deferred
+async def _open(
+    context: StorageContext, path: str, copy: BlobRef, started: Deferred[IBlobReader] | None
+) -> IBlobReader:
+    """Open and verify a copy. ``started`` is the backend's open call, if it has already been made."""
+    if isinstance(copy.placement, ErasurePlacement):
+        return await open_coded(context, path, copy)
+    if isinstance(copy.placement, InlinePlacement):
+        return await _open_inline(context, path, copy)
+    backend = context.own_backend(copy.placement) or await context.backend_at(copy.placement)
+    try:
+        if copy.size > CHUNK_BYTES:
+            return await _open_chunked(context, path, copy, backend)
+        content = None
+        if IBatchingBackend.providedBy(backend):
+            content = await IBatchingBackend(backend).read_batched(copy.id, copy.size)
+        reader = await (started or backend.open(copy.id)) if content is None else ContentReader(content)
+    except BlobMissing:
+        report_damaged(context, [copy.id])
+        raise
+    _check_size(context, path, copy, reader)
+    whole = reader if isinstance(reader, ContentReader) else await read_whole(reader)
+    if not _is_intact(context, whole, copy):
+        report_corrupt(context, path, copy)
+        raise BlobDamaged
+    return whole
+
+
+async def _open_inline(context: StorageContext, path: str, blob: BlobRef) -> IBlobReader:
+    if (own := await context.metadata.get_content(blob.id)) is not None:
+        if is_intact_content(context, own, blob):
+            return ContentReader(own)
+        log_corrupt(context.metrics, path, blob)
+    if (content := await recover(context, blob)) is None:
+        raise BlobMissing(blob.id) if own is None else BlobDamaged
+    return ContentReader(content)
+
+
+def _is_stored(copy: BlobRef) -> bool:
+    return isinstance(copy.placement, (LocalPlacement, S3Placement))
+
+
+def _is_intact(context: StorageContext, opened: object, copy: BlobRef) -> bool:
+    return isinstance(opened, ContentReader) and is_intact_content(context, opened.content, copy)
+
+
+def is_intact_content(context: StorageContext, content: bytes, blob: BlobRef) -> bool:
+    """Return whether ``content`` matches a blob's digest, or only its size if verification is off."""
+    if context.settings.verify_reads:
+        return hashlib.sha256(content).digest() == blob.sha256
+    return len(content) == blob.size
+
+
+async def _open_chunked(context: StorageContext, path: str, copy: BlobRef, backend: IBlobBackend) -> CopyReader:
+    on_damaged = partial(report_corrupt, context, path, copy)
+    if not context.settings.verify_reads:
+        reader, is_trusted = await backend.open(copy.id), True
+    elif IVerifyingBackend.providedBy(backend):
+        reader, is_trusted = await backend.open_verified(copy.id, copy.size, copy.sha256)
+    else:
+        reader, is_trusted = await backend.open(copy.id), False
+    _check_size(context, path, copy, reader)
+    try:
+        checksums = None if is_trusted else await _checksums(context, copy, backend, reader)
+    except BaseException as error:
+        reader.close()
+        if isinstance(error, BlobDamaged):
+            on_damaged()
+        raise
+    return CopyReader(reader, checksums, is_trusted, on_damaged)
+
+
+async def _checksums(
+    context: StorageContext, copy: BlobRef, backend: IBlobBackend, reader: IBlobReader
+) -> Checksums | None:
+    if copy.placement == LocalPlacement(context.settings.instance_id):
+        return await local_checksums(backend, context.jobs, copy, reader)
+    return await stored_checksums(backend, copy)
+
+
+def _check_size(context: StorageContext, path: str, copy: BlobRef, reader: IBlobReader) -> None:
+    """Close the reader and raise :class:`BlobDamaged` if the copy has the wrong size."""
+    if reader.size == copy.size:
+        return
+    reader.close()
+    context.metrics.error("engine", "blob_size_mismatch")
+    _log.critical(
+        "blob {blob_id} of {path} has {found} bytes instead of {expected}",
+        event="blob_size_mismatch",
+        path=path,
+        blob_id=copy.id,
+        found=reader.size,
+        expected=copy.size,
+    )
+    report_damaged(context, [copy.id])
+    raise BlobDamaged
+
+
+def report_corrupt(context: StorageContext, path: str, copy: BlobRef) -> None:
+    """Log, count and mark a copy whose content does not match its checksums."""
+    log_corrupt(context.metrics, path, copy)
+    report_damaged(context, [copy.id])

@@ -1,0 +1,221 @@
+"""
+Verification of one copy of a blob.
+
+A blob of a single chunk is checked against its SHA-256, and a larger one against its sidecar. See
+:mod:`callfs.backends.sidecars`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import closing
+
+from twisted.internet.defer import Deferred
+from zope.interface import implementer
+
+from callfs.backends.interfaces import (
+    BlobDamaged,
+    ContentReader,
+    DetachedSocket,
+    IBlobBackend,
+    IBlobReader,
+    ICachedReader,
+    ILazyReader,
+    ISidecarBackend,
+    ISocketReader,
+    IVerifyingReader,
+)
+from callfs.backends.sidecars import CHUNK_BYTES, BlobHasher, Checksums, parse_sidecar
+from callfs.model import BlobRef
+from callfs.runtime.deferreds import Signal, returns_deferred
+from callfs.runtime.threads import JobRunner
+from callfs.storage.context import do_nothing
+
+MAX_BUILD_ON_READ_BYTES = 64 * 1024 * 1024
+"""Maximum size of a local blob whose missing sidecar is built while a client waits."""
+
+HASH_STEP_BYTES = 4 * CHUNK_BYTES
+
+Pace = Callable[[int], Awaitable[object]]
+"""A function that is awaited with the number of bytes after each read, to limit the rate."""
+
+
+@implementer(ILazyReader, ISocketReader, IVerifyingReader)
+class CopyReader:
+    """
+    A reader for one copy, which reads and verifies the whole chunks that each read touches.
+
+    :param checksums: the copy's checksums, or ``None`` to pass the data through.
+    :param is_trusted: whether the data needs no verification here, for example because a peer verifies it.
+    :param on_damaged: called once, when the first damage is found.
+    """
+
+    def __init__(
+        self,
+        reader: IBlobReader,
+        checksums: Checksums | None,
+        is_trusted: bool = False,
+        on_damaged: Callable[[], None] = do_nothing,
+    ) -> None:
+        self.size = reader.size
+        self.checksums = checksums
+        self._reader = reader
+        self._read_cached = reader.read_cached if ICachedReader.providedBy(reader) else None
+        self._is_trusted = is_trusted
+        self._on_damaged = on_damaged
+        # The chunks of the last read. An unaligned read continues in them, so that a stream need not go back.
+        self._start, self._data = 0, b""
+
+    @property
+    def is_verified(self) -> bool:
+        """Whether damaged data raises an error instead of being returned."""
+        return self._is_trusted or self.checksums is not None
+
+    @returns_deferred
+    async def read(self, offset: int, length: int) -> bytes:
+        """See :meth:`IBlobReader.read`. Raises :class:`BlobDamaged` if a chunk in the range is damaged."""
+        end = min(offset + length, self.size)
+        if end <= offset:
+            return b""
+        try:
+            if self.checksums is not None:
+                return await self._read_verified(self.checksums, offset, end)
+            data = await self._reader.read(offset, end - offset)
+            if len(data) < end - offset:
+                raise BlobDamaged
+        except BlobDamaged:
+            report, self._on_damaged = self._on_damaged, do_nothing
+            report()
+            raise
+        return data
+
+    def read_cached(self, offset: int, length: int) -> bytes | None:
+        """Return a range that consists of whole chunks, if they are available immediately and intact."""
+        if self._read_cached is None or self.checksums is None or offset % self.checksums.chunk_bytes:
+            return None
+        data = self._read_cached(offset, length)
+        return data if self.checksums.intact_bytes(offset, data) == length else None
+
+    async def _read_verified(self, checksums: Checksums, offset: int, end: int) -> bytes:
+        head = self._data[offset - self._start : end - self._start] if offset >= self._start else b""
+        offset += len(head)
+        if offset == end:
+            return head
+        start, stop = checksums.covering(offset, end)
+        data = await self._reader.read(start, stop - start)
+        if checksums.intact_bytes(start, data) != stop - start:
+            raise BlobDamaged
+        self._start, self._data = start, data
+        return head + data[offset - start : end - start]
+
+    @returns_deferred
+    async def prepare(self, offset: int, length: int) -> None:
+        """Verify the chunk at ``offset``. See :meth:`ILazyReader.prepare`."""
+        if self.checksums is not None:
+            await self.read(offset, 1)
+
+    def fileno(self) -> int | None:
+        """See :meth:`IBlobReader.fileno`."""
+        return self._reader.fileno()
+
+    def detach_socket(self, offset: int, length: int) -> DetachedSocket | None:
+        """See :meth:`ISocketReader.detach_socket`. Data that must be verified here cannot bypass this reader."""
+        reader = self._reader
+        if self.checksums is None and ISocketReader.providedBy(reader):
+            return reader.detach_socket(offset, length)
+        return None
+
+    def close(self) -> None:
+        """See :meth:`IBlobReader.close`."""
+        self._data = b""
+        self._reader.close()
+
+
+async def read_whole(reader: IBlobReader) -> ContentReader:
+    """Read a small blob into memory, and close its reader."""
+    with closing(reader):
+        return ContentReader(await reader.read(0, reader.size))
+
+
+async def stored_checksums(backend: IBlobBackend, blob: BlobRef) -> Checksums | None:
+    """
+    Return the checksums in a blob's sidecar, or ``None`` if it has no usable one.
+
+    :raises callfs.errors.PeerUnavailable: the backend is temporarily unavailable.
+    """
+    if not ISidecarBackend.providedBy(backend):
+        return None
+    return parse_sidecar(await backend.read_sidecar(blob.id), blob.size, blob.sha256)
+
+
+async def store_sidecar(backend: IBlobBackend | None, blob: BlobRef, sidecar: bytes | None) -> None:
+    """Store a sidecar that was computed from intact content, if the backend supports that."""
+    if sidecar is not None and backend is not None and ISidecarBackend.providedBy(backend):
+        await backend.write_sidecar(blob.id, sidecar)
+
+
+_building: dict[str, Signal] = {}
+"""The blobs whose sidecars are being built for readers. Further readers wait, instead of hashing them too."""
+
+
+async def local_checksums(
+    disk: IBlobBackend, jobs: JobRunner, blob: BlobRef, reader: IBlobReader
+) -> Checksums | None:
+    """
+    Return the checksums of a blob on this node's disk. Build a missing sidecar first if that is fast enough.
+
+    :param reader: the open blob.
+    :raises BlobDamaged: the blob has no sidecar and does not match its digest.
+    :raises callfs.errors.PeerUnavailable: the disk failed.
+    """
+    while (checksums := await stored_checksums(disk, blob)) is None and blob.id in _building:
+        await _building[blob.id].wait()
+    if checksums is not None or blob.size > MAX_BUILD_ON_READ_BYTES:
+        return checksums
+    built = _building[blob.id] = Signal()
+    try:
+        sidecar = await _compute_sidecar(reader, jobs, blob)
+        await store_sidecar(disk, blob, sidecar)
+    finally:
+        del _building[blob.id]
+        built.fire()
+    return parse_sidecar(sidecar, blob.size, blob.sha256)
+
+
+async def verify_blob(backend: IBlobBackend, jobs: JobRunner, blob: BlobRef, pace: Pace | None = None) -> bool:
+    """
+    Read a stored copy or shard in full, and return whether it matches its size and SHA-256.
+
+    If it does, a missing or wrong sidecar is replaced.
+
+    :param pace: limits the read rate. Its exceptions propagate, which is the way to stop early.
+    :raises callfs.backends.interfaces.BlobMissing: the blob does not exist.
+    :raises callfs.errors.PeerUnavailable: the backend or disk failed, so the result is unknown.
+    """
+    with closing(await backend.open(blob.id)) as reader:
+        try:
+            sidecar = await _compute_sidecar(reader, jobs, blob, pace)
+        except BlobDamaged:
+            return False
+    if sidecar and await stored_checksums(backend, blob) != parse_sidecar(sidecar, blob.size, blob.sha256):
+        await store_sidecar(backend, blob, sidecar)
+    return True
+
+
+async def _compute_sidecar(
+    reader: IBlobReader, jobs: JobRunner, blob: BlobRef, pace: Pace | None = None
+) -> bytes | None:
+    """
+    Read a blob in full, and return its sidecar, or ``None`` if it needs none.
+
+    :raises BlobDamaged: the blob does not match its digest. A sidecar would make the damage look intact.
+    """
+    hasher = BlobHasher()
+    while hasher.size < reader.size and (data := await reader.read(hasher.size, HASH_STEP_BYTES)):
+        hashing: Deferred[None] = jobs.run(hasher.update, data)
+        await hashing
+        if pace is not None:
+            await pace(len(data))
+    if hasher.digest() != blob.sha256:
+        raise BlobDamaged
+    return hasher.sidecar()

@@ -1,0 +1,148 @@
+"""The dependencies of all code that reads or copies blobs: metadata store, backends, peers, settings and clock."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Any, Protocol
+
+from twisted.internet.defer import Deferred, DeferredSemaphore, fail, succeed
+from twisted.internet.interfaces import IReactorTime
+
+from callfs.backends.interfaces import IBlobBackend, IPeers
+from callfs.errors import BadRequest, PeerUnavailable
+from callfs.ids import TokenBytes
+from callfs.metadata.interfaces import IMetadataStore
+from callfs.metadata.storage.topology import NodeReport
+from callfs.model import Inode, Instance, LocalPlacement, Placement
+from callfs.runtime.deferreds import BackgroundTasks
+from callfs.runtime.failpoints import Failpoint, no_failpoint
+from callfs.runtime.threads import JobRunner, SynchronousRunner
+from callfs.storage.alarms import Alarms
+from callfs.storage.erasure.damage_reports import DamageReports
+from callfs.storage.placement.cluster import Cluster
+from callfs.storage.placement.rules import backend_of
+from callfs.storage.settings import EngineSettings
+from callfs.telemetry.metrics import Metrics
+
+MICROSECONDS = 1_000_000
+
+
+def microseconds(seconds: float) -> int:
+    """Convert a duration to the unit of timestamps."""
+    return int(seconds * MICROSECONDS)
+
+
+def do_nothing() -> None:
+    """Ignore a notification. This is the default for the callbacks below."""
+
+
+class Semaphore(Protocol):
+    """A limit on concurrent operations. Operations over the limit wait."""
+
+    def acquire(self) -> Deferred[Any]:
+        """Wait for a slot. A caller that cancels the wait does not hold one."""
+
+    def release(self) -> None:
+        """Release the slot."""
+
+
+MAX_S3_CODED_UPLOADS = 2
+"""Maximum number of concurrent erasure-coded uploads to S3 per node. Each uses up to 32 MiB of memory per shard."""
+
+
+@dataclass
+class ClusterCache:
+    """The state that writes last read, and when. See :mod:`callfs.storage.cluster_state`."""
+
+    root: Inode | None = None
+    root_seconds: float = -math.inf
+    instances: tuple[Instance, ...] = ()
+    reports: dict[str, NodeReport] = field(default_factory=dict)
+    nodes_seconds: float = -math.inf
+    cluster: Cluster | None = None
+    cluster_inputs: object = None
+
+
+def disk_is_present() -> Deferred[bool]:
+    """Return ``True``. This is the default for the check of the data directory."""
+    return succeed(True)
+
+
+@dataclass(frozen=True, kw_only=True)
+class StorageContext:
+    """
+    The dependencies of all code that reads or copies blobs.
+
+    :param backends: this node's backends, keyed by the names used in requests and in ``X-CallFS-Backend``.
+    :param peers: the other nodes.
+    :param now: a function that returns the current wall-clock timestamp.
+    :param lower_bound: the function behind :meth:`earliest`, or ``None`` if ``now`` is never in doubt.
+    :param failpoint: a hook called at named points, where a test can terminate the process.
+    :param background: the runner for work that must complete even if its caller is cancelled.
+    :param jobs: the runner for erasure encoding and decoding.
+    :param damage_reports: the copies and shards that readers have recently found damaged.
+    :param s3_upload_slots: the semaphore that limits erasure-coded uploads to S3 to :data:`MAX_S3_CODED_UPLOADS`.
+    :param on_replication_queued: called when a command may have given the reconciler work.
+    :param has_disk: a function that returns whether the data directory is still the one that the node started with.
+    """
+
+    metadata: IMetadataStore
+    backends: Mapping[str, IBlobBackend]
+    peers: IPeers
+    settings: EngineSettings
+    now: Callable[[], int]
+    clock: IReactorTime
+    token_bytes: TokenBytes
+    metrics: Metrics
+    lower_bound: Callable[[], int] | None = None
+    failpoint: Failpoint = no_failpoint
+    background: BackgroundTasks = field(default_factory=BackgroundTasks)
+    jobs: JobRunner = field(default_factory=SynchronousRunner)
+    s3_upload_slots: Semaphore = field(default_factory=lambda: DeferredSemaphore(MAX_S3_CODED_UPLOADS))
+    damage_reports: DamageReports = field(default_factory=DamageReports)
+    on_replication_queued: Callable[[], None] = do_nothing
+    has_disk: Callable[[], Deferred[bool]] = disk_is_present
+    cache: ClusterCache = field(default_factory=ClusterCache)
+    alarms: Alarms = field(default_factory=Alarms)
+
+    def earliest(self) -> int:
+        """Return a time that has certainly been reached. Only this may decide that data has expired."""
+        return (self.lower_bound or self.now)()
+
+    def own_backend(self, placement: Placement) -> IBlobBackend | None:
+        """Return this node's backend for a placement, or ``None`` if it has none."""
+        if isinstance(placement, LocalPlacement) and placement.instance_id != self.settings.instance_id:
+            return None
+        return self.backends.get(backend_of(placement))
+
+    def backend_at(self, placement: Placement) -> Deferred[IBlobBackend]:
+        """
+        Return the backend for a placement, whether it is on this node or on a peer.
+
+        :raises callfs.errors.PeerUnavailable: the placement is temporarily or permanently unreachable from this
+            node.
+        """
+        own = self.own_backend(placement)
+        if own is not None:
+            return succeed(own)
+        if isinstance(placement, LocalPlacement) and placement.instance_id != self.settings.instance_id:
+            return self.peers.blobs(placement.instance_id)
+        return fail(PeerUnavailable(f"this node has no backend {backend_of(placement)}"))
+
+    def require_backend(self, name: str) -> str:
+        """
+        Check that this node has the named backend, and return the name.
+
+        :raises callfs.errors.BadRequest: this node has no such backend.
+        """
+        if name not in self.backends:
+            raise BadRequest(f"unknown backend {name!r}; available backends: {', '.join(sorted(self.backends))}")
+        return name
+
+    def garbage_not_before(self, at: int) -> int:
+        """
+        Return the earliest time to delete blobs that become garbage at ``at`` while readers may still need them.
+        """
+        return at + microseconds(self.settings.garbage_delay_seconds)

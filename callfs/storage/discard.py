@@ -1,0 +1,62 @@
+"""Disposal of blobs that were stored, or may have been, but will never be published."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from twisted.logger import Logger
+
+from callfs.errors import CallFSError
+from callfs.metadata.features import Feature
+from callfs.metadata.storage.commands import AbandonBlobs
+from callfs.model import BlobPlacement, BlobRef, LocalPlacement
+from callfs.runtime.failure_log import log_failed
+from callfs.storage.context import StorageContext
+
+_log = Logger()
+
+
+async def discard(context: StorageContext, copy: BlobRef) -> None:
+    """Delete a committed copy or shard. If its node does not respond, queue it as garbage. This never fails."""
+    placement = copy.placement
+    is_remote = isinstance(placement, LocalPlacement) and placement.instance_id != context.settings.instance_id
+    if (
+        isinstance(placement, LocalPlacement)
+        and context.peers.is_suspected(placement.instance_id)
+        and await _queue(context, copy)
+    ):
+        return
+    try:
+        await (await context.backend_at(placement)).delete(copy.id)
+    except Exception as error:
+        context.metrics.error("engine", "discard_failed")
+        text = "unpublished blob {blob_id} could not be deleted"
+        log_failed(_log, text, error, event="discard_failed", blob_id=copy.id)
+        if is_remote:
+            await _queue(context, copy)
+
+
+async def discard_all(context: StorageContext, blobs: Iterable[BlobRef]) -> None:
+    """Delete every stored blob of committed content. See :func:`discard`."""
+    for blob in blobs:
+        for stored in blob.stored_blobs():
+            await discard(context, stored)
+
+
+def abandon(context: StorageContext, blob_id: str, placement: BlobPlacement) -> None:
+    """Queue a blob as garbage in the background, because a node that did not respond may still commit it."""
+    context.background.run(_queue(context, BlobRef(blob_id, 0, bytes(32), placement)))
+
+
+async def _queue(context: StorageContext, copy: BlobRef) -> bool:
+    """Queue a blob as garbage, and return whether that succeeded. If not, the orphan sweep removes it."""
+    if not context.metadata.supports(Feature.FORMAT_3):
+        return False
+    at = context.now()
+    try:
+        await context.metadata.apply(
+            AbandonBlobs(at=at, blobs=(copy,), not_before_at=context.garbage_not_before(at))
+        )
+    except CallFSError:
+        return False
+    return True

@@ -1,0 +1,68 @@
+"""Damage marks. A marked copy or shard does not count toward redundancy, and the reconciler replaces it."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from contextlib import suppress
+
+from twisted.logger import Logger
+
+from callfs.errors import CallFSError
+from callfs.metadata.features import Feature
+from callfs.metadata.storage.commands import MarkDamaged
+from callfs.metadata.storage.stored import damaged_ids
+from callfs.model import BlobRef, Inode
+from callfs.storage.context import StorageContext
+from callfs.telemetry.metrics import Metrics
+
+_log = Logger()
+
+
+async def mark(
+    context: StorageContext, inode: Inode, damaged: Collection[str] = (), intact: Collection[str] = ()
+) -> int:
+    """Set and clear marks on a file's copies or shards, and return the number that changed."""
+    marked = damaged_ids(inode)
+    if (marked.issuperset(damaged) and marked.isdisjoint(intact)) or not context.metadata.supports(
+        Feature.FORMAT_3
+    ):
+        return 0
+    command = MarkDamaged(at=context.now(), inode_id=inode.id, damaged=tuple(damaged), intact=tuple(intact))
+    count = (await context.metadata.apply(command)).count
+    if count:
+        context.on_replication_queued()
+        if damaged and inode.blob is not None and inode.blob.shards:
+            context.metrics.shards_damaged(count)
+    return count
+
+
+def report_damaged(context: StorageContext, blob_ids: Iterable[str]) -> list[str]:
+    """
+    Mark copies or shards of one file in the background.
+
+    :return: the IDs that this process has not reported within the last minute. The others are ignored.
+    """
+    unreported = context.damage_reports.take_unreported(blob_ids, context.clock.seconds())
+    if unreported:
+        context.background.run(_mark_reported(context, unreported))
+    return unreported
+
+
+async def _mark_reported(context: StorageContext, blob_ids: list[str]) -> None:
+    # After a failure, a later reader or the scrubber reports the damage again.
+    with suppress(CallFSError):
+        for blob_id in blob_ids:
+            if (inode := await context.metadata.get_by_blob(blob_id)) is not None:
+                await mark(context, inode, blob_ids)
+                return
+
+
+def log_corrupt(metrics: Metrics, path: str, blob: BlobRef) -> None:
+    """Log and count a stored blob whose content does not match its checksums."""
+    metrics.error("engine", "blob_checksum_mismatch")
+    _log.critical(
+        "blob {blob_id} of {path} is corrupt: its checksum does not match",
+        event="blob_checksum_mismatch",
+        path=path,
+        blob_id=blob.id,
+    )

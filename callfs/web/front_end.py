@@ -1,0 +1,166 @@
+"""
+The front end of the REST API and the web UI: pattern routes, bearer tokens and JSON errors.
+
+Protocols that differ from it in only a few respects subclass it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Mapping
+from functools import partial
+
+from msgspec.structs import replace
+
+from callfs.auth.authenticator import ANONYMOUS
+from callfs.errors import BadRequest, CallFSError, MethodNotAllowed, NotFound
+from callfs.model import Principal
+from callfs.web.application import is_served_before_ready
+from callfs.web.cors import Vocabulary
+from callfs.web.errors import error_response
+from callfs.web.messages import Response, Sender
+from callfs.web.query import MUTATING_METHODS
+from callfs.web.routing import PATH, Access
+from callfs.web.server.http.access_log import NO_INTERNAL_ROUTE
+from callfs.web.server.http.front_end import FrontEnd, Incoming, Upgraded
+from callfs.web.server.http.request_head import RequestHead
+
+_LIBRARY_HEADERS = ("baggage", "traceparent", "tracestate", "X-Request-ID", "X-Requested-With")
+"""Request headers that tracing, upload and Ajax libraries add to every request."""
+
+VOCABULARY = Vocabulary(
+    methods=("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"),
+    request_headers=(
+        "Accept",
+        "Authorization",
+        "Cache-Control",
+        "Content-Digest",
+        "Content-Disposition",
+        "Content-Encoding",
+        "Content-Language",
+        "Content-MD5",
+        "Content-Type",
+        "If",
+        "If-Match",
+        "If-Modified-Since",
+        "If-None-Match",
+        "If-Range",
+        "If-Unmodified-Since",
+        "Range",
+        "Repr-Digest",
+        "X-CallFS-Backend",
+        "X-CallFS-Create-Mode",
+        "X-CallFS-Erasure",
+        "X-CallFS-Erasure-Data-Shards",
+        "X-CallFS-Erasure-Instances",
+        "X-CallFS-Erasure-Parity-Shards",
+        "X-CallFS-If-Private",
+        "X-CallFS-Meta-",
+        "X-CallFS-Set-MTime",
+        "X-CallFS-Tags",
+        *_LIBRARY_HEADERS,
+    ),
+    response_headers=(
+        "Accept-Ranges",
+        "Allow",
+        "Content-Disposition",
+        "Content-Encoding",
+        "Content-Range",
+        "ETag",
+        "Location",
+        "Repr-Digest",
+        "Retry-After",
+        "WWW-Authenticate",
+        "X-CallFS-Backend",
+        "X-CallFS-Count",
+        "X-CallFS-Erasure-Tolerance",
+        "X-CallFS-Instance-ID",
+        "X-CallFS-MTime",
+        "X-CallFS-Mode",
+        "X-CallFS-Owner",
+        "X-CallFS-Path",
+        "X-CallFS-Recursive",
+        "X-CallFS-Retained-At",
+        "X-CallFS-Retained-Until",
+        "X-CallFS-Size",
+        "X-CallFS-Tags",
+        "X-CallFS-Type",
+        "X-CallFS-Version",
+        "X-Request-ID",
+        "*",
+    ),
+)
+
+
+class RestFrontEnd(FrontEnd):
+    """
+    The default front end, which serves the routes of a site's resources.
+
+    :cvar options: the headers of a response to OPTIONS. They are the same for all clients and URLs, so that they
+        reveal neither existence nor permissions.
+    """
+
+    vocabulary = VOCABULARY
+    options: Mapping[str, str] = {"Allow": ", ".join(VOCABULARY.methods)}
+
+    def claims(self, head: RequestHead) -> bool:
+        """Claim every request."""
+        return True
+
+    def is_served_before_ready(self, head: RequestHead) -> bool:
+        """See :class:`FrontEnd`."""
+        return head.method == "OPTIONS" or is_served_before_ready(head.path)
+
+    async def respond(self, incoming: Incoming) -> Response | Upgraded:
+        """See :class:`FrontEnd`."""
+        head, site = incoming.head, incoming.site
+        if head.method == "OPTIONS":
+            preflight = site.cross_origin.preflight_headers(head.headers, site.vocabulary)
+            return Response(status=204, headers={**self.options, **preflight})
+        try:
+            route = site.application.match(head.method, head.path)
+        except (NotFound, MethodNotAllowed):
+            # Do not reveal to unauthenticated clients which URLs exist.
+            access = site.application.required_access(head.path)
+            if access is Access.INTERNAL:
+                incoming.route = NO_INTERNAL_ROUTE
+            if access is not Access.PUBLIC:
+                incoming.user = (await self.authenticate(incoming, access)).user
+            raise
+        entry = route.entry
+        incoming.route = entry.pattern
+        is_public = entry.access is Access.PUBLIC
+        target = None
+        # In a request made through a link, the path is relative to the link's directory.
+        if head.method in MUTATING_METHODS and PATH in entry.captures and not is_public:
+            try:
+                target = route.target()
+                incoming.audit.path = target.path
+            except BadRequest:
+                pass  # raised again after authentication
+        principal = ANONYMOUS if is_public else await self.authenticate(incoming, entry.access)
+        incoming.user = principal.user
+        if not (incoming.body.complete or is_public):
+            incoming.body.sender = Sender(principal, partial(self.authenticate, incoming, entry.access))
+        request = incoming.request(principal, target or route.target())
+        if request.parameters:
+            site.application.check_parameters(entry, head.method, request.parameters)
+        if entry.long_poll:
+            incoming.begin_long_poll()
+        return await route.call(request)
+
+    def authenticate(self, incoming: Incoming, access: Access) -> Awaitable[Principal]:
+        """Return the sender of a request for a route that is not public."""
+        return incoming.site.authenticate(incoming.head, incoming.client_address, incoming.secure, access)
+
+    def error_response(self, error: CallFSError, head: RequestHead, request_id: str) -> Response:
+        """See :class:`FrontEnd`."""
+        return error_response(error)
+
+    def finish(self, incoming: Incoming, response: Response) -> Response:
+        """Add the CORS headers."""
+        site = incoming.site
+        if not site.cross_origin.origins:
+            return response
+        cors = site.cross_origin.response_headers(incoming.head.headers, response.policy, site.vocabulary)
+        vary = ", ".join(found for headers in (response.headers, cors) if (found := headers.get("Vary")))
+        return replace(response, headers={**response.headers, **cors, **({"Vary": vary} if vary else {})})

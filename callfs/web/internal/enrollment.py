@@ -1,0 +1,84 @@
+"""The routes from which a new node fetches the cluster's CA and, with a join token, the cluster's secrets."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from datetime import UTC, datetime
+from pathlib import Path
+
+import msgspec
+from klein import Klein
+from twisted.logger import Logger
+
+from callfs.cluster.join_token import JoinToken
+from callfs.config.files import read_text
+from callfs.config.schema import Config
+from callfs.config.shared import shared_settings
+from callfs.config.sources import UnreadableFile
+from callfs.errors import Conflict, NotFound, PermissionDenied
+from callfs.web.bodies import decode
+from callfs.web.messages import Request, Response
+from callfs.web.responses import json_response
+from callfs.web.routing import Access, route
+
+_MAX_BODY_BYTES = 1024
+_NO_STORE = {"Cache-Control": "no-store"}
+_ADVICE = "run 'callfs cluster token' on a member to get a new one"
+
+
+class _EnrollBody(msgspec.Struct, frozen=True):
+    token: str
+
+
+class EnrollmentResource:
+    """
+    The enrollment of new nodes. It is enabled by ``raft.tls_ca_key_file``, which requires HTTPS.
+
+    :ivar config: the node's configuration. A reload replaces it.
+    :param now: returns the current timestamp.
+    """
+
+    router = Klein()
+    _log = Logger()
+
+    def __init__(self, config: Config, now: Callable[[], int]) -> None:
+        self.config = config
+        self._now = now
+
+    @route(router, "/v1/internal/raft/ca", access=Access.PUBLIC)
+    async def ca(self, request: Request) -> Response:
+        """Return the cluster's CA certificate, which the client compares with the fingerprint in its token."""
+        certificate_file, _ = self._ca_files()
+        return json_response(request, {"certificate": _read(certificate_file)}, headers=_NO_STORE)
+
+    @route(router, "/v1/internal/raft/enroll", methods=("POST",), access=Access.PUBLIC)
+    async def enroll(self, request: Request) -> Response:
+        """Return the CA's key and the shared settings to the holder of a valid join token."""
+        _, key_file = self._ca_files()
+        token = JoinToken.parse(decode(await request.body.read(_MAX_BODY_BYTES), _EnrollBody).token)
+        secrets = (secret.reveal() for secret in self.config.auth.internal_proxy_secret)
+        if token is None or not token.is_signed_by(secrets):
+            raise PermissionDenied(f"the join token is not valid for this cluster; {_ADVICE}")
+        if token.expires_at * 1_000_000 <= self._now():
+            expiry = datetime.fromtimestamp(token.expires_at, UTC)
+            raise PermissionDenied(f"the join token expired at {expiry:%Y-%m-%d %H:%M:%S} UTC; {_ADVICE}")
+        grant = {"ca_key": _read(key_file), "settings": shared_settings(self.config)}
+        self._log.info(
+            "sent the cluster's secrets to {client}, which has a valid join token",
+            event="join_token_used",
+            client=request.client_address,
+        )
+        return json_response(request, grant, headers=_NO_STORE)
+
+    def _ca_files(self) -> tuple[Path, Path]:
+        raft = self.config.raft
+        if not self.config.raft_metadata or raft.tls_ca_file is None or raft.tls_ca_key_file is None:
+            raise NotFound("this node does not accept join tokens: it was not set up by 'callfs cluster init'")
+        return raft.tls_ca_file, raft.tls_ca_key_file
+
+
+def _read(path: Path) -> str:
+    try:
+        return read_text(path)
+    except UnreadableFile as error:
+        raise Conflict(f"this node cannot read the files of its CA ({error}); use another member") from error

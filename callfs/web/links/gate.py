@@ -1,0 +1,207 @@
+"""The steps before a link serves anything: the rate limit, the token and the password. Browsers get pages."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Awaitable, Callable
+from urllib.parse import parse_qs, quote
+
+from msgspec.structs import replace
+
+from callfs import paths
+from callfs.errors import (
+    BadRequest,
+    CallFSError,
+    LinkExpired,
+    LinkNotFound,
+    LinkUsed,
+    PayloadTooLarge,
+    PermissionDenied,
+)
+from callfs.fs.links.shared import SharedLinks
+from callfs.fs.types import FoundLink
+from callfs.telemetry.metrics import LinkConsumption, Metrics
+from callfs.web.errors import error_response
+from callfs.web.links.guard import LinkLimits, masked_errors
+from callfs.web.messages import Policy, Request, Response
+from callfs.web.openapi.schemas import boolean
+from callfs.web.parameters import parse_boolean
+from callfs.web.query import Parameter
+from callfs.web.rest.files.thumbnail import THUMBNAIL, is_thumbnail_request
+from callfs.web.semantics import representation
+from callfs.web.ui import link_page
+
+HTML = "text/html"
+NO_STORE = {"Cache-Control": "no-store"}
+READ_PARAMETERS = (
+    Parameter("download", "Return the file instead of the landing page, even to a browser."),
+    THUMBNAIL,
+    Parameter("embedded", "Return the file for a player or an image on a page.", boolean(), is_reserved=False),
+    Parameter("preview", "Show pictures and players on the page.", boolean(), is_reserved=False),
+)
+
+_TOKEN = re.compile(r"[A-Za-z0-9_-]{1,128}\.[A-Za-z0-9_-]{1,128}")
+_PREVIEW_BOTS = re.compile(
+    r"facebookexternalhit|facebot|twitterbot|slackbot|discordbot|telegrambot|whatsapp|linkedinbot|skypeuripreview"
+    r"|mattermost-bot|synapse|googlebot|bingbot|applebot|redditbot|mastodon|iframely|embedly|viber",
+    re.IGNORECASE,
+)
+"""User agents that fetch links in messages automatically without asking for HTML."""
+_MAX_FORM_BYTES = 16 * 1024
+_COOKIE = "callfs_link"
+FAILURE_STATUS: dict[type[CallFSError], LinkConsumption] = {
+    LinkNotFound: "not_found",
+    LinkExpired: "expired",
+    LinkUsed: "expired",
+}
+
+
+Handler = Callable[[Request, FoundLink], Awaitable[Response]]
+
+
+class LinkGate:
+    """
+    A wrapper that calls a route's handler only for a usable link whose password, if any, has been given.
+
+    :param base_path: the path of ``server.external_url``, such as ``/store``, which prefixes every URL.
+    """
+
+    def __init__(self, links: SharedLinks, limits: LinkLimits, metrics: Metrics, base_path: str) -> None:
+        self._links = links
+        self._limits = limits
+        self._metrics = metrics
+        self._base_path = base_path.rstrip("/")
+
+    async def serve(self, request: Request, handler: Handler) -> Response:
+        """Respond to a request. A POST carries the password. Errors are rendered as an HTML page for browsers."""
+        try:
+            self._limits.check_use(
+                request.client_address, request.method in ("GET", "HEAD") and is_embedded(request)
+            )
+            with masked_errors():
+                return await (self._unlock if request.method == "POST" else self._open)(request, handler)
+        except CallFSError as error:
+            if request.method == "HEAD" or not _is_browser(request):
+                raise
+            return _error_page(request, error)
+
+    async def _open(self, request: Request, handler: Handler) -> Response:
+        found = await self._find_link(request)
+        shows_page = wants_page(request)
+        if not self._links.is_unlocked(found, link_cookie(request)):
+            if shows_page:
+                return html_response(link_page.password_page(site_root(request)))
+            raise PermissionDenied("this link requires a password: POST it to this URL as password=...")
+        return await handler(request, found)
+
+    async def _unlock(self, request: Request, handler: Handler) -> Response:
+        password = await _read_password(request)
+        found = await self._find_link(request)
+        request.audit.path, request.audit.link_of = found.inode.path, found.link.created_by
+        token = request.captured["token"]
+        has_password = found.link.terms.password is not None
+        if has_password:
+            self._limits.check_guess(token, found.link.created_by)
+        if not await self._links.accepts_password(found, password):
+            if _is_browser(request):
+                return html_response(link_page.password_page(site_root(request), "Incorrect password."), 403)
+            raise PermissionDenied("incorrect password for this link")
+        if has_password:
+            self._limits.refund_guess(token)
+        path = f"{self._base_path}/download/{token}"
+        cookie = f"{_COOKIE}={self._links.unlock_token(found)}; Path={path}; HttpOnly; SameSite=Strict"
+        headers = {"Set-Cookie": cookie + "; Secure" * request.secure, **NO_STORE}
+        if _is_browser(request):
+            below = "" if request.path == paths.ROOT else quote(request.path)
+            return Response(status=303, headers={**headers, "Location": path + below})
+        response = await handler(request, found)
+        # With the cookie, a program can continue to upload or browse without the cost of the password.
+        is_directory = found.inode.is_directory
+        return replace(response, headers={**response.headers, **headers}) if is_directory else response
+
+    async def _find_link(self, request: Request) -> FoundLink:
+        """Look up the link. Failures are counted in the metrics, except for HEAD requests."""
+        token = request.captured["token"]
+        is_counted = request.method != "HEAD"
+        if _TOKEN.fullmatch(token) is None:
+            if is_counted:
+                self._metrics.link_consumed("invalid")
+            raise LinkNotFound("link not found")
+        try:
+            return await self._links.find(token)
+        except (LinkNotFound, LinkExpired, LinkUsed) as error:
+            if is_counted:
+                self._metrics.link_consumed(FAILURE_STATUS[type(error)])
+            raise
+
+
+def wants_page(request: Request) -> bool:
+    """Return whether to respond with a page, because the client is a browser or shows link previews."""
+    force_download = parse_boolean("download", request.query("download")) or is_embedded(request)
+    return request.method == "GET" and not force_download and (_is_browser(request) or _is_preview_bot(request))
+
+
+def wants_previews(request: Request) -> bool:
+    """Return whether a visitor has asked for a page with previews. A bot's request for that URL does not count."""
+    return parse_boolean("preview", request.query("preview")) and not _is_preview_bot(request)
+
+
+def is_embedded(request: Request) -> bool:
+    """Return whether a request is for a part of a page: a thumbnail, or a file for a player."""
+    return is_thumbnail_request(request) or parse_boolean("embedded", request.query("embedded"))
+
+
+def site_root(request: Request) -> str:
+    """Return the URL of the server's root, relative to the request's URL."""
+    return "../" * (1 + paths.depth(request.path) + request.directory_expected)
+
+
+def _is_browser(request: Request) -> bool:
+    return representation.prefers(request.header("accept"), HTML, representation.JSON)
+
+
+def _is_preview_bot(request: Request) -> bool:
+    return _PREVIEW_BOTS.search(request.header("user-agent") or "") is not None
+
+
+def link_cookie(request: Request) -> str | None:
+    for cookie in (request.header("cookie") or "").split(";"):
+        name, _, value = cookie.strip(" \t").partition("=")
+        if name == _COOKIE:
+            return value
+    return None
+
+
+async def _read_password(request: Request) -> str:
+    """Read the password from a URL-encoded form body."""
+    try:
+        fields = parse_qs((await request.body.read(_MAX_FORM_BYTES)).decode(), max_num_fields=10)
+    except (PayloadTooLarge, ValueError):
+        fields = {}
+    if "password" not in fields:
+        raise BadRequest("send the password as a URL-encoded form: password=...")
+    return fields["password"][-1]
+
+
+def html_response(content: bytes, status: int = 200) -> Response:
+    headers = {"Content-Type": "text/html; charset=utf-8", "Vary": "Accept", **NO_STORE}
+    return Response(status=status, headers=headers, body=content, policy=Policy.LINK)
+
+
+_ERROR_PAGES = {
+    "LINK_USED": (
+        "This link has been used",
+        "Ask for a new link. If a download is still in progress, wait for it to finish.",
+    ),
+    "LINK_EXPIRED": ("This link has expired", "Ask for a new link."),
+    "LINK_NOT_FOUND": ("Link not found", "The link may be incomplete, or the file may have been deleted."),
+    "NOT_FOUND": ("File not found", "It may have been renamed or deleted."),
+    "RATE_LIMITED": ("Too many requests", "Try again in a minute."),
+}
+
+
+def _error_page(request: Request, error: CallFSError) -> Response:
+    rendered = error_response(error)
+    title, advice = _ERROR_PAGES.get(error.code, ("The request could not be completed", error.message))
+    page = html_response(link_page.error_page(site_root(request), title, advice), rendered.status)
+    return replace(page, headers={**rendered.headers, **page.headers})

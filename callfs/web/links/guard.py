@@ -1,0 +1,105 @@
+"""The rate limits of the link routes, and the masking of errors for a link's anonymous recipients."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+
+from callfs.auth.rate_limit import RateLimiter
+from callfs.errors import CallFSError, FileNotFound, LinkNotFound, NotADirectory, RateLimited
+from callfs.telemetry.metrics import Metrics
+from callfs.web.errors import error_response
+
+PASSWORD_FAILURES_PER_MINUTE = 5
+HASHES_PER_SECOND, HASH_BURST = 2, 20
+"""The limit on password hashing, per user. Each hash takes about 50 ms of CPU time."""
+
+
+def embedded_limit(rate: float, burst: int) -> tuple[float, int]:
+    """Return the rate and burst size for the thumbnails and media of a page, from those for using links."""
+    return 20 * rate, 200 * burst
+
+
+class LinkLimits:
+    """
+    The rate limits of links. The ``check`` methods raise :class:`callfs.errors.RateLimited`.
+
+    :param create: the limit for creating links, per client address.
+    :param use: the limit for using links, per client address.
+    :param new_limiter: creates a node-wide limiter from a rate and a burst size.
+    :param seconds: a monotonic clock.
+    :param embedded: the limit for the thumbnails and media of a page, per client address. The default is ``use``.
+    """
+
+    def __init__(
+        self,
+        create: RateLimiter,
+        use: RateLimiter,
+        new_limiter: Callable[[float, int], RateLimiter],
+        seconds: Callable[[], float],
+        metrics: Metrics,
+        embedded: RateLimiter | None = None,
+    ) -> None:
+        self._create = create
+        self._use = use
+        self._embedded = use if embedded is None else embedded
+        self._guesses = new_limiter(PASSWORD_FAILURES_PER_MINUTE / 60, PASSWORD_FAILURES_PER_MINUTE)
+        self._hashes = new_limiter(HASHES_PER_SECOND, HASH_BURST)
+        self._seconds = seconds
+        self._metrics = metrics
+
+    def check_create(self, client_address: str) -> None:
+        """Count a request to create a link."""
+        self._take(self._create, client_address, "link_generate", "too many requests from this address")
+
+    def check_use(self, client_address: str, is_embedded: bool = False) -> None:
+        """Count a request through a link."""
+        limiter = self._embedded if is_embedded else self._use
+        self._take(limiter, client_address, "download", "too many requests from this address")
+
+    def check_new_password(self, user: str) -> None:
+        """Count the hashing of a new link's password."""
+        self._take(self._hashes, f"create {user}", "link_generate", "too many links with passwords; retry shortly")
+
+    def check_guess(self, token: str, creator: str) -> None:
+        """Count a password attempt. Call :meth:`refund_guess` if the password is correct."""
+        self._take(
+            self._guesses, token, "link_password", "too many password attempts for this link; retry in a minute"
+        )
+        try:
+            self._take(self._hashes, f"unlock {creator}", "link_password", "too many passwords; retry shortly")
+        except RateLimited:
+            self.refund_guess(token)
+            raise
+
+    def refund_guess(self, token: str) -> None:
+        """Stop counting a password attempt as a failure."""
+        self._guesses.refund(token)
+
+    def _take(self, limiter: RateLimiter, key: str, name: str, message: str) -> None:
+        wait_seconds = limiter.take(key, self._seconds())
+        if wait_seconds > 0:
+            self._metrics.rate_limited(name)
+            raise RateLimited(message, retry_after_seconds=wait_seconds)
+
+
+_MASKED_MESSAGES = {
+    "CONTENT_LOST": "the file's content is lost",
+    "INSUFFICIENT_STORAGE": "there is not enough free space to store this file",
+    "QUOTA_EXCEEDED": "this file exceeds a quota; ask the person who sent you the link",
+    "OUTCOME_UNKNOWN": "the request may or may not have succeeded",
+}
+
+
+@contextmanager
+def masked_errors() -> Iterator[None]:
+    """Replace the error messages that can name paths and nodes. Server errors keep their code and status."""
+    try:
+        yield
+    except (FileNotFound, NotADirectory):
+        raise LinkNotFound("link not found") from None
+    except CallFSError as error:
+        if error_response(error).status >= 500:
+            error.message = _MASKED_MESSAGES.get(error.code, "the server cannot handle this link right now")
+            error.details = {}
+        raise

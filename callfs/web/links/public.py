@@ -1,0 +1,117 @@
+"""Directories that are granted to ``anyone``, without credentials: ``/public/{path}``."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import aclosing
+from urllib.parse import quote
+
+from klein import Klein
+from msgspec.structs import replace
+
+from callfs import paths
+from callfs.errors import FileNotFound, NotADirectory, NotAFile, PermissionDenied
+from callfs.fs.filesystem import Filesystem
+from callfs.fs.thumbnails.service import Thumbnails
+from callfs.grants import ANYONE, settings_of
+from callfs.model import Inode, Level, Principal
+from callfs.permissions import may_read_entry
+from callfs.web.links.browse import PARAMETERS, listing_response, read_page
+from callfs.web.links.gate import html_response, wants_page
+from callfs.web.links.guard import LinkLimits
+from callfs.web.messages import Request, Response
+from callfs.web.parameters import parse_boolean
+from callfs.web.rest.files import directory_archive, download
+from callfs.web.rest.files.thumbnail import is_thumbnail_request, thumbnail_response
+from callfs.web.routing import Access, route
+from callfs.web.ui import gallery
+
+VISITOR = Principal("", is_restricted=True, level=Level.READ)
+"""A client without credentials. Only grants to ``anyone`` apply to it."""
+
+
+class PublicResource:
+    """
+    The route that serves public directories. Like a link, it shows only names, sizes and times.
+
+    :param limits: the rate limits of links, which also apply to archives and thumbnails.
+    :param base_path: the path of ``server.external_url``, such as ``/store``, which prefixes every URL.
+    :param thumbnails: ``None`` if thumbnails are disabled.
+    """
+
+    router = Klein()
+
+    def __init__(
+        self, filesystem: Filesystem, limits: LinkLimits, base_path: str = "", thumbnails: Thumbnails | None = None
+    ) -> None:
+        self._limits = limits
+        self._thumbnails = thumbnails
+        self._filesystem = filesystem
+        self._root = base_path.rstrip("/") + "/"
+        self._presentation = gallery.Presentation(root=self._root, has_thumbnails=thumbnails is not None)
+
+    @route(router, "/public/{path}", methods=("GET", "HEAD"), access=Access.PUBLIC, parameters=PARAMETERS)
+    async def read(self, request: Request) -> Response:
+        """Return a public file, or the listing of a public directory. Browsers get a page."""
+        try:
+            access = await self._filesystem.access(VISITOR, request.path)
+            if not access.level_at(request.path):
+                raise FileNotFound(request.path)
+            if request.directory_expected and not access.inode.is_directory:
+                raise NotADirectory(request.path)
+            if is_thumbnail_request(request):
+                self._limits.check_use(request.client_address, is_embedded=True)
+                return await thumbnail_response(self._thumbnails, request, access.inode)
+            if access.inode.is_directory:
+                if directory_archive.is_requested(request):
+                    return await self._archive(request, access.inode)
+                return await self._list(request, access.chain)
+            if parse_boolean("preview", request.query("preview")) and wants_page(request):
+                return html_response(gallery.file_page(self._presentation, access.inode, self._trail(access.chain)))
+            return await self._file(request, access.inode)
+        except (FileNotFound, PermissionDenied, NotADirectory, NotAFile):
+            raise FileNotFound(f"{request.path} does not exist or is not public") from None
+
+    async def _archive(self, request: Request, directory: Inode) -> Response:
+        self._limits.check_use(request.client_address)
+        return await directory_archive.archive_response(
+            self._filesystem,
+            request,
+            VISITOR,
+            directory.path,
+            directory.id,
+            closed=directory_archive.Closed.SKIPPED,
+        )
+
+    async def _file(self, request: Request, inode: Inode) -> Response:
+        as_attachment = parse_boolean("download", request.query("download"))
+        if request.method == "HEAD":
+            response = download.head_response(request, inode, "", as_attachment=as_attachment)
+        elif (unchanged := download.not_modified_response(request, inode)) is not None:
+            response = unchanged
+        else:
+            opened = await self._filesystem.open(VISITOR, request.path)
+            response = download.get_response(request, opened, "", as_attachment=as_attachment)
+        headers = {name: value for name, value in response.headers.items() if not name.startswith("X-CallFS-")}
+        return replace(response, headers=headers)
+
+    async def _list(self, request: Request, chain: Sequence[Inode]) -> Response:
+        async def readable_entries(after: str, limit: int) -> list[Inode]:
+            found: list[Inode] = []
+            listing = await self._filesystem.listing(VISITOR, request.path, after=after)
+            async with aclosing(listing.pages()) as pages:
+                async for page in pages:
+                    found += [entry for entry in page.entries if may_read_entry(VISITOR, entry)]
+                    if len(found) >= limit:
+                        break
+            return found[:limit]
+
+        entries, cursor = await read_page(request, readable_entries)
+        if not wants_page(request):
+            return listing_response(request, entries, cursor)
+        return html_response(gallery.directory_page(self._presentation, self._trail(chain), entries, cursor))
+
+    def _trail(self, chain: Sequence[Inode]) -> gallery.Trail:
+        top = next(each.path for each in reversed(chain) if ANYONE in settings_of(each).grants)
+        names = [paths.name(each.path) or "Files" for each in chain[paths.depth(top) :]]
+        return gallery.Trail(f"{self._root}public{quote(paths.subtree_start(top))}", names)

@@ -1,0 +1,144 @@
+"""Uploads into a directory through a share link, ``PUT /download/{token}/{path}``."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+
+from klein import Klein
+
+from callfs import paths
+from callfs.errors import (
+    BadRequest,
+    Conflict,
+    FileAlreadyExists,
+    FileNotFound,
+    ParentNotADirectory,
+    PayloadTooLarge,
+    PermissionDenied,
+    ResourceLocked,
+)
+from callfs.fs.filesystem import ExpectedDigest, Filesystem, Upload
+from callfs.fs.types import FoundLink
+from callfs.model import LinkKind, Preconditions, Principal
+from callfs.telemetry.metrics import Metrics
+from callfs.web.bodies import reject_form
+from callfs.web.links.gate import link_cookie
+from callfs.web.links.guard import LinkLimits, masked_errors
+from callfs.web.messages import Request, Response
+from callfs.web.openapi.schemas import boolean
+from callfs.web.parameters import parse_boolean
+from callfs.web.query import Parameter
+from callfs.web.routing import Access, route
+from callfs.web.semantics import digests
+from callfs.web.semantics.representation import content_type_to_store
+
+_MAX_NAME_SUFFIX = 1000
+
+
+class LinkUploadResource:
+    """
+    The route for upload links. New files belong to the link's creator; existing files are never replaced or shown.
+
+    :param max_upload_bytes: the maximum body size. Larger bodies are rejected with 413.
+    """
+
+    router = Klein()
+
+    def __init__(
+        self,
+        filesystem: Filesystem,
+        *,
+        limits: LinkLimits,
+        metrics: Metrics,
+        max_upload_bytes: int,
+    ) -> None:
+        self._filesystem = filesystem
+        self._links = filesystem.links
+        self._limits = limits
+        self._metrics = metrics
+        self._max_upload_bytes = max_upload_bytes
+
+    @route(
+        router,
+        "/download/{token}/{path}",
+        methods=("PUT",),
+        access=Access.PUBLIC,
+        parameters=(
+            Parameter("rename", "true: if the name is taken, add a number to the new file's name.", boolean()),
+        ),
+    )
+    async def store(self, request: Request) -> Response:
+        """Store a new file under this name in the link's directory."""
+        self._limits.check_use(request.client_address)
+        with masked_errors():
+            return await self._store(request)
+
+    async def _store(self, request: Request) -> Response:
+        found = await self._links.find(request.captured["token"])
+        directory = "" if found.inode.path == paths.ROOT else found.inode.path
+        request.audit.path, request.audit.link_of = directory + request.path, found.link.created_by
+        if found.link.terms.kind is not LinkKind.UPLOAD:
+            raise PermissionDenied("this is a download link; it does not accept uploads")
+        if not self._links.is_unlocked(found, link_cookie(request)):
+            raise PermissionDenied(
+                "this link requires a password: POST it to the link's URL first, then send the returned cookie"
+            )
+        if request.directory_expected:
+            raise BadRequest("append a slash and the file name to the link's URL")
+        upload = self._upload(request, found)
+        use = await self._links.begin_use(found)
+        stored = False
+        try:
+            path = paths.canonical(directory + request.path)
+            if parse_boolean("rename", request.query("rename")):
+                path = request.audit.path = await self._unused_path(found.creator, path)
+            await self._filesystem.create_file(found.creator, path, upload)
+            stored = True
+        except FileAlreadyExists:
+            # Omit the details that authenticated users get, so that the file's location is not revealed.
+            raise FileAlreadyExists("a file with this name already exists") from None
+        except ResourceLocked as error:
+            raise ResourceLocked("the directory is temporarily locked", error.retry_after_seconds) from None
+        except (PermissionDenied, ParentNotADirectory):
+            raise PermissionDenied("a file with this name cannot be stored here") from None
+        except Conflict:
+            raise Conflict("the directory changed during the upload; send the file again") from None
+        finally:
+            if use is not None:
+                use.end(completed=stored)
+        self._metrics.link_consumed("success")
+        return Response(status=201)
+
+    async def _unused_path(self, creator: Principal, path: str) -> str:
+        """Return ``path``, or a numbered variant of it if it already exists."""
+        parent, _, name = path.rpartition("/")
+        stem, dot, extension = name.rpartition(".")
+        if not stem:
+            stem, dot, extension = name, "", ""
+        for number in range(2, _MAX_NAME_SUFFIX):
+            try:
+                await self._filesystem.stat(creator, path)
+            except FileNotFound:
+                break
+            path = f"{parent}/{stem} ({number}){dot}{extension}"
+        return path
+
+    async def _body(self, request: Request, found: FoundLink) -> AsyncIterator[bytes]:
+        """Yield the body. Then check again that the creator may add files, because an upload can take hours."""
+        async for chunk in request.body:
+            yield chunk
+        await self._links.check_creator(found)
+
+    def _upload(self, request: Request, found: FoundLink) -> Upload:
+        reject_form(request)
+        declared = request.body.declared_length
+        if declared is not None and declared > self._max_upload_bytes:
+            raise PayloadTooLarge(f"the body exceeds the limit of {self._max_upload_bytes} bytes")
+        return Upload(
+            body=self._body(request, found),
+            max_size=self._max_upload_bytes,
+            declared_size=declared,
+            preconditions=Preconditions(inside=found.inode.id),
+            content_type=content_type_to_store(request.header("content-type")),
+            digests=tuple(ExpectedDigest(*digest) for digest in digests.expected_digests(request.headers)),
+        )

@@ -1,0 +1,148 @@
+"""Validation of the JSON body of a PATCH request, and its translation into a file system request."""
+
+from __future__ import annotations
+
+import re
+from contextlib import suppress
+
+import msgspec
+from msgspec import UNSET, UnsetType
+
+from callfs import paths
+from callfs import permissions as access
+from callfs.errors import BadRequest, NotADirectory, PermissionDenied
+from callfs.fs.filesystem import MoveRequest
+from callfs.metadata import user_attributes
+from callfs.metadata.commands import AttributeChanges
+from callfs.model import Inode, Preconditions, Principal
+from callfs.web.bodies import decode
+from callfs.web.messages import Request
+from callfs.web.rest.files.placement_options import PlacementValidator
+from callfs.web.semantics.initial_attributes import parse_mode, parse_mtime
+from callfs.web.semantics.representation import STORED_HEADERS, storable_content_type, storable_header
+
+MAX_BODY_BYTES = 1024 * 1024
+_USER = re.compile(r"[A-Za-z0-9._@-]{1,64}")
+
+
+class Change(msgspec.Struct, frozen=True, kw_only=True):
+    """The JSON body of a PATCH request."""
+
+    name: str | UnsetType = UNSET
+    destination: str | UnsetType = UNSET
+    backend: str | UnsetType = UNSET
+    instance: str | UnsetType = UNSET
+    overwrite: bool | UnsetType = UNSET
+    create_parents: bool | UnsetType = UNSET
+    mode: str | UnsetType = UNSET
+    mtime: str | UnsetType = UNSET
+    content_type: str | UnsetType = UNSET
+    owner: str | UnsetType = UNSET
+    headers: dict[str, str] | UnsetType = UNSET
+    tags: dict[str, str | None] = {}
+    metadata: dict[str, str | None] = {}
+
+
+async def read_change(request: Request) -> Change:
+    """Read the body of a PATCH request, and record its destination for the log."""
+    change = decode(await request.body.read(MAX_BODY_BYTES), Change)
+    with suppress(BadRequest):  # reported when the change is validated
+        if change.name is not UNSET:
+            request.audit.destination = paths.join(paths.parent(request.path), paths.valid_name(change.name))
+        elif change.destination is not UNSET:
+            request.audit.destination = paths.canonical(change.destination)
+    return change
+
+
+def move_request(
+    change: Change,
+    source: Inode,
+    principal: Principal,
+    placements: PlacementValidator,
+    *,
+    overwrite: bool,
+    directory_expected: bool,
+    preconditions: Preconditions,
+) -> MoveRequest:
+    """
+    Translate a PATCH body into a request to the file system.
+
+    :param source: the inode that is currently at the path.
+    :param overwrite: the value of the ``overwrite`` query parameter.
+    :raises BadRequest: the change is invalid or has no effect.
+    :raises callfs.errors.InvalidPath: the name or destination is invalid.
+    :raises NotADirectory: the source is a file and the destination ends with a slash.
+    :raises PermissionDenied: a user who is not an administrator specified ``owner``.
+    """
+    destination = _destination(change, source)
+    attributes = _attributes(change, principal)
+    instance = None if change.instance is UNSET else change.instance
+    backend = None if change.backend is UNSET else placements.for_relocation(change.backend, instance)
+    relocates = backend is not None or instance is not None
+    if destination == source.path and not relocates and not (attributes.any() and change.destination is UNSET):
+        raise BadRequest("nothing to change: the file is already at that path and no other change was requested")
+    return MoveRequest(
+        source=source.path,
+        destination=destination,
+        overwrite=overwrite or change.overwrite is True,
+        create_parents=change.create_parents is True,
+        directory_expected=directory_expected,
+        attributes=attributes,
+        preconditions=preconditions,
+        backend=backend,
+        instance=instance,
+    )
+
+
+def _destination(change: Change, source: Inode) -> str:
+    if change.name is not UNSET and change.destination is not UNSET:
+        raise BadRequest("specify either name or destination, not both")
+    if change.name is not UNSET:
+        return paths.join(paths.parent(source.path), paths.valid_name(change.name))
+    if change.destination is UNSET:
+        return source.path
+    destination = paths.canonical(change.destination)
+    if not change.destination.startswith("/"):
+        raise BadRequest("destination must be an absolute path, beginning with a slash")
+    if destination == paths.ROOT:
+        raise BadRequest("the root can't be the destination of a move")
+    if paths.indicates_directory(change.destination) and not source.is_directory:
+        raise NotADirectory("the destination has a trailing slash, but the source is a file")
+    return destination
+
+
+def _attributes(change: Change, principal: Principal) -> AttributeChanges:
+    of_user = user_attributes.to_headers(change.tags, change.metadata)
+    return AttributeChanges(
+        mode=None if change.mode is UNSET else parse_mode(change.mode),
+        mtime=None if change.mtime is UNSET else parse_mtime(change.mtime),
+        content_type=None if change.content_type is UNSET else _content_type(change.content_type),
+        owner=None if change.owner is UNSET else _owner(change.owner, principal),
+        headers=(of_user or None) if change.headers is UNSET else _headers(change.headers) | of_user,
+    )
+
+
+def _headers(changes: dict[str, str]) -> dict[str, str]:
+    """Validate changes to the stored headers and key them by lowercase name. An empty value removes a header."""
+    normalized = {name.lower(): value.strip() for name, value in changes.items()}
+    if unknown := normalized.keys() - {name.lower() for name in STORED_HEADERS}:
+        raise BadRequest(
+            f"{', '.join(sorted(unknown))} cannot be stored with a file; the supported headers are "
+            f"{', '.join(STORED_HEADERS)}"
+        )
+    return {name: storable_header(name, value) for name, value in normalized.items()}
+
+
+def _content_type(text: str) -> str:
+    media_type = storable_content_type(text)
+    if media_type is None:
+        raise BadRequest('content_type must be a media type, for example "text/plain; charset=utf-8"')
+    return media_type
+
+
+def _owner(user: str, principal: Principal) -> str:
+    if not access.may_change_owner(principal):
+        raise PermissionDenied("only an administrator may change the owner")
+    if _USER.fullmatch(user) is None:
+        raise BadRequest("owner must be a user id: up to 64 letters, digits, and . _ @ -")
+    return user

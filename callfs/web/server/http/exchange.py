@@ -1,0 +1,309 @@
+"""The lifecycle of one request, from its head to its access event, independent of the HTTP version."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Mapping
+from functools import partial
+from types import MappingProxyType
+from typing import Protocol, TypeVar
+
+from twisted.internet.defer import CancelledError
+from twisted.python.failure import Failure
+
+from callfs.errors import BadRequest, CallFSError
+from callfs.model import INTERNAL_USER, Principal
+from callfs.runtime.deferreds import Task
+from callfs.telemetry import tracing
+from callfs.web.application import Target
+from callfs.web.errors import internal_error
+from callfs.web.messages import AuditDetails, Request, Response
+from callfs.web.query import query_parameters
+from callfs.web.server.http.access_log import NO_ROUTE, RequestSummary, report, report_if_slow
+from callfs.web.server.http.context import Context
+from callfs.web.server.http.front_end import Upgraded
+from callfs.web.server.http.request_body import BodyStream
+from callfs.web.server.http.request_head import RequestHead
+from callfs.web.server.http.response_body import (
+    ClientDisconnected,
+    ResponseStream,
+    head_of,
+    release,
+    send,
+    try_send_immediately,
+)
+
+CLIENT_CLOSED_REQUEST = 499
+"""The status logged when the client disconnects before there is a response, following nginx."""
+
+T = TypeVar("T")
+
+REQUEST_ID_BYTES = 8
+_NO_PARAMETERS: Mapping[str, str] = MappingProxyType({})
+
+
+class ExchangeTransport(ResponseStream, Protocol):
+    """The interface that an exchange needs from its connection or stream."""
+
+    peer_host: str
+    secure: bool
+    bytes_sent: int
+    """The number of response body bytes sent so far."""
+
+    headers_sent: bool
+    """Whether the response headers have been sent."""
+
+    was_aborted: bool
+    """Whether the response was aborted, by :meth:`abort` or by a timeout."""
+
+    def hand_over(self, upgraded: Upgraded) -> None:
+        """Hand the connection over to another protocol. :meth:`Exchange.upgrade_ended` is called when it closes."""
+
+    def acked_bytes(self) -> int:
+        """Return a counter that increases as long as the client keeps acknowledging response data."""
+
+    def abort(self) -> None:
+        """Abort immediately, so that the client cannot mistake a partial response for a complete one."""
+
+    def exchange_ended(self) -> None:
+        """Handle the end of the exchange."""
+
+
+class Exchange:
+    """
+    One request and its response. The front end sees it as a :class:`callfs.web.server.http.front_end.Incoming`.
+
+    :param transport: the connection or stream that carries the request.
+    :param body: the request body, which the transport fills.
+    """
+
+    def __init__(self, context: Context, transport: ExchangeTransport, head: RequestHead, body: BodyStream) -> None:
+        self.request_id = context.token_bytes(REQUEST_ID_BYTES).hex()
+        self.body = body
+        self.site = context
+        self._transport = transport
+        self.head = head
+        self.secure = transport.secure
+        self._front_end = context.front_ends.select(head)
+        self._started_at = context.clock.seconds()
+        self.client_address = context.settings.trusted_proxies.client_address(transport.peer_host, head.headers)
+        self.route = NO_ROUTE
+        self.audit = AuditDetails()
+        self.user = ""
+        self._origin: tracing.Origin | None = None
+        self._trace_id = ""
+        self._status = 0
+        self._disconnected = False
+        self._truncated = False
+        self._half_closed = False
+        self._is_long_poll = False
+        self._task: Task[None] | None = None
+        self._cancellable = False
+        self._upgraded: Upgraded | None = None
+
+    def start(self) -> None:
+        """Start handling the request. The headers are complete, but the body may still be arriving."""
+        self.site.metrics.request_started()
+        if self._disconnected:
+            self._finish()  # the client disconnected while the request was queued
+        else:
+            self._task = Task(self._run(), self._task_done)
+
+    def connection_lost(self) -> None:
+        """Handle a client disconnect. A route waiting for the body gets an error; any other route is canceled."""
+        self._disconnected = True
+        notified = self.body.fail(BadRequest("the client disconnected before the request was complete"))
+        if self._cancellable and self._task is not None and not notified:
+            self._task.cancel()
+
+    def body_truncated(self) -> None:
+        """
+        Handle a client that stopped sending before the end of the body. It may still read a response.
+
+        A route that reads the body gets an error when it does so. Other routes continue normally.
+        """
+        self._truncated = True
+        self.body.fail(BadRequest("the request ended before its body was complete", s3_code="IncompleteBody"))
+
+    def half_closed(self) -> None:
+        """Handle a client that closed its side after a complete request. An ordinary close looks the same."""
+        self._half_closed = True
+        if self._is_long_poll and not self._status:
+            self._transport.abort()
+
+    def begin_long_poll(self) -> None:
+        """See :class:`callfs.web.server.http.front_end.Incoming`."""
+        self._is_long_poll = True
+        if self._half_closed:
+            self._transport.abort()
+
+    async def _run(self) -> None:
+        body_was_complete = self.body.complete
+        response: Response | Upgraded | None
+        try:
+            if not self.site.ready and not self._front_end.is_served_before_ready(self.head):
+                await self._await_cancellable(self.site.wait_until_ready())
+            response = await self._await_cancellable(self._front_end.respond(self))
+            if isinstance(response, Upgraded):
+                self._hand_over(response)
+                return
+        except Exception as error:
+            response = self._response_for_exception(error)
+        if body_was_complete and not self._is_long_poll:
+            seconds = self.site.clock.seconds() - self._started_at
+            report_if_slow(self.site, self.head.method, self.route, seconds, self.request_id, self.user)
+        if response is not None:
+            response = self._front_end.finish(self, response)
+            self._status = response.status
+            if response.on_start is not None:
+                response.on_start(self._transport)
+            delivered = await self._deliver(response)
+            if response.on_finish is not None:
+                response.on_finish(delivered and await self._wait_until_acked())
+        self._finish()
+
+    def _hand_over(self, upgraded: Upgraded) -> None:
+        if self._disconnected:
+            raise CancelledError
+        self._upgraded = upgraded
+        self._status = 101
+        self._transport.hand_over(upgraded)
+
+    async def _wait_until_acked(self) -> bool:
+        """Wait for the client to acknowledge the last byte, and return whether it did."""
+        try:
+            return await self._await_cancellable(self._transport.wait_until_acked())
+        except CancelledError:
+            return False
+
+    def _response_for_exception(self, error: Exception) -> Response | None:
+        """Return the response for the exception being handled, or ``None`` if the client has disconnected."""
+        if isinstance(error, CallFSError):
+            return None if self._disconnected else self._error_response(error)
+        return None if self._disconnected and isinstance(error, CancelledError) else self._internal_error_response()
+
+    def _error_response(self, error: CallFSError) -> Response:
+        return self._front_end.error_response(error, self.head, self.request_id)
+
+    def client_uses_tls(self) -> bool:
+        """See :class:`callfs.web.server.http.front_end.Incoming`."""
+        proxies = self.site.settings.trusted_proxies
+        return self.secure or proxies.client_uses_tls(self._transport.peer_host, self.head.headers)
+
+    def request(self, principal: Principal, target: Target) -> Request:
+        """See :class:`callfs.web.server.http.front_end.Incoming`."""
+        head = self.head
+        self.attribute_to(principal)
+        return Request(
+            method=head.method,
+            path=target.path,
+            directory_expected=target.directory_expected,
+            captured=target.captured,
+            principal=principal,
+            request_id=self.request_id,
+            client_address=self.client_address,
+            secure=self.secure,
+            host=head.host,
+            headers=head.headers,
+            parameters=query_parameters(head.query) if head.query else _NO_PARAMETERS,
+            body=self.body,
+            audit=self.audit,
+        )
+
+    def attribute_to(self, principal: Principal) -> None:
+        """Attribute this request's work to its user or, for a peer request, to the originating user."""
+        self.user, self.audit.key_id = principal.user, principal.key_id
+        if principal.user == INTERNAL_USER:
+            self._origin = tracing.from_headers(self.head.headers)
+        own = tracing.Origin(self.request_id, principal.user, tracing.parse_trace(self.head.headers))
+        self._trace_id = (self._origin or own).trace_id
+        tracing.enter(self._origin or own)
+
+    async def _await_cancellable(self, work: Awaitable[T]) -> T:
+        """Await ``work``, allowing a client disconnect to cancel it."""
+        self._cancellable = True
+        try:
+            return await work
+        finally:
+            self._cancellable = False
+
+    async def _deliver(self, response: Response) -> bool:
+        """Send the response, and return whether all of it reached the transport."""
+        try:
+            if self._disconnected:
+                return False
+            head = head_of(response, self.request_id, self.head.method, self._front_end.id_header)
+            if not try_send_immediately(self._transport, head):
+                await self._await_cancellable(send(self._transport, head))
+            return not self._disconnected
+        except (CancelledError, ClientDisconnected):
+            self._transport.abort()
+            return False
+        except Exception as error:
+            self._delivery_failed(error)
+            return False
+        finally:
+            if not isinstance(response.body, bytes):
+                await self._release(response)
+
+    def _delivery_failed(self, error: Exception) -> None:
+        """Handle a failed response body: send an error response if no headers were sent yet, otherwise abort."""
+        if self._disconnected:
+            return
+        if not isinstance(error, CallFSError):
+            self._log_failure()
+        if self._transport.headers_sent:
+            self._transport.abort()
+            return
+        response = self._error_response(error if isinstance(error, CallFSError) else internal_error())
+        self._status = response.status
+        try_send_immediately(
+            self._transport, head_of(response, self.request_id, self.head.method, self._front_end.id_header)
+        )
+
+    async def _release(self, response: Response) -> None:
+        try:
+            await release(response)
+        except Exception:
+            self._log_failure()
+
+    def _internal_error_response(self) -> Response:
+        self._log_failure()
+        return self._error_response(internal_error())
+
+    def _log_failure(self) -> None:
+        self.site.log.failure("request {request_id} failed", request_id=self.request_id)
+
+    def _task_done(self, failure: Failure | None) -> None:
+        """Abort the connection if the exchange itself failed, so that a bug in this module cannot leak it."""
+        if failure is not None:
+            self.site.log.failure("request {request_id} failed", failure, request_id=self.request_id)
+            self._transport.abort()
+
+    def upgrade_ended(self) -> None:
+        """Finish the exchange after the upgraded connection has closed."""
+        self._disconnected = False
+        self._finish()
+
+    def _finish(self) -> None:
+        if not self._status:
+            self._status = CLIENT_CLOSED_REQUEST
+        received, sent = self.body.bytes_received, self._transport.bytes_sent
+        if self._upgraded is not None:
+            received, sent = self._upgraded.traffic()
+        summary = RequestSummary(
+            method=self.head.method,
+            route=self.route,
+            status=self._status,
+            bytes_in=received,
+            bytes_out=sent,
+            duration_seconds=self.site.clock.seconds() - self._started_at,
+            request_id=self.request_id,
+            user=self.user,
+            client_address=self.client_address,
+            aborted=self._disconnected or self._truncated or self._transport.was_aborted,
+            origin=self._origin,
+            trace_id=self._trace_id,
+            audit=self.audit,
+        )
+        self.site.batcher.report(partial(report, self.site, summary))
+        self._transport.exchange_ended()

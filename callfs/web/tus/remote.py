@@ -1,0 +1,102 @@
+"""Forwarding of upload requests to the node that stores the upload."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from urllib.parse import unquote
+
+from callfs.backends.interfaces import ForwardedResponse, IRequestForwarder
+from callfs.errors import BadRequest, FileNotFound, ServiceUnavailable
+from callfs.fs.filesystem import Filesystem
+from callfs.fs.uploads.concatenation import Part
+from callfs.ids import is_blob_id
+from callfs.web.messages import Request, Response
+from callfs.web.tus.local import BLOB_HEADER
+
+ADMIN_HEADER = "X-CallFS-Admin"
+KEY_HEADER = "X-CallFS-Key-ID"
+
+_FORWARDED_REQUEST_HEADERS = ("Content-Type", "Tus-Resumable", "Upload-Checksum", "Upload-Length", "Upload-Offset")
+_FORWARDED_RESPONSE_HEADERS = (
+    "Cache-Control",
+    "Content-Type",
+    "ETag",
+    "Retry-After",
+    "Tus-Resumable",
+    "Tus-Version",
+    "Upload-Concat",
+    "Upload-Defer-Length",
+    "Upload-Expires",
+    "Upload-Length",
+    "Upload-Metadata",
+    "Upload-Offset",
+    "X-CallFS-Path",
+)
+_TRANSIENT_STATUSES = (429, 502, 503, 504)
+
+
+class RemoteUploads:
+    """
+    Access to the uploads that are stored on other nodes.
+
+    :param filesystem: used to check that a node exists.
+    """
+
+    def __init__(self, filesystem: Filesystem, forwarder: IRequestForwarder) -> None:
+        self._filesystem = filesystem
+        self._forwarder = forwarder
+
+    async def handle(self, request: Request, method: str, upload: str) -> Response:
+        """
+        Forward the request to the node that stores the upload, and return its response.
+
+        :param upload: the last segment of the upload's URL, which ends with the node ID.
+        :raises callfs.errors.FileNotFound: the node does not exist.
+        :raises callfs.errors.PeerUnavailable: the node is unreachable.
+        """
+        headers = {
+            name: value for name in _FORWARDED_REQUEST_HEADERS if (value := request.header(name)) is not None
+        }
+        reply = await self._forward(request, method, upload, headers)
+        response_headers = {
+            name: reply.headers[name.lower()]
+            for name in _FORWARDED_RESPONSE_HEADERS
+            if name.lower() in reply.headers
+        }
+        if method == "PATCH":
+            request.audit.path = unquote(response_headers.get("X-CallFS-Path", "")) or None
+        return Response(status=reply.status, headers=response_headers, body=reply.body)
+
+    async def resolve_part(self, request: Request, upload: str) -> Part:
+        """
+        Ask the other node to convert a completed partial upload into a blob that this node can read.
+
+        :raises callfs.errors.BadRequest: the partial upload is incomplete or does not exist.
+        """
+        reply = await self._forward(request, "POST", upload, {})
+        if reply.status != 200:
+            raise BadRequest(f"{upload[:100]} is not a completed partial upload")
+        size, blob_id = int(reply.headers["upload-length"]), reply.headers[BLOB_HEADER.lower()]
+        return Part(upload, size, blob_id, upload.partition(".")[2])
+
+    async def _forward(
+        self, request: Request, method: str, upload: str, headers: Mapping[str, str]
+    ) -> ForwardedResponse:
+        upload_id, _, instance_id = upload.partition(".")
+        # A malformed ID would produce an invalid URL, and the failure would be attributed to the other node.
+        if not is_blob_id(upload_id) or not await self._filesystem.api_endpoint(instance_id):
+            raise FileNotFound("the upload does not exist or has expired; start a new one")
+        admin_header = {ADMIN_HEADER: "true"} if request.principal.is_admin else {}
+        key_header = {} if request.principal.key_id is None else {KEY_HEADER: request.principal.key_id}
+        has_body = method == "PATCH"
+        reply = await self._forwarder.forward(
+            instance_id,
+            method,
+            f"/v1/internal/uploads/{upload}",
+            {**headers, **admin_header, **key_header},
+            aiter(request.body) if has_body else None,
+            request.body.declared_length if has_body else None,
+        )
+        if reply.status in _TRANSIENT_STATUSES or (method == "HEAD" and reply.status >= 500):
+            raise ServiceUnavailable(f"node {instance_id} cannot continue this upload right now")
+        return reply

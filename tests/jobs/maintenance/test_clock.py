@@ -1,0 +1,123 @@
+"""The judgement of the system clock. The durability model covers clusters that have a majority."""
+
+from dataclasses import replace
+
+from callfs.errors import ServiceUnavailable
+from callfs.jobs.clock import ClockWatch
+from callfs.jobs.purge.held_retention import guarded_apply
+from callfs.metadata.commands import RegisterInstance, Remove
+from callfs.metadata.history.policy import HistoryPolicy
+from callfs.metadata.storage.commands import SetDirectory
+from callfs.runtime.clock import NodeClock
+from callfs.storage.alarms import Alarms
+from tests.support.engine import ADMIN, SECOND, START_AT, EngineCase
+
+DAY = 86_400
+
+
+class TestClock(EngineCase):
+    """``error`` is the error of the system clock, and ``peers`` that of each running peer, in seconds."""
+
+    seconds = error = 0
+    peers = ()
+
+    def time(self, error=0):
+        return START_AT + (self.seconds + error) * SECOND
+
+    async def start(self):
+        self.node_clock = NodeClock(lambda: self.time(self.error), lambda: self.seconds * SECOND)
+        self.alarms = Alarms()
+        self.watch = ClockWatch(replace(self.filesystem._context, alarms=self.alarms), self.node_clock)
+        return await self.after(0)
+
+    async def after(self, seconds=5):
+        """Let time pass. Return the errors of the earliest and latest time, and whether there is an alarm."""
+        self.seconds += seconds
+        for number, error in enumerate(self.peers):
+            peer = {"instance_id": f"peer-{number}", "root_id": None, "api_endpoint": ""}
+            await self.store.apply(RegisterInstance(at=self.time(error), **peer))
+        await self.watch.check()
+        times = self.node_clock.earliest(), self.node_clock.now()
+        return *((each - self.time()) // SECOND for each in times), bool(self.alarms.active)
+
+    async def test_a_brief_step_of_a_single_node_shortens_nothing(self):
+        await self.start()
+        for self.error in (4 * DAY, -4 * DAY):
+            assert self.node_clock.now() == self.node_clock.earliest() == self.time()
+            assert await self.after() == (min(0, self.error), max(0, self.error), True)
+            assert self.node_clock.likeliest() == self.time(self.error)
+            self.error = 0
+            assert await self.after(25) == (0, 0, False)
+
+    async def test_a_single_node_accepts_a_step_after_a_day_but_not_at_a_restart(self):
+        await self.start()
+        self.error = 4 * DAY
+        await self.after()
+        assert await self.after(DAY - 10) == await self.start() == (0, 4 * DAY, True)
+        assert await self.after(10) == await self.start() == (4 * DAY, 4 * DAY, False)
+        self.error = 0
+        assert [await self.after(), await self.after(600)] == [(0, 4 * DAY, True), (0, 0, False)]
+
+    async def test_a_single_node_believes_a_week_of_downtime(self):
+        await self.start()
+        self.seconds += 7 * DAY
+        assert await self.start() == (0, 0, False)
+        self.error = 8 * DAY
+        assert await self.start() == (0, 8 * DAY, True)
+
+    async def test_one_peer_and_the_uptime_outvote_a_step(self):
+        self.peers = (0,)
+        await self.start()
+        self.error = 4 * DAY
+        assert await self.after() == await self.after(2 * DAY) == (0, 0, True)
+        self.error, self.peers = 0, (4 * DAY,)
+        assert await self.after() == (0, 0, False)
+
+    async def test_two_nodes_that_disagree_stay_in_doubt(self):
+        self.peers, self.error = (0,), 4 * DAY
+        await self.start()
+        assert await self.after() == await self.after(2 * DAY) == await self.after() == (0, 4 * DAY, True)
+
+    async def test_a_fast_peer_does_not_take_over_a_restarted_node(self):
+        await self.start()
+        self.peers = (400 * DAY,)
+        assert await self.start() == await self.after() == (0, 0, False)
+
+    async def test_drift_from_the_only_peer_expires_nothing(self):
+        self.peers = (0,)
+        await self.start()
+        for self.error in (50, 100, 150):
+            await self.after()
+        assert await self.after() == (0, 150, True)
+
+    async def test_a_node_that_starts_behind_its_last_run_continues_from_there(self):
+        await self.start()
+        self.error = -400 * DAY
+        assert await self.start() == await self.start() == (-400 * DAY, 0, True)
+
+    async def test_a_pending_end_of_firm_retention_waits_for_a_certain_time(self):
+        await self.put("/firm/f")
+        for policy in (HistoryPolicy(DAY, firm=True), HistoryPolicy(0, firm=False)):
+            await self.store.apply(SetDirectory(at=self.time(), principal=ADMIN, path="/firm", history=policy))
+        await self.start()
+        self.error = 4 * DAY
+        await self.after()
+        apply = guarded_apply(self.store, self.node_clock)
+        removal = Remove(at=self.node_clock.now(), principal=ADMIN, path="/firm/f", garbage_not_before_at=0)
+        await self.refused(ServiceUnavailable, apply(removal))
+        await self.after(DAY)
+        await apply(removal)
+
+    async def test_a_correction_of_most_clocks_is_accepted(self):
+        self.peers, self.error = (DAY, DAY), DAY
+        await self.start()
+        self.peers, self.error = (0, DAY), 0
+        assert await self.after() == (0, 0, False)
+
+    async def test_the_last_heartbeats_of_stopped_nodes_do_not_vote(self):
+        self.peers = (0, 0)
+        await self.start()
+        self.peers = ()
+        self.seconds += 3600
+        assert await self.start() == (-3600, 0, True)
+        assert await self.after(3600) == (0, 0, False)

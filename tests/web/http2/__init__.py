@@ -1,1 +1,0 @@
-"""Tests of callfs.web.http2."""

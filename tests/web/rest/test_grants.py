@@ -1,0 +1,206 @@
+"""The routes for grants and public directories, and the headers that set a mode or mtime during a write."""
+
+from msgspec.structs import replace
+
+from callfs.fs.changes.feed import ChangeFeed
+from callfs.fs.feed_entries import latest_cursor
+from callfs.metadata.commands import WriteRecords
+from callfs.metadata.decisions.tree.grants import SHARED
+from callfs.model import Level, Principal
+from tests.support.engine import ADMIN, ALICE, BOB
+from tests.support.routes import NOBODY, RouteCase
+
+RITA = Principal("rita", is_restricted=True, groups=("oidc:team",))
+TEAM = "group:oidc:team"
+
+
+class GrantCase(RouteCase):
+    def grant(self, path, subject, level, principal=ALICE):
+        return self.send("PATCH", f"/v1/grants{path}", {"grants": {subject: level}}, principal=principal)
+
+    async def chmod(self, path, mode, principal=ALICE):
+        assert (await self.send("PATCH", f"/v1/files{path}", {"mode": mode}, principal=principal)).status == 200
+
+
+class TestGrants(GrantCase):
+    async def test_the_explanation(self):
+        await self.put("/a/b/c/file")
+        await self.grant("/a", TEAM, "write")
+        await self.chmod("/a/b", "0700")
+        await self.grant("/a/b/c", TEAM, "read")
+        found = (await self.send("GET", "/v1/grants/a/b/c/file", principal=RITA)).json()
+        private = {"path": "/a/b", "owner": "alice"}
+        assert (found["level"], found["owner_level"], found["others_level"]) == ("read", "manage", "none")
+        assert found["private"] == [private]
+        assert found["reasons"] == [
+            "restricted, so only grants count",
+            f"{TEAM} has write on /a, but /a/b is private to alice",
+            f"{TEAM} has read on /a/b/c",
+        ]
+        assert [tuple(each.values()) for each in found["grants"]] == [
+            (TEAM, "write", "/a", private),
+            ("user:alice", "manage", "/a", None),
+            (TEAM, "read", "/a/b/c", None),
+        ]
+        of_bob = (await self.send("GET", "/v1/grants/a/b/c/file?user=bob")).json()
+        assert (of_bob["level"], of_bob["reasons"]) == ("none", ["/a/b is private to alice"])
+        shared = (await self.send("GET", "/v1/shared", principal=RITA)).json()["items"]
+        assert [(each["path"], each["level"]) for each in shared] == [("/a", "write"), ("/a/b/c", "read")]
+
+    async def test_grants_that_do_not_concern_the_caller_are_hidden(self):
+        await self.put("/a/b/file")
+        await self.grant("/a", "user:bob", "read")
+        await self.chmod("/a/b", "0700")
+        await self.grant("/a/b", TEAM, "read")
+        assert b"user:bob" not in (await self.send("GET", "/v1/grants/a/b", principal=RITA)).body
+        assert (await self.send("GET", "/v1/shared?user=bob", principal=RITA)).status == 403
+        assert (await self.send("GET", "/v1/shared?user=bob", principal=ADMIN)).json()["items"][0]["path"] == "/a"
+
+    async def test_bad_requests_change_nothing(self):
+        await self.put("/a/file")
+        for path, subject, level, status, text in (
+            ("/a", "user:nobody", "read", 400, "there is no user 'nobody'"),
+            ("/a", "group:nobody", "read", 400, "callfs group add"),
+            ("/a", "bob", "read", 400, "user:NAME"),
+            ("/a", "user:bob", "all", 400, "read, append, write or manage"),
+            ("/a", "anyone", "write", 400, "only be granted read"),
+            ("/a/file", "user:bob", "read", 400, "grants belong to a directory"),
+            ("/missing", "user:bob", "read", 404, "does not exist"),
+        ):
+            answer = await self.grant(path, subject, level, ADMIN)
+            assert (answer.status, text in answer.json()["message"]) == (status, True), answer.body
+        assert (await self.send("GET", "/v1/grants/a")).json()["grants"] == []
+
+    async def test_only_managers_learn_which_names_exist(self):
+        await self.put("/a/file")
+        answers = [await self.grant("/a", subject, "read", BOB) for subject in ("user:alice", "user:nobody")]
+        assert {(each.status, each.body) for each in answers} == {(403, answers[0].body)}
+
+    async def test_an_owner_cannot_take_over_another_users_file(self):
+        await self.filesystem.create_directory(ALICE, "/a")
+        await self.filesystem.create_directory(ALICE, "/shared")
+        await self.put("/a/deep/file", principal=BOB)
+        assert b"entries of other users" in (await self.grant("/a", "user:alice", "write")).body
+        assert (await self.grant("/shared", TEAM, "read")).status == 200
+        assert (await self.send("PATCH", "/v1/files/a", {"destination": "/shared/a"})).status == 403
+        assert (await self.send("PATCH", "/v1/files/a", {"destination": "/b"})).status == 200
+
+    async def test_a_subject_has_a_limited_number_of_grants(self):
+        await self.filesystem.create_directory(ALICE, "/a")
+        writes = tuple(SHARED.create(f"user:bob\x01{number:032}", True) for number in range(1000))
+        await self.store.apply(WriteRecords(at=0, lock="test", writes=writes))
+        assert b"already has grants on 1000" in (await self.grant("/a", "user:bob", "read")).body
+        assert (await self.grant("/a", "user:bob", "read", ADMIN)).status == 200
+
+
+class TestFeed(GrantCase):
+    async def events(self, cursor, principal=RITA, path="/"):
+        page = await ChangeFeed(self.store, self.clock).read(principal, path, cursor)
+        return [(each.kind, each.path) for each in page.events]
+
+    async def test_a_grant_works_below_a_private_directory_and_ends_with_an_event(self):
+        await self.put("/home/shared/old")
+        await self.chmod("/home", "0700")
+        start = await latest_cursor(self.store)
+        await self.grant("/home/shared", TEAM, "read")
+        await self.put("/home/shared/new")
+        await self.put("/home/secret")
+        assert await self.events(start) == [("rescan", "/home/shared"), ("created", "/home/shared/new")]
+        assert await self.events(start, RITA.with_key("k", scope="/home/shared/old")) == []
+        cursor = await latest_cursor(self.store)
+        await self.grant("/home/shared", TEAM, None)
+        await self.put("/home/shared/later")
+        assert await self.events(cursor) == [("deleted", "/home/shared")]
+
+    async def test_a_key_cannot_watch_outside_its_path(self):
+        await self.put("/other/file")
+        start = await latest_cursor(self.store)
+        await self.filesystem.remove(ALICE, "/other", recursive=True)
+        assert await self.events(start, ALICE.with_key(None, scope="/own"), "/other/file") == []
+
+    async def test_a_reused_path_reveals_nothing(self):
+        start = await latest_cursor(self.store)
+        for directory in ("/open/d", "/closed/d"):
+            await self.filesystem.create_directory(ALICE, directory)
+            if "closed" in directory:
+                await self.chmod("/closed", "0700")
+                await self.grant(directory, "user:bob", "read")
+            await self.put(f"{directory}/secret")
+            await self.filesystem.remove(ALICE, directory, recursive=True)
+            await self.filesystem.create_directory(ALICE, directory)
+            await self.grant(directory, TEAM, "read")
+        assert await self.events(start) == [("rescan", "/open/d"), ("rescan", "/closed/d")]
+        unrestricted = Principal("dora", groups=RITA.groups)
+        assert {kind for kind, _ in await self.events(start, unrestricted, "/closed/d/secret")} == {"rescan"}
+
+
+class TestPublic(GrantCase):
+    async def setUp(self):
+        await super().setUp()
+        for name in ("site/<b>.txt", "site/private", "site/sub/file", "site/z", "secret"):
+            await self.put(f"/top/{name}", name.encode())
+        await self.chmod("/top", "0700")
+        await self.chmod("/top/site/private", "0600")
+        assert (await self.grant("/top/site", "anyone", "read", ADMIN)).status == 200
+
+    def get(self, target, method="GET", **headers):
+        return self.send(method, f"/public{target}", headers=headers, principal=NOBODY)
+
+    async def test_files(self):
+        answer = await self.get("/top/site/sub/file")
+        assert answer.body == b"site/sub/file"
+        assert (await self.get("/top/site/sub/file", range="bytes=0-3")).body == b"site"
+        assert (await self.get("/top/site/sub/file", **{"if-none-match": answer.headers["ETag"]})).status == 304
+        for each in (answer, await self.get("/top/site/sub/file", "HEAD")):
+            assert (each.status, "alice" in str(each.headers)) == (200, False)
+
+    async def test_listings_omit_private_entries(self):
+        names, query = [], ""
+        while query is not None:
+            page = (await self.get(f"/top/site?limit=1{query}")).json()
+            names += [each["name"] for each in page["items"]]
+            query = f"&cursor={page['next_cursor']}" if "next_cursor" in page else None
+        assert names == ["<b>.txt", "sub", "z"]
+        page = (await self.get("/top/site/", accept="text/html")).body.decode()
+        assert 'href="/public/top/site/%3Cb%3E.txt?download=true"><bdi>&lt;b&gt;.txt' in page
+
+    async def test_everything_else_looks_missing(self):
+        for path in ("/", "/top", "/top/secret", "/top/site/private", "/top/site/missing", "/top/site/z/"):
+            for method in ("GET", "HEAD"):
+                assert (await self.get(path, method)).status == 404, path
+        await self.grant("/top/site", "anyone", None)
+        assert (await self.get("/top/site/z")).status == 404
+
+    async def test_other_users_cannot_publish(self):
+        await self.chmod("/top", "0755")
+        assert (await self.send("PUT", "/v1/files/top/site/sub/new", b"x", principal=BOB)).status == 403
+        assert (await self.send("PUT", "/v1/files/top/new", b"x", principal=BOB)).status == 201
+
+
+class TestInitialAttributes(GrantCase):
+    async def test_an_append_key_sets_them_on_new_entries(self):
+        key = ALICE.with_key(None, Level.APPEND)
+        mode, mtime = {"x-callfs-create-mode": "0600"}, {"x-callfs-set-mtime": "1970-01-01T00:00:01Z"}
+        assert (await self.send("PUT", "/v1/files/file", b"x", mode | mtime, key)).status == 201
+        assert (await self.send("POST", "/v1/files/directory/", b"", mode, key)).status == 201
+        file, directory = [await self.filesystem.stat(ALICE, path) for path in ("/file", "/directory")]
+        assert (file.mode, file.mtime, directory.mode) == (0o600, 1_000_000, 0o600)
+
+    async def test_the_response_confirms_only_an_mtime_that_was_set(self):
+        mtime = {"x-callfs-set-mtime": "1970-01-01T00:00:01Z"}
+        response = await self.send("PUT", "/v1/files/set", b"x", mtime)
+        assert response.headers["X-CallFS-MTime"] == "1970-01-01T00:00:01.000000Z"
+        put_file = self.filesystem.put_file
+        self.filesystem.put_file = lambda user, path, upload: put_file(user, path, replace(upload, mtime=None))
+        assert "X-CallFS-MTime" not in (await self.send("PUT", "/v1/files/lost", b"x", mtime)).headers
+
+    async def test_they_are_refused_where_they_cannot_apply(self):
+        await self.put("/file")
+        for method, target, name, value in (
+            ("PUT", "/new", "x-callfs-create-mode", "rw"),
+            ("PUT", "/new", "x-callfs-set-mtime", "today"),
+            ("PUT", "/new?copy_from=/file", "x-callfs-create-mode", "0600"),
+            ("POST", "/new/", "x-callfs-set-mtime", "1970-01-01T00:00:01Z"),
+        ):
+            assert (await self.send(method, f"/v1/files{target}", b"", {name: value})).status == 400
+        assert await self.store.get("/new") is None

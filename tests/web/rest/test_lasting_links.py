@@ -1,0 +1,264 @@
+"""Long and unlimited links, the permissions that links take from their creators, and browsing."""
+
+from __future__ import annotations
+
+import base64
+import io
+from zipfile import ZipFile
+
+from msgspec.structs import replace
+from twisted.internet.defer import Deferred
+
+from callfs.errors import FileNotFound
+from callfs.fs.links import shared
+from callfs.fs.types import MoveRequest
+from callfs.metadata.features import Feature
+from callfs.model import Level, Principal, Quota
+from tests.support.engine import ADMIN, ALICE, BOB, settled
+from tests.support.routes import MemoryBody
+from tests.web.rest.test_link_transfers import HTML, TransferCase
+
+DAY = 86_400
+FILE = "/d/a <b>.txt"
+
+
+class LinkCase(TransferCase):
+    async def order(self, principal=ALICE, path=FILE, **terms):
+        await self.advance(1)
+        body = {"path": path, "expiry_seconds": 60, **terms}
+        return await self.send("POST", "/v1/links/generate", body, principal=principal)
+
+    async def status(self, token, suffix=""):
+        return (await self.fetch(token, suffix)).status
+
+    async def listed(self, principal=ALICE):
+        return (await self.send("GET", "/v1/links", principal=principal)).json()["links"]
+
+    async def key(self, user="alice", **limits):
+        """Return the principal of a new stored key."""
+        created = await self.filesystem.accounts.keys.create(user, **limits)
+        return await self.filesystem.users.resolve(user, created.id)
+
+    async def settle(self, change):
+        """Run a change of accounts, which waits on the clock after its commit."""
+        timers = set(self.clock.getDelayedCalls())
+        running = Deferred.fromCoroutine(change)
+        await settled(lambda: running.called or bool(set(self.clock.getDelayedCalls()) - timers))
+        await self.advance(2)
+        return await running
+
+
+class TestLifetime(LinkCase):
+    async def test_a_year(self):
+        token = await self.token(expiry_seconds=365 * DAY, max_uses=2)
+        self.clock.advance(364 * DAY)
+        assert await self.status(token) == 200
+        self.clock.advance(DAY)
+        assert await self.status(token) == 410
+
+    async def test_a_lower_limit_shortens_existing_links(self):
+        token = await self.token(expiry_seconds=30 * DAY, max_uses=2)
+        (before,) = await self.listed()
+        self.filesystem.links.lifetime.max_seconds = 100
+        assert (await self.listed())[0]["expires_at"] < before["expires_at"]
+        assert await self.status(token) == 200
+        assert "1 to 100" in (await self.order(expiry_seconds=101)).json()["message"]
+        await self.advance(100)
+        assert (await self.status(token), await self.listed()) == (410, [])
+
+    async def test_unlimited_uses_take_no_claims(self):
+        token, inbox = await self.token(max_uses=0), await self.token("/d", kind="upload", max_uses=0)
+        assert await self.filesystem.links.begin_use(await self.filesystem.links.find(token)) is None
+        assert [await self.status(token) for _ in range(3)] == [200] * 3
+        assert (await self.send("HEAD", f"/download/{token}")).status == 200
+        assert (await self.send("PUT", f"/download/{inbox}/new", b"x")).status == 201
+        assert [(each["max_uses"], each["uses"]) for each in await self.listed()] == [(0, 0)] * 2
+
+    async def test_number_of_lasting_links(self):
+        self.patch_value(shared, "MAX_LASTING_LINKS", 2)
+        statuses = [
+            (await self.order(**terms)).status for terms in ({}, {"max_uses": 0}, {"expiry_seconds": DAY + 1})
+        ]
+        statuses += [(await self.order(**terms)).status for terms in ({"max_uses": 0}, {"expiry_seconds": DAY})]
+        assert statuses == [201, 201, 201, 409, 201]
+        await self.advance(60)
+        assert (await self.order(max_uses=0)).status == 201
+
+    async def test_rolling_upgrade(self):
+        self.patch_value(self.store, "supports", lambda feature: feature < Feature.FORMAT_3)
+        orders = ({"max_uses": 0}, {"expiry_seconds": DAY + 1}, {"expiry_seconds": DAY, "max_uses": 3})
+        assert [(await self.order(**terms)).status for terms in orders] == [503, 503, 201]
+
+    def patch_value(self, target, name, value):
+        self.addCleanup(setattr, target, name, getattr(target, name))
+        setattr(target, name, value)
+
+
+class TestLevels(LinkCase):
+    async def test_required_levels(self):
+        orders = (
+            {},
+            {"path": "/d", "kind": "upload"},
+            {"max_uses": 0},
+            {"expiry_seconds": DAY + 1},
+            {"path": "/d", "kind": "upload", "max_uses": 0},
+        )
+        for principal, allowed in (
+            (await self.key(level=Level.WRITE, path="/other"), 0),
+            (await self.key(level=Level.READ), 1),
+            (await self.key(level=Level.APPEND), 2),
+            (BOB, 2),
+            (await self.key(level=Level.WRITE, path="/d"), 5),
+        ):
+            statuses = [(await self.order(principal, **terms)).status for terms in orders]
+            assert statuses == [201] * allowed + [403] * (5 - allowed), principal
+
+    async def test_ancestors_of_the_keys_path_cannot_be_shared(self):
+        assert (await self.order(await self.key(path="/d"), "/", kind="download")).status == 403
+
+    async def test_links_follow_grants_and_groups(self):
+        accounts, grants = self.filesystem.accounts, self.filesystem.grants
+        await self.patch("/d", {"mode": "0700"})
+        await self.settle(accounts.groups.add("team", ["bob"]))
+        await grants.change(ALICE, "/d", {"group:team": Level.WRITE})
+        bob = await self.filesystem.users.resolve("bob")
+        tokens = [await self.token(principal=bob, max_uses=uses) for uses in (9, 0)]
+        assert [await self.status(each) for each in tokens] == [200, 200]
+        await grants.change(ALICE, "/d", {"group:team": Level.READ})
+        assert [await self.status(each) for each in tokens] == [200, 404]
+        await self.settle(accounts.groups.remove_members("team", ["bob"]))
+        assert [await self.status(each) for each in tokens] == [404, 404]
+
+    async def test_links_end_with_their_key_but_not_with_a_session(self):
+        keys, key = self.filesystem.accounts.keys, await self.key(path="/d")
+        session = await keys.create_session("alice", await self.filesystem.accounts.get("alice"))
+        signed_in = await self.filesystem.users.resolve("alice", session.id)
+        tokens = [await self.token(principal=each, max_uses=9) for each in (key, signed_in)]
+        for key_id in (key.key_id, session.id):
+            await self.settle(keys.revoke(key_id))
+        assert [await self.status(each) for each in tokens] == [404, 200]
+        assert len(await self.listed()) == 1
+
+    async def test_target_moved_out_of_the_keys_path(self):
+        token = await self.token(principal=await self.key(path="/d"))
+        await self.patch(FILE, {"destination": "/elsewhere"})
+        assert await self.status(token) == 404
+
+    async def test_a_promotion_does_not_extend_links(self):
+        await self.send("PUT", "/v1/files/d/private", b"x", principal=BOB)
+        await self.patch("/d/private", {"mode": "0600"}, principal=BOB)
+        before = await self.token("/d", kind="download")
+        promoted = Principal("alice", is_admin=True)
+        self.filesystem.replace_users([promoted, BOB], clean_up=True)
+        after = await self.token("/d", promoted, kind="download")
+        assert [await self.status(each, "/private") for each in (before, after)] == [404, 200]
+
+    async def test_limited_keys_list_and_revoke_only_what_they_cover(self):
+        await self.upload("/e/x")
+        reader, writer = await self.key(level=Level.READ), await self.key(path="/e")
+        for path, principal in ((FILE, ALICE), ("/e/x", ALICE), (FILE, reader)):
+            await self.token(path, principal)
+        ids = [each["id"] for each in await self.listed()]
+        for key, own in ((reader, ids[2]), (writer, ids[1])):
+            assert [each["id"] for each in await self.listed(key)] == [own]
+            revoked = [
+                (await self.send("DELETE", f"/v1/links/{each}", principal=key)).status for each in (ids[0], own)
+            ]
+            assert revoked == [403, 204]
+
+    async def test_creator_disabled_during_an_upload(self):
+        case, accounts = self, self.filesystem.accounts
+        await accounts.add("dora")
+        token = await self.token("/d", await self.filesystem.users.resolve("dora"), kind="upload")
+
+        class Body(MemoryBody):
+            async def __anext__(self):
+                if not self.taken:
+                    await case.settle(accounts.change("dora", lambda user: replace(user, is_disabled=True)))
+                return await super().__anext__()
+
+        assert (await self.send("PUT", f"/download/{token}/new", Body(b"late"))).status == 404
+        assert (await self.get("/d/new")).status == 404
+
+    async def test_uploads_keep_the_creators_quota(self):
+        quota = Quota(bytes=5)
+        await self.settle(self.filesystem.accounts.change("carol", lambda user: replace(user, quota=quota)))
+        token = await self.token("/d", await self.filesystem.users.resolve("carol"), kind="upload")
+        creator = (await self.filesystem.links.find(token)).creator
+        assert (creator.quota, creator.is_admin) == (quota, False)
+
+
+class TestBrowsing(LinkCase):
+    async def setUp(self):
+        await super().setUp()
+        await self.upload("/d/sub/ü #?.txt", b"nested")
+        await self.upload("/outside", b"outside")
+        for path, mode in (("/d/bob-file", "0600"), ("/d/bob-dir/", "0700")):
+            await self.send("POST", f"/v1/files{path}", principal=BOB)
+            await self.patch(path, {"mode": mode}, principal=BOB)
+        await self.send("PUT", "/v1/files/d/bob-dir/inner", b"x", principal=BOB)
+        self.link = await self.token("/d", kind="download", max_uses=2)
+
+    async def test_listing(self):
+        listing = (await self.fetch(self.link, "/")).json()
+        assert listing["path"] == "/"
+        assert [(each["name"], each["type"]) for each in listing["items"]] == [
+            ("a <b>.txt", "file"),
+            ("sub", "directory"),
+        ]
+        assert set(listing["items"][0]) == {"name", "type", "size", "mtime"}
+        assert (await self.fetch(self.link, "/sub")).json()["items"][0]["name"] == "ü #?.txt"
+
+    async def test_cursors_reveal_only_listed_names(self):
+        cursor = (await self.fetch(self.link, "/?limit=1")).json()["next_cursor"]
+        assert base64.urlsafe_b64decode(cursor + "==")[8:] == b"a <b>.txt"
+        rest = (await self.fetch(self.link, f"/?limit=1&cursor={cursor}")).json()
+        assert ([each["name"] for each in rest["items"]], "next_cursor" in rest) == (["sub"], False)
+
+    async def test_unreadable_entries_look_like_missing_ones(self):
+        for name in ("bob-file", "bob-dir", "bob-dir/inner", "missing", "a%20%3Cb%3E.txt/"):
+            answer = await self.fetch(self.link, f"/{name}")
+            assert (answer.status, answer.code, b"/d/" in answer.body) == (404, "NOT_FOUND", False)
+        assert b"bob-" not in (await self.fetch(self.link, **HTML)).body
+        assert b"bob-" not in (await self.fetch(self.link)).body
+
+    async def test_paths_stay_inside(self):
+        for path in ("/../outside", "/sub/../../outside", "/%2e%2e/outside", "/..%2foutside", "//outside"):
+            assert await self.status(self.link, path) in (400, 404), path
+
+    async def test_another_directory_at_the_same_path(self):
+        found = await self.filesystem.links.find(self.link)
+        await self.filesystem.move(ADMIN, MoveRequest(source="/d", destination="/moved"))
+        await self.upload("/d/new")
+        await self.refused(FileNotFound, self.filesystem.links.locate(found, "/new"))
+
+    async def test_each_file_or_archive_is_one_use(self):
+        for _ in range(3):
+            assert await self.status(self.link, "/sub/") == 200
+        name = "/sub/%C3%BC%20%23%3F.txt"
+        assert b"Download" in (await self.fetch(self.link, name, **HTML)).body
+        assert (await self.send("HEAD", f"/download/{self.link}{name}")).response.content_length == 6
+        parts = [(await self.fetch(self.link, name, Range=f"bytes={each}")).body for each in ("0-2", "3-")]
+        assert b"".join(parts) == b"nested"
+        archive = await self.fetch(self.link, "/sub/?archive=zip")
+        assert ZipFile(io.BytesIO(archive.body)).namelist() == ["sub/", "sub/ü #?.txt"]
+        assert await self.status(self.link, "/") == 410
+
+    async def test_names_are_text(self):
+        page = (await self.fetch(self.link, "/", **HTML)).body.decode()
+        assert "<b>" not in page
+        assert f'href="../../download/{self.link}/a%20%3Cb%3E.txt?download=true"><bdi>a &lt;b&gt;.txt' in page
+
+    async def test_password(self):
+        token = await self.token("/d", kind="download", password="right")
+        assert await self.status(token, "/sub/") == 403
+        assert b"sub" not in (await self.fetch(token, "/", **HTML)).body
+        assert (await self.post(f"{token}/sub/", "wrong")).status == 403
+        assert (await self.post(f"{token}/sub/", "right", **HTML)).headers["Location"] == f"/download/{token}/sub"
+        answer = await self.post(f"{token}/sub/", "right")
+        cookie = answer.headers["Set-Cookie"].partition(";")[0]
+        assert (await self.fetch(token, "/sub/", Cookie=cookie)).json() == answer.json()
+
+    async def test_other_links_cannot_be_browsed(self):
+        tokens = [await self.token(), await self.token("/d", kind="upload")]
+        assert [await self.status(each, path) for each in tokens for path in ("/", "/sub/")] == [403] * 4

@@ -1,0 +1,1 @@
+"""Tests of callfs.web.server.http3."""
