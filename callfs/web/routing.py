@@ -9,27 +9,25 @@ A resource is a class with its own Klein app in the class attribute ``router``::
         @route(router, "/v1/files/{path}", methods=("GET", "HEAD"))
         async def read(self, request: Request) -> Response: ...
 
-Klein only selects the route. The path is extracted from the raw request target, decoded once by
+The path is extracted from the raw request target, decoded once by
 :func:`callfs.paths.from_url`, and passed to the route as :attr:`Request.path <callfs.web.messages.Request.path>`.
 """
 
 from __future__ import annotations
 
 import enum
-import re
 from collections.abc import Callable, Coroutine, Iterable
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, TypeVar
 
 from klein import Klein
-from werkzeug.routing import BaseConverter
 
+from callfs.web.klein_adapter import CAPTURE, register
 from callfs.web.messages import Request, Response
 from callfs.web.query import Parameter
 
 PATH = "path"
-_CAPTURE = re.compile(r"\{([a-z_]+)\}")
 
 RouteFunction = Callable[[Any, Request], Coroutine[Any, Any, Response]]
 F = TypeVar("F", bound=RouteFunction)
@@ -72,25 +70,7 @@ class RouteEntry:
     @cached_property
     def captures(self) -> tuple[str, ...]:
         """The names of the pattern's captures, in order."""
-        return tuple(_CAPTURE.findall(self.pattern))
-
-
-class _RawPath(BaseConverter):
-    """
-    A converter for the undecoded text up to the end or the pattern's suffix. It may be empty or contain slashes.
-    """
-
-    regex = ".*"
-    part_isolating = False
-    weight = 200
-
-
-class _RawSegment(BaseConverter):
-    """A converter for one undecoded, possibly empty segment."""
-
-    regex = "[^/]*"
-    part_isolating = False
-    weight = 100
+        return tuple(CAPTURE.findall(self.pattern))
 
 
 def route(
@@ -119,37 +99,11 @@ def route(
 
     def declare(function: F) -> F:
         entry = RouteEntry(pattern, tuple(methods), access, function.__name__, parameters, hint, long_poll)
-        if entry.name in router.endpoints:
-            raise ValueError(f"two routes of one resource have the name {entry.name}")
-        for rule in _rules(pattern):
-            router.route(rule, methods=list(methods), endpoint=entry.name, merge_slashes=False)(function)  # type: ignore[type-var]
-        _allow_exactly(router, entry)
+        register(router, entry, function)
         function.route_entry = entry  # type: ignore[attr-defined]
         return function
 
-    url_map = router.url_map
-    url_map.converters = {**url_map.converters, "rawpath": _RawPath, "rawsegment": _RawSegment}
-    url_map.merge_slashes = False
-    url_map.redirect_defaults = False
     return declare
-
-
-def _rules(pattern: str) -> list[str]:
-    """Translate a pattern into Werkzeug rules."""
-
-    def converter(match: re.Match[str]) -> str:
-        return f"<rawpath:{match[1]}>" if match[1] == PATH else f"<rawsegment:{match[1]}>"
-
-    rules = [_CAPTURE.sub(converter, pattern)]
-    if pattern.endswith("/{path}"):
-        rules.append(pattern.removesuffix("/{path}"))
-    return rules
-
-
-def _allow_exactly(router: Klein, entry: RouteEntry) -> None:
-    """Remove the HEAD method that Werkzeug adds to every GET rule."""
-    for rule in router.url_map.iter_rules(entry.name):
-        rule.methods = set(entry.methods)
 
 
 def entries_of(resource: object) -> dict[str, RouteEntry]:
