@@ -7,6 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
+import msgspec
 from twisted.logger import ILogObserver, LogEvent, Logger, globalLogPublisher
 from zope.interface import implementer
 
@@ -33,6 +34,34 @@ _READ_METHODS = frozenset({"GET", "HEAD", "OPTIONS", "PROPFIND", "OTHER"})
 _UNAUDITED_ROUTES = ("/v1/internal", "(none)")
 _FLAGS = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC
 _MODE = 0o640
+
+
+class AuditDetails(msgspec.Struct, omit_defaults=True):
+    """
+    The fields that a request adds to the access log and the audit log.
+
+    A route sets each field as soon as it knows the value, so that a refused request is logged in full too.
+
+    :param path: the file or directory that the request changes or shares. It is preset from the URL if possible.
+    :param source: the origin of a copy to ``path``.
+    :param destination: the target of a move or copy of ``path``.
+    :param link_of: the user whose link authorized the request.
+    :param key_id: the stored key or session that authenticated the request.
+    :param subject: the account that the request changes: ``user:NAME``, ``group:NAME`` or ``key:ID``.
+    :param version_id: the version of an S3 object that the request changes or deletes.
+    :param objects: the number of objects in an S3 batch delete, or of operations in a batch of an import.
+    :param close_code: the WebSocket close code that the server sent, which is the result of an upload.
+    """
+
+    path: str | None = None
+    source: str | None = None
+    destination: str | None = None
+    link_of: str | None = None
+    key_id: str | None = None
+    subject: str | None = None
+    version_id: str | None = None
+    objects: int | None = None
+    close_code: int | None = None
 
 
 @implementer(ILogObserver)

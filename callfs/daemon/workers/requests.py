@@ -32,8 +32,9 @@ from callfs.model import INTERNAL_USER, Principal
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.ipc import IpcHandlers
 from callfs.telemetry import tracing
+from callfs.telemetry.audit import AuditDetails
 from callfs.web.errors import error_response, internal_error
-from callfs.web.messages import AuditDetails, BlobBody, Policy, Request, Response, ResponseBody
+from callfs.web.messages import BlobBody, Policy, Request, Response, ResponseBody
 from callfs.web.routing import RouteEntry, entries_of
 from callfs.web.server.http.request_body import BodyStream
 from callfs.web.server.http.response_body import CHUNK_BYTES, prepare_body, release

@@ -13,7 +13,7 @@ from twisted.internet.interfaces import IReactorTime
 from callfs.fs.filesystem import Filesystem
 from callfs.model import Principal
 from callfs.runtime.threads import JobRunner
-from callfs.web.messages import AuditDetails
+from callfs.telemetry.audit import AuditDetails
 from callfs.web.s3 import keys
 from callfs.web.s3.errors import invalid_argument
 

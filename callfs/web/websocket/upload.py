@@ -10,8 +10,9 @@ from twisted.python.failure import Failure
 
 from callfs.errors import BadRequest, CallFSError, PayloadTooLarge, RequestTimeout, ServiceUnavailable
 from callfs.fs.filesystem import Filesystem, Upload
+from callfs.telemetry.audit import AuditDetails
 from callfs.web.errors import internal_error
-from callfs.web.messages import AuditDetails, Sender
+from callfs.web.messages import Sender
 from callfs.web.server.http.request_body import BodyStream
 from callfs.web.websocket.close_codes import NORMAL_CLOSURE, close_code, close_reason
 from callfs.web.websocket.connection import TransferConnection

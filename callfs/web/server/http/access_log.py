@@ -7,9 +7,9 @@ from time import time
 import msgspec
 from twisted.logger import LogEvent, LogLevel
 
+from callfs.telemetry.audit import AuditDetails
 from callfs.telemetry.log import ACCESS_EVENT, MORE_FOLLOW
 from callfs.telemetry.tracing import Origin
-from callfs.web.messages import AuditDetails
 from callfs.web.server.http.context import Context
 
 NO_ROUTE = "(none)"

@@ -14,9 +14,10 @@ from callfs.errors import BadRequest, CallFSError
 from callfs.model import INTERNAL_USER, Principal
 from callfs.runtime.deferreds import Task
 from callfs.telemetry import tracing
+from callfs.telemetry.audit import AuditDetails
 from callfs.web.application import Target
 from callfs.web.errors import internal_error
-from callfs.web.messages import AuditDetails, Request, Response
+from callfs.web.messages import Request, Response
 from callfs.web.query import query_parameters
 from callfs.web.server.http.access_log import NO_ROUTE, RequestSummary, report, report_if_slow
 from callfs.web.server.http.context import Context

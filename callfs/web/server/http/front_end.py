@@ -16,9 +16,10 @@ from twisted.internet.interfaces import IProtocol
 
 from callfs.errors import CallFSError
 from callfs.model import Principal
+from callfs.telemetry.audit import AuditDetails
 from callfs.web.application import Application, Target
 from callfs.web.cors import CorsPolicy, Vocabulary
-from callfs.web.messages import AuditDetails, Request, Response
+from callfs.web.messages import Request, Response
 from callfs.web.routing import Access, RouteEntry
 from callfs.web.server.http.request_body import BodyStream
 from callfs.web.server.http.request_head import RequestHead
