@@ -323,9 +323,9 @@ class Preconditions(msgspec.Struct, omit_defaults=True, frozen=True):
     :param if_unmodified_since: a timestamp. The mtime, truncated to whole seconds, must not be later.
     :param lock_tokens: the lock tokens that the client submitted (RFC 4918, section 6).
     :param inside: the ID of a directory that must still be an ancestor of a written entry. Without this condition,
-        a write would recreate a moved private directory with the default mode. The store must support format 3.
+        a write would recreate a moved private directory with the default mode.
     :param in_bucket: whether the top-level directory must exist, and a missing file fails ``if_match`` as not
-        found, as in S3. The store must support format 3.
+        found, as in S3.
     :param if_size: the size that the file must have. It requires ``in_bucket``.
     :param if_modified_at: the second in which the file must have been last modified. It requires ``in_bucket``.
     """
@@ -383,7 +383,7 @@ class Claim(msgspec.Struct, frozen=True):
 
     The claim expires at ``until_at``. While it is stalled, a new claim can take it over.
 
-    :param delivery: if set, the claim reserves only that part of a use. The store must support format 3.
+    :param delivery: if set, the claim reserves only that part of a use.
     """
 
     id: str

@@ -20,6 +20,7 @@ from callfs.cluster.transport.tls import PeerTLS
 from callfs.cluster.transport.transport import PeerTransport
 from callfs.config.schema import Config, RaftConfig
 from callfs.daemon.process import dual_stack
+from callfs.daemon.settings import local_node
 from callfs.daemon.tls.certificate_watch import RAFT, CertificateWatch
 from callfs.errors import CannotTakePart
 from callfs.locks.raft.service import LOCKS
@@ -58,9 +59,9 @@ class Membership:
     tls: PeerTLS | None
     certificate_watch: CertificateWatch | None
 
-    def store(self) -> ReplicatedStore:
+    def store(self, config: Config) -> ReplicatedStore:
         """Create the metadata store on top of this member."""
-        return ReplicatedStore(self.raft, self.state)
+        return ReplicatedStore(self.raft, self.state, local_node(config))
 
 
 def build_membership(

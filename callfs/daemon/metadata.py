@@ -136,7 +136,7 @@ def inline_space_check(
     if isinstance(store, SqliteStore):
         return lambda: gauge.has_space() or store.has_free_pages()
     # A Raft cluster stores inline content only once every node supports it.
-    return lambda: store.supports(Feature.INLINE_CONTENT) and gauge.has_space()
+    return lambda: store.supports(Feature.FORMAT_2) and gauge.has_space()
 
 
 def redis_access(config: MetadataStoreConfig | DlmConfig) -> RedisAccess:

@@ -266,7 +266,7 @@ def build(
             failed=failed,
         )
     if raw_store is None:
-        raw_store = membership.store() if membership else build_store(*store_args, failpoint)
+        raw_store = membership.store(config) if membership else build_store(*store_args, failpoint)
     store = instrumented_store(raw_store, metrics.metadata_query, reactor.seconds)
     store.apply = guarded_apply(store, CLOCK)  # type: ignore[method-assign,assignment]
     space_requests = connect_writes(config, reactor, processes, store, disk, lambda: early_purge)

@@ -6,6 +6,7 @@ from callfs.auth.authenticator import INTERNAL, ApiKeys
 from callfs.config.schema import Config
 from callfs.config.secret import Secret
 from callfs.jobs.redundancy.scrubber import ScrubSettings
+from callfs.metadata.rolling_upgrade import LocalNode
 from callfs.model import ROOT_USER, Principal
 from callfs.storage.settings import EngineSettings, ErasureSettings
 
@@ -79,3 +80,9 @@ def load_keys(keys: ApiKeys, config: Config) -> None:
 def encode_secrets(secrets_: tuple[Secret, ...]) -> list[bytes]:
     """Encode secrets as bytes."""
     return [secret.reveal().encode() for secret in secrets_]
+
+
+def local_node(config: Config) -> LocalNode:
+    """Return the settings that the Raft store needs during a rolling upgrade."""
+    settings = engine_settings(config)
+    return LocalNode(settings.instance_id, settings.replica_backend)

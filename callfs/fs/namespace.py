@@ -266,7 +266,7 @@ async def _longest_path_bytes(context: FileContext, directory: Inode) -> int:
 
 async def move(context: FileContext, principal: Principal, request: MoveRequest) -> Inode:
     if request.attributes.headers:
-        require(context.metadata, Feature.HEADERS, "storing headers other than the content type")
+        require(context.metadata, Feature.FORMAT_2, "storing headers other than the content type")
         require_for_headers(context.metadata, request.attributes.headers)
     relocated = None
     if request.backend is not None or request.instance is not None:

@@ -97,7 +97,7 @@ class Replacements:
     def _backup_marker(self, principal: Principal, source: Inode, path: str) -> dict[str, str] | None:
         """Return the header change that records whether a move to ``path`` makes the file a backup."""
         is_backup = paths.parent(path) == paths.parent(source.path) and _BACKUP_NAME.search(path) is not None
-        if is_backup and self._context.metadata.supports(Feature.HEADERS):
+        if is_backup and self._context.metadata.supports(Feature.FORMAT_2):
             return {
                 _RENAMED_FROM: f"{self._context.now()} {_rename_key(principal, source, paths.name(source.path))}"
             }

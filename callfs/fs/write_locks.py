@@ -24,7 +24,7 @@ _EXPIRY_BATCH_SIZE = 100
 async def lock_path(
     context: FileContext, principal: Principal, path: str, seconds: float, exclusive: bool, deep: bool, owner: str
 ) -> Locked:
-    require(context.metadata, Feature.WRITE_LOCKS, "locking")
+    require(context.metadata, Feature.FORMAT_2, "locking")
     at = context.now()
     command = LockPath(
         at=at,

@@ -4,6 +4,8 @@ Metadata commands. Every mutation is one frozen value that is applied atomically
 A command carries its own timestamp and all new IDs, so applying it needs no clock and no randomness. The same
 commands in the same order produce the same state on any store. Each command repeats the checks that the file system
 layer already made (permissions, existence, the expected generation), because the state may have changed since.
+
+During a rolling upgrade, :mod:`callfs.metadata.rolling_upgrade` lowers or refuses what older nodes cannot apply.
 """
 
 from __future__ import annotations
@@ -56,7 +58,7 @@ class Command(
 
     at: int
 
-    since: ClassVar[Feature] = Feature.BASIC
+    since: ClassVar[Feature] = Feature.FORMAT_1
     needs_space: ClassVar[bool] = False
 
     def required_feature(self) -> Feature:
@@ -78,13 +80,13 @@ def _link(token_hash: bytes) -> str:
 
 
 def _feature_of_blob(blob: BlobRef) -> Feature:
-    return Feature.BASIC if isinstance(blob.placement, (LocalPlacement, S3Placement)) else Feature.INLINE_CONTENT
+    return Feature.FORMAT_1 if isinstance(blob.placement, (LocalPlacement, S3Placement)) else Feature.FORMAT_2
 
 
 def _feature_of_headers(headers: dict[str, str] | None) -> Feature:
     if headers is None:
-        return Feature.BASIC
-    return Feature.FORMAT_3 if system_attributes.has_any(headers) else Feature.HEADERS
+        return Feature.FORMAT_1
+    return Feature.FORMAT_3 if system_attributes.has_any(headers) else Feature.FORMAT_2
 
 
 def _feature_of_write(command: CreateFile | PutFile) -> Feature:
@@ -92,9 +94,7 @@ def _feature_of_write(command: CreateFile | PutFile) -> Feature:
         return Feature.FORMAT_3
     if command.mtime is not None or command.succeeds is not None or command.preconditions.inside is not None:
         return Feature.FORMAT_3
-    if command.mode is None and command.headers is None:
-        return _feature_of_blob(command.blob)
-    of_mode = Feature.BASIC if command.mode is None else Feature.COPY_TRACKING
+    of_mode = Feature.FORMAT_1 if command.mode is None else Feature.FORMAT_2
     return max(of_mode, _feature_of_headers(command.headers), _feature_of_blob(command.blob))
 
 
@@ -115,16 +115,14 @@ class CreateFile(Command[Written], omit_defaults=True, frozen=True, kw_only=True
 
     :param parent_ids: inode IDs for missing parents, at least one per ancestor of the path.
     :param replicate: a replication task to queue in the same transaction.
-    :param headers: headers stored with the file. Never set while the cluster may include nodes without header
-        support. A ``:retention`` attribute among them requests an object lock.
+    :param headers: headers stored with the file. A ``:retention`` attribute among them requests an object lock.
     :param content: the file's content if the blob is inline, or the checksums of all chunks if it is erasure-coded.
-        The store must support inline content or shards, respectively.
-    :param mode: the mode of a new file, if not the default. The store must support copy tracking.
-    :param mtime: the modification time, if not ``at``. The store must support format 3.
+    :param mode: the mode of a new file, if not the default.
+    :param mtime: the modification time, if not ``at``.
     :param succeeds: the ID of a renamed file whose earlier links pass to this one, if it still exists. The
-        principal must be allowed to write it. The store must support format 3.
+        principal must be allowed to write it.
     :param goal: the client's pins and the node's settings, from which the policy derives the file's goal. If it is
-        set, the blob must have the tolerance that the policy requires. The store must support format 3.
+        set, the blob must have the tolerance that the policy requires.
     :param is_guess: whether the blob was stored without looking at the policy or at an existing file. It must then
         be all that the goal asks for.
     :param usage: the totals of the quotas that apply; see :mod:`callfs.metadata.decisions.tree.quotas`.
@@ -213,7 +211,7 @@ class CreateDirectory(Command[Written], frozen=True, kw_only=True, tag="create_d
     """
     Create a directory and its missing parents. An existing directory only stops being implicit.
 
-    :param mode: the mode of the new directory, if not the default. The store must support format 3.
+    :param mode: the mode of the new directory, if not the default.
     :raises callfs.errors.FileAlreadyExists: the path is a file.
     :raises callfs.errors.ParentNotADirectory: an ancestor is a file.
     """
@@ -229,7 +227,7 @@ class CreateDirectory(Command[Written], frozen=True, kw_only=True, tag="create_d
 
     def required_feature(self) -> Feature:
         is_basic = self.mode is msgspec.UNSET and self.preconditions.inside is None
-        return Feature.BASIC if is_basic else Feature.FORMAT_3
+        return Feature.FORMAT_1 if is_basic else Feature.FORMAT_3
 
     def locks(self) -> tuple[str, ...]:
         return (self.path,)
@@ -257,8 +255,8 @@ class Remove(Command[Removed], frozen=True, kw_only=True, tag="remove"):
     versioned bucket becomes a noncurrent version behind a delete marker.
 
     :param directory_expected: whether the client's path had a trailing slash.
-    :param permanent: retain nothing. The principal must manage the entry, and the store must support format 3.
-    :param is_scratch: do not retain an empty file or directory. The store must support format 3.
+    :param permanent: retain nothing. The principal must manage the entry.
+    :param is_scratch: do not retain an empty file or directory.
     :raises callfs.errors.Conflict: firm retention or S3 versioning forbids the removal.
     :raises callfs.errors.FileNotFound: the path does not exist.
     :raises callfs.errors.NotADirectory: ``directory_expected`` is set and the path is a file.
@@ -278,7 +276,7 @@ class Remove(Command[Removed], frozen=True, kw_only=True, tag="remove"):
     is_scratch: bool | msgspec.UnsetType = msgspec.UNSET
 
     def required_feature(self) -> Feature:
-        return Feature.BASIC if self.permanent is self.is_scratch is msgspec.UNSET else Feature.FORMAT_3
+        return Feature.FORMAT_1 if self.permanent is self.is_scratch is msgspec.UNSET else Feature.FORMAT_3
 
     def locks(self) -> tuple[str, ...]:
         return (self.path,)
@@ -301,7 +299,7 @@ class TakeApart(Command[Purged], frozen=True, kw_only=True, tag="take_apart"):
     garbage_not_before_at: int
     limit: int = 50
 
-    since = Feature.BACKGROUND_PURGE
+    since = Feature.FORMAT_2
 
 
 class AttributeChanges(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -377,7 +375,7 @@ class Move(Command[Moved], omit_defaults=True, frozen=True, kw_only=True, tag="m
     def required_feature(self) -> Feature:
         if self.succeeds is not None or self.destination_if_match is not None or self.usage is not None:
             return Feature.FORMAT_3
-        of_overwrite = Feature.WRITE_LOCKS if self.overwrite_tree else Feature.BASIC
+        of_overwrite = Feature.FORMAT_2 if self.overwrite_tree else Feature.FORMAT_1
         return max(of_overwrite, _feature_of_headers(self.attributes.headers))
 
     def locks(self) -> tuple[str, ...]:
@@ -429,7 +427,7 @@ class LockPath(Command[Locked], frozen=True, kw_only=True, tag="lock_path"):
     deep: bool
     owner: str
 
-    since = Feature.WRITE_LOCKS
+    since = Feature.FORMAT_2
 
     def locks(self) -> tuple[str, ...]:
         return (self.path, f"locks of {self.principal.user}")
@@ -448,7 +446,7 @@ class RefreshLock(Command[Locked], frozen=True, kw_only=True, tag="refresh_lock"
     tokens: tuple[str, ...]
     ends_at: int
 
-    since = Feature.WRITE_LOCKS
+    since = Feature.FORMAT_2
 
     def locks(self) -> tuple[str, ...]:
         return (self.path,)
@@ -470,7 +468,7 @@ class UnlockPath(Command[Unlocked], frozen=True, kw_only=True, tag="unlock_path"
     path: str
     token: str
 
-    since = Feature.WRITE_LOCKS
+    since = Feature.FORMAT_2
 
     def locks(self) -> tuple[str, ...]:
         return (self.path,)
@@ -487,7 +485,7 @@ class NoteCopy(Command[None], frozen=True, kw_only=True, tag="note_copy"):
     inode_id: str
     ends_at: int
 
-    since = Feature.COPY_TRACKING
+    since = Feature.FORMAT_2
 
     def locks(self) -> tuple[str, ...]:
         return (f"copy {self.inode_id}",)
@@ -513,7 +511,7 @@ class Relocate(Command[Relocated], omit_defaults=True, frozen=True, kw_only=True
         the same coding, so old and new shards are compatible.
     :param content: the checksums of all chunks, if the content is newly erasure-coded.
     :param replicate: a replication task for ``blob`` to queue in the same transaction.
-    :param goal: new pins for the file. The store must support format 3.
+    :param goal: new pins for the file.
     :param gone_nodes: nodes that are lost or given up, whose pieces do not count toward the previous tolerance.
     :raises callfs.errors.FileNotFound: no file has this ID.
     :raises callfs.errors.PermissionDenied: the file belongs to another user.
@@ -572,7 +570,7 @@ class QueueRepair(Command[Purged], frozen=True, kw_only=True, tag="queue_repair"
     damaged: tuple[str, ...]
     by: str
 
-    since = Feature.SHARDS
+    since = Feature.FORMAT_2
 
     def locks(self) -> tuple[str, ...]:
         return (f"replication {self.blob_id}",)
@@ -582,8 +580,7 @@ class IssueLink(Command[Link], frozen=True, kw_only=True, tag="issue_link"):
     """
     Store a link to the file that is currently at ``path``.
 
-    :param more: the link's terms (see :class:`callfs.model.Link`), which also allow links to directories. Never set
-        while the cluster may include nodes that do not support link terms.
+    :param more: the link's terms (see :class:`callfs.model.Link`), which also allow links to directories.
     :raises callfs.errors.FileNotFound: the path does not exist, or its inode is not ``inode_id``.
     """
 
@@ -598,8 +595,8 @@ class IssueLink(Command[Link], frozen=True, kw_only=True, tag="issue_link"):
 
     def required_feature(self) -> Feature:
         if isinstance(self.more, msgspec.UnsetType):
-            return Feature.BASIC
-        return Feature.FORMAT_3 if self.more.needs_format_3 else Feature.LINK_TERMS
+            return Feature.FORMAT_1
+        return Feature.FORMAT_3 if self.more.needs_format_3 else Feature.FORMAT_2
 
     def locks(self) -> tuple[str, ...]:
         return (self.path, _link(self.token_hash))
@@ -635,7 +632,7 @@ class ClaimLink(Command[Link], frozen=True, kw_only=True, tag="claim_link"):
     claim: Claim
 
     def required_feature(self) -> Feature:
-        return Feature.FORMAT_3 if isinstance(self.claim.delivery, Delivery) else Feature.LINK_TERMS
+        return Feature.FORMAT_3 if isinstance(self.claim.delivery, Delivery) else Feature.FORMAT_2
 
     def locks(self) -> tuple[str, ...]:
         return (_link(self.token_hash),)
@@ -656,7 +653,7 @@ class SettleClaim(Command[Link], omit_defaults=True, frozen=True, kw_only=True, 
     delivery: Delivery | None = None
 
     def required_feature(self) -> Feature:
-        return Feature.LINK_TERMS if self.delivery is None else Feature.FORMAT_3
+        return Feature.FORMAT_2 if self.delivery is None else Feature.FORMAT_3
 
     def locks(self) -> tuple[str, ...]:
         return (_link(self.token_hash),)
@@ -672,7 +669,7 @@ class RevokeLink(Command[None], frozen=True, kw_only=True, tag="revoke_link"):
     principal: Principal
     token_hash: bytes
 
-    since = Feature.LINK_TERMS
+    since = Feature.FORMAT_2
 
     def locks(self) -> tuple[str, ...]:
         return (_link(self.token_hash),)
@@ -722,8 +719,8 @@ class RegisterInstance(Command[None], frozen=True, kw_only=True, tag="register_i
     """
     Register this node with its data directory and peer address. Repeated as the node's heartbeat.
 
-    :param zone: the node's zone. It adds a node with a disk to the topology. The store must support format 3.
-    :param report: the state of the node's disk and repairs. The store must support format 3.
+    :param zone: the node's zone. It adds a node with a disk to the topology.
+    :param report: the state of the node's disk and repairs.
     :param initial_keep: the root's ``keep`` in seconds, if the store is new. It applies only with ``zone``.
     :raises callfs.errors.Conflict: the ID is registered with a different data directory and ``replace_root`` is
         false, or the store has an unfinished import.
@@ -738,7 +735,9 @@ class RegisterInstance(Command[None], frozen=True, kw_only=True, tag="register_i
     initial_keep: int | msgspec.UnsetType = msgspec.UNSET
 
     def required_feature(self) -> Feature:
-        return Feature.BASIC if self.zone is self.report is self.initial_keep is msgspec.UNSET else Feature.FORMAT_3
+        return (
+            Feature.FORMAT_1 if self.zone is self.report is self.initial_keep is msgspec.UNSET else Feature.FORMAT_3
+        )
 
     def locks(self) -> tuple[str, ...]:
         # A node that is starting may change the topology, which must not overlap the writes that have read it.
@@ -758,7 +757,7 @@ class MarkDraining(Command[Purged], frozen=True, kw_only=True, tag="mark_drainin
     instance_id: str
     draining: bool
 
-    since = Feature.DRAINING
+    since = Feature.FORMAT_2
 
     def locks(self) -> tuple[str, ...]:
         return (paths.ROOT,)
@@ -812,7 +811,7 @@ class ImportRecords(Command[None], frozen=True, kw_only=True, tag="import_record
     needs_space = True
 
     def required_feature(self) -> Feature:
-        return max(map(feature_of, self.records), default=Feature.BASIC)
+        return max(map(feature_of, self.records), default=Feature.FORMAT_1)
 
 
 class ClearImport(Command[Purged], frozen=True, kw_only=True, tag="clear_import"):

@@ -11,17 +11,14 @@ from callfs.metadata import system_attributes
 
 
 class Feature(enum.IntEnum):
-    """A feature of the metadata store. Its value is the command version that introduced it."""
+    """
+    The commands and rules of one release. The value is its command version.
 
-    BASIC = 1
-    HEADERS = 2
-    INLINE_CONTENT = 2
-    SHARDS = 2
-    BACKGROUND_PURGE = 2
-    LINK_TERMS = 3
-    WRITE_LOCKS = 3
-    COPY_TRACKING = 4
-    DRAINING = 5
+    Command versions 2 to 4 were never released. They occur only in log entries, which :func:`rules_of` covers.
+    """
+
+    FORMAT_1 = 1
+    FORMAT_2 = 5
     FORMAT_3 = 6
     FORMAT_4 = 7
 

@@ -33,7 +33,7 @@ class NewStore:
         self._environment = environment
         self._retry_command = retry_command
 
-    async def begin(self, again: bool = True, required_feature: Feature = Feature.BASIC) -> None:
+    async def begin(self, again: bool = True, required_feature: Feature = Feature.FORMAT_1) -> None:
         """See :meth:`callfs.metadata.export.copy_store.Import.begin`."""
         await self._import.begin(again, required_feature)
 

@@ -21,7 +21,7 @@ class CopyContract(StoreTests):
 
     async def test_notes(self) -> None:
         """Each is by itself, lasts longer when it is renewed, and goes when it is taken away, once or twice."""
-        if not self.store.supports(Feature.COPY_TRACKING):
+        if not self.store.supports(Feature.FORMAT_2):
             return
         for inode_id, ends_at in (("a", 10), ("b", 20), ("a", 30)):
             assert await self.apply(NoteCopy(at=self.make.tick(), inode_id=inode_id, ends_at=ends_at)) is None
@@ -33,7 +33,7 @@ class CopyContract(StoreTests):
 
     async def test_new_files_with_a_mode(self) -> None:
         """A new file has the mode that it was ordered with, also none at all; a replaced one keeps its own."""
-        if not self.store.supports(Feature.COPY_TRACKING):
+        if not self.store.supports(Feature.FORMAT_2):
             return
         assert (await self.apply(self.make.create("/a", mode=0o600))).inode.mode == 0o600
         assert (await self.apply(self.make.put("/b", mode=0))).inode.mode == 0
@@ -41,7 +41,7 @@ class CopyContract(StoreTests):
 
     async def test_beside_locks(self) -> None:
         """Locks and notes, which are kept in one place, leave each other alone."""
-        if not self.store.supports(Feature.COPY_TRACKING):
+        if not self.store.supports(Feature.FORMAT_2):
             return
         await self.apply(self.make.create("/f"))
         await self.apply(NoteCopy(at=self.make.tick(), inode_id="a", ends_at=10))

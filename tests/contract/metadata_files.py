@@ -9,7 +9,6 @@ from callfs.errors import (
     DirectoryNotEmpty,
     FileAlreadyExists,
     FileNotFound,
-    MetadataUnavailable,
     NotADirectory,
     NotAFile,
     ParentNotADirectory,
@@ -234,8 +233,8 @@ class HeaderContract(StoreTests):
     async def test_they_come_with_the_content(self) -> None:
         """New content brings its own; a move and a relocation keep them; each can be changed and taken away."""
         first = {"content-encoding": "gzip", "cache-control": "no-cache"}
-        if not self.store.supports(Feature.HEADERS):
-            await self.refused(self.make.create("/f", headers=first), MetadataUnavailable)
+        if not self.store.supports(Feature.FORMAT_2):
+            assert (await self.apply(self.make.create("/f", headers=first))).inode.headers is None
             return
         created = (await self.apply(self.make.create("/f", headers=first))).inode
         assert (await self.existing("/f")).headers == created.headers == first

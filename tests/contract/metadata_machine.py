@@ -15,7 +15,7 @@ from twisted.internet import reactor
 from twisted.internet.defer import Deferred
 from twisted.internet.threads import blockingCallFromThread, deferToThread
 
-from callfs.errors import CallFSError, MetadataUnavailable
+from callfs.errors import CallFSError
 from callfs.metadata.commands import (
     AttributeChanges,
     Command,
@@ -28,6 +28,7 @@ from callfs.metadata.commands import (
 )
 from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore, StoredFile
+from callfs.metadata.rolling_upgrade import lower
 from callfs.model import (
     INLINE,
     Inode,
@@ -75,7 +76,7 @@ class MetadataMachine(RuleBasedStateMachine):
 
     def content(self, size: int, place: Placement, order: ReplicationTask | None) -> dict[str, Any]:
         """The fields of a command that writes a file; where the store keeps no contents nothing is inline."""
-        if place != INLINE or not self.store.supports(Feature.INLINE_CONTENT):
+        if place != INLINE or not self.store.supports(Feature.FORMAT_2):
             blob = self.make.blob(size, LocalPlacement("node-1") if place == INLINE else place)
             return {"blob": blob, "replicate": order}
         fields = self.make.small(self.make.token_bytes(size))
@@ -105,8 +106,7 @@ class MetadataMachine(RuleBasedStateMachine):
     def both(self, command: Command[Any]) -> None:
         """Give a command to store and model; the outcomes must be equal."""
         try:
-            is_supported = self.store.supports(command.required_feature())
-            expected: Any = self.model.apply(command) if is_supported else MetadataUnavailable
+            expected: Any = self.model.apply(lower(self.store, command))
         except CallFSError as refusal:
             expected = type(refusal)
         try:
@@ -152,7 +152,7 @@ class MetadataMachine(RuleBasedStateMachine):
         conditions = self.conditions(condition, path)
         self.both(self.make.put(path, principal=principal, preconditions=conditions, **content))
 
-    @precondition(lambda self: self.store.supports(Feature.SHARDS))
+    @precondition(lambda self: self.store.supports(Feature.FORMAT_2))
     @rule(path=PATHS, principal=USERS, places=st.lists(SHARD_PLACES, min_size=2, max_size=3), condition=CONDITIONS)
     def put_shards(self, path: str, principal: Principal, places: list[Any], condition: str) -> None:
         """Create or replace a file in shards."""
@@ -161,7 +161,7 @@ class MetadataMachine(RuleBasedStateMachine):
         self.contents[fields["blob"].id] = fields["content"]
         self.both(self.make.put(path, principal=principal, preconditions=conditions, **fields))
 
-    @precondition(lambda self: self.store.supports(Feature.SHARDS))
+    @precondition(lambda self: self.store.supports(Feature.FORMAT_2))
     @rule(data=st.data(), principal=USERS, place=SHARD_PLACES)
     def replace_shard(self, data: st.DataObject, principal: Principal, place: Any) -> None:
         """Put a new shard in the place of another, sometimes upon a view of the file that is past."""

@@ -120,7 +120,7 @@ class NodesOfCopiesContract(CopiesTests):
 
     async def test_marks_of_draining(self) -> None:
         """Each node has its own, which signs of life leave alone; it is taken back, or goes with the node."""
-        if not self.store.supports(Feature.DRAINING):
+        if not self.store.supports(Feature.FORMAT_2):
             return
         await self.known("node-1", "node-2", "node-3")
         for name in ("node-2", "node-1", "node-3"):
@@ -139,7 +139,7 @@ class NodesOfCopiesContract(CopiesTests):
 
     async def test_a_mark_beside_other_changes(self) -> None:
         """What happens in the root at the same time is no hindrance, and a refused command leaves the mark."""
-        if not self.store.supports(Feature.DRAINING):
+        if not self.store.supports(Feature.FORMAT_2):
             return
         await self.known("node-1", "node-2")
         files = [self.store.apply(self.make.create(f"/{number}")) for number in range(20)]

@@ -219,7 +219,7 @@ class MoveContract(StoreTests):
 
     async def test_properties_stay(self) -> None:
         """A file keeps its properties when its content is replaced, and a folder has some, too."""
-        if not self.store.supports(Feature.HEADERS):
+        if not self.store.supports(Feature.FORMAT_2):
             return
         await self.apply(self.make.create("/f", headers={"cache-control": "no-store"}))
         await self.apply(self.make.change("/f", headers={"{urn:x}colour": "<colour/>"}))

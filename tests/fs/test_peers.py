@@ -421,7 +421,7 @@ class TestWriting(NodesCase):
 
     async def test_moved_during_a_rolling_upgrade(self) -> None:
         """Under the rules of format 2, the write itself follows the file."""
-        self.store.inner.version = Feature.DRAINING
+        self.store.inner.version = Feature.FORMAT_2
         await self.put_at(SECOND, "/f")
         await self.moving_write(THIRD)
         assert await self.places_of("/f") == [self.on(THIRD)]

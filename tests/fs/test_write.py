@@ -190,7 +190,7 @@ class TestDecidedBeforeTheBodyOfAReplacement(EngineCase):
 
     async def test_unreachable_holder(self) -> None:
         """During a rolling upgrade, a file on an unreachable node cannot be replaced."""
-        self.store.inner.version = Feature.DRAINING
+        self.store.inner.version = Feature.FORMAT_2
         self.filesystem = self.make_filesystem(settings=EngineSettings(instance_id="node-2"))
         body = Feed()
         await self.refused(PeerUnavailable, self.filesystem.put_file(ALICE, "/f", upload(body)))

@@ -31,6 +31,7 @@ from callfs.locks.interfaces import ILease, ILockService
 from callfs.locks.local import LocalLocks
 from callfs.metadata.commands import Command
 from callfs.metadata.interfaces import IMetadataStore
+from callfs.metadata.rolling_upgrade import LocalNode, apply_compatibly
 from callfs.metadata.sqlite.store import SqliteStore
 from callfs.model import Inode, Instance, Principal
 from callfs.runtime.deferreds import returns_deferred
@@ -265,13 +266,15 @@ class SteppedStore:
         self.inner = inner
         self.steps = Steps()
         self.walked = 0
+        self.node: LocalNode | None = None
 
     @returns_deferred
     async def apply(self, command: Command[T]) -> T:
         """See :meth:`IMetadataStore.apply`."""
         name = type(command).__name__
         await self.steps.pass_by(name)
-        result = await self.inner.apply(command)
+        # Like the Raft store, so that a test can imitate a rolling upgrade by setting ``inner.version``.
+        result = await apply_compatibly(self.inner, command, self.node, self.inner.apply)
         await self.steps.pass_by(f"applied {name}")
         return result
 

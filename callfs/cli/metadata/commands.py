@@ -104,7 +104,7 @@ def import_command(file: str, again: bool) -> None:
             # Read the first batch before starting, so that input that is not an export leaves the store untouched.
             first = await environment.in_thread(next, batches, ())
             new = NewStore(store, environment, "callfs metadata import --again")
-            await new.begin(again, Feature.BASIC if prescanned is None else prescanned.required_feature)
+            await new.begin(again, Feature.FORMAT_1 if prescanned is None else prescanned.required_feature)
             total = None if prescanned is None else prescanned.tally.counts.all
             await new.fill(chain(first, chain.from_iterable(batches)), total)
             await new.finish(reader.header.store_id)

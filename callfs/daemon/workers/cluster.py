@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 from twisted.python.threadpool import ThreadPool
 
 from callfs.config.schema import Config
+from callfs.daemon.settings import local_node
 from callfs.daemon.workers.channel import Channel
 from callfs.locks.interfaces import ILockService
 from callfs.locks.shared import SharedLocks, WorkerLockHandler
@@ -34,7 +35,8 @@ def replicated_store(
             pool=pool,
             op_timeout_seconds=config.raft.apply_timeout,
             observer=metrics,
-        )
+        ),
+        local_node(config),
     )
 
 

@@ -65,7 +65,7 @@ class CopyDirectory:
         """Record the lease. See :class:`callfs.metadata.commands.NoteCopy`."""
         context = self._context
         # A Raft cluster enables this command only when all nodes support it.
-        if context.metadata.supports(Feature.COPY_TRACKING):
+        if context.metadata.supports(Feature.FORMAT_2):
             await context.metadata.apply(NoteCopy(at=context.now(), inode_id=self.inode_id, ends_at=ends_at))
 
 

@@ -36,7 +36,7 @@ async def issue(
         require_blob(inode)
     if await linkable(context, principal, inode, terms, is_lasting(terms, microseconds(expiry_seconds))) is None:
         raise PermissionDenied(await _refusal(context, principal, inode, terms))
-    if (principal.is_admin or principal.is_limited_admin) and context.metadata.supports(Feature.LINK_TERMS):
+    if (principal.is_admin or principal.is_limited_admin) and context.metadata.supports(Feature.FORMAT_2):
         terms = msgspec.structs.replace(terms, as_admin=True)
     if principal.key_id is not None and not is_session(principal.key_id):
         terms = msgspec.structs.replace(terms, key_id=principal.key_id)

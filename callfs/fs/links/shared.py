@@ -78,7 +78,7 @@ class SharedLinks:
     @property
     def counts_uses(self) -> bool:
         """Whether uses can be claimed. They cannot while the cluster includes nodes of an older version."""
-        return self._context.metadata.supports(Feature.LINK_TERMS)
+        return self._context.metadata.supports(Feature.FORMAT_2)
 
     async def issue(
         self,

@@ -99,15 +99,13 @@ def create_command_factory(
             blob=blob,
             content_type=upload.content_type,
             headers=upload.headers
-            if upload.headers is not None and context.metadata.supports(Feature.HEADERS)
+            if upload.headers is not None and context.metadata.supports(Feature.FORMAT_2)
             else None,
             parent_ids=ids[1:],
             preconditions=upload.preconditions,
             mtime=upload.mtime,
             succeeds=upload.succeeds,
-            mode=upload.mode
-            if upload.mode is not None and context.metadata.supports(Feature.COPY_TRACKING)
-            else None,
+            mode=upload.mode if upload.mode is not None and context.metadata.supports(Feature.FORMAT_2) else None,
         )
 
     return command
@@ -166,16 +164,14 @@ def put_command_factory(
             blob=blob,
             content_type=upload.content_type,
             headers=upload.headers
-            if upload.headers is not None and context.metadata.supports(Feature.HEADERS)
+            if upload.headers is not None and context.metadata.supports(Feature.FORMAT_2)
             else None,
             parent_ids=ids[1:],
             garbage_not_before_at=context.garbage_not_before(at),
             preconditions=upload.preconditions,
             mtime=upload.mtime,
             succeeds=upload.succeeds,
-            mode=upload.mode
-            if upload.mode is not None and context.metadata.supports(Feature.COPY_TRACKING)
-            else None,
+            mode=upload.mode if upload.mode is not None and context.metadata.supports(Feature.FORMAT_2) else None,
         )
 
     return command
@@ -441,7 +437,7 @@ class _Write(msgspec.Struct, frozen=True):
         upload = self.upload
         if upload.final_headers is not None:
             headers = (upload.headers or {}) | upload.final_headers()
-        elif upload.stores_checksums and self.context.metadata.supports(Feature.HEADERS):
+        elif upload.stores_checksums and self.context.metadata.supports(Feature.FORMAT_2):
             headers = (upload.headers or {}) | checksums.as_header(hashers)
         else:
             return self.command

@@ -253,7 +253,7 @@ class Janitor(Service):
         :raises callfs.errors.MetadataUnavailable: the store is unavailable. A later run resumes the purge.
         """
         # A Raft cluster enables the newer rules only when all nodes support them.
-        while self._metadata.supports(Feature.BACKGROUND_PURGE) and not self._removed_trees.should_stop():
+        while self._metadata.supports(Feature.FORMAT_2) and not self._removed_trees.should_stop():
             began_seconds, at = self._clock.seconds(), self._now()
             not_before_at = at + microseconds(self._settings.garbage_delay_seconds)
             result = await self._metadata.apply(

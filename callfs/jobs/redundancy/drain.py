@@ -66,7 +66,7 @@ class _Outcome:
 
 async def mark_draining(context: StorageContext, instance_id: str, draining: bool) -> bool:
     """Set or clear a node's draining flag, and return whether the flag changed."""
-    if not context.metadata.supports(Feature.DRAINING):
+    if not context.metadata.supports(Feature.FORMAT_2):
         return False
     command = MarkDraining(at=context.now(), instance_id=instance_id, draining=draining)
     return bool((await context.metadata.apply(command)).count)

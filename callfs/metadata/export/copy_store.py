@@ -71,7 +71,7 @@ class Import:
         self._now = now
         self._id = token_bytes(_IMPORT_ID_BYTES).hex()
 
-    async def begin(self, again: bool, required_feature: Feature = Feature.BASIC) -> None:
+    async def begin(self, again: bool, required_feature: Feature = Feature.FORMAT_1) -> None:
         """
         Start the import. Daemons refuse to open the store until it is finished.
 

@@ -129,16 +129,14 @@ def feature_of(record: Record) -> Feature:
         case TableRecord():
             return Feature.FORMAT_3
         case LinkRecord() if record.link.more is not msgspec.UNSET:
-            return Feature.FORMAT_3 if record.link.terms.needs_format_3 else Feature.LINK_TERMS
+            return Feature.FORMAT_3 if record.link.terms.needs_format_3 else Feature.FORMAT_2
         case ReplicationRecord() if isinstance(record.replication.order.target, DamagedShards):
-            return Feature.SHARDS
+            return Feature.FORMAT_2
         case InodeRecord(inode=inode) if paths.is_hidden(inode.path):
             return Feature.FORMAT_3
         case InodeRecord(inode=inode) if inode.headers is not None:
-            if system_attributes.has_any(inode.headers):
-                return Feature.FORMAT_3
-            return Feature.DRAINING if "draining" in inode.headers else Feature.HEADERS
-    return Feature.BASIC if inline_data_blob(record) is None else Feature.INLINE_CONTENT
+            return Feature.FORMAT_3 if system_attributes.has_any(inode.headers) else Feature.FORMAT_2
+    return Feature.FORMAT_1 if inline_data_blob(record) is None else Feature.FORMAT_2
 
 
 class Counts(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -92,7 +92,7 @@ class ExportReader:
         # Directories with overlong paths whose sections have not started yet.
         self._pending_sections: set[str] = set()
         self.tally = Tally()
-        self.required_feature = Feature.BASIC
+        self.required_feature = Feature.FORMAT_1
 
     @property
     def header(self) -> Header:

@@ -25,6 +25,7 @@ from callfs.errors import CallFSError, InternalError, MetadataUnavailable
 from callfs.metadata.features import COMMAND_VERSION
 from callfs.metadata.raft.codec import encode_error
 from callfs.metadata.raft.store import ReplicatedStore, store_id
+from callfs.metadata.rolling_upgrade import LocalNode
 from callfs.metadata.sqlite.database_file import DatabaseFile
 from callfs.metadata.sqlite.errors import to_client_error
 from callfs.metadata.sqlite.readers import Readers
@@ -325,8 +326,8 @@ class SharedReplicatedStore(ReplicatedStore):
     :param state: this process's view of the node.
     """
 
-    def __init__(self, state: SharedState) -> None:
-        super().__init__(state, state)
+    def __init__(self, state: SharedState, node: LocalNode | None = None) -> None:
+        super().__init__(state, state, node)
         self._shared = state
         self._removal_check = LoopingCall(state.close_if_removed)
         self._removal_check.clock = state.reactor

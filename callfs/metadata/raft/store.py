@@ -19,7 +19,7 @@ from callfs.metadata.commands import (
     TakeApart,
 )
 from callfs.metadata.export.format import Record
-from callfs.metadata.features import Feature
+from callfs.metadata.features import COMMAND_VERSION, Feature
 from callfs.metadata.interfaces import (
     IMetadataStore,
     ReplicationBacklog,
@@ -32,6 +32,7 @@ from callfs.metadata.raft.codec import decode_outcome, encode_command
 from callfs.metadata.raft.execute import METADATA
 from callfs.metadata.reads import StoreReads
 from callfs.metadata.records import Row
+from callfs.metadata.rolling_upgrade import LocalNode, apply_compatibly
 from callfs.metadata.sql.statements import ANY_CHILD
 from callfs.metadata.sqlite import queries
 from callfs.metadata.sqlite.activation import is_activated
@@ -79,15 +80,17 @@ class ReplicatedStore(StoreReads):
 
     :param replicator: the cluster. The caller starts and stops it.
     :param state: this node's copy, which the replicator opens and closes.
+    :param node: see :func:`callfs.metadata.rolling_upgrade.apply_compatibly`.
     """
 
     queries = queries
 
-    def __init__(self, replicator: Replicator, state: LocalState) -> None:
+    def __init__(self, replicator: Replicator, state: LocalState, node: LocalNode | None = None) -> None:
         self.store_id = ""
         self.was_empty = False
         self._replicator = replicator
         self._state = state
+        self._node = node
         self._open = False
         self._is_activated = False
 
@@ -139,6 +142,11 @@ class ReplicatedStore(StoreReads):
         """
         if not self._open:
             return fail(_not_open())
+        if self._replicator.version() < COMMAND_VERSION:
+            return Deferred.fromCoroutine(apply_compatibly(self, command, self._node, self._apply))
+        return self._apply(command)
+
+    def _apply(self, command: Command[R]) -> Deferred[R]:
         if isinstance(command, TakeApart):
             # Every node submits this periodically, usually with nothing to purge. Avoid replicating those no-ops.
             return self._inline(_has_removed_trees).addCallback(

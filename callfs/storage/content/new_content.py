@@ -101,7 +101,7 @@ def coded_placement(context: FileContext, coding: Coding) -> ErasurePlacement:
     settings = context.settings.erasure
     if not settings.enabled:
         raise BadRequest("erasure coding isn't available on this server; omit the erasure coding options")
-    if not context.metadata.supports(Feature.SHARDS):
+    if not context.metadata.supports(Feature.FORMAT_2):
         raise ServiceUnavailable("erasure coding is unavailable until all nodes of the cluster are upgraded")
     data_shards = coding.data_shards or settings.data_shards
     parity_shards = coding.parity_shards or settings.parity_shards
@@ -198,7 +198,7 @@ def _automatic_form(context: FileContext, upload: Upload) -> str | None:
     Content of unknown length is assumed to be large. Content too large for the shard layout is stored whole.
     """
     settings = context.settings.erasure
-    if not settings.enabled or not settings.automatic or not context.metadata.supports(Feature.SHARDS):
+    if not settings.enabled or not settings.automatic or not context.metadata.supports(Feature.FORMAT_2):
         return None
     if upload.backend is not None or upload.coding is not None:
         return None

@@ -112,7 +112,7 @@ class TestSecondCopies(ClosedCase):
 class TestOlderMembers(CodedCase):
     async def test_drained_all_the_same(self) -> None:
         """As long as a member of the cluster doesn't know of it no node is closed; draining works as before."""
-        self.store.inner.version = 4
+        self.store.inner.version = 1
         await self.put_at(SECOND, "/f")
         done = await self.filesystem.drain_batch(SECOND, None)
         assert (done.moved, done.closing) == (1, False)

@@ -23,6 +23,7 @@ from callfs.jobs.maintenance.janitor import Janitor
 from callfs.jobs.redundancy.backoff import INITIAL_SECONDS
 from callfs.jobs.redundancy.reconciler import INTERVAL_SECONDS, Reconciler
 from callfs.metadata.features import Feature
+from callfs.metadata.rolling_upgrade import LocalNode
 from callfs.metadata.storage.stored import with_stored
 from callfs.runtime.deferreds import MAX_CONCURRENT
 from callfs.runtime.periodic_job import TRIGGER_DELAY_SECONDS
@@ -277,7 +278,7 @@ class TestBackground(BackgroundCase):
         assert await self.places_of("/f") == [self.on(SECOND)]
 
     async def test_tasks_of_a_rolling_upgrade_are_done_after_it(self):
-        self.store.inner.version = Feature.DRAINING
+        self.store.inner.version, self.store.node = Feature.FORMAT_2, LocalNode(NODE, "s3")
         await self.put_at(NODE, "/f")
         assert [each.waiting for each in await self.store.replication_backlog()] == [1]
         assert await self.reconcile() == 0

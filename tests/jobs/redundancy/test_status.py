@@ -152,7 +152,7 @@ class PolicyTests(StatusCase):
             await without.change(ADMIN, "/", PolicyChange(StoragePolicy(s3_after=1)))
 
     async def test_a_rolling_upgrade(self):
-        self.patch(self.store, "supports", lambda feature: feature < Feature.FORMAT_3)
+        self.store.inner.version = Feature.FORMAT_2
         with pytest.raises(ServiceUnavailable):
             await Policies(self.context).change(ADMIN, "/", PolicyChange(StoragePolicy(survive=2)))
         assert "rolling upgrade" in (await read_status(self.context)).survey.gaps()[0]

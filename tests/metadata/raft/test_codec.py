@@ -108,7 +108,7 @@ def fields_of(command: Command[Any]) -> dict[str, Any]:
     return fields
 
 
-def test_what_is_of_version_2() -> None:
+def test_headers_and_inline_content_need_format_2() -> None:
     """What nodes of version 1 don't know isn't sent to them: further headers, small files, repairs."""
     make, inode = Commands(), msgspec.structs.replace(ROOT_INODE, headers={"a": "b"})
     small = msgspec.structs.replace(ROOT_INODE, blob=make.small(b"x")["blob"])
@@ -124,12 +124,12 @@ def test_what_is_of_version_2() -> None:
         make.change("/f", headers={"a": ""}),
         *(ImportRecords(at=1, import_id="1", records=(InodeRecord(inode=each),)) for each in (inode, small)),
     ]
-    assert [command.required_feature() for command in newer] == [2] * len(newer)
+    assert [command.required_feature() for command in newer] == [5] * len(newer)
     older = [make.create("/f"), make.put("/f"), make.change("/f", mode=1), make.remove("/f", recursive=True)]
     assert [command.required_feature() for command in older] == [1] * len(older)
 
 
-def test_what_is_of_version_3() -> None:
+def test_link_terms_need_format_2() -> None:
     """Terms of links, and the claims of their uses; a plain link is still of version 1."""
     make = Commands()
     plain, more = make.issue_link(ROOT_INODE), make.issue_link(ROOT_INODE, more=LinkTerms(max_uses=2))
@@ -138,7 +138,7 @@ def test_what_is_of_version_3() -> None:
     records = [ImportRecords(at=1, import_id="1", records=(LinkRecord(link=each),)) for each in (link, claimed)]
     settled = SettleClaim(at=1, token_hash=b"", claim_id="1", used=True)
     assert [command.required_feature() for command in (plain, records[0])] == [1, 1]
-    assert [command.required_feature() for command in (more, records[1], settled)] == [3, 3, 3]
+    assert [command.required_feature() for command in (more, records[1], settled)] == [5, 5, 5]
     assert "more" not in fields_of(plain)
 
 
@@ -148,19 +148,19 @@ def test_byte_counts_of_links_need_format_3() -> None:
         return [claim, SettleClaim(at=1, token_hash=b"", claim_id="1", used=True, **fields)]
 
     assert [(each.required_feature(), b"delivery" in encode_command(each)) for each in commands()] == [
-        (3, False)
+        (5, False)
     ] * 2
     assert [each.required_feature() for each in commands(delivery=Delivery(1, 1, True))] == [6, 6]
 
 
-def test_what_is_of_version_4() -> None:
+def test_copy_leases_and_modes_need_format_2() -> None:
     """Notes on copies under way, and new files with a mode."""
     make = Commands()
     newer = [NoteCopy(at=1, inode_id="1", ends_at=1), make.create("/f", mode=0o600), make.put("/f", mode=0)]
-    assert [command.required_feature() for command in newer] == [4, 4, 4]
+    assert [command.required_feature() for command in newer] == [5, 5, 5]
 
 
-def test_what_is_of_version_5() -> None:
+def test_drain_marks_need_format_2() -> None:
     """Marks of nodes that are drained, imported ones included: older nodes wouldn't take them away again."""
     root = msgspec.structs.replace(ROOT_INODE, headers={DRAINING: '["node-1"]'})
     imported = ImportRecords(at=1, import_id="1", records=(InodeRecord(inode=root),))

@@ -202,6 +202,6 @@ class TestUpgradedCluster(SharedBinding, StoreTests, TestCase):
     async def test_learned_without_a_request(self) -> None:
         """They learn it soon: the first file that comes then has its headers, and is kept as all others are."""
         log: Any = self._log
-        assert not self.store.supports(Feature.HEADERS)
+        assert not self.store.supports(Feature.FORMAT_2)
         log.upgrade()
-        await settled(lambda: self.store.supports(Feature.HEADERS))
+        await settled(lambda: self.store.supports(Feature.FORMAT_2))

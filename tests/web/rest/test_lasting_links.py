@@ -85,7 +85,7 @@ class TestLifetime(LinkCase):
         assert (await self.order(max_uses=0)).status == 201
 
     async def test_rolling_upgrade(self):
-        self.patch_value(self.store, "supports", lambda feature: feature < Feature.FORMAT_3)
+        self.store.inner.version = Feature.FORMAT_2
         orders = ({"max_uses": 0}, {"expiry_seconds": DAY + 1}, {"expiry_seconds": DAY, "max_uses": 3})
         assert [(await self.order(**terms)).status for terms in orders] == [503, 503, 201]
 

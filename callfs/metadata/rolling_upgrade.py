@@ -1,0 +1,201 @@
+"""
+Adapts commands to a Raft cluster that still has members of an older release.
+
+Callers always build the newest form of a command. Until the last member is upgraded, the Raft store passes it to
+:func:`apply_compatibly`, which lowers it to a form that every member can apply, or refuses it with 503.
+
+A field or a command may be dropped only if the older release does without it, and no client is promised its effect.
+Everything else is refused. That is the default, so a new command needs no code here.
+
+Callers still have two duties. The caller of a write sets the mtime afterward if the returned inode lacks it. And
+because a command cannot move content, a write must keep the placement of the file that it replaces until format 3.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any, NamedTuple, TypeVar, cast
+
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from callfs.metadata import system_attributes
+from callfs.metadata.commands import (
+    ClaimLink,
+    Command,
+    CreateDirectory,
+    CreateFile,
+    IssueLink,
+    LockPath,
+    MarkDraining,
+    Move,
+    NoteCopy,
+    Purged,
+    PutFile,
+    RegisterInstance,
+    Relocate,
+    Remove,
+    SettleClaim,
+    TakeApart,
+)
+from callfs.metadata.decisions.tree.grants import SetAccess
+from callfs.metadata.decisions.tree.preconditions import check_inside, check_preconditions
+from callfs.metadata.features import Feature, require
+from callfs.metadata.interfaces import IMetadataStore
+from callfs.metadata.storage.commands import MarkDamaged, RepairInline
+from callfs.metadata.storage.stored import S3, form_of
+from callfs.model import (
+    FILE_MODE,
+    INLINE,
+    BlobRef,
+    DamagedShards,
+    Delivery,
+    ErasurePlacement,
+    LinkTerms,
+    LocalPlacement,
+    Preconditions,
+    ReplicationTask,
+    S3Placement,
+)
+
+R = TypeVar("R")
+
+_SKIPPED: Mapping[type[Command[Any]], Purged | None] = {
+    MarkDamaged: Purged(0),  # repair is paused, and the inventory after the upgrade finds the damage again
+    MarkDraining: Purged(0),  # the drain itself works, but the node keeps accepting new files
+    NoteCopy: None,  # an interrupted copy is not cleaned up
+    TakeApart: Purged(0),  # format 1 deletes a tree immediately
+}
+"""The bookkeeping commands that an older cluster does without, and their results in that case."""
+
+_ACTIONS: Mapping[type[Command[Any]], str] = {
+    CreateDirectory: "creating a directory with a mode",
+    IssueLink: "creating a link with a password, for several uses or for a directory",
+    LockPath: "locking",
+    Move: "replacing a directory or changing stored headers",
+    Remove: "deleting permanently",
+    RepairInline: "repairing inline content",
+    SetAccess: "changing the access to a directory",
+}
+"""What the user asked for if a command is refused. The message names other commands by their tag."""
+
+
+class LocalNode(NamedTuple):
+    """The settings of the proposing node from which format 2's replication tasks are derived."""
+
+    instance_id: str
+    replica_backend: str | None
+
+
+async def apply_compatibly(
+    store: IMetadataStore, command: Command[R], node: LocalNode | None, apply: Callable[[Command[R]], Awaitable[R]]
+) -> R:
+    """
+    Apply a command in a form that all members of the cluster support.
+
+    :param node: the proposing node, or ``None`` to queue no replication tasks.
+    :param apply: applies a command as it is.
+    :raises callfs.errors.ServiceUnavailable: the command has no such form. Nothing was changed.
+    """
+    if type(command) in _SKIPPED and not store.supports(command.since):
+        return cast(R, _SKIPPED[type(command)])
+    lowered = lower(store, command, node)
+    if lowered is not command:
+        await _check_dropped_conditions(store, command)
+    return await apply(lowered)
+
+
+def lower(store: IMetadataStore, command: Command[R], node: LocalNode | None = None) -> Command[R]:
+    """
+    Return the form of a command that all members support. This does no I/O, so it also serves as an early check.
+
+    :raises callfs.errors.ServiceUnavailable: there is no such form.
+    """
+    if isinstance(command, CreateFile | PutFile):
+        require_attributes(store, command.headers, command.mode)
+    elif isinstance(command, Move):
+        require_attributes(store, command.attributes.headers)
+    if not store.supports(Feature.FORMAT_3):
+        command = _to_format_2(command, node)
+    if not store.supports(Feature.FORMAT_2):
+        command = _to_format_1(command)
+    action = _ACTIONS.get(type(command), f"the operation {command.__struct_config__.tag}")
+    require(store, command.required_feature(), action)
+    return command
+
+
+def require_attributes(store: IMetadataStore, headers: Mapping[str, str] | None, mode: int | None = None) -> None:
+    """
+    Check that a write can store these attributes. :func:`lower` repeats this, so call it only to refuse a write
+    before its body is read.
+
+    :raises callfs.errors.ServiceUnavailable: the write's command would be refused.
+    """
+    if system_attributes.has_any(headers):
+        require(store, Feature.FORMAT_3, "storing tags or user metadata")
+    # Format 1 does not enforce the mode, but a file that lost it would stay readable after the upgrade.
+    if mode is not None and mode != FILE_MODE:
+        require(store, Feature.FORMAT_2, "creating a file with a mode")
+
+
+def _to_format_2(command: Command[Any], node: LocalNode | None) -> Command[Any]:
+    """Return a command without the fields of format 3 that it can do without."""
+    match command:
+        case CreateFile() | PutFile():
+            task = command.replicate if command.goal is None else _replication_task(command.blob, node)
+            conditions = replace(command.preconditions, inside=None)
+            command = replace(command, goal=None, is_guess=False, replicate=task)
+            return replace(command, mtime=None, succeeds=None, preconditions=conditions)
+        case CreateDirectory():
+            return replace(command, preconditions=replace(command.preconditions, inside=None))
+        case Move():
+            return replace(command, succeeds=None, destination_if_match=None)
+        case Remove():
+            return replace(command, is_scratch=UNSET)  # there is no history to keep it out of
+        case Relocate():
+            task = command.replicate or _replication_task(command.blob, node)
+            return replace(command, goal=None, gone_nodes=(), replicate=task)
+        case ClaimLink():
+            return replace(command, claim=replace(command.claim, delivery=UNSET))
+        case SettleClaim(delivery=Delivery(has_last_byte=has_last_byte)):
+            # Without byte counts, the response with the last byte counts as the use.
+            return replace(command, used=command.used and has_last_byte, delivery=None)
+        case RegisterInstance():
+            return replace(command, zone=UNSET, report=UNSET, initial_keep=UNSET)  # later heartbeats repeat them
+    return command
+
+
+def _to_format_1(command: Command[Any]) -> Command[Any]:
+    """Return a command without the fields of format 2 that it can do without."""
+    match command:
+        case CreateFile() | PutFile():
+            # A node of format 1 ignores headers such as Cache-Control too, and many clients send them unasked.
+            return replace(command, headers=None, mode=None)
+        case Move() if (command.attributes.headers or {}).keys() <= {system_attributes.RENAMED_FROM}:
+            return replace(command, attributes=replace(command.attributes, headers=None))
+        case IssueLink() if command.more == LinkTerms(as_admin=True):
+            return replace(command, more=UNSET)  # the link then has fewer permissions, never more
+    return command
+
+
+async def _check_dropped_conditions(store: IMetadataStore, command: Command[Any]) -> None:
+    """Check the conditions that format 2 lacks with a read. Unlike a command's own check, this is not atomic."""
+    match command:
+        case CreateFile() | PutFile() | CreateDirectory() if command.preconditions.inside is not None:
+            check_inside(await store.get_chain(command.path), command.path, command.preconditions)
+        case Move() if command.destination_if_match is not None:
+            replaced = await store.get(command.destination, command.principal)
+            check_preconditions(replaced, Preconditions(if_match=command.destination_if_match))
+
+
+def _replication_task(blob: BlobRef, node: LocalNode | None) -> ReplicationTask | None:
+    """Return the task that adds a blob's missing shards or replica. In format 3, the file's goal replaces it."""
+    if node is None or blob.placement == INLINE:
+        return None
+    if isinstance(blob.placement, ErasurePlacement):
+        is_complete = len(blob.shards) == blob.placement.total_shards
+        return None if is_complete else ReplicationTask(DamagedShards(), node.instance_id)
+    if node.replica_backend is None or node.replica_backend in map(form_of, blob.copies()):
+        return None
+    holder = blob.placement.instance_id if isinstance(blob.placement, LocalPlacement) else node.instance_id
+    return ReplicationTask(S3Placement() if node.replica_backend == S3 else LocalPlacement(holder), holder)

@@ -1,0 +1,112 @@
+"""Commands that the Raft store lowers or refuses while the cluster has older members."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+from twisted.trial.unittest import TestCase
+
+from callfs.errors import Conflict, PreconditionFailed, ServiceUnavailable
+from callfs.metadata.commands import WriteRecords
+from callfs.metadata.features import Feature
+from callfs.metadata.rolling_upgrade import LocalNode, lower
+from callfs.metadata.storage.commands import MarkDamaged, RepairInline
+from callfs.metadata.storage.stored import Goal
+from callfs.metadata.system_attributes import RENAMED_FROM
+from callfs.model import (
+    IN_BUCKET,
+    DamagedShards,
+    LinkTerms,
+    LocalPlacement,
+    Preconditions,
+    ReplicationTask,
+    S3Placement,
+)
+from tests.contract.metadata_base import StoreTests
+from tests.metadata.raft.binding import SingleLogBinding
+
+A, B, S3 = LocalPlacement("a"), LocalPlacement("b"), S3Placement()
+
+
+class TestFormat1(SingleLogBinding, StoreTests, TestCase):
+    version = Feature.FORMAT_1
+
+    async def test_a_mode_is_never_dropped(self):
+        for write in (self.make.create, self.make.put):
+            refusal = await self.refused(write("/f", mode=0o600), ServiceUnavailable)
+            assert refusal.message.startswith("creating a file with a mode is unavailable until all nodes")
+        assert (await self.apply(self.make.put("/f", mode=0o644))).created
+
+    async def test_content_needs_a_blob(self):
+        await self.refused(self.make.put("/f", **self.make.small(b"x")), ServiceUnavailable)
+        await self.refused(self.make.put("/f", **self.make.coded(A, B, S3)), ServiceUnavailable)
+
+    async def test_only_the_backup_marker_is_dropped_from_a_move(self):
+        await self.apply(self.make.create("/f"))
+        await self.refused(self.make.change("/f", headers={"cache-control": "no-store"}), ServiceUnavailable)
+        moved = await self.apply(self.make.change("/f", mode=0o600, headers={RENAMED_FROM: "1 a"}))
+        assert (moved.inode.mode, moved.inode.headers) == (0o600, None)
+
+    async def test_terms_of_a_link_are_never_dropped(self):
+        inode = (await self.apply(self.make.create("/f"))).inode
+        for terms in (LinkTerms(password="x"), LinkTerms(password="x", as_admin=True), LinkTerms(key_id="1")):
+            await self.refused(self.make.issue_link(inode, more=terms), ServiceUnavailable)
+        assert (await self.apply(self.make.issue_link(inode, more=LinkTerms(as_admin=True)))).terms == LinkTerms()
+
+
+class TestFormat2(SingleLogBinding, StoreTests, TestCase):
+    version = Feature.FORMAT_2
+
+    async def test_a_write_does_without_optional_fields(self):
+        command = self.make.put("/f", mtime=7, succeeds="1", goal=Goal(), is_guess=True, mode=0o600)
+        inode = (await self.apply(command)).inode
+        assert (inode.mtime, inode.mode) == (command.at, 0o600)
+
+    async def test_promises_are_refused(self):
+        await self.apply(self.make.create("/f"))
+        for command in (
+            self.make.put("/f", headers={":tag:a": "{}"}),
+            self.make.put("/f", preconditions=IN_BUCKET),
+            self.make.put("/f", usage={}),
+            self.make.change("/f", headers={":tag:a": "{}"}),
+            self.make.make_directory("/d", mode=0o700),
+            self.make.remove("/f", permanent=True),
+            WriteRecords(at=1, lock="a", writes=()),
+        ):
+            await self.refused(command, ServiceUnavailable)
+
+    async def test_the_private_directory_is_still_checked(self):
+        inside = Preconditions(inside=(await self.apply(self.make.make_directory("/d"))).inode.id)
+        assert (await self.apply(self.make.put("/d/f", preconditions=inside))).created
+        await self.apply(self.make.move("/d", "/e"))
+        for write in (self.make.create, self.make.put, self.make.make_directory):
+            await self.refused(write("/d/f", preconditions=inside), Conflict)
+
+    async def test_the_destination_of_a_move_is_still_checked(self):
+        await self.apply(self.make.create("/f"))
+        etag = (await self.apply(self.make.create("/g"))).inode.etag
+        stale = self.make.move("/f", "/g", overwrite=True, destination_if_match=('"other"',))
+        await self.refused(stale, PreconditionFailed)
+        await self.apply(replace(stale, destination_if_match=(etag,)))
+
+    async def test_marks_are_skipped(self):
+        inode = (await self.apply(self.make.create("/f"))).inode
+        assert (await self.apply(MarkDamaged(at=1, inode_id=inode.id, damaged=(inode.blob.id,)))).count == 0
+
+    def test_a_goal_becomes_a_replication_task(self):
+        def task(blob, replica_backend):
+            command = self.make.put("/f", blob=blob, goal=Goal())
+            return lower(self.store, command, LocalNode("b", replica_backend)).replicate
+
+        blob, coded = self.make.replicated_blob, self.make.coded(A, B, S3)["blob"]
+        assert task(blob(A), "s3") == ReplicationTask(S3, "a")
+        assert task(blob(S3), "localfs") == ReplicationTask(B, "b")
+        assert task(replace(coded, shards=coded.shards[1:]), None) == ReplicationTask(DamagedShards(), "b")
+        assert task(blob(A), None) is task(blob(A, S3), "s3") is task(coded, "s3") is None
+
+
+class TestFormat3(SingleLogBinding, StoreTests, TestCase):
+    version = Feature.FORMAT_3
+
+    async def test_only_format_4_is_refused(self):
+        assert (await self.apply(self.make.put("/f", mtime=7))).inode.mtime == 7
+        await self.refused(RepairInline(at=1, inode_id="1", blob_id="1", content=None), ServiceUnavailable)
