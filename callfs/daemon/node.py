@@ -15,17 +15,23 @@ from twisted.python.threadpool import ThreadPool
 from callfs import __version__
 from callfs.auth.authenticator import PEPPER_BYTES, ApiKeys, Authenticator
 from callfs.auth.rate_limit import RateLimiter
+from callfs.backends.peer.forwarding import PeerRequestForwarder
 from callfs.config.schema import Config
-from callfs.daemon.changes import ChangeServices, build_change_services
 from callfs.daemon.health import NodeReports
-from callfs.daemon.http3 import alternative_service
-from callfs.daemon.links import link_resources
+from callfs.daemon.listen import alternative_service
 from callfs.daemon.metadata import Locks, build_locks, build_store, inline_space_check
-from callfs.daemon.outages import needs_account
 from callfs.daemon.process import CLOCK, random_source, wall_clock
-from callfs.daemon.settings import configured_users, encode_secrets, engine_settings, load_keys, scrub_settings
+from callfs.daemon.process_model import ProcessModel
+from callfs.daemon.settings import (
+    configured_users,
+    encode_secrets,
+    engine_settings,
+    load_keys,
+    scrub_settings,
+    webhook_secrets,
+)
 from callfs.daemon.sign_in import SignIn
-from callfs.daemon.space import build_early_purge, connect_writes
+from callfs.daemon.space import build_early_purge, connect_writes, disk_low_bytes
 from callfs.daemon.storage import (
     LocalDisk,
     PeerClients,
@@ -34,17 +40,21 @@ from callfs.daemon.storage import (
     build_peer_clients,
     build_shared_bucket,
 )
-from callfs.daemon.thumbnails import build_generator, build_thumbnail_cache
 from callfs.daemon.tls.certificates import Certificates
 from callfs.daemon.tls.server_tls import ServerTLS
-from callfs.daemon.uploads import upload_resources
-from callfs.daemon.workers.processes import ProcessModel
 from callfs.fs.accounts.lookups import KeyLookups
+from callfs.fs.changes.feed import ChangeFeed
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.policies import Policies
+from callfs.fs.thumbnails.cache import Cache
+from callfs.fs.thumbnails.decoder import Decoder
 from callfs.fs.thumbnails.generator import Generator
 from callfs.fs.thumbnails.service import Thumbnails
+from callfs.fs.webhooks.addresses import AddressGuard
+from callfs.fs.webhooks.registry import Webhooks
+from callfs.fs.webhooks.sender import Sender
 from callfs.jobs.clock import ClockWatch
+from callfs.jobs.feed_trimming import MAX_BYTES, MAX_ENTRIES, MAX_REDIS_BYTES, MAX_REDIS_ENTRIES, FeedTrimmer
 from callfs.jobs.health.inspector import Inspector
 from callfs.jobs.health.watch import StatusWatch
 from callfs.jobs.lifecycle import LifecycleJob
@@ -54,9 +64,14 @@ from callfs.jobs.purge.held_retention import guarded_apply
 from callfs.jobs.redundancy.monitor import Monitor
 from callfs.jobs.redundancy.reconciler import Reconciler
 from callfs.jobs.redundancy.scrubber import Scrubber
+from callfs.jobs.services import BackgroundJobs
 from callfs.jobs.stored_alarms import CorruptionAlarm
+from callfs.jobs.usage import UsageJob
+from callfs.jobs.webhooks.delivery import DeliveryContext
+from callfs.jobs.webhooks.dispatcher import Dispatcher
 from callfs.metadata.instrumented import instrumented_store
 from callfs.metadata.interfaces import IMetadataStore
+from callfs.runtime.cores import usable_cores
 from callfs.runtime.failpoints import Failpoint
 from callfs.runtime.threads import ResilientThreadPool, ThreadRunner
 from callfs.storage.cluster_state import read_cluster
@@ -73,8 +88,12 @@ from callfs.web.internal.imports import ImportResource
 from callfs.web.internal.inline import InlineContentResource
 from callfs.web.internal.nodes import NodeResource
 from callfs.web.internal.redundancy import RedundancyResource
+from callfs.web.links.browse import BrowseResource
+from callfs.web.links.download import DownloadResource
 from callfs.web.links.guard import LinkLimits, embedded_limit
 from callfs.web.links.public import PublicResource
+from callfs.web.links.resource import LinkResource
+from callfs.web.links.upload import LinkUploadResource
 from callfs.web.login.front_end import PasswordFrontEnd
 from callfs.web.rest.accounts.groups import GroupResource
 from callfs.web.rest.accounts.keys import KeyResource
@@ -101,11 +120,16 @@ from callfs.web.rest.system import (
 from callfs.web.rest.usage import UsageResource
 from callfs.web.rest.webhooks import WebhookResource
 from callfs.web.routing import Access, route_table
+from callfs.web.semantics.dates import rfc3339
 from callfs.web.server.http.context import SiteSettings
 from callfs.web.server.http.forwarded import TrustedProxies
 from callfs.web.server.http.front_end import FrontEnd
+from callfs.web.server.http.request_head import RequestHead
 from callfs.web.server.site import CallFSSite
 from callfs.web.tus.front_end import TusFrontEnd
+from callfs.web.tus.local import COLLECTION, LocalUploads
+from callfs.web.tus.remote import RemoteUploads
+from callfs.web.tus.routes import InternalUploadResource, UploadResource
 from callfs.web.ui import link_files, page_files
 from callfs.web.ui.resource import SessionResource, WebUIResource
 from callfs.web.webdav.front_end import WebdavFrontEnd
@@ -124,6 +148,10 @@ _DISK_THREADS = 8
 _QUERY_THREADS = 4
 _SENDFILE_THREADS = 8
 _CLUSTER_THREADS = 4
+
+_PATHS_WITHOUT_METADATA = ("/metrics", "/v1/status", "/v1/whoami", "/v1/session", "/v1/openapi.json")
+
+_MAX_DECODERS = 4
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -175,7 +203,8 @@ class Node:
     :param internal_secrets: the secrets that cluster members authenticate with. A reload updates the list in place.
     :param processes: the process model, which coordinates with the node's other processes.
     :param raw_store: ``store`` without metrics instrumentation.
-    :param s3_api: ``None`` unless ``s3.listen_addr`` is set. So is ``lifecycle``.
+    :param jobs: all background jobs. Only the main process starts them.
+    :param s3_api: ``None`` unless ``s3.listen_addr`` is set.
     """
 
     instance_id: str
@@ -191,15 +220,14 @@ class Node:
     raw_store: IMetadataStore
     store: IMetadataStore
     locks: Locks
+    jobs: BackgroundJobs
     clock_watch: ClockWatch
     janitor: Janitor
-    early_purge: EarlyPurge
     reconciler: Reconciler
     scrubber: Scrubber
-    monitor: Monitor
     reports: NodeReports
-    status_watch: StatusWatch
-    changes: ChangeServices
+    feed: ChangeFeed
+    webhook_sender: Sender
     filesystem: Filesystem
     thumbnail_generator: Generator
     policies: Policies
@@ -211,7 +239,6 @@ class Node:
     site: CallFSSite
     metrics_site: CallFSSite
     s3_api: S3Api | None
-    lifecycle: LifecycleJob | None
 
 
 def build(
@@ -362,26 +389,51 @@ def build(
         seconds=reactor.seconds,
         metrics=metrics,
     )
-    changes = build_change_services(config, reactor, store, metrics)
+    feed = ChangeFeed(store, reactor)
+    guard = AddressGuard(reactor, config.webhooks.allowed_networks)
+    sender = Sender(reactor, guard, webhook_secrets(config), CLOCK.likeliest, rfc3339)
+    dispatcher = Dispatcher(
+        DeliveryContext(
+            instance_id=instance_id,
+            metadata=store,
+            feed=feed,
+            sender=sender,
+            now=wall_clock,
+            clock=reactor,
+            metrics=metrics,
+        )
+    )
+    is_redis = config.metadata_store.type == "redis"
+    max_entries, max_bytes = (MAX_REDIS_ENTRIES, MAX_REDIS_BYTES) if is_redis else (MAX_ENTRIES, MAX_BYTES)
+    trimmer = FeedTrimmer(store, max_entries, max_bytes, CLOCK.earliest, reactor, metrics)
+    queries = ThreadRunner(reactor, pools.queries)
     thumbnail_cache = build_thumbnail_cache(config)
     early_purge: EarlyPurge = build_early_purge(
-        config,
-        storage,
-        filesystem.users,
-        raw_store,
-        disk,
-        ThreadRunner(reactor, pools.queries),
-        changes.trimmer.trim,
-        thumbnail_cache,
+        config, storage, filesystem.users, raw_store, disk, queries, trimmer.trim, thumbnail_cache
     )
     render = processes.metrics_renderer(metrics)
     sign_in = SignIn(config, reactor, filesystem, storage)
     policies = Policies(storage, int(config.limits.max_retention))
-    queries = ThreadRunner(reactor, pools.queries)
     reports = NodeReports(config, storage, disk, bucket, peer_clients.client, queries, readiness)
     inspector = Inspector(
         storage, reports, monitor.raft_status, config.metadata_store.type, config.integrity.max_backup_age
     )
+    clock_watch = ClockWatch(storage, CLOCK)
+    jobs = BackgroundJobs()
+    jobs.add("the clock check", clock_watch)
+    if disk is not None:
+        jobs.add("the disk check", disk.watch)
+    jobs.add("the janitor", janitor)
+    jobs.add("the reconciler", reconciler)
+    jobs.add("the scrubber", scrubber)
+    jobs.add("the redundancy monitor", monitor)
+    jobs.add("the status assessment", StatusWatch(storage, inspector), stops_first=True)
+    jobs.add("the feed trimmer", trimmer)
+    jobs.add("the webhook dispatcher", dispatcher, stops_first=True)  # so that another node takes over at once
+    jobs.add("the usage job", UsageJob(instance_id, store, wall_clock, reactor, metrics))
+    jobs.add("the early purge", early_purge)
+    if config.s3.listen_addr:
+        jobs.add("the lifecycle job", LifecycleJob(filesystem.buckets, config.s3.lifecycle_day))
     corruption = CorruptionAlarm(storage)
     metrics.error_listeners["blob_checksum_mismatch"] = lambda: reactor.callFromThread(corruption.report)
     thumbnail_generator = build_generator(thumbnail_cache, reactor, filesystem)
@@ -399,7 +451,8 @@ def build(
         metrics,
         readiness,
         render,
-        changes,
+        feed,
+        Webhooks(store, feed, sender, wall_clock, secrets.token_bytes, dispatcher.kick),
         authenticator,
         sign_in,
         inspector,
@@ -437,12 +490,11 @@ def build(
         PasswordFrontEnd(config.server.basic_over_http),
     ]
     api = site(resources, front_ends, certificates.server)
-    s3_api = lifecycle = None
+    s3_api = None
     if config.s3.listen_addr:
         from callfs.daemon.s3_api import S3Api
 
         s3_api = S3Api(config, reactor, filesystem, storage.jobs, authenticator, api, certificates.server)
-        lifecycle = LifecycleJob(filesystem.buckets, config.s3.lifecycle_day)
     return Node(
         instance_id=instance_id,
         metrics=metrics,
@@ -457,15 +509,14 @@ def build(
         raw_store=raw_store,
         store=store,
         locks=locks,
-        clock_watch=ClockWatch(storage, CLOCK),
+        jobs=jobs,
+        clock_watch=clock_watch,
         janitor=janitor,
-        early_purge=early_purge,
         reconciler=reconciler,
         scrubber=scrubber,
-        monitor=monitor,
         reports=reports,
-        status_watch=StatusWatch(storage, inspector),
-        changes=changes,
+        feed=feed,
+        webhook_sender=sender,
         filesystem=filesystem,
         thumbnail_generator=thumbnail_generator,
         policies=policies,
@@ -477,7 +528,6 @@ def build(
         site=api,
         metrics_site=site([PublicMetricsResource(render)], []),
         s3_api=s3_api,
-        lifecycle=lifecycle,
     )
 
 
@@ -495,7 +545,8 @@ def _resources(
     metrics: Metrics,
     readiness: Readiness,
     render: Render,
-    changes: ChangeServices,
+    feed: ChangeFeed,
+    webhooks: Webhooks,
     authenticator: Authenticator,
     sign_in: SignIn,
     inspector: Inspector,
@@ -506,20 +557,31 @@ def _resources(
         instance_id, backends, config.erasure.shard_backend if config.erasure.enabled else None
     )
     files = FileResource(filesystem, placements, config.server.max_upload_bytes, config.external_url, thumbnails)
+    max_bytes = config.server.max_upload_bytes
+    uploads = LocalUploads(filesystem.uploads, placements, max_bytes, secrets.token_bytes, base_path)
+    forwarder = PeerRequestForwarder(peer_clients.peers, config.server.file_op_timeout)
+    filesystem.links.lifetime.max_seconds = int(config.limits.max_link_expiry)
     resources: list[object] = [
         files,
-        *upload_resources(config, filesystem, placements, peer_clients),
+        UploadResource(uploads, RemoteUploads(filesystem, forwarder)),
+        InternalUploadResource(uploads, filesystem.users, instance_id),
         ShardResource(filesystem),
         DirectoryResource(filesystem, instance_id),
         SearchResource(filesystem, instance_id),
-        *link_resources(config, filesystem, link_limits, metrics, thumbnails),
+        LinkResource(filesystem, external_url=config.external_url, limits=link_limits, metrics=metrics),
+        DownloadResource(
+            filesystem, limits=link_limits, metrics=metrics, base_path=base_path, thumbnails=thumbnails
+        ),
+        # This comes second, because its pattern also matches a URL without a path.
+        BrowseResource(filesystem, limits=link_limits, metrics=metrics, base_path=base_path, thumbnails=thumbnails),
+        LinkUploadResource(filesystem, limits=link_limits, metrics=metrics, max_upload_bytes=max_bytes),
         SessionResource(keys.sessions, wall_clock, base_path),
         UserResource(filesystem.users, filesystem.accounts, lambda user: keys.counts[user]),
         GroupResource(filesystem.accounts.groups),
         KeyResource(filesystem.accounts.keys, keys.signing),
-        ChangeResource(changes.feed, lambda authorization: authenticator.authenticate(authorization, Access.USER)),
+        ChangeResource(feed, lambda authorization: authenticator.authenticate(authorization, Access.USER)),
         *sign_in.resources,
-        WebhookResource(changes.webhooks),
+        WebhookResource(webhooks),
         HistoryResource(filesystem.history, instance_id),
         PolicyResource(filesystem, policies),
         GrantResource(filesystem.grants),
@@ -562,3 +624,26 @@ def site_settings(config: Config) -> SiteSettings:
         slow_request_seconds=config.log.slow_request,
         trusted_proxies=TrustedProxies(str(network) for network in server.trusted_proxies),
     )
+
+
+def needs_account(head: RequestHead) -> bool:
+    """Return whether a request needs its user's groups and quota. An existing upload reads them when it commits."""
+    if head.path.startswith(COLLECTION):
+        return head.method == "POST"
+    return head.path not in _PATHS_WITHOUT_METADATA
+
+
+def build_thumbnail_cache(config: Config) -> Cache:
+    """Build the cache. It stops growing before the node would purge history to free space."""
+    low_bytes = partial(disk_low_bytes, config.server)
+    return Cache(config.backend.localfs_root_path, config.thumbnails.cache_size, low_bytes)
+
+
+def build_generator(cache: Cache, reactor: Any, filesystem: Filesystem) -> Generator:
+    """Build the generator, with a decoder for every two cores. No process starts before the first request."""
+    count = max(1, min(usable_cores() // 2, _MAX_DECODERS))
+    # Each decoder can block a thread with its current process and one with the previous. The cache needs another.
+    pool = ResilientThreadPool(2 * count + 1, "callfs-thumbnails")
+    threads = ThreadRunner(reactor, pool)
+    decoders = [Decoder(threads, reactor) for _ in range(count)]
+    return Generator(filesystem.open_by_id, decoders, cache, threads, pool, reactor)

@@ -24,8 +24,7 @@ from callfs.config.reload import Changes, apply_reload, reloadable_changes
 from callfs.config.schema import Config
 from callfs.config.sources import ConfigurationError
 from callfs.daemon.foreign_files import bucket_notice, data_directory_notice, refuse_reserved_names
-from callfs.daemon.http3 import serve_http_3
-from callfs.daemon.listen import listen
+from callfs.daemon.listen import listen, serve_http_3
 from callfs.daemon.node import build
 from callfs.daemon.process import (
     install_resolver_pool,
@@ -35,7 +34,6 @@ from callfs.daemon.process import (
     raise_file_limit,
 )
 from callfs.daemon.readiness import ReadinessChecks
-from callfs.daemon.registration import register
 from callfs.daemon.reloading import apply_config
 from callfs.daemon.shutdown import Shutdown
 from callfs.daemon.startup_checks import IdentityChecks
@@ -52,6 +50,8 @@ from callfs.errors import (
     StartupError,
 )
 from callfs.jobs.heartbeat import Heartbeat
+from callfs.metadata.storage.topology import NodeReport
+from callfs.runtime.clock import system_clock
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.failpoints import Failpoint, no_failpoint
 from callfs.runtime.file_owner import foreign_owner_warning
@@ -112,7 +112,6 @@ class NodeService(Service):
         self._awaiting_bucket: Deferred[None] | None = None
         self._stopping: Deferred[None] | None = None
         self._is_stopping = False
-        self._heartbeat: Heartbeat | None = None
         self._supervisor = supervisor_from_environment(os.environ, reactor)
         self._audit: AuditLog | None = None
         self._apply_log_settings(loaded.config)
@@ -158,7 +157,7 @@ class NodeService(Service):
             self._reactor.stop()
 
     async def _start_parts(self) -> None:
-        config = self._config
+        config, node = self._config, self._node
         self._supervisor.starting()
         if config.log.audit_path is not None:
             self._audit = self._open_audit(config.log.audit_path)
@@ -177,7 +176,7 @@ class NodeService(Service):
         on_repeated_stop_signal(self._reactor, lambda: self._is_stopping, self._log_repeated_signal)
         self._node.metrics_site.ready = True
         await self._listen(self._node.site, config.server.listen_addr, "server.listen_addr")
-        self._http_3_port = serve_http_3(config, self._reactor, self._node)
+        self._http_3_port = serve_http_3(config, self._reactor, node.site, node.certificates.server, node.processes)
         if self._node.s3_api is not None and config.s3.listen_addr:
             await self._listen(self._node.s3_api.listener, config.s3.listen_addr, "s3.listen_addr")
         if config.metrics.listen_addr:
@@ -192,21 +191,10 @@ class NodeService(Service):
         await self._retry_until_available(self._register)
         await self._retry_until_available(self._identity_checks.check_advertised_url)
         await self._retry_until_available(self._node.clock_watch.check)
-        self._node.clock_watch.startService()
         await self._remove_staged_blobs()
         await self._node.filesystem.uploads.start()
         await self._node.filesystem.accounts.forget_configured()
-        if self._node.disk is not None:
-            self._node.disk.watch.startService()
-        self._node.janitor.startService()
-        self._node.reconciler.startService()
-        self._node.scrubber.startService()
-        self._node.monitor.startService()
-        self._node.status_watch.startService()
-        self._node.changes.start()
-        self._node.early_purge.startService()
-        if self._node.lifecycle is not None:
-            self._node.lifecycle.startService()
+        self._node.jobs.startService()
         if not self._is_stopping:
             await self._node.processes.start_workers(self._node, self._config)
             self._node.site.ready = True
@@ -327,17 +315,39 @@ class NodeService(Service):
 
     @returns_deferred
     async def _register(self) -> None:
-        """Register this node and start its heartbeat."""
-        identity = self._checks.identity
-        self._heartbeat = await register(
-            self._node,
-            self._config.advertise_url,
-            self._config.instance_discovery.zone,
-            identity,
-            self._reactor,
+        """Register this node and start its heartbeat, which other nodes need before the startup is complete."""
+        node, identity = self._node, self._checks.identity
+
+        def report() -> NodeReport:
+            usage = None if node.disk is None else node.disk.watch.usage
+            free, used, reclaimable = (None, 0, 0) if usage is None else usage
+            return NodeReport(free, used, node.scrubber.is_checked, node.reconciler.failing_count, reclaimable)
+
+        if node.disk is not None:
+            node.disk.presence.expected = identity
+            await node.disk.watch.measure()
+        heartbeat = Heartbeat(
+            metadata=node.store,
+            instance_id=node.instance_id,
+            root_id=None if identity is None else identity.root_id,
+            api_endpoint=self._config.advertise_url,
+            now=system_clock,  # the other nodes need an independent witness
+            clock=self._reactor,
+            metrics=node.metrics,
+            on_displaced=self._fail_running_node,
+            has_data_directory=None if node.disk is None else node.disk.presence.check,
+            zone=self._config.instance_discovery.zone,
             initial_keep=math.ceil(self._config.metadata_store.initial_keep),
-            displaced=self._fail_running_node,
+            report=report,
         )
+        try:
+            await heartbeat.register()
+        except InsufficientStorage as error:
+            # The node is already registered from an earlier run, and reads need no free space.
+            self._log.warn("this node can't register: {reason}", event="heartbeat_failed", reason=error.message)
+        node.scrubber.on_checked = heartbeat.beat_soon
+        node.jobs.add("the heartbeat", heartbeat)
+        heartbeat.startService()
 
     async def _remove_staged_blobs(self) -> None:
         """
@@ -425,9 +435,8 @@ class NodeService(Service):
         if self._awaiting_bucket is not None:
             await self._awaiting_bucket
         self._checks.stop_monitoring()
-        self._node.status_watch.stopService()
         await gatherResults([maybeDeferred(port.stopListening) for port in self._ports])
-        await shutdown.run(self._heartbeat)
+        await shutdown.run()
         if self._http_3_port is not None:
             # In-flight HTTP/3 requests needed the port until now.
             await maybeDeferred(self._http_3_port.stopListening)

@@ -77,6 +77,12 @@ def load_keys(keys: ApiKeys, config: Config) -> None:
     )
 
 
+def webhook_secrets(config: Config) -> list[bytes]:
+    """Return the secrets from which those of the webhooks are derived."""
+    # A configuration from an earlier version has no key secret. Its link secret is also the same on all nodes.
+    return encode_secrets((*config.auth.key_secret, *config.auth.single_use_link_secret))
+
+
 def encode_secrets(secrets_: tuple[Secret, ...]) -> list[bytes]:
     """Encode secrets as bytes."""
     return [secret.reveal().encode() for secret in secrets_]

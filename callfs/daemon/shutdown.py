@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Any
 
-from twisted.internet.defer import Deferred, gatherResults
+from twisted.application.service import Service
+from twisted.internet.defer import Deferred, gatherResults, maybeDeferred
 from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 
 from callfs.daemon.node import Node
-from callfs.jobs.heartbeat import Heartbeat
 from callfs.runtime.deferreds import shielded, with_timeout
 
 _log = Logger()
@@ -44,38 +45,21 @@ class Shutdown:
         self._deadline: float = reactor.seconds() + grace_seconds
         self._abort_timer: IDelayedCall = reactor.callLater(grace_seconds, self._abort)
 
-    async def run(self, heartbeat: Heartbeat | None) -> None:
-        """
-        Stop all components in dependency order.
-
-        :param heartbeat: the node's heartbeat, if it has been started.
-        """
+    async def run(self) -> None:
+        """Stop all components in dependency order."""
         node = self._node
         workers_stopped = node.processes.stop(self._remaining_seconds())
         site_stopped = node.site.stop(self._remaining_seconds())
-        changes_stopped = node.changes.stop()  # the site would otherwise wait for the long polls
+        first_jobs_stopped = self._stop_jobs(node.jobs.stopping_first)
+        node.feed.stop()  # the site would otherwise wait for the long polls
         await gatherResults([site_stopped, node.transfers.stop(), workers_stopped])
-        await self._run_step("the change feed", lambda: changes_stopped)
+        await first_jobs_stopped
         await node.metrics_site.stop(0)
         await self._run_step("thumbnails", node.thumbnail_generator.stop)
         # Uploads that were complete when their client disconnected may still be committing.
         await self._run_step("uploads", lambda: Deferred.fromCoroutine(node.filesystem.wait_for_background_tasks()))
         await self._run_step("upload maintenance", node.filesystem.uploads.stop)
-        jobs = {
-            "the heartbeat": heartbeat,
-            "the clock check": node.clock_watch,
-            "the redundancy monitor": node.monitor,
-            "the scrubber": node.scrubber,
-            "the reconciler": node.reconciler,
-            "the early purge": node.early_purge,
-            "the lifecycle job": node.lifecycle,
-            "the janitor": node.janitor,
-        }
-        # Together, because each may have to wait for an unavailable store.
-        steps = [self._run_step(name, job.stopService) for name, job in jobs.items() if job is not None]
-        await gatherResults([Deferred.fromCoroutine(step) for step in steps])
-        if node.disk is not None:
-            node.disk.watch.stopService()
+        await self._stop_jobs(node.jobs)
         for backend in (node.disk, node.bucket):
             if backend is not None:
                 await self._run_step(f"the backend {backend.blobs.name}", backend.blobs.close)
@@ -92,6 +76,13 @@ class Shutdown:
         node.pools.stop()
         if self._abort_timer.active():
             self._abort_timer.cancel()
+
+    def _stop_jobs(self, jobs: Iterable[Service]) -> Deferred[list[None]]:
+        """Stop the running jobs together, because each may have to wait for an unavailable store."""
+        steps = [
+            self._run_step(str(job.name), partial(maybeDeferred, job.stopService)) for job in jobs if job.running
+        ]
+        return gatherResults([Deferred.fromCoroutine(step) for step in steps])
 
     def _remaining_seconds(self, extra_seconds: float = 0.0) -> float:
         now_seconds: float = self._reactor.seconds()

@@ -16,8 +16,8 @@ from callfs.backends.localfs.backup_hold import is_holding
 from callfs.backends.localfs.disk import FreeSpace
 from callfs.backends.localfs.extents import shared_bytes
 from callfs.config.schema import Config, ServerConfig
+from callfs.daemon.process_model import ProcessModel
 from callfs.daemon.storage import LocalDisk
-from callfs.daemon.workers.processes import ProcessModel
 from callfs.fs.thumbnails.cache import Cache
 from callfs.fs.users import Users
 from callfs.jobs.purge.early_purge import EarlyPurge

@@ -21,7 +21,7 @@ import msgspec
 from twisted.logger import Logger
 
 from callfs.errors import CallFSError, MetadataUnavailable
-from callfs.jobs.periodic import new_job
+from callfs.jobs.services import new_job
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.features import Feature
 from callfs.metadata.records import RecordKind

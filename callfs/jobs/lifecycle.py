@@ -21,7 +21,7 @@ from callfs.fs.buckets.pages import KeyRange
 from callfs.fs.buckets.service import Buckets
 from callfs.fs.buckets.version_listing import Entry, version_cursor
 from callfs.jobs.leases import Lease
-from callfs.jobs.periodic import new_job
+from callfs.jobs.services import new_job
 from callfs.metadata.buckets.multipart import key_of
 from callfs.metadata.buckets.settings import BUCKET_SETTINGS, record_name
 from callfs.metadata.buckets.versioning import DAY, Version, is_versioned

@@ -11,7 +11,7 @@ from twisted.internet.task import Clock
 
 from callfs.config.loader import load
 from callfs.daemon.node import build
-from callfs.daemon.workers.processes import ProcessModel
+from callfs.daemon.process_model import ProcessModel
 from callfs.runtime.failpoints import no_failpoint
 from callfs.web.routing import Access, RouteEntry
 from tests.support.daemon import Daemon

@@ -9,10 +9,9 @@ from twisted.internet.task import Clock
 
 from callfs import paths
 from callfs.errors import CallFSError, Conflict
-from callfs.fs.usage import ledger, pages
+from callfs.fs.usage import ledger, pages, steps
 from callfs.fs.usage.reader import Accuracy, UsageReader
 from callfs.fs.usage.records import DIRECTORIES, NO_FILES, ROOTS, STATE_NAME, STATES, TOTALS
-from callfs.jobs import usage as job
 from callfs.metadata.commands import TakeApart, WriteRecords
 from callfs.metadata.feed import CHANGES
 from callfs.metadata.history.commands import Purge, PurgeReason, Restore
@@ -54,7 +53,7 @@ class DisturbedStore:
 class UsageContract(StoreTests):
     async def count_once(self, store=None, **options):
         store = store or self.store
-        return await job.take_step(store, self.make.now, await STATES.read(store, STATE_NAME), **options)
+        return await steps.take_step(store, self.make.now, await STATES.read(store, STATE_NAME), **options)
 
     async def finish_counting(self):
         for _ in range(2000):
@@ -153,7 +152,7 @@ class UsageContract(StoreTests):
 
     def use_small_batches(self):
         for module, name, value in [
-            (job, "MAX_CHANGES", 14),
+            (steps, "MAX_CHANGES", 14),
             (ledger, "BATCH_ENTRIES", 12),
             (ledger, "_MAX_CARRIES", 4),
             (ledger, "_MAX_TRANSFER_STEPS", 6),

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from callfs.config.schema import Config, ServerConfig
-from callfs.daemon.http3 import alternative_service
+from callfs.daemon.listen import alternative_service
 
 FILES: dict[str, Any] = {"cert_file": Path("/c"), "key_file": Path("/k")}
 

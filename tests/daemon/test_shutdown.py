@@ -4,15 +4,35 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 from typing import Any, cast
+from unittest import mock
 
+from twisted.application.service import Service
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.task import Clock
 from twisted.logger import capturedLogs
 from twisted.trial.unittest import SynchronousTestCase
 
 from callfs.daemon.shutdown import Shutdown
+from callfs.jobs.services import BackgroundJobs
 
 PATIENCE_SECONDS = 30.0
+
+
+class Job(Service):
+    def __init__(self, stop):
+        self._stop = stop
+
+    def stopService(self):
+        super().stopService()
+        return self._stop()
+
+
+def test_a_job_that_was_started_early_is_not_started_again():
+    jobs, early, other = BackgroundJobs(), mock.Mock(running=True), mock.Mock(running=False)
+    for job in (early, other):
+        jobs.addService(job)
+    jobs.startService()
+    assert (early.startService.call_count, other.startService.call_count) == (0, 1)
 
 
 class TestTakingDown(SynchronousTestCase):
@@ -38,27 +58,26 @@ class TestTakingDown(SynchronousTestCase):
         async def uploads() -> None:
             await settled()
 
+        jobs = BackgroundJobs()
+        for name in ("presence", "scrubber", "webhooks", "reconciler", "janitor"):
+            jobs.add(name, Job(self.step(name)), stops_first=name == "webhooks")
+        jobs.startService()
+        jobs.add("never started", job := Job(self.step("never started")))
+        job.running = False
         return SimpleNamespace(
             processes=SimpleNamespace(stop=self.step("processes")),
             site=SimpleNamespace(stop=self.step("site")),
-            changes=SimpleNamespace(stop=self.step("changes")),
+            feed=SimpleNamespace(stop=self.step("feed")),
             metrics_site=SimpleNamespace(stop=self.step("metrics site")),
             thumbnail_generator=SimpleNamespace(stop=self.step("thumbnails")),
             transfers=SimpleNamespace(stop=self.step("transfers"), abort=self.step("transfers cut")),
             filesystem=SimpleNamespace(
                 wait_for_background_tasks=uploads, uploads=SimpleNamespace(stop=self.step("unfinished uploads"))
             ),
-            monitor=SimpleNamespace(stopService=self.step("monitor")),
-            scrubber=SimpleNamespace(stopService=self.step("scrubber")),
-            reconciler=SimpleNamespace(stopService=self.step("reconciler")),
-            early_purge=SimpleNamespace(stopService=self.step("early purge")),
-            janitor=SimpleNamespace(stopService=self.step("janitor")),
-            lifecycle=SimpleNamespace(stopService=self.step("lifecycle")),
-            clock_watch=None,
+            jobs=jobs,
             disk=SimpleNamespace(
                 blobs=place("localfs"),
                 root=SimpleNamespace(unlock=self.step("unlock")),
-                watch=SimpleNamespace(stopService=lambda: None),
             ),
             bucket=SimpleNamespace(blobs=place("s3"), bucket=SimpleNamespace(abort=self.step("s3 cut"))),
             peer_clients=SimpleNamespace(peers=SimpleNamespace(close=self.step("peers"))),
@@ -72,15 +91,14 @@ class TestTakingDown(SynchronousTestCase):
     def begin(self) -> Deferred[None]:
         """Begin to take the node down."""
         taking_down = Shutdown(cast(Any, self.node()), self.clock, PATIENCE_SECONDS)
-        presence = SimpleNamespace(stopService=self.step("presence"))
-        return Deferred.fromCoroutine(taking_down.run(cast(Any, presence)))
+        return Deferred.fromCoroutine(taking_down.run())
 
     def test_nothing_hangs(self) -> None:
         """Everything ends in the order of who needs whom, nothing is cut, and no timer stays."""
         self.successResultOf(self.begin())
-        listeners = ("processes", "site", "changes", "transfers", "metrics site")
+        listeners = ("processes", "site", "webhooks", "feed", "transfers", "metrics site")
         before = (*listeners, "thumbnails", "settled", "unfinished uploads")
-        care = ("presence", "monitor", "scrubber", "reconciler", "early purge", "lifecycle", "janitor")
+        care = ("presence", "scrubber", "reconciler", "janitor")
         assert tuple(self.done) == (*before, *care, "localfs", "s3", "peers", "locks", "store", "unlock", "pools")
         assert self.clock.getDelayedCalls() == []
 

@@ -11,7 +11,7 @@ from twisted.internet.defer import fail
 from callfs.auth.authenticator import ApiKeys, Authenticator
 from callfs.auth.browser_session import LIFETIME_SECONDS, cookie_name
 from callfs.auth.rate_limit import RateLimiter
-from callfs.daemon.outages import needs_account
+from callfs.daemon.node import needs_account
 from callfs.errors import (
     AuthenticationFailed,
     BadRequest,

@@ -1,7 +1,6 @@
 """
 Worker processes that serve a node's clients (``server.workers``).
 
-- ``processes``: the process model, whose hooks differ between single-process and multi-process nodes
 - ``pool``: starts, replaces and stops the workers; runs in the main process
 - ``distribution``: balances connections across the workers
 - ``main_process``: the main process's handlers for calls from workers
@@ -18,7 +17,6 @@ Worker processes that serve a node's clients (``server.workers``).
 - ``body_writer``: lets a worker write the body of a forwarded request directly to disk
 - ``semaphore``: a semaphore that is shared by all processes
 - ``rate_limits``: rate limits that are shared by all processes
-- ``staged_cleanup``: removes the staged blobs of a worker that was killed
 
 The main process accepts all connections, so that limits are counted in one place. It passes each to the worker that
 has the fewest (``SCM_RIGHTS``). A worker serves the resources in ``_WORKER_RESOURCES`` and forwards all other

@@ -13,10 +13,10 @@ from callfs.auth.rate_limit import RateLimiter
 from callfs.backends.localfs.reservations import SLOT_BYTES, ReservationTable
 from callfs.backends.peer.suspicion import TABLE_BYTES, SuspicionTable
 from callfs.daemon.process import CLOCK
+from callfs.daemon.process_model import ProcessModel, ServedNode
 from callfs.daemon.workers.channel import Channel
 from callfs.daemon.workers.cluster import cluster_handlers
 from callfs.daemon.workers.datagrams import PortConnectionTracker
-from callfs.daemon.workers.processes import ProcessModel, ServedNode
 from callfs.daemon.workers.rate_limits import SharedRateLimiter, shared_tables
 from callfs.daemon.workers.requests import ForwardedRequestHandler
 from callfs.daemon.workers.semaphore import WorkerPermits

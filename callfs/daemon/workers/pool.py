@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any
 
+import msgspec
 from twisted.internet.defer import Deferred, DeferredList, FirstError, gatherResults
 from twisted.internet.protocol import DatagramProtocol
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from callfs.backends.interfaces import IBlobBackend
 from callfs.config.rules import worker_count
 from callfs.config.schema import AUTO, Config
+from callfs.daemon.process_model import ProcessModel, ServedNode
 from callfs.daemon.workers.bucket import initial_bucket_events, publish_bucket_events
 from callfs.daemon.workers.channel import Channel, connect, pack
 from callfs.daemon.workers.command_link import CommandReceiver
@@ -23,10 +26,8 @@ from callfs.daemon.workers.datagrams import DelegatedPort
 from callfs.daemon.workers.distribution import ConnectionBalancer, WorkerConnections
 from callfs.daemon.workers.fork_server import ForkServer, extra_modules, reap
 from callfs.daemon.workers.main_process import MainProcessModel
-from callfs.daemon.workers.processes import ProcessModel, ServedNode
-from callfs.daemon.workers.staged_cleanup import collect_staged_blobs, schedule_cleanup
 from callfs.daemon.workers.stores import ConnectionBudget, StoreShare, with_connections
-from callfs.errors import MetadataUnavailable, StartupError
+from callfs.errors import CallFSError, MetadataUnavailable, StartupError
 from callfs.metadata.sqlite.store import SqliteStore
 from callfs.runtime.clock import system_clock
 from callfs.runtime.cores import usable_cores
@@ -43,6 +44,11 @@ _LOG_FLUSH_SECONDS = 0.5
 """How long a shutdown waits for a full output to accept any more of the workers' last log lines."""
 
 _log = Logger()
+
+CLEANUP_DELAY_SECONDS = 60.0
+"""
+Delay before the cleanup. No process reports its single-step writes of small blobs, so those must finish first.
+"""
 
 
 class _Worker:
@@ -263,3 +269,36 @@ def build_process_model(
     if size == 1:
         return ProcessModel()
     return WorkerPool(size, config, reactor, observer, fork_server or ForkServer(extra_modules(config)))
+
+
+@returns_deferred
+async def collect_staged_blobs(workers: Sequence[Channel]) -> Collection[str]:
+    """
+    Ask the workers which blobs they are writing.
+
+    :raises callfs.errors.MetadataUnavailable: a worker did not reply.
+    """
+    try:
+        replies = await gatherResults([worker.call("staged") for worker in workers], consumeErrors=True)
+    except FirstError as error:
+        raise MetadataUnavailable("a worker of this node didn't report its staged blobs") from error
+    return {blob_id for reply in replies for blob_id in msgspec.msgpack.decode(reply, type=list[str])}
+
+
+def schedule_cleanup(blobs: IBlobBackend, clock: Any, exited_at: int) -> None:
+    """
+    Schedule the removal of the staged blobs of a process that has exited.
+
+    :param blobs: this node's disk backend, which knows the blobs that live processes are writing.
+    :param exited_at: the time of the exit, in microseconds.
+    """
+
+    def remove() -> None:
+        blobs.remove_stale_staged(exited_at).addErrback(_leave_to_janitor)
+
+    clock.callLater(CLEANUP_DELAY_SECONDS, remove)
+
+
+def _leave_to_janitor(failure: Failure) -> None:
+    """Leave the blobs to the janitor if a process did not report its staged blobs or the disk is read-only."""
+    failure.trap(CallFSError)

@@ -23,6 +23,7 @@ from callfs.config.schema import Config
 from callfs.daemon.metadata import build_store
 from callfs.daemon.node import Node, build
 from callfs.daemon.process import CLOCK, install_resolver_pool, prepare_reactor, raise_file_limit
+from callfs.daemon.process_model import ProcessModel
 from callfs.daemon.reloading import apply_config
 from callfs.daemon.shutdown import Shutdown
 from callfs.daemon.workers.body_writer import CANCEL_WRITE, WRITE, BodyWriter
@@ -32,7 +33,6 @@ from callfs.daemon.workers.cluster import replicated_store, shared_locks
 from callfs.daemon.workers.command_link import CommandSender
 from callfs.daemon.workers.connections import ConnectionReceiver
 from callfs.daemon.workers.datagrams import serve_port
-from callfs.daemon.workers.processes import ProcessModel
 from callfs.daemon.workers.rate_limits import SharedRateLimiter
 from callfs.daemon.workers.requests import RequestForwarder
 from callfs.daemon.workers.semaphore import RemoteSemaphore
@@ -325,7 +325,7 @@ class Worker:
     @returns_deferred
     async def _stop(self, grace_seconds: bytes) -> None:
         if self._node is not None and self._node.site.ready:
-            await Shutdown(self._node, self._reactor, float(grace_seconds)).run(None)
+            await Shutdown(self._node, self._reactor, float(grace_seconds)).run()
         os._exit(0)
 
 

@@ -38,7 +38,7 @@ class Thumbnails:
     A client of the node's :class:`Generator`.
 
     :param generator: this process's generator. It is used only in the main process.
-    :param in_main_process: see :meth:`callfs.daemon.workers.processes.ProcessModel.procedure`.
+    :param in_main_process: see :meth:`callfs.daemon.process_model.ProcessModel.procedure`.
     """
 
     def __init__(self, generator: Generator, in_main_process: Callable[[str, Procedure], Procedure]) -> None:

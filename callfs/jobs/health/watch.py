@@ -5,7 +5,7 @@ from __future__ import annotations
 from twisted.application.service import Service
 
 from callfs.jobs.health.inspector import Inspector
-from callfs.jobs.periodic import new_job
+from callfs.jobs.services import new_job
 from callfs.storage.context import StorageContext
 
 INTERVAL_SECONDS = 60.0

@@ -17,11 +17,11 @@ from twisted.internet.defer import CancelledError, gatherResults
 from twisted.logger import Logger
 
 from callfs.errors import CallFSError
-from callfs.jobs.periodic import new_job
 from callfs.jobs.redundancy.backoff import Backoff
 from callfs.jobs.redundancy.lost_nodes import LostNodes
 from callfs.jobs.redundancy.rebalancing import Rebalancer
 from callfs.jobs.redundancy.walker import Walker
+from callfs.jobs.services import new_job
 from callfs.metadata.features import Feature
 from callfs.metadata.records import SEPARATOR, prefix_range
 from callfs.metadata.storage.layout import BUCKET, Group, Layout

@@ -20,9 +20,9 @@ from twisted.logger import Logger
 
 from callfs.backends.interfaces import BlobMissing, BlobStat, OutOfResources
 from callfs.errors import PeerUnavailable
-from callfs.jobs.periodic import new_job
 from callfs.jobs.redundancy.inline_scrub import InlineScrub
 from callfs.jobs.redundancy.inventory import take_inventory
+from callfs.jobs.services import new_job
 from callfs.metadata.features import Feature
 from callfs.metadata.records import SEPARATOR, prefix_range
 from callfs.metadata.storage.layout import BUCKET, UNREADABLE, Layout, location_of

@@ -10,7 +10,7 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import TestCase
 
 from callfs.daemon.workers.channel import Channel
-from callfs.daemon.workers.staged_cleanup import CLEANUP_DELAY_SECONDS, collect_staged_blobs, schedule_cleanup
+from callfs.daemon.workers.pool import CLEANUP_DELAY_SECONDS, collect_staged_blobs, schedule_cleanup
 from callfs.errors import MetadataUnavailable
 from tests.backends.support import make_local, new_folder
 from tests.contract.backends import MIB, new_id
