@@ -2,23 +2,47 @@
 
 from __future__ import annotations
 
-from typing import Any, TypeVar
+from typing import Any, ClassVar, TypeVar
 
 import msgspec
+from msgspec import inspect
 
 from callfs.config.encodings import UnknownEncoding, to_utf8
 from callfs.errors import BadRequest, PayloadTooLarge, UnsupportedMediaType
 from callfs.web.messages import Request
+from callfs.web.schemas import bare, rule_of
+
+
+class JsonBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """
+    The base class of JSON request bodies.
+
+    :cvar max_bytes: the size above which the body is refused with 413.
+    """
+
+    max_bytes: ClassVar[int] = 64 * 1024
+
 
 T = TypeVar("T", bound=msgspec.Struct)
+B = TypeVar("B", bound=JsonBody)
+
+
+async def read_json(request: Request, body_type: type[B], default: B | None = None) -> B:
+    """
+    Read a request's body, and :func:`decode` it.
+
+    :param default: the result for an empty body, which is otherwise an error.
+    """
+    raw = await request.body.read(body_type.max_bytes)
+    return decode(raw, body_type) if raw or default is None else default
 
 
 def decode(raw: bytes, struct_type: type[T]) -> T:
     """
     Decode a JSON object in UTF-8, UTF-16 or UTF-32 into an instance of ``struct_type``.
 
-    :raises BadRequest: the body is not a JSON object, or a field is missing, unknown or of the wrong type. The
-        message lists the unknown fields.
+    :raises BadRequest: the body is not a JSON object, or a field is missing, unknown or invalid. The message
+        lists the unknown fields.
     """
     try:
         raw = to_utf8(raw)
@@ -35,13 +59,26 @@ def _decode_json(raw: bytes, struct_type: Any) -> Any:
     try:
         return msgspec.json.decode(raw, type=struct_type)
     except msgspec.ValidationError as error:
-        raise BadRequest(f"invalid JSON body: {error}") from None
+        raise BadRequest(_explain(str(error), struct_type)) from None
     except msgspec.DecodeError as error:
         raise BadRequest(f"the body isn't JSON: {error}") from None
     except UnicodeDecodeError:
         raise BadRequest("the body isn't JSON: it isn't valid UTF-8") from None
     except RecursionError:
         raise BadRequest("the JSON body is nested too deeply") from None
+
+
+def _explain(error: str, struct_type: Any) -> str:
+    """Return the message for a validation error, with the whole rule of the field if it has one."""
+    name = error.rpartition(" - at `$.")[2].removesuffix("`")
+    info = inspect.type_info(struct_type)
+    for part in name.split("."):
+        fields = {field.encode_name: field.type for field in getattr(info, "fields", ())}
+        info = bare(fields.get(part, inspect.AnyType()))
+    if isinstance(info, inspect.StructType):
+        error += f"; the valid fields are {', '.join(field.encode_name for field in info.fields)}"
+    rule = rule_of(info)
+    return f"invalid JSON body: {error}" if rule is None else f"{name} must be {rule}"
 
 
 def _reject_unknown_fields(found: dict[str, Any], struct_type: type[msgspec.Struct]) -> None:
@@ -52,7 +89,7 @@ def _reject_unknown_fields(found: dict[str, Any], struct_type: type[msgspec.Stru
         raise BadRequest(f"the JSON body has unknown fields: {shown}; the valid fields are {', '.join(known)}")
 
 
-async def reject_body(request: Request, reason: str) -> None:
+async def reject_body(request: Request, reason: str = "this request takes no body") -> None:
     """
     Check that the request has no body.
 

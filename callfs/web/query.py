@@ -5,10 +5,17 @@ from __future__ import annotations
 import difflib
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Any
 from urllib.parse import unquote_to_bytes
 
+import msgspec
+from msgspec import inspect
+
 from callfs.errors import BadRequest
+from callfs.web.messages import Request
+from callfs.web.parameters import parse_boolean, parse_integer
+from callfs.web.schemas import bare, rule_of
 
 MUTATING_METHODS = frozenset(
     ("POST", "PUT", "PATCH", "DELETE", "MKCOL", "COPY", "MOVE", "PROPPATCH", "LOCK", "UNLOCK")
@@ -26,17 +33,49 @@ LIST_SEPARATORS = {"tag": ",", "entry": "\0"}
 @dataclass(frozen=True)
 class Parameter:
     """
-    A query parameter of a route.
+    A query parameter or a request header of a route.
 
-    :param schema: the parameter's JSON schema, for the OpenAPI description.
-    :param is_reserved: whether other routes reject the parameter. They must keep ignoring common names, such as the
-        ``name`` that upload libraries add.
+    :param type: the msgspec type of its value, with any limits.
+    :param is_reserved: whether other routes reject the query parameter. They must keep ignoring common names, such
+        as the ``name`` that upload libraries add.
+    :param default: the value if the parameter is absent.
     """
 
     name: str
     description: str
-    schema: Mapping[str, Any] = field(default_factory=lambda: {"type": "string"}, hash=False)
+    type: Any = field(default=str, hash=False)
     is_reserved: bool = True
+    default: Any = None
+
+    @cached_property
+    def schema(self) -> dict[str, Any]:
+        """The JSON schema of the value."""
+        if isinstance(self.type, dict):
+            return self.type
+        return msgspec.json.schema(self.type) | ({} if self.default is None else {"default": self.default})
+
+    @cached_property
+    def _info(self) -> inspect.Type:
+        return bare(inspect.type_info(self.type))
+
+    def of(self, request: Request) -> Any:
+        """
+        Return the value of this query parameter. Booleans, bounded integers and literals are validated, and any
+        other value is returned as text.
+
+        :raises BadRequest: the value does not have the declared type.
+        """
+        text = request.parameters.get(self.name)
+        if text is None:
+            return bool(self.default) if self.type is bool else self.default
+        match self._info:
+            case inspect.BoolType():
+                return parse_boolean(self.name, text)
+            case inspect.IntType(ge=int(low), le=int(high)):
+                return parse_integer(self.name, text, low, high)
+            case inspect.LiteralType(values=values) if text not in values:
+                raise BadRequest(f"{self.name} must be {rule_of(self._info)}")
+        return text
 
 
 class ParameterCheck:

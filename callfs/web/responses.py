@@ -10,6 +10,8 @@ import msgspec
 from callfs.web.messages import Request, Response
 from callfs.web.semantics.representation import JSON
 
+NO_STORE: Mapping[str, str] = {"Cache-Control": "no-store"}
+
 
 def small_response(
     request: Request, body: bytes, content_type: str, status: int = 200, headers: Mapping[str, str] | None = None

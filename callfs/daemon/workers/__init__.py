@@ -19,7 +19,7 @@ Worker processes that serve a node's clients (``server.workers``).
 - ``rate_limits``: rate limits that are shared by all processes
 
 The main process accepts all connections, so that limits are counted in one place. It passes each to the worker that
-has the fewest (``SCM_RIGHTS``). A worker serves the resources in ``_WORKER_RESOURCES`` and forwards all other
+has the fewest (``SCM_RIGHTS``). A worker serves the resources that set ``runs_in_workers`` and forwards other
 requests. Rate limits, disk space reservations and suspected peers are in shared memory.
 
 =================  =================================================================================================

@@ -53,55 +53,9 @@ from callfs.telemetry.audit import AuditLog
 from callfs.telemetry.log import LogObserver
 from callfs.telemetry.log_stream import standard_output
 from callfs.telemetry.metrics import Metrics
-from callfs.web.internal.blobs import InternalBlobResource
-from callfs.web.internal.imports import ImportResource
-from callfs.web.links.browse import BrowseResource
-from callfs.web.links.download import DownloadResource
-from callfs.web.links.public import PublicResource
-from callfs.web.links.resource import LinkResource
-from callfs.web.links.upload import LinkUploadResource
-from callfs.web.rest.changes import ChangeResource
-from callfs.web.rest.files.directories import DirectoryResource
-from callfs.web.rest.files.resource import FileResource
-from callfs.web.rest.files.search import SearchResource
-from callfs.web.rest.files.shards import ShardResource
-from callfs.web.rest.grants import GrantResource
-from callfs.web.rest.history import HistoryResource
-from callfs.web.rest.system import OpenAPIResource
-from callfs.web.rest.usage import UsageResource
-from callfs.web.ui.resource import SessionResource, WebUIResource
-from callfs.web.webdav.locks import LockResource
-from callfs.web.webdav.resource import WebdavResource
 
 _SAMPLES_INTERVAL_SECONDS = 5.0
 """Interval at which metrics are sent to the main process. A killed worker loses the samples since then."""
-
-_WORKER_RESOURCES = (
-    FileResource,
-    ShardResource,
-    DirectoryResource,
-    SearchResource,
-    UsageResource,
-    GrantResource,
-    HistoryResource,
-    PublicResource,
-    ChangeResource,
-    LinkResource,
-    DownloadResource,
-    BrowseResource,
-    LinkUploadResource,
-    SessionResource,
-    OpenAPIResource,
-    WebUIResource,
-    InternalBlobResource,
-    ImportResource,
-    WebdavResource,
-    LockResource,
-)
-"""
-The resources that any process can serve, because all of their state is in the metadata, on disk or in the
-configuration. Requests for any other resource are forwarded to the main process.
-"""
 
 _log = Logger()
 
@@ -190,7 +144,7 @@ class WorkerProcessModel(ProcessModel):
 
     def wrap_resource(self, resource: object) -> object:
         """See :class:`ProcessModel`."""
-        return resource if isinstance(resource, _WORKER_RESOURCES) else self._requests.make_proxy(resource)
+        return resource if getattr(resource, "runs_in_workers", False) else self._requests.make_proxy(resource)
 
 
 class Worker:

@@ -95,6 +95,7 @@ class InternalBlobResource:
     """
 
     router = Klein()
+    runs_in_workers = True
 
     def __init__(
         self,

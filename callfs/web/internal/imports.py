@@ -35,6 +35,7 @@ class ImportResource:
     """Routes that look up and write many entries per request."""
 
     router = Klein()
+    runs_in_workers = True
 
     def __init__(self, imports: Imports) -> None:
         self._imports = imports

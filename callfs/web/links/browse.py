@@ -51,6 +51,7 @@ class BrowseResource:
     """
 
     router = Klein()
+    runs_in_workers = True
 
     def __init__(
         self,

@@ -39,6 +39,7 @@ class DownloadResource:
     """
 
     router = Klein()
+    runs_in_workers = True
 
     def __init__(
         self,

@@ -40,6 +40,7 @@ class PublicResource:
     """
 
     router = Klein()
+    runs_in_workers = True
 
     def __init__(
         self, filesystem: Filesystem, limits: LinkLimits, base_path: str = "", thumbnails: Thumbnails | None = None

@@ -68,6 +68,7 @@ class LinkResource:
     """
 
     router = Klein()
+    runs_in_workers = True
 
     def __init__(
         self,

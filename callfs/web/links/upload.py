@@ -43,6 +43,7 @@ class LinkUploadResource:
     """
 
     router = Klein()
+    runs_in_workers = True
 
     def __init__(
         self,

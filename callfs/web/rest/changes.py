@@ -46,6 +46,7 @@ class ChangeResource:
     """
 
     router = Klein()
+    runs_in_workers = True
 
     def __init__(self, feed: ChangeFeed, authenticate: Callable[[str | None], Awaitable[Principal]]) -> None:
         self._feed = feed

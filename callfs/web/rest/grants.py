@@ -32,6 +32,7 @@ class GrantResource:
     """The routes that explain and change the access to a path."""
 
     router = Klein()
+    runs_in_workers = True
 
     def __init__(self, grants: Grants) -> None:
         self._grants = grants

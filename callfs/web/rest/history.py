@@ -71,6 +71,7 @@ class HistoryResource:
     """
 
     router = Klein()
+    runs_in_workers = True
 
     def __init__(self, history: History, instance_id: str) -> None:
         self._history = history

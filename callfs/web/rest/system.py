@@ -99,6 +99,7 @@ class OpenAPIResource:
     """
 
     router = Klein()
+    runs_in_workers = True
 
     def __init__(self, table: Sequence[RouteEntry], external_url: str) -> None:
         rows = [*table, *entries_of(self).values(), WEBSOCKET]

@@ -26,6 +26,7 @@ class UsageResource:
     """The routes that report usage and quotas."""
 
     router = Klein()
+    runs_in_workers = True
 
     def __init__(self, reports: UsageReports) -> None:
         self._reports = reports

@@ -42,6 +42,7 @@ class WebUIResource:
     """
 
     router = Klein()
+    runs_in_workers = True
 
     def __init__(self, files: Mapping[str, PageFile]) -> None:
         self._files = files
@@ -87,6 +88,7 @@ class SessionResource:
     """
 
     router = Klein()
+    runs_in_workers = True
 
     def __init__(self, sessions: BrowserSessions, now: Callable[[], int], base_path: str = "") -> None:
         self._sessions = sessions

@@ -44,6 +44,7 @@ class LockResource:
     """
 
     router = Klein()
+    runs_in_workers = True
 
     def __init__(self, filesystem: Filesystem, now: Callable[[], int], external_url: str = "") -> None:
         self._filesystem = filesystem

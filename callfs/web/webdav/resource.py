@@ -50,6 +50,7 @@ class WebdavResource:
     """
 
     router = Klein()
+    runs_in_workers = True
     options = headers.OPTIONS
 
     def __init__(

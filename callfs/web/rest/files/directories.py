@@ -77,6 +77,7 @@ class DirectoryResource:
     """
 
     router = Klein()
+    runs_in_workers = True
 
     def __init__(self, filesystem: Filesystem, instance_id: str) -> None:
         self._filesystem = filesystem

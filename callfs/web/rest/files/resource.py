@@ -91,6 +91,7 @@ class FileResource:
     """
 
     router = Klein()
+    runs_in_workers = True
 
     def __init__(
         self,

@@ -49,6 +49,7 @@ class SearchResource:
     """
 
     router = Klein()
+    runs_in_workers = True
 
     def __init__(self, filesystem: Filesystem, instance_id: str) -> None:
         self._filesystem = filesystem

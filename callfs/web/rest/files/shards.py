@@ -99,6 +99,7 @@ class ShardResource:
     """The route that reads individual shards of erasure-coded files, wherever they are stored."""
 
     router = Klein()
+    runs_in_workers = True
 
     def __init__(self, filesystem: Filesystem) -> None:
         self._filesystem = filesystem
