@@ -11,7 +11,6 @@ from callfs.fs.access import access_to, checked, entry_points
 from callfs.fs.context import FileContext
 from callfs.grants import GROUP, USER, check_subject, settings_of, subjects_of
 from callfs.metadata.decisions.tree.grants import SetAccess
-from callfs.metadata.features import Feature, require
 from callfs.model import Inode, Level, Principal
 from callfs.permissions import OTHERS_MAY_READ, Access
 
@@ -62,7 +61,6 @@ async def change_grants(
     inherit_others_may_create: bool = False,
 ) -> Inode:
     """Apply :class:`SetAccess`, whether or not the subjects exist."""
-    require(context.metadata, Feature.FORMAT_3, "changing the access to a directory")
     return await context.metadata.apply(
         SetAccess(
             at=context.now(),

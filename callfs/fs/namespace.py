@@ -12,7 +12,6 @@ from functools import partial
 from typing import Any, TypeVar, cast
 
 from msgspec import UNSET
-from msgspec.structs import replace
 
 from callfs.errors import FileNotFound
 from callfs.fs.access import access_to
@@ -33,10 +32,10 @@ from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.tree.lookup import check_may_write, existing_entry
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.metadata.decisions.tree.rename import move as decide_move
-from callfs.metadata.features import Feature, require, require_for_headers
 from callfs.metadata.history.commands import Restore, Restored
 from callfs.metadata.history.items import Kind, item_path
 from callfs.metadata.records import Row
+from callfs.metadata.rolling_upgrade import lower
 from callfs.model import Inode, Preconditions, Principal
 from callfs.paths import is_hidden
 from callfs.permissions import check_scope
@@ -54,8 +53,6 @@ async def create_directory(
     inode_id: str = "",
     mode: int | None = None,
 ) -> Written:
-    if mode is not None:
-        require(context.metadata, Feature.FORMAT_3, "creating a directory with a mode")
     return await context.background.shield(_create(context, principal, path, preconditions, inode_id, mode))
 
 
@@ -97,8 +94,6 @@ async def remove(
     is_scratch: bool = False,
 ) -> Item | None:
     """See :meth:`callfs.fs.filesystem.Filesystem.remove`."""
-    if permanent:
-        require(context.metadata, Feature.FORMAT_3, "deleting permanently")
     inode = await _visible(context, principal, path)
 
     def command(at: int) -> Remove:
@@ -111,7 +106,7 @@ async def remove(
             directory_expected=directory_expected,
             preconditions=preconditions,
             permanent=permanent or UNSET,
-            is_scratch=(is_scratch and context.metadata.supports(Feature.FORMAT_3)) or UNSET,
+            is_scratch=is_scratch or UNSET,
         )
 
     removed = await context.background.shield(apply_locked(context, path, command))
@@ -265,9 +260,6 @@ async def _longest_path_bytes(context: FileContext, directory: Inode) -> int:
 
 
 async def move(context: FileContext, principal: Principal, request: MoveRequest) -> Inode:
-    if request.attributes.headers:
-        require(context.metadata, Feature.FORMAT_2, "storing headers other than the content type")
-        require_for_headers(context.metadata, request.attributes.headers)
     relocated = None
     if request.backend is not None or request.instance is not None:
         relocated = await _relocate(context, principal, request)
@@ -297,7 +289,9 @@ async def _relocate(context: FileContext, principal: Principal, request: MoveReq
     relocation = Relocation(context, principal, source, request, cluster)
     if not await relocation.is_needed():
         return None
-    await check_move(context, _move_command(context, principal, request))
+    command = _move_command(context, principal, request)
+    lower(context.metadata, command)  # refuse it now, rather than after the content has moved
+    await check_move(context, command)
     await relocation.run()
     relocated = await context.metadata.get_by_id(source.id)
     if relocated is None or is_hidden(relocated.path):
@@ -308,13 +302,7 @@ async def _relocate(context: FileContext, principal: Principal, request: MoveReq
 @returns_deferred
 async def _move(context: FileContext, principal: Principal, request: MoveRequest) -> Inode:
     async with locked(context, request.source, request.destination):
-        command = _move_command(context, principal, request)
-        if context.metadata.supports(Feature.FORMAT_3):
-            command = replace(command, succeeds=request.succeeds, destination_if_match=request.destination_if_match)
-        elif request.destination_if_match is not None:
-            replaced = await context.metadata.get(request.destination, principal)
-            check_preconditions(replaced, Preconditions(if_match=request.destination_if_match))
-        moved = await apply_with_usage(context, command)
+        moved = await apply_with_usage(context, _move_command(context, principal, request))
     in_place = request.source == request.destination
     context.metrics.file_operation("update" if in_place else "move", backend_type(moved.inode))
     if request.overwrite or request.overwrite_tree:
@@ -337,4 +325,6 @@ def _move_command(context: FileContext, principal: Principal, request: MoveReque
         directory_expected=request.directory_expected,
         attributes=request.attributes,
         preconditions=request.preconditions,
+        succeeds=request.succeeds,
+        destination_if_match=request.destination_if_match,
     )

@@ -12,7 +12,6 @@ from callfs.metadata.decisions import root_values
 from callfs.metadata.decisions.tree import lock_records
 from callfs.metadata.decisions.tree.lock_records import LOCKS_BY_PATH
 from callfs.metadata.decisions.tree.write_locks import covers
-from callfs.metadata.features import Feature, require
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import Principal
 from callfs.paths import is_within
@@ -24,7 +23,6 @@ _EXPIRY_BATCH_SIZE = 100
 async def lock_path(
     context: FileContext, principal: Principal, path: str, seconds: float, exclusive: bool, deep: bool, owner: str
 ) -> Locked:
-    require(context.metadata, Feature.FORMAT_2, "locking")
     at = context.now()
     command = LockPath(
         at=at,

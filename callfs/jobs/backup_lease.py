@@ -17,7 +17,6 @@ from twisted.logger import Logger
 from callfs.errors import Conflict
 from callfs.jobs.leases import LeaseWatch
 from callfs.metadata.commands import WriteRecords
-from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.records import RecordKind, SetRecord
 
@@ -56,8 +55,6 @@ class BackupLeaseWatch:
 
     async def is_held(self, at: int) -> bool:
         """Return whether a backup holds a lease, and delete expired leases."""
-        if not self._store.supports(Feature.FORMAT_3):
-            return False
         seconds = self._clock.seconds()
         leases = await BACKUP_LEASES.read_page(self._store)
         for each in self._watch.expired(leases, seconds):

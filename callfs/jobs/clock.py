@@ -23,7 +23,6 @@ from twisted.logger import Logger
 from callfs.errors import CallFSError, MetadataUnavailable
 from callfs.jobs.services import new_job
 from callfs.metadata.commands import WriteRecords
-from callfs.metadata.features import Feature
 from callfs.metadata.records import RecordKind
 from callfs.model import Instance
 from callfs.runtime.clock import TOLERANCE, NodeClock
@@ -148,7 +147,7 @@ class ClockWatch(PeriodicService):
     async def _load(self, others: Sequence[Instance]) -> None:
         """Find the time that had certainly been reached before this start."""
         metadata = self._context.metadata
-        stored = await _SAVED.read(metadata, _NAME) if metadata.supports(Feature.FORMAT_3) else None
+        stored = await _SAVED.read(metadata, _NAME)
         uptime, system = self._clock.uptime(), self._clock.system()
         self._saved = saved = None if stored is None else stored.value
         self._own, self._own_since = system - uptime, uptime
@@ -200,9 +199,9 @@ class ClockWatch(PeriodicService):
     async def _save(self, new: _Saved) -> None:
         metadata, old = self._context.metadata, self._saved
         is_current = old and old.jumped_at == new.jumped_at and abs(new.seen_at - old.seen_at) < _SAVE_INTERVAL
-        if is_current or not metadata.supports(Feature.FORMAT_3):
+        if is_current:
             return
-        with suppress(CallFSError):  # another node came first, or the store is full; the next check tries again
+        with suppress(CallFSError):  # another node came first, or the store refuses; the next check tries again
             stored = await _SAVED.read(metadata, _NAME)
             write = _SAVED.create(_NAME, new) if stored is None else stored.replace(new)
             await metadata.apply(WriteRecords(at=self._clock.now(), lock=_NAME, writes=(write,)))

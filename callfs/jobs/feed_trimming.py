@@ -10,7 +10,6 @@ from twisted.logger import Logger
 
 from callfs.errors import MetadataUnavailable, OutcomeUnknown
 from callfs.metadata.commands import WriteRecords
-from callfs.metadata.features import Feature
 from callfs.metadata.feed import CHANGES, name_of
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.records import DropRecords
@@ -73,7 +72,7 @@ class FeedTrimmer(PeriodicService):
         :param needed_position: the position of an entry to keep, with all later ones, unless it is too old.
         """
         metadata = self._metadata
-        if not metadata.supports(Feature.FORMAT_3) or (newest := await CHANGES.read_last(metadata)) is None:
+        if (newest := await CHANGES.read_last(metadata)) is None:
             return
         first_position = await self._first_position(int(newest.name), max_entries)
         if needed_position is not None:

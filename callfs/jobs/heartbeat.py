@@ -5,14 +5,12 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 
 from msgspec import UNSET
-from msgspec.structs import replace
 from twisted.application.service import Service
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
 from callfs.errors import CallFSError, Conflict, ServiceUnavailable
 from callfs.metadata.commands import RegisterInstance
-from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.storage.topology import NodeReport
 from callfs.runtime.deferreds import returns_deferred
@@ -93,12 +91,14 @@ class Heartbeat(Service):
         :raises callfs.errors.MetadataUnavailable: the store is unavailable.
         """
         command = RegisterInstance(
-            at=self._now(), instance_id=self._instance_id, root_id=self._root_id, api_endpoint=self._api_endpoint
+            at=self._now(),
+            instance_id=self._instance_id,
+            root_id=self._root_id,
+            api_endpoint=self._api_endpoint,
+            zone=self._zone,
+            report=self._report(),
+            initial_keep=self._initial_keep or UNSET,
         )
-        if self._metadata.supports(Feature.FORMAT_3):
-            command = replace(
-                command, zone=self._zone, report=self._report(), initial_keep=self._initial_keep or UNSET
-            )
         await self._metadata.apply(command)
 
     def beat_soon(self) -> None:

@@ -27,7 +27,6 @@ from callfs.metadata.buckets.settings import BUCKET_SETTINGS, record_name
 from callfs.metadata.buckets.versioning import DAY, Version, is_versioned
 from callfs.metadata.buckets.versions import fingerprint
 from callfs.metadata.commands import WriteRecords
-from callfs.metadata.features import Feature
 from callfs.metadata.history.items import UPLOADS, retained_of
 from callfs.metadata.records import RecordKind, Stored
 from callfs.model import Inode, Principal
@@ -83,9 +82,7 @@ class LifecycleJob(PeriodicService):
 
     async def _run(self) -> None:
         metadata, now, prefix = self._context.metadata, self._context.earliest(), record_name(SETTING, "")
-        if not metadata.supports(Feature.FORMAT_3) or not await BUCKET_SETTINGS.read_page(
-            metadata, prefix, limit=1
-        ):
+        if not await BUCKET_SETTINGS.read_page(metadata, prefix, limit=1):
             return
         state = await _STATES.read(metadata, SETTING)
         possible = range(now // self._period, self._context.now() // self._period + 1)

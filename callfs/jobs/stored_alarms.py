@@ -46,7 +46,7 @@ async def store_alarm(context: StorageContext, name: str, finding: Finding | Non
 
 async def read_alarm(context: StorageContext, name: str, max_age_seconds: float = math.inf) -> list[Finding]:
     """Return an alarm if it is active, and was last raised within ``max_age_seconds``."""
-    stored = await _ALARMS.read(context.metadata, name) if context.metadata.supports(Feature.FORMAT_3) else None
+    stored = await _ALARMS.read(context.metadata, name)
     if stored is None or abs(context.now() - stored.value.at) > max_age_seconds * microseconds(1):
         return []
     return [stored.value.finding]

@@ -7,7 +7,6 @@ from collections.abc import Iterable
 from twisted.logger import Logger
 
 from callfs.errors import CallFSError
-from callfs.metadata.features import Feature
 from callfs.metadata.storage.commands import AbandonBlobs
 from callfs.model import BlobPlacement, BlobRef, LocalPlacement
 from callfs.runtime.failure_log import log_failed
@@ -50,8 +49,6 @@ def abandon(context: StorageContext, blob_id: str, placement: BlobPlacement) -> 
 
 async def _queue(context: StorageContext, copy: BlobRef) -> bool:
     """Queue a blob as garbage, and return whether that succeeded. If not, the orphan sweep removes it."""
-    if not context.metadata.supports(Feature.FORMAT_3):
-        return False
     at = context.now()
     try:
         await context.metadata.apply(

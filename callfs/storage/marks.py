@@ -8,7 +8,6 @@ from contextlib import suppress
 from twisted.logger import Logger
 
 from callfs.errors import CallFSError
-from callfs.metadata.features import Feature
 from callfs.metadata.storage.commands import MarkDamaged
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import BlobRef, Inode
@@ -23,9 +22,7 @@ async def mark(
 ) -> int:
     """Set and clear marks on a file's copies or shards, and return the number that changed."""
     marked = damaged_ids(inode)
-    if (marked.issuperset(damaged) and marked.isdisjoint(intact)) or not context.metadata.supports(
-        Feature.FORMAT_3
-    ):
+    if marked.issuperset(damaged) and marked.isdisjoint(intact):
         return 0
     command = MarkDamaged(at=context.now(), inode_id=inode.id, damaged=tuple(damaged), intact=tuple(intact))
     count = (await context.metadata.apply(command)).count

@@ -78,10 +78,9 @@ class Accounts:
         """Return the records of all users by name. A user in the configuration who has none gets a blank one."""
         context = self._context
         found = {each.user: blank_user(context, each.user) for each in context.users.with_api_keys()}
-        if context.metadata.supports(Feature.FORMAT_3):
-            async for stored in USERS.read_all(context.metadata):
-                if context.users.applies(stored.name, stored.value):
-                    found[stored.name] = stored.value
+        async for stored in USERS.read_all(context.metadata):
+            if context.users.applies(stored.name, stored.value):
+                found[stored.name] = stored.value
         return dict(sorted(found.items()))
 
     async def find(self, identity: Identity) -> str | None:

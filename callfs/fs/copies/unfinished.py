@@ -13,7 +13,6 @@ from callfs.errors import CallFSError, FileNotFound, ServiceUnavailable
 from callfs.fs import namespace
 from callfs.fs.context import FileContext
 from callfs.metadata.commands import AttributeChanges, NoteCopy
-from callfs.metadata.features import Feature
 from callfs.model import Preconditions, Principal
 from callfs.runtime.deferreds import returns_deferred
 from callfs.storage.context import microseconds
@@ -64,9 +63,7 @@ class CopyDirectory:
     async def record_lease(self, ends_at: int) -> None:
         """Record the lease. See :class:`callfs.metadata.commands.NoteCopy`."""
         context = self._context
-        # A Raft cluster enables this command only when all nodes support it.
-        if context.metadata.supports(Feature.FORMAT_2):
-            await context.metadata.apply(NoteCopy(at=context.now(), inode_id=self.inode_id, ends_at=ends_at))
+        await context.metadata.apply(NoteCopy(at=context.now(), inode_id=self.inode_id, ends_at=ends_at))
 
 
 class UnfinishedCopies:

@@ -13,7 +13,6 @@ from callfs.fs.read import open_with_retry, stat
 from callfs.fs.types import FoundLink, IssuedLink, OpenFile
 from callfs.metadata.accounts import is_session
 from callfs.metadata.commands import ConsumeLink, IssueLink
-from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import StoredFile
 from callfs.model import DEFAULT_LINK_TERMS, Inode, Level, Link, LinkKind, LinkTerms, Principal
 from callfs.paths import is_reachable
@@ -36,7 +35,7 @@ async def issue(
         require_blob(inode)
     if await linkable(context, principal, inode, terms, is_lasting(terms, microseconds(expiry_seconds))) is None:
         raise PermissionDenied(await _refusal(context, principal, inode, terms))
-    if (principal.is_admin or principal.is_limited_admin) and context.metadata.supports(Feature.FORMAT_2):
+    if principal.is_admin or principal.is_limited_admin:
         terms = msgspec.structs.replace(terms, as_admin=True)
     if principal.key_id is not None and not is_session(principal.key_id):
         terms = msgspec.structs.replace(terms, key_id=principal.key_id)

@@ -108,8 +108,6 @@ class SharedLinks:
             salt = passwords.new_salt(context.token_bytes)
             password_hash = await self._hashing.run(context.jobs.run, passwords.hash_password, password, salt)
             terms = msgspec.structs.replace(terms, password=password_hash)
-        if terms != DEFAULT_LINK_TERMS and not self.counts_uses:
-            raise ServiceUnavailable(_UPGRADE_REQUIRED, 60.0)
         return await links.issue(context, self._tokens, principal, path, expiry_seconds, terms)
 
     async def _check_link_count(self, user: str) -> None:

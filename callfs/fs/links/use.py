@@ -24,7 +24,6 @@ from twisted.python.failure import Failure
 from callfs.errors import CallFSError, LinkNotFound, LinkUsed, MetadataUnavailable, OutcomeUnknown
 from callfs.fs.context import FileContext
 from callfs.metadata.commands import ClaimLink, SettleClaim
-from callfs.metadata.features import Feature
 from callfs.model import Claim, Delivery
 from callfs.runtime.deferreds import release_if_cancelled, returns_deferred
 from callfs.storage.context import microseconds
@@ -60,7 +59,6 @@ class LinkUse:
 
     def __init__(self, context: FileContext, token_hash: bytes, delivery: Delivery | None = None) -> None:
         self._delivery = delivery
-        self._counts_bytes = context.metadata.supports(Feature.FORMAT_3)
         self._context = context
         self._token_hash = token_hash
         self._id = context.token_bytes(_CLAIM_BYTES).hex()
@@ -98,7 +96,7 @@ class LinkUse:
         await self._context.metadata.apply(ClaimLink(at=now, token_hash=self._token_hash, claim=claim))
 
     def _progress(self) -> Delivery | None:
-        if self._delivery is None or not self._counts_bytes:
+        if self._delivery is None:
             return None
         sent = 0 if self._transfer is None else self._transfer.bytes_sent
         return replace(self._delivery, sent=min(sent, self._delivery.length))  # multipart framing is not content
@@ -148,9 +146,6 @@ class LinkUse:
         self._ended = True
         if self._poll_timer is not None:
             self._poll_timer.cancel()
-        if self._delivery is not None and not self._counts_bytes:
-            # During a rolling upgrade, the response with the last byte counts as the use.
-            completed = completed and self._delivery.has_last_byte
         settling = self._lock.run(self._settle, completed, self._progress())
         self._context.background.shield(settling).addErrback(_log_settle_failure)
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from msgspec import UNSET
 from twisted.logger import Logger
 
 from callfs import paths
@@ -13,7 +12,6 @@ from callfs.fs.copies.unfinished import has_temporary_name
 from callfs.metadata.commands import NoteCopy, Remove
 from callfs.metadata.decisions.root_values import copies_in
 from callfs.metadata.decisions.tree.unfinished_copies import COPY_LEASES
-from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import ROOT_USER, Principal
 
@@ -52,7 +50,7 @@ async def remove_abandoned(
                 path=inode.path,
                 garbage_not_before_at=at + garbage_delay,
                 recursive=True,
-                is_scratch=metadata.supports(Feature.FORMAT_3) or UNSET,
+                is_scratch=True,
             )
             try:
                 await metadata.apply(removal)

@@ -8,7 +8,6 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
 from callfs import paths
-from callfs.metadata.features import Feature
 from callfs.metadata.history.commands import PostponeExpiry, Purge, PurgeReason
 from callfs.metadata.history.items import BY_EXPIRY, FIRM_PATH, retained_of
 from callfs.metadata.history.policy import SECOND, own_history
@@ -52,7 +51,7 @@ class Expiry:
     async def run(self) -> None:
         """Purge everything that has expired."""
         after = None
-        while self._metadata.supports(Feature.FORMAT_3) and not self._stopping():
+        while not self._stopping():
             self._step_began_seconds = self._clock.seconds()
             page, now = await BY_EXPIRY.read_page(self._metadata, "", after, BATCH_SIZE), self._earliest()
             due = [record.value for record in page if int(record.name[:16], 16) <= now]

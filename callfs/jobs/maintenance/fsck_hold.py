@@ -14,7 +14,6 @@ import msgspec
 from callfs.ids import blob_created_at, is_blob_id
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.export.format import TableRecord
-from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.records import RecordKind
 
@@ -31,7 +30,7 @@ def hold_record(before_at: int) -> TableRecord:
 
 async def held_blobs(store: IMetadataStore) -> Callable[[str], bool]:
     """Return a predicate for the IDs of the blobs that must be kept even if no file references them."""
-    hold = await _HOLDS.read(store, _NAME) if store.supports(Feature.FORMAT_3) else None
+    hold = await _HOLDS.read(store, _NAME)
     return lambda blob_id: hold is not None and is_blob_id(blob_id) and blob_created_at(blob_id) < hold.value
 
 

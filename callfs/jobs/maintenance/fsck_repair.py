@@ -15,7 +15,6 @@ from callfs.jobs.maintenance.orphans import Verdict, check_orphan_ratio, condemn
 from callfs.metadata.buckets.versioning import version_id_of, versioning_of
 from callfs.metadata.buckets.versions import DeleteObject, fingerprint
 from callfs.metadata.commands import Relocate, Remove
-from callfs.metadata.features import Feature
 from callfs.metadata.history.commands import Purge, PurgeReason
 from callfs.metadata.history.policy import rule_of
 from callfs.metadata.interfaces import IMetadataStore
@@ -127,10 +126,9 @@ class Repair:
             without_blob(inode.blob, finding.blob_id),
         )
         if others is not None:
-            if self._metadata.supports(Feature.FORMAT_3):
-                # The mark adds the file to the layout index, lets the store lower its tolerance, and keeps other
-                # nodes from relying on this blob. An upgrade to format 3 indexes all files.
-                await self._metadata.apply(MarkDamaged(at=at, inode_id=inode.id, damaged=(finding.blob_id,)))
+            # The mark adds the file to the layout index, lets the store lower its tolerance, and keeps other
+            # nodes from relying on this blob. An upgrade to format 3 indexes all files.
+            await self._metadata.apply(MarkDamaged(at=at, inode_id=inode.id, damaged=(finding.blob_id,)))
             if not finding.is_replaceable and finding.kind is not FindingKind.MISSING_BLOB:
                 raise BadRequest(
                     f"{finding.path} has no intact replacement for blob {finding.blob_id}, but may still be "

@@ -20,7 +20,6 @@ from callfs.jobs.maintenance.garbage import GarbageQueue
 from callfs.jobs.maintenance.orphans import Sweep
 from callfs.locks.interfaces import ILockService
 from callfs.metadata.commands import PurgeLinks, TakeApart
-from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.failure_log import log_failed
@@ -252,8 +251,7 @@ class Janitor(Service):
 
         :raises callfs.errors.MetadataUnavailable: the store is unavailable. A later run resumes the purge.
         """
-        # A Raft cluster enables the newer rules only when all nodes support them.
-        while self._metadata.supports(Feature.FORMAT_2) and not self._removed_trees.should_stop():
+        while not self._removed_trees.should_stop():
             began_seconds, at = self._clock.seconds(), self._now()
             not_before_at = at + microseconds(self._settings.garbage_delay_seconds)
             result = await self._metadata.apply(

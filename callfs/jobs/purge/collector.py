@@ -12,7 +12,6 @@ from callfs.jobs.maintenance.expiry import Expiry
 from callfs.jobs.maintenance.garbage import GarbageQueue
 from callfs.jobs.purge.pacing import Pacer
 from callfs.metadata.commands import TakeApart
-from callfs.metadata.features import Feature
 from callfs.model import HISTORY_ID
 from callfs.storage.context import StorageContext
 from callfs.storage.placement.rules import LOCAL_BACKEND
@@ -70,7 +69,7 @@ class Collector:
     async def look_for_history(self) -> bool:
         """Update and return :attr:`has_history`."""
         metadata = self._context.metadata
-        if not self.has_history and metadata.supports(Feature.FORMAT_3):
+        if not self.has_history:
             self.has_history = await metadata.get_by_id(HISTORY_ID) is not None
         return self.has_history
 

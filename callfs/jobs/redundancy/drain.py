@@ -17,7 +17,6 @@ from twisted.logger import Logger
 from callfs.errors import BadRequest, CallFSError, Conflict, PeerUnavailable
 from callfs.fs.context import FileContext
 from callfs.metadata.commands import ForgetInstance, MarkDraining
-from callfs.metadata.features import Feature
 from callfs.metadata.storage.layout import BUCKET
 from callfs.metadata.storage.stored import COPIES, S3, Goal, stored_of
 from callfs.model import BlobPlacement, BlobRef, Inode, LocalPlacement
@@ -66,8 +65,6 @@ class _Outcome:
 
 async def mark_draining(context: StorageContext, instance_id: str, draining: bool) -> bool:
     """Set or clear a node's draining flag, and return whether the flag changed."""
-    if not context.metadata.supports(Feature.FORMAT_2):
-        return False
     command = MarkDraining(at=context.now(), instance_id=instance_id, draining=draining)
     return bool((await context.metadata.apply(command)).count)
 

@@ -150,7 +150,7 @@ class Reconciler(Service):
 
     async def walk(self) -> None:
         """Run this node's share of the pending walks."""
-        if self._context.metadata.supports(Feature.FORMAT_3):
+        if self._context.metadata.supports(Feature.FORMAT_3):  # until then, queued tasks cannot become goals
             await Walker(self._context, self._walks.should_stop).run()
 
     async def reconcile(self) -> None:

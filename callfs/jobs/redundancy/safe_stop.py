@@ -115,8 +115,6 @@ async def _obstacles(context: StorageContext, raft: ClusterStatus | None, node: 
 
 async def read_reservation(context: StorageContext) -> Stored[Reservation] | None:
     """Return the reservation, which may have expired."""
-    if not context.metadata.supports(Feature.FORMAT_3):
-        return None
     return await _RESERVATIONS.read(context.metadata, _NAME)
 
 

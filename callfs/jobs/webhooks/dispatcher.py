@@ -17,7 +17,6 @@ from callfs.errors import CallFSError, MetadataUnavailable, OutcomeUnknown
 from callfs.fs.webhooks.records import HOOKS, Hook
 from callfs.jobs.leases import Lease
 from callfs.jobs.webhooks.delivery import Delivery, DeliveryContext
-from callfs.metadata.features import Feature
 from callfs.metadata.records import Stored
 from callfs.runtime.failure_log import log_failed
 from callfs.runtime.periodic_job import PeriodicJob, PeriodicService
@@ -77,7 +76,7 @@ class Dispatcher(PeriodicService):
 
     async def _check(self) -> None:
         context = self._context
-        if context.clock.seconds() < self._idle_until or not context.metadata.supports(Feature.FORMAT_3):
+        if context.clock.seconds() < self._idle_until:
             return
         # Set this before the read, so that a kick during the read is not lost.
         self._idle_until = context.clock.seconds() + _IDLE_SECONDS * (not self._deliveries)

@@ -29,7 +29,6 @@ from callfs.errors import (
 )
 from callfs.ids import new_blob_id
 from callfs.metadata.commands import Relocate
-from callfs.metadata.features import Feature
 from callfs.metadata.storage.layout import BUCKET, Layout, location_of, placement_at
 from callfs.metadata.storage.stored import S3, Goal, damaged_ids, shard_counts, stored_of, written_at
 from callfs.model import ROOT_USER, BlobRef, ErasurePlacement, Inode, Placement, Principal, Shard
@@ -41,7 +40,7 @@ from callfs.storage.discard import discard_all
 from callfs.storage.display import display_path, displayed, former_path
 from callfs.storage.marks import log_corrupt, mark
 from callfs.storage.placement.cluster import Cluster, ShardTargets
-from callfs.storage.placement.rules import legacy_task, with_copies
+from callfs.storage.placement.rules import with_copies
 from callfs.storage.shards.content import rebuild_shards
 from callfs.storage.shards.labels import label_shards_soon
 from callfs.storage.shards.rebuild import ChecksumsDamaged
@@ -333,12 +332,9 @@ class _Execution:
             blob=content.blob,
             garbage_not_before_at=context.garbage_not_before(at),
             content=content.checksums,
+            goal=change.goal,
+            gone_nodes=change.gone_nodes,
         )
-        if context.metadata.supports(Feature.FORMAT_3):
-            command = replace(command, goal=change.goal, gone_nodes=change.gone_nodes)
-        else:
-            task = legacy_task(content.blob, context.settings.replica_backend, context.settings.instance_id)
-            command = replace(command, replicate=task)
         try:
             relocated = await apply_publishing(
                 context, self._inode.path, [each.id for each in self._new], context.metadata.apply(command)

@@ -13,7 +13,6 @@ from contextlib import suppress
 from twisted.logger import Logger
 
 from callfs.errors import CallFSError, PeerUnavailable
-from callfs.metadata.features import Feature, require
 from callfs.metadata.storage.commands import RepairInline
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import BlobRef
@@ -58,7 +57,6 @@ async def repair(context: StorageContext, blob: BlobRef, content: bytes | None) 
     inode = await context.metadata.get_by_blob(blob.id)
     if inode is None or (content is None and blob.id in damaged_ids(inode)):
         return
-    require(context.metadata, Feature.FORMAT_4, "repairing inline content")
     command = RepairInline(at=context.now(), inode_id=inode.id, blob_id=blob.id, content=content)
     if not (await context.metadata.apply(command)).count:
         return
