@@ -55,6 +55,8 @@ PURE = (
 )
 """Folders whose own files do no I/O, read no clock, and draw no random numbers."""
 READS_FILES = ("callfs.config.files", "callfs.config.references")
+USES_TWISTED = ("callfs.web.klein_adapter",)
+"""Modules in pure folders that need Deferreds or a logger, and are pure otherwise."""
 
 COMMANDS_THAT_BUILD_A_NODE = (
     "callfs.cli.server",
@@ -166,15 +168,17 @@ def test_adapters_are_known_by_their_interfaces() -> None:
 def test_pure_modules_do_no_io() -> None:
     """A pure module imports nothing that does I/O, reads a clock or makes chance, and opens no file."""
     pure = {module for module in MODULES if folder(module) in PURE or module in VALUES} - set(READS_FILES)
-    assert not {module: impurities(module) for module in pure if impurities(module)}
+    found = {module: impurities(module) - ({"twisted"} if module in USES_TWISTED else set()) for module in pure}
+    assert not {module: names for module, names in found.items() if names}
 
 
 def test_the_http_core_knows_no_front_end() -> None:
     """The HTTP servers, routing and access control neither import nor name a protocol that they carry."""
     core = ("web", "auth", "web/server", *(f"web/server/{name}" for name in ("http", "http2", "http3", "streams")))
+    allowed = {*core, "web/semantics"}
     for module in MODULES:
         if folder(module) in core and module != "callfs.web":
-            assert {folder(name) for name in own_imports(module) if package(name) == "web"} <= set(core), module
+            assert {folder(name) for name in own_imports(module) if package(name) == "web"} <= allowed, module
             source = MODULES[module].read_text()
             assert not re.findall(r"(?i:\btus\b|webdav|/dav\b|propfind|/v1/uploads|/ws/)|websocket", source), module
 
@@ -189,7 +193,7 @@ def test_rules_name_folders_that_exist() -> None:
     """Every name in the tables above is a folder or a module."""
     named = {name for row in LEVELS for name in row if "." not in name and name != "callfs"} | set(PURE)
     assert not {name for name in named if not (PACKAGE / name).is_dir()}
-    assert {*VALUES, *READS_FILES, *COMMANDS_THAT_BUILD_A_NODE} <= MODULES.keys()
+    assert {*VALUES, *READS_FILES, *USES_TWISTED, *COMMANDS_THAT_BUILD_A_NODE} <= MODULES.keys()
 
 
 def test_the_global_reactor_enters_at_the_top() -> None:

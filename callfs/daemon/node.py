@@ -80,6 +80,7 @@ from callfs.storage.placement.rules import LOCAL_BACKEND, S3_BACKEND
 from callfs.storage.settings import JanitorSettings
 from callfs.telemetry.metrics import Metrics
 from callfs.web.cors import CorsPolicy
+from callfs.web.front_end import RestFrontEnd
 from callfs.web.internal.blobs import InternalBlobResource
 from callfs.web.internal.cluster import ClusterResource
 from callfs.web.internal.enrollment import EnrollmentResource
@@ -479,7 +480,7 @@ def build(
             now=wall_clock,
             pool=pools.sendfile,
             token_bytes=random_source(),
-            front_ends=front_ends,
+            front_ends=[*front_ends, RestFrontEnd()],
             tls=tls,
         )
 

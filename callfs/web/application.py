@@ -1,36 +1,32 @@
-"""Matching of request targets to routes across all resources."""
+"""
+The Klein app of a site, which dispatches requests to the routes of all its resources.
+
+Klein adds about half to the CPU time of a small download, so plain transfers of files and blobs take a shortcut to
+the same route functions.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+import re
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from types import MappingProxyType
-from typing import Any
+from typing import Any, NoReturn, TypeVar
 from urllib.parse import unquote_to_bytes
 
 import msgspec
-from klein import Klein
-from werkzeug.exceptions import MethodNotAllowed as WerkzeugMethodNotAllowed
-from werkzeug.exceptions import NotFound as WerkzeugNotFound
-from werkzeug.routing import MapAdapter
+from werkzeug import exceptions
 
 from callfs.errors import MethodNotAllowed, NotFound
 from callfs.paths import ROOT, from_url
+from callfs.web.klein_adapter import CAPTURE, KleinRequest, mount
 from callfs.web.messages import Request, Response
 from callfs.web.query import MUTATING_METHODS, ParameterCheck
 from callfs.web.routing import PATH, Access, RouteEntry, entries_of, route_table
 
-_NO_METHOD = "-"
+T = TypeVar("T")
+
+_TRANSFER_METHODS = ("GET", "HEAD", "PUT", "POST")
 _NO_CAPTURES: Mapping[str, str] = MappingProxyType({})
-
-
-class _MountedResource:
-    """A resource with its bound Klein app and its routes, keyed by endpoint name."""
-
-    def __init__(self, resource: Any) -> None:
-        self.klein: Klein = resource.router
-        self.adapter: MapAdapter = self.klein.url_map.bind("callfs")
-        self.entries = entries_of(resource)
-        self.functions = {name: getattr(resource, name) for name in self.entries}
 
 
 class Target(msgspec.Struct, frozen=True):
@@ -84,81 +80,62 @@ def _decode_segment(raw: str) -> str:
 
 class Application:
     """
-    The set of all resources, which matches requests to their routes.
+    The set of all resources, which dispatches requests to their routes.
+
+    Paths are those of the request target, still percent-encoded and read as Latin-1. They are matched as is,
+    without decoding, slash merging or redirects.
 
     :param resources: objects with a Klein app in ``router`` and routes declared with :func:`route`.
     :param extra_routes: routes that are served by something other than these resources.
+    :param shortcuts: the patterns whose transfers bypass Klein, most frequent first. No other pattern may match
+        their URLs.
+    :ivar table: all routes of the resources.
     """
 
-    def __init__(self, resources: Iterable[object], extra_routes: Iterable[RouteEntry] = ()) -> None:
-        self._resources = tuple(resources)
-        self._mounted = tuple(_MountedResource(resource) for resource in self._resources)
-        self._by_prefix: dict[str, tuple[_MountedResource, ...]] = {}
-        for mounted in self._mounted:
-            for entry in mounted.entries.values():
-                prefix = _prefix_of(entry.pattern)
-                siblings = self._by_prefix.get(prefix, ())
-                if mounted not in siblings:
-                    self._by_prefix[prefix] = (*siblings, mounted)
-        self._fast_routes = {
-            prefix: found for prefix in self._by_prefix if (found := self._path_only_routes(prefix))
+    def __init__(
+        self, resources: Sequence[Any], extra_routes: Iterable[RouteEntry] = (), shortcuts: Iterable[str] = ()
+    ) -> None:
+        self.table = route_table(resources)
+        app = mount(resource.router for resource in resources)
+        app.handle_errors(exceptions.MethodNotAllowed)(self._method_not_allowed)
+        app.handle_errors(exceptions.NotFound)(self._not_found)
+        self._root = app.resource()
+        routes = [(entry, getattr(each, name)) for each in resources for name, entry in entries_of(each).items()]
+        transfers = [
+            (_regex_of(each), *route) for each in shortcuts for route in routes if route[0].pattern == each
+        ]
+        self._shortcuts = {
+            method: [each for each in transfers if method in each[1].methods] for method in _TRANSFER_METHODS
         }
+        self._hints = [(_regex_of(entry.pattern), entry.hint) for entry in self.table if entry.hint]
         self._protected_patterns = tuple(entry.pattern for entry in self.table if entry.access is not Access.PUBLIC)
         self._not_found_message = _build_not_found_message(self.table)
         self._check = ParameterCheck(_parameter_owners((*self.table, *extra_routes)))
 
-    @property
-    def table(self) -> tuple[RouteEntry, ...]:
-        """All routes."""
-        return route_table(self._resources)
+    def shortcut(self, method: str, raw_path: str) -> Match | None:
+        """Return the route of a plain transfer, or ``None`` if the request needs :meth:`dispatch`."""
+        for regex, entry, function in self._shortcuts.get(method, ()):
+            if found := regex.fullmatch(raw_path):
+                return Match(entry, function, found.groupdict(""))
+        return None
 
-    def match(self, method: str, raw_path: str) -> Match:
+    def dispatch(self, method: str, raw_path: str, serve: Callable[[Match], Awaitable[T]]) -> Awaitable[T]:
         """
-        Return the route that matches a method and path.
+        Let Klein match a request and run ``serve`` for its route. Cancellation propagates to ``serve``.
 
-        :param method: the request method, which is case-sensitive (RFC 9110, section 9.1).
-        :param raw_path: the path of the request target, still percent-encoded and read as Latin-1. It is matched as
-            is, without decoding, slash merging or redirects.
         :raises callfs.errors.NotFound: no route matches the path.
         :raises callfs.errors.MethodNotAllowed: no route for the path allows the method.
         """
-        # Fast path: most requests are for files, where only the method selects the route.
-        prefix = _prefix_of(raw_path)
-        if (found := self._fast_routes.get(prefix, {}).get(method)) and raw_path.startswith(prefix + "/"):
-            return Match(*found, {PATH: raw_path[len(prefix) + 1 :]})
-        allowed: set[str] = set()
-        hint = ""
-        # Werkzeug would treat "get" as GET.
-        match_method = method if method == method.upper() else _NO_METHOD
-        for mounted in self._by_prefix.get(prefix, ()):
-            try:
-                name, raw = mounted.adapter.match(raw_path, method=match_method)
-            except WerkzeugNotFound:
-                continue
-            except WerkzeugMethodNotAllowed as error:
-                allowed.update(error.valid_methods or ())
-                name, _ = mounted.adapter.match(raw_path, method=min(error.valid_methods or ()))
-                hint = hint or mounted.entries[name].hint
-                continue
-            return Match(mounted.entries[name], mounted.functions[name], raw)
-        if allowed:
-            message = f"this URL does not support {_display_method(method)}"
-            raise MethodNotAllowed(f"{message}: {hint}" if hint else message, tuple(sorted(allowed)))
+        return KleinRequest(method, raw_path, lambda *route: serve(Match(*route))).render(self._root)
+
+    def _not_found(self, request: Any, failure: Any) -> NoReturn:
         raise NotFound(self._not_found_message)
 
-    def _path_only_routes(self, prefix: str) -> dict[str, tuple[RouteEntry, Any]]:
-        """
-        Return the routes under a prefix by method if they all have the form ``<prefix>/{path}``, else nothing.
-        """
-        entries = [
-            (entry, mounted.functions[name])
-            for mounted in self._by_prefix[prefix]
-            for name, entry in mounted.entries.items()
-            if _prefix_of(entry.pattern) == prefix
-        ]
-        if any(entry.pattern != f"{prefix}/{{{PATH}}}" for entry, _ in entries):
-            return {}
-        return {method: (entry, function) for entry, function in entries for method in entry.methods}
+    def _method_not_allowed(self, request: Any, failure: Any) -> NoReturn:
+        method = request.raw_method
+        message = f"this URL does not support {method if len(method) <= 20 else 'this method'}"
+        hint = next((f": {hint}" for regex, hint in self._hints if regex.fullmatch(request.raw_path)), "")
+        raise MethodNotAllowed(message + hint, tuple(sorted(failure.value.valid_methods)))
 
     def check_parameters(self, entry: RouteEntry, method: str, given: Iterable[str], mutates: bool = False) -> None:
         """
@@ -218,18 +195,7 @@ def _is_below(raw_path: str, prefix: str) -> bool:
     return raw_path == prefix or raw_path.startswith(prefix + "/")
 
 
-def _prefix_of(path: str) -> str:
-    """
-    Return the prefix that identifies a resource: the first segment, or the first two under ``/v1``.
-
-    A path that starts with two slashes is returned whole, because Werkzeug would ignore the extra slash.
-    """
-    if path.startswith("//"):
-        return path
-    first, _, rest = path[1:].partition("/")
-    return f"/{first}/{rest.partition('/')[0]}" if first == "v1" else f"/{first}"
-
-
-def _display_method(method: str) -> str:
-    """Return a method name in a form that is safe to echo in an error message."""
-    return method if len(method) <= 20 else "this method"
+def _regex_of(pattern: str) -> re.Pattern[str]:
+    """Return the expression for a pattern in which ``{path}`` can only be the last capture."""
+    start = pattern.removesuffix(f"/{{{PATH}}}")
+    return re.compile(CAPTURE.sub(r"(?P<\1>[^/]*)", start) + ("" if start == pattern else f"(?:/(?P<{PATH}>.*))?"))

@@ -14,13 +14,13 @@ from msgspec.structs import replace
 from callfs.auth.authenticator import ANONYMOUS
 from callfs.errors import BadRequest, CallFSError, MethodNotAllowed, NotFound
 from callfs.model import Principal
-from callfs.web.application import is_served_before_ready
+from callfs.web.application import Match, is_served_before_ready
 from callfs.web.cors import Vocabulary
 from callfs.web.errors import error_response
 from callfs.web.messages import Response, Sender
 from callfs.web.query import MUTATING_METHODS
 from callfs.web.routing import PATH, Access
-from callfs.web.server.http.access_log import NO_INTERNAL_ROUTE
+from callfs.web.server.http.access_log import NO_INTERNAL_ROUTE, NO_ROUTE
 from callfs.web.server.http.front_end import FrontEnd, Incoming, Upgraded
 from callfs.web.server.http.request_head import RequestHead
 
@@ -100,6 +100,7 @@ class RestFrontEnd(FrontEnd):
     """
 
     vocabulary = VOCABULARY
+    shortcuts: tuple[str, ...] = ("/v1/files/{path}", "/v1/internal/blobs/{id}", "/v1/internal/blob-batch")
     options: Mapping[str, str] = {"Allow": ", ".join(VOCABULARY.methods)}
 
     def claims(self, head: RequestHead) -> bool:
@@ -110,22 +111,33 @@ class RestFrontEnd(FrontEnd):
         """See :class:`FrontEnd`."""
         return head.method == "OPTIONS" or is_served_before_ready(head.path)
 
-    async def respond(self, incoming: Incoming) -> Response | Upgraded:
+    def respond(self, incoming: Incoming) -> Awaitable[Response | Upgraded]:
         """See :class:`FrontEnd`."""
+        head = incoming.head
+        route = incoming.site.application.shortcut(head.method, head.path)
+        return self._dispatch(incoming) if route is None else self._serve(incoming, route)
+
+    async def _dispatch(self, incoming: Incoming) -> Response:
+        """Serve a request through Klein."""
         head, site = incoming.head, incoming.site
         if head.method == "OPTIONS":
             preflight = site.cross_origin.preflight_headers(head.headers, site.vocabulary)
             return Response(status=204, headers={**self.options, **preflight})
         try:
-            route = site.application.match(head.method, head.path)
+            return await site.application.dispatch(head.method, head.path, partial(self._serve, incoming))
         except (NotFound, MethodNotAllowed):
-            # Do not reveal to unauthenticated clients which URLs exist.
-            access = site.application.required_access(head.path)
-            if access is Access.INTERNAL:
-                incoming.route = NO_INTERNAL_ROUTE
-            if access is not Access.PUBLIC:
-                incoming.user = (await self.authenticate(incoming, access)).user
+            if incoming.route == NO_ROUTE:
+                # Do not reveal to unauthenticated clients which URLs exist.
+                access = site.application.required_access(head.path)
+                if access is Access.INTERNAL:
+                    incoming.route = NO_INTERNAL_ROUTE
+                if access is not Access.PUBLIC:
+                    incoming.user = (await self.authenticate(incoming, access)).user
             raise
+
+    async def _serve(self, incoming: Incoming, route: Match) -> Response:
+        """Authenticate a request and call its route."""
+        head, site = incoming.head, incoming.site
         entry = route.entry
         incoming.route = entry.pattern
         is_public = entry.access is Access.PUBLIC

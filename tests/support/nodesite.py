@@ -18,6 +18,7 @@ from callfs.jobs.redundancy.monitor import Monitor
 from callfs.jobs.redundancy.walker import Walker
 from callfs.metadata.commands import RegisterInstance
 from callfs.storage.cluster_state import read_cluster
+from callfs.web.front_end import RestFrontEnd
 from callfs.web.internal.nodes import NodeResource
 from callfs.web.internal.redundancy import RedundancyResource
 from callfs.web.server.http.context import SiteSettings
@@ -72,6 +73,7 @@ class NodeSiteCase(NodesCase):
             now=lambda: time.time_ns() // 1000,
             pool=None,
             token_bytes=secrets.token_bytes,
+            front_ends=[RestFrontEnd()],
         )
         self.site.ready = True
         port: IListeningPort = reactor.listenTCP(0, self.site, interface="127.0.0.1")

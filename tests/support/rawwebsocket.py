@@ -20,6 +20,7 @@ from twisted.logger import LogEvent, Logger
 from callfs.auth.authenticator import ApiKeys, Authenticator
 from callfs.runtime.tcp import unacked_bytes, underlying_transport
 from callfs.telemetry.metrics import Metrics
+from callfs.web.front_end import RestFrontEnd
 from callfs.web.rest.files.placement_options import PlacementValidator
 from callfs.web.rest.files.resource import FileResource
 from callfs.web.server.http.context import SiteSettings
@@ -159,7 +160,7 @@ class WebSocketCase(EngineCase):
             now=lambda: time.time_ns() // 1000,
             pool=None,
             token_bytes=secrets.token_bytes,
-            front_ends=[WebSocketFrontEnd(self.transfers.upgrade)],
+            front_ends=[WebSocketFrontEnd(self.transfers.upgrade), RestFrontEnd()],
             log=Logger(namespace="access", observer=self.events.append),
         )
         self.site.ready = True

@@ -8,13 +8,13 @@ from dataclasses import dataclass
 from typing import Any
 from urllib.parse import quote
 
-from twisted.internet.defer import succeed
+from twisted.internet.defer import Deferred, succeed
 
 from callfs.auth.rate_limit import RateLimiter
 from callfs.errors import CallFSError, PayloadTooLarge
 from callfs.model import Principal
 from callfs.telemetry.metrics import Metrics
-from callfs.web.application import Application
+from callfs.web.application import Application, Match
 from callfs.web.errors import error_response
 from callfs.web.links.browse import BrowseResource
 from callfs.web.links.download import DownloadResource
@@ -192,8 +192,8 @@ class RouteCase(EngineCase):
         raw, _, query = target.partition("?")
         if isinstance(body, dict):
             body = json.dumps(body).encode()
-        try:
-            match = self.application.match(method, raw)
+
+        async def serve(match: Match) -> Response:
             place = match.target()
             parameters = query_parameters(query)
             self.application.check_parameters(match.entry, method, parameters)
@@ -208,7 +208,10 @@ class RouteCase(EngineCase):
                 parameters=parameters,
                 body=body if isinstance(body, MemoryBody) else MemoryBody(body),
             )
-            response = await match.call(request)
+            return await match.call(request)
+
+        try:
+            response = await self.application.dispatch(method, raw, serve)
         except CallFSError as error:
             response = error_response(error)
         if response.on_start is not None:
@@ -235,6 +238,19 @@ class RouteCase(EngineCase):
     def series(self, name: str, **labels: str) -> float:
         """The value of a metric, 0 without one."""
         return self.counted.registry.get_sample_value(name, labels) or 0.0
+
+
+def match_of(application: Application, method: str, raw_path: str) -> Match:
+    """Return the route that Klein selects, or raise the error for a request that has none."""
+
+    async def dispatch() -> Match:
+        return await application.dispatch(method, raw_path, succeed)
+
+    outcomes: list[Any] = []
+    Deferred.fromCoroutine(dispatch()).addBoth(outcomes.append)
+    if not isinstance(outcomes[0], Match):
+        outcomes[0].raiseException()
+    return outcomes[0]
 
 
 def made_request(method: str, **values: Any) -> Request:

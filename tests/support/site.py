@@ -26,6 +26,7 @@ from callfs.cli.tls import self_signed_pair
 from callfs.daemon.tls.server_tls import ServerTLS
 from callfs.errors import AuthenticationFailed
 from callfs.model import ByteRange, Principal
+from callfs.web.front_end import RestFrontEnd
 from callfs.web.messages import BlobBody, Request, Response
 from callfs.web.routing import Access, RouteEntry, route
 from callfs.web.server.http.context import SiteSettings
@@ -62,8 +63,7 @@ def routes_of(site: CallFSSite) -> tuple[RouteEntry, ...]:
 async def authenticate(head: RequestHead, client_address: str, secure: bool, access: Access) -> Principal:
     """Two keys: ``user`` and ``internal``."""
     authorization = head.headers.get("authorization")
-    allowed = {Access.USER: ("Bearer user",), Access.INTERNAL: ("Bearer internal",)}[access]
-    if authorization not in allowed:
+    if authorization != ("Bearer internal" if access is Access.INTERNAL else "Bearer user"):
         raise AuthenticationFailed("the credentials aren't valid")
     return Principal(authorization.removeprefix("Bearer "))
 
@@ -225,7 +225,7 @@ class SiteCase(TestCase):
             now=lambda: time.time_ns() // 1000,
             pool=self.pool if sendfile else None,
             token_bytes=secrets.token_bytes,
-            front_ends=front_ends,
+            front_ends=[*front_ends, RestFrontEnd()],
             log=log,
             tls=self._certificate() if secure else None,
         )

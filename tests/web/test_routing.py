@@ -13,6 +13,7 @@ from callfs.web.rest.files.directories import DirectoryResource
 from callfs.web.rest.system import MetricsResource, PublicMetricsResource
 from callfs.web.routing import Access, RouteEntry, entries_of, route, route_table
 from callfs.web.server.http.headers import header_lines, static_block, status_line
+from tests.support.routes import match_of
 from tests.support.site import Health, Routes, hello
 
 
@@ -65,27 +66,27 @@ def test_matching() -> None:
         ("GET", "/v1/shards/a/", "shard", {"path": "a", "index": ""}),
         ("GET", "/v1/files/shards/a/1", "files", {"path": "shards/a/1"}),
     ):
-        match = application.match(method, raw)
+        match = match_of(application, method, raw)
         assert (match.entry.name, match.raw) == (name, captured), raw
     for raw in ("", "*", "/", "//health", "/health/", "/v1/shards/1", "/v1/filesx", "/v1//files/x"):
         with pytest.raises(NotFound):
-            application.match("GET", raw)
+            match_of(application, "GET", raw)
 
 
 def test_wrong_method() -> None:
     """Where only the method is wrong, those of all routes of the URL are named."""
     with pytest.raises(MethodNotAllowed) as caught:
-        Application([Health(), routes()]).match("get", "/v1/files/x")
+        match_of(Application([Health(), routes()]), "get", "/v1/files/x")
     assert caught.value.allowed == ("DELETE", "GET", "HEAD", "POST", "PUT")
 
 
 def test_hints() -> None:
     """Who comes with a method that makes sense elsewhere is told where; who comes to the port of metrics, that."""
     with pytest.raises(MethodNotAllowed, match="POST /v1/files/<path>/") as caught:
-        Application([DirectoryResource(None, "")]).match("POST", "/v1/directories/x")  # type: ignore[arg-type]
+        match_of(Application([DirectoryResource(None, "")]), "POST", "/v1/directories/x")  # type: ignore[arg-type]
     assert caught.value.allowed == ("GET", "HEAD")
     with pytest.raises(NotFound, match=r"this port serves only /metrics.*the port set by server\.listen_addr"):
-        Application([PublicMetricsResource(lambda: ("", b""))]).match("GET", "/v1/files/x")
+        match_of(Application([PublicMetricsResource(lambda: ("", b""))]), "GET", "/v1/files/x")
 
 
 def test_what_unknown_routes_need() -> None:
@@ -123,7 +124,7 @@ def test_open_before_ready() -> None:
 
 def test_without_a_socket() -> None:
     """A route can be called without any transport."""
-    match = Application([routes()]).match("GET", "/v1/files/a")
+    match = match_of(Application([routes()]), "GET", "/v1/files/a")
     answer = Deferred.fromCoroutine(match.call(None))  # type: ignore[arg-type]
     assert answer.result.body == b"hello"  # type: ignore[union-attr]
     assert "behaviour" not in entries_of(routes())

@@ -132,9 +132,7 @@ class RequestForwarder:
         members = {
             name: self._route(resource_class.__name__, entry) for name, entry in entries_of(resource).items()
         }
-        proxy: Any = object.__new__(type(resource_class.__name__, (resource_class,), members))
-        vars(proxy).update(vars(resource))
-        return proxy
+        return object.__new__(type(resource_class.__name__, (resource_class,), members))
 
     def _route(self, resource: str, entry: RouteEntry) -> Callable[[Any, Request], Awaitable[Response]]:
         async def forward(_self: object, request: Request) -> Response:

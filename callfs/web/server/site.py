@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -18,7 +18,6 @@ from callfs.auth.rate_limit import client_key
 from callfs.ids import TokenBytes
 from callfs.telemetry.metrics import Metrics
 from callfs.web.application import Application
-from callfs.web.front_end import RestFrontEnd
 from callfs.web.server.http.channel import Channel
 from callfs.web.server.http.context import Context, SiteSettings
 from callfs.web.server.http.front_end import Authenticate, FrontEnd, FrontEnds
@@ -84,7 +83,7 @@ class CallFSSite(Factory):
     :param now: returns the current wall-clock timestamp, for the ``Date`` header.
     :param pool: the thread pool for ``sendfile``, which the caller starts and stops. Without one, files are copied.
     :param token_bytes: the source of randomness for request IDs.
-    :param front_ends: the protocols other than REST, which receives the requests that none of them claims.
+    :param front_ends: the protocols to serve. The last one receives the requests that no other claims.
     :param log: the logger for access events.
     :param tls: creates the TLS state for each connection. Without it, the site serves plain HTTP.
     :ivar handoff: if set, passes the connections that this site accepts and counts to another process.
@@ -95,7 +94,7 @@ class CallFSSite(Factory):
 
     def __init__(
         self,
-        resources: Iterable[object],
+        resources: Sequence[object],
         *,
         settings: SiteSettings,
         authenticate: Authenticate,
@@ -104,14 +103,14 @@ class CallFSSite(Factory):
         now: Callable[[], int],
         pool: ThreadPool | None,
         token_bytes: TokenBytes,
-        front_ends: Iterable[FrontEnd] = (),
+        front_ends: Sequence[FrontEnd],
         log: Logger | None = None,
         tls: IOpenSSLServerConnectionCreator | None = None,
     ) -> None:
-        served = FrontEnds(front_ends, RestFrontEnd())
+        served = FrontEnds(front_ends[:-1], front_ends[-1])
         self._context = Context(
             front_ends=served,
-            application=Application(resources, served.routes),
+            application=Application(resources, served.routes, served.shortcuts),
             settings=settings,
             authenticate=authenticate,
             metrics=metrics,

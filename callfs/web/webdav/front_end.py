@@ -14,7 +14,7 @@ from callfs.web.messages import Response
 from callfs.web.routing import Access
 from callfs.web.server.http.front_end import Incoming, Upgraded
 from callfs.web.server.http.request_head import RequestHead
-from callfs.web.webdav.headers import OPTIONS, PREFIX
+from callfs.web.webdav.headers import OPTIONS, PATTERN, PREFIX
 
 _MAX_DISCARDED_BODY_BYTES = 64 * 1024
 _MEMBERS = f"{PREFIX}/"
@@ -28,6 +28,7 @@ class WebdavFrontEnd(RestFrontEnd):
     """
 
     options = OPTIONS
+    shortcuts = (PATTERN,)
     vocabulary = Vocabulary(
         methods=("PROPFIND", "PROPPATCH", "MKCOL", "COPY", "MOVE", "LOCK", "UNLOCK"),
         request_headers=(

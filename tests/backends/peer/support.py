@@ -32,6 +32,7 @@ from callfs.backends.peer.tls import VerifiedPeers
 from callfs.config.secret import Secret
 from callfs.model import Instance
 from callfs.runtime.threads import ThreadRunner
+from callfs.web.front_end import RestFrontEnd
 from callfs.web.internal.blobs import InternalBlobResource
 from callfs.web.server.http.context import SiteSettings
 from callfs.web.server.site import CallFSSite
@@ -94,6 +95,7 @@ class Holder:
             now=lambda: time.time_ns() // 1000,
             pool=start_pool(case),
             token_bytes=secrets.token_bytes,
+            front_ends=[RestFrontEnd()],
             log=Logger(namespace="test", observer=self.events.append),  # type: ignore[arg-type]
         )
         self.site.ready = True

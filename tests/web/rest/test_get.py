@@ -10,7 +10,7 @@ from email.parser import BytesParser
 from callfs.fs.listing import PAGE_ENTRIES
 from callfs.web.messages import Policy
 from tests.support.engine import ALICE, BOB, NODE
-from tests.support.routes import RouteCase
+from tests.support.routes import RouteCase, match_of
 
 CONTENT = b"0123456789" * 10
 
@@ -279,7 +279,7 @@ class TestDirectories(RouteCase):
             await self.filesystem.create_directory(ALICE, f"/dir/{number:05d}")
         answer = await self.get("/dir")
         assert [entry["name"] for entry in answer.json()] == [f"{number:05d}" for number in range(count)]
-        match = self.application.match("GET", "/v1/files/dir")
+        match = match_of(self.application, "GET", "/v1/files/dir")
         assert match.entry.name == "read"
 
     async def test_head_of_a_directory(self) -> None:

@@ -20,6 +20,7 @@ from zope.interface import implementer
 from callfs.auth.authenticator import ApiKeys, Authenticator
 from callfs.auth.rate_limit import RateLimiter
 from callfs.telemetry.metrics import Metrics
+from callfs.web.front_end import RestFrontEnd
 from callfs.web.links.download import DownloadResource
 from callfs.web.links.guard import LinkLimits
 from callfs.web.links.resource import LinkResource
@@ -120,6 +121,7 @@ class HttpCase(EngineCase):
             now=lambda: time.time_ns() // 1000,
             pool=self.pool,
             token_bytes=secrets.token_bytes,
+            front_ends=[RestFrontEnd()],
         )
         site.ready = True
         port = reactor.listenTCP(0, site, interface="127.0.0.1")

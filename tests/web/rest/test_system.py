@@ -36,7 +36,7 @@ from callfs.web.rest.webhooks import WebhookResource
 from callfs.web.routing import Access, RouteEntry, route_table
 from callfs.web.tus.routes import UploadResource
 from callfs.web.ui.resource import SessionResource
-from tests.support.routes import RouteCase, made_request
+from tests.support.routes import RouteCase, made_request, match_of
 
 RESOURCES = (
     FileResource,
@@ -112,7 +112,7 @@ class TestMetrics(RouteCase):
         (own,) = route_table([MetricsResource])
         assert own.access is Access.USER
         application = Application([PublicMetricsResource(lambda: ("text/plain", b"x 1\n"))])
-        assert (await application.match("GET", "/metrics").call(made_request("GET"))).body == b"x 1\n"
+        assert (await match_of(application, "GET", "/metrics").call(made_request("GET"))).body == b"x 1\n"
 
 
 class TestDescription(RouteCase):
@@ -121,7 +121,7 @@ class TestDescription(RouteCase):
     async def described(self) -> dict[str, Any]:
         """The document as it is served."""
         resource = OpenAPIResource(TABLE, URL)
-        response = await Application([resource]).match("GET", "/v1/openapi.json").call(made_request("GET"))
+        response = await match_of(Application([resource]), "GET", "/v1/openapi.json").call(made_request("GET"))
         assert response.headers["Content-Type"] == "application/json"
         assert isinstance(response.body, bytes)
         found: dict[str, Any] = json.loads(response.body)

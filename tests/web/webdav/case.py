@@ -25,7 +25,8 @@ class WebdavCase(RouteCase):
         await super().setUp()
         files = FileResource(self.filesystem, PlacementValidator(NODE, self.backend_names), MAX_UPLOAD_BYTES)
         webdav = WebdavResource(self.filesystem, files, self.now, lambda: None)
-        self.application = Application([files, webdav, LockResource(self.filesystem, self.now)])
+        self.resources = [files, webdav, LockResource(self.filesystem, self.now)]
+        self.application = Application(self.resources)
 
     async def dav(
         self, method: str, path: str, body: bytes | MemoryBody = b"", by: Principal = ALICE, **headers: str

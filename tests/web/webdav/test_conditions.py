@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from callfs.metadata.decisions.tree.write_locks import MAX_LOCKS_PER_USER
-from tests.support.routes import MemoryBody
+from tests.support.routes import MemoryBody, match_of
 from tests.web.webdav.case import LOCK, WebdavCase
 
 CHANGE = b'<propertyupdate xmlns="DAV:"><set><prop><x xmlns="urn:x"/></prop></set></propertyupdate>'
@@ -14,7 +14,7 @@ CHANGE = b'<propertyupdate xmlns="DAV:"><set><prop><x xmlns="urn:x"/></prop></se
 class TestEntityTags(WebdavCase):
     def replace_after_the_check(self, path: str) -> None:
         """Replace a file once the next request has evaluated its If header."""
-        webdav: Any = self.application.match("PUT", "/dav/").call
+        webdav: Any = match_of(self.application, "PUT", "/dav/").call
         resolver = webdav.__self__._resolver
 
         async def check_conditions(*arguments: Any) -> Any:

@@ -110,11 +110,13 @@ class FrontEnd(ABC):
     A protocol on top of HTTP.
 
     :cvar routes: the routes that this front end serves in addition to those of the site's resources.
+    :cvar shortcuts: see :class:`callfs.web.application.Application`.
     :cvar vocabulary: the methods and headers that the protocol adds to HTTP.
     :cvar id_header: the name of a header that repeats ``X-Request-ID`` in HTTP/1 responses, if any.
     """
 
     routes: tuple[RouteEntry, ...] = ()
+    shortcuts: tuple[str, ...] = ()
     vocabulary = Vocabulary()
     id_header = b""
 
@@ -127,7 +129,7 @@ class FrontEnd(ABC):
         """
 
     @abstractmethod
-    async def respond(self, incoming: Incoming) -> Response | Upgraded:
+    def respond(self, incoming: Incoming) -> Awaitable[Response | Upgraded]:
         """
         Route, authenticate and handle a request. The coroutine is canceled if the client disconnects.
 
@@ -158,6 +160,7 @@ class FrontEnds:
         self._others = tuple(others)
         self._default = default
         self.routes = tuple(entry for each in (default, *self._others) for entry in each.routes)
+        self.shortcuts = dict.fromkeys(pattern for each in (default, *self._others) for pattern in each.shortcuts)
         self.vocabulary = Vocabulary.union(each.vocabulary for each in (default, *self._others))
 
     def select(self, head: RequestHead) -> FrontEnd:
