@@ -100,7 +100,6 @@ from callfs.web.rest.accounts.groups import GroupResource
 from callfs.web.rest.accounts.keys import KeyResource
 from callfs.web.rest.accounts.users import UserResource
 from callfs.web.rest.changes import ChangeResource
-from callfs.web.rest.endpoints import EndpointResource
 from callfs.web.rest.files.directories import DirectoryResource
 from callfs.web.rest.files.placement_options import PlacementValidator
 from callfs.web.rest.files.resource import FileResource
@@ -111,11 +110,12 @@ from callfs.web.rest.history import HistoryResource
 from callfs.web.rest.policy import PolicyResource
 from callfs.web.rest.status import StatusResource
 from callfs.web.rest.system import (
+    EndpointResource,
     HealthResource,
     MetricsResource,
     OpenAPIResource,
     PublicMetricsResource,
-    Readiness,
+    ReadinessCheck,
     Render,
 )
 from callfs.web.rest.usage import UsageResource
@@ -245,7 +245,7 @@ class Node:
 def build(
     config: Config,
     reactor: Any,
-    readiness: Readiness,
+    readiness: ReadinessCheck,
     failpoint: Failpoint,
     failed: Callable[[str], None],
     processes: ProcessModel,
@@ -544,7 +544,7 @@ def _resources(
     keys: ApiKeys,
     link_limits: LinkLimits,
     metrics: Metrics,
-    readiness: Readiness,
+    readiness: ReadinessCheck,
     render: Render,
     feed: ChangeFeed,
     webhooks: Webhooks,
@@ -577,18 +577,18 @@ def _resources(
         BrowseResource(filesystem, limits=link_limits, metrics=metrics, base_path=base_path, thumbnails=thumbnails),
         LinkUploadResource(filesystem, limits=link_limits, metrics=metrics, max_upload_bytes=max_bytes),
         SessionResource(keys.sessions, wall_clock, base_path),
-        UserResource(filesystem.users, filesystem.accounts, lambda user: keys.counts[user]),
-        GroupResource(filesystem.accounts.groups),
-        KeyResource(filesystem.accounts.keys, keys.signing),
+        UserResource(filesystem, lambda user: keys.counts[user]),
+        GroupResource(filesystem),
+        KeyResource(filesystem, keys.signing),
         ChangeResource(feed, lambda authorization: authenticator.authenticate(authorization, Access.USER)),
         *sign_in.resources,
         WebhookResource(webhooks),
-        HistoryResource(filesystem.history, instance_id),
+        HistoryResource(filesystem, instance_id),
         PolicyResource(filesystem, policies),
-        GrantResource(filesystem.grants),
+        GrantResource(filesystem),
         EndpointResource(config),
         PublicResource(filesystem, link_limits, base_path, thumbnails),
-        UsageResource(filesystem.usage),
+        UsageResource(filesystem),
         ImportResource(filesystem.imports),
         StatusResource(inspector),
         HealthResource(readiness),

@@ -26,7 +26,7 @@ class SignIn:
     def __init__(self, config: Config, reactor: Any, filesystem: Filesystem, storage: StorageContext) -> None:
         self._reactor = reactor
         self._attempts = Attempts(storage.metadata, filesystem.accounts.keys, storage.metrics, time.monotonic)
-        self._oidc = OidcResource(filesystem.accounts, Identities(filesystem), self._attempts)
+        self._oidc = OidcResource(filesystem, Identities(filesystem), self._attempts)
         passwords = Passwords(storage.jobs, storage.background)
         self.resources = (PasswordResource(filesystem, passwords, self._attempts), self._oidc)
         self.reload(config)

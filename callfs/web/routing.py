@@ -164,7 +164,7 @@ def route(
     :param long_poll: see :class:`RouteEntry`.
     :param action: with :attr:`Access.ADMIN`, the end of the message "only administrators may ...".
     :param subject: ``user`` or ``group`` if the capture ``{name}`` is one, which is then recorded for the logs.
-    :param check: a further permission check, which runs before the body is read.
+    :param check: a further check, such as of a permission, which runs before the body is read.
     :param status: the status with which a returned struct is sent.
     :param headers: the headers with which a returned struct is sent.
     """

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 from typing import Annotated, Any
 
 from msgspec import Meta, inspect
 
 SCHEMA_REFERENCE = "#/components/schemas/{name}"
+BYTES: Mapping[str, Any] = {"*/*": Any}
+"""Content of any media type."""
 
 
 def documented(**keywords: Any) -> Meta:
@@ -38,8 +41,8 @@ def parse_docstring(docstring: str | None) -> tuple[list[str], dict[str, str]]:
     prose, *fields = re.split(r"^\s*:param (\w+):", (docstring or "").replace("``", "`"), flags=re.MULTILINE)
     paragraphs = [" ".join(each.split()) for each in prose.split("\n\n") if each.strip()]
     texts = [" ".join(each.split()) for each in fields[1::2]]
-    # A sentence that starts with a literal, such as `null`, keeps its case.
-    return paragraphs, {name: text[0].upper() + text[1:] for name, text in zip(fields[::2], texts, strict=True)}
+    texts = [each if each.startswith(("null ", "false ")) else each[0].upper() + each[1:] for each in texts]
+    return paragraphs, dict(zip(fields[::2], texts, strict=True))
 
 
 def bare(info: inspect.Type) -> inspect.Type:
@@ -59,6 +62,8 @@ def rule_of(info: inspect.Type) -> str | None:
             return f"a whole number from {low} to {high}"
         case inspect.StrType(min_length=low, max_length=int(high)):
             return f"a string of {f'{low} to' if low else 'at most'} {high} characters"
+        case inspect.DictType(min_length=int(low), max_length=int(high)):
+            return f"an object with {low} to {high} valid entries"
         case inspect.LiteralType(values=values):
             return " or ".join(map(str, values))
     return None

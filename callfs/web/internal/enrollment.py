@@ -6,7 +6,6 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
 
-import msgspec
 from klein import Klein
 from twisted.logger import Logger
 
@@ -16,17 +15,17 @@ from callfs.config.schema import Config
 from callfs.config.shared import shared_settings
 from callfs.config.sources import UnreadableFile
 from callfs.errors import Conflict, NotFound, PermissionDenied
-from callfs.web.bodies import decode
+from callfs.web.bodies import JsonBody, read_json
 from callfs.web.messages import Request, Response
-from callfs.web.responses import json_response
+from callfs.web.responses import NO_STORE, json_response
 from callfs.web.routing import Access, route
 
-_MAX_BODY_BYTES = 1024
-_NO_STORE = {"Cache-Control": "no-store"}
 _ADVICE = "run 'callfs cluster token' on a member to get a new one"
 
 
-class _EnrollBody(msgspec.Struct, frozen=True):
+class _EnrollBody(JsonBody, frozen=True):
+    max_bytes = 1024
+
     token: str
 
 
@@ -49,13 +48,13 @@ class EnrollmentResource:
     async def ca(self, request: Request) -> Response:
         """Return the cluster's CA certificate, which the client compares with the fingerprint in its token."""
         certificate_file, _ = self._ca_files()
-        return json_response(request, {"certificate": _read(certificate_file)}, headers=_NO_STORE)
+        return json_response(request, {"certificate": _read(certificate_file)}, headers=NO_STORE)
 
     @route(router, "/v1/internal/raft/enroll", methods=("POST",), access=Access.PUBLIC)
     async def enroll(self, request: Request) -> Response:
         """Return the CA's key and the shared settings to the holder of a valid join token."""
         _, key_file = self._ca_files()
-        token = JoinToken.parse(decode(await request.body.read(_MAX_BODY_BYTES), _EnrollBody).token)
+        token = JoinToken.parse((await read_json(request, _EnrollBody)).token)
         secrets = (secret.reveal() for secret in self.config.auth.internal_proxy_secret)
         if token is None or not token.is_signed_by(secrets):
             raise PermissionDenied(f"the join token is not valid for this cluster; {_ADVICE}")
@@ -68,7 +67,7 @@ class EnrollmentResource:
             event="join_token_used",
             client=request.client_address,
         )
-        return json_response(request, grant, headers=_NO_STORE)
+        return json_response(request, grant, headers=NO_STORE)
 
     def _ca_files(self) -> tuple[Path, Path]:
         raft = self.config.raft

@@ -17,49 +17,51 @@ from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import BlobPlacement, LocalPlacement, S3Placement
 from callfs.storage.placement.cluster import Cluster
-from callfs.web.bodies import decode
+from callfs.web.bodies import JsonBody
 from callfs.web.messages import Request, Response
-from callfs.web.responses import json_response
+from callfs.web.responses import NO_STORE, json_response
 from callfs.web.routing import Access, route
 from callfs.web.semantics.dates import rfc3339
 
 MAX_DRAIN_BATCH = 1000
 MAX_SCAN_PAGE = 10_000
 
-_MAX_BODY_BYTES = 16 * 1024
 _PAGE_SIZE = 1000
-_NO_STORE = {"Cache-Control": "no-store"}
 
 
-class _DrainBody(msgspec.Struct, frozen=True):
+class _Body(JsonBody, frozen=True):
+    max_bytes = 16 * 1024
+
+
+class _DrainBody(_Body, frozen=True):
     """A drain request. Set at most one of ``to_instance`` and ``to_s3``; with neither, all other nodes are used."""
 
     instance_id: str
     to_instance: str | None = None
     to_s3: bool = False
     after: str = ""
-    limit: int = 64
+    limit: Annotated[int, msgspec.Meta(ge=1, le=MAX_DRAIN_BATCH)] = 64
     force: bool = False
 
 
-class _UndrainBody(msgspec.Struct, frozen=True):
+class _UndrainBody(_Body, frozen=True):
     instance_id: str
 
 
-class _ForgetBody(msgspec.Struct, frozen=True):
+class _ForgetBody(_Body, frozen=True):
     instance_id: str
     force: bool = False
 
 
-class _BackupLeaseBody(msgspec.Struct, frozen=True):
+class _BackupLeaseBody(_Body, frozen=True):
     name: Annotated[str, msgspec.Meta(pattern="^[0-9a-f]{32}$")]
     held: bool
     at: Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
 
 
-class _ScanBody(msgspec.Struct, frozen=True):
+class _ScanBody(_Body, frozen=True):
     after: str = ""
-    limit: int = _PAGE_SIZE
+    limit: Annotated[int, msgspec.Meta(ge=1, le=MAX_SCAN_PAGE)] = _PAGE_SIZE
     queue: bool = False
 
 
@@ -101,7 +103,7 @@ class NodeResource:
             }
             for node in sorted(await self._metadata.instances(), key=lambda node: node.id)
         ]
-        return json_response(request, {"nodes": nodes}, headers=_NO_STORE)
+        return json_response(request, {"nodes": nodes}, headers=NO_STORE)
 
     @route(router, "/v1/internal/recount", methods=("POST",), access=Access.INTERNAL)
     async def recount(self, request: Request) -> Response:
@@ -120,18 +122,16 @@ class NodeResource:
             count += len(page)
             size += sum(blob.size for blob, _ in page)
             after = page[-1][0].id
-        return json_response(request, {"copies": count, "bytes": size}, headers=_NO_STORE)
+        return json_response(request, {"copies": count, "bytes": size}, headers=NO_STORE)
 
     @route(router, "/v1/internal/nodes/drain", methods=("POST",), access=Access.INTERNAL)
-    async def drain(self, request: Request) -> Response:
+    async def drain(self, request: Request, body: _DrainBody) -> Response:
         """
         Relocate one batch of blobs from a node's local disk. Pass ``after`` from the response to get the next
         batch.
 
         The node stops receiving new content, except during the first second after a response with ``closing`` set.
         """
-        body = decode(await request.body.read(_MAX_BODY_BYTES), _DrainBody)
-        _check_limit(body.limit, MAX_DRAIN_BATCH)
         target = _target(body)
         await self._check_known(body.instance_id)
         progress = await self._filesystem.drain_batch(body.instance_id, target, body.after, body.limit, body.force)
@@ -142,24 +142,21 @@ class NodeResource:
         )
 
     @route(router, "/v1/internal/nodes/undrain", methods=("POST",), access=Access.INTERNAL)
-    async def undrain(self, request: Request) -> Response:
+    async def undrain(self, request: Request, body: _UndrainBody) -> Response:
         """Allow a drained node to receive new files again."""
-        body = decode(await request.body.read(_MAX_BODY_BYTES), _UndrainBody)
         await self._check_known(body.instance_id)
         return json_response(request, {"was_draining": await self._filesystem.undrain(body.instance_id)})
 
     @route(router, "/v1/internal/nodes/forget", methods=("POST",), access=Access.INTERNAL)
-    async def forget(self, request: Request) -> Response:
+    async def forget(self, request: Request, body: _ForgetBody) -> Response:
         """Forget a retired node that stores no content. With ``force``, do so even if it appears to be running."""
-        body = decode(await request.body.read(_MAX_BODY_BYTES), _ForgetBody)
         await self._check_known(body.instance_id)
         garbage = await self._filesystem.forget_instance(body.instance_id, body.force)
         return json_response(request, {"status": "forgotten", "garbage": garbage})
 
     @route(router, "/v1/internal/backup-lease", methods=("POST",), access=Access.INTERNAL)
-    async def backup_lease(self, request: Request) -> Response:
+    async def backup_lease(self, request: Request, body: _BackupLeaseBody) -> Response:
         """Acquire, renew or release the lease with which a cluster backup pauses garbage collection."""
-        body = decode(await request.body.read(_MAX_BODY_BYTES), _BackupLeaseBody)
         if not self._metadata.supports(Feature.FORMAT_3):
             raise ServiceUnavailable("some nodes cannot pause garbage collection; upgrade all nodes first")
         await (renew_lease if body.held else release_lease)(self._metadata, body.name, body.at)
@@ -172,13 +169,11 @@ class NodeResource:
     async def files(self, request: Request) -> Response:
         """Return a fresh count of the files that a scan has to examine."""
         statistics = await self._metadata.statistics()
-        return json_response(request, {"files": statistics.files}, headers=_NO_STORE)
+        return json_response(request, {"files": statistics.files}, headers=NO_STORE)
 
     @route(router, "/v1/internal/replication/scan", methods=("POST",), access=Access.INTERNAL)
-    async def scan(self, request: Request) -> Response:
+    async def scan(self, request: Request, body: _ScanBody) -> Response:
         """Scan one page of files for missing replicas, and optionally queue their replication."""
-        body = decode(await request.body.read(_MAX_BODY_BYTES), _ScanBody)
-        _check_limit(body.limit, MAX_SCAN_PAGE)
         found = await self._filesystem.scan_replicas(body.after, body.limit, body.queue)
         if found.queued:
             self._retry_repairs()
@@ -186,10 +181,8 @@ class NodeResource:
         return json_response(request, result)
 
     @route(router, "/v1/internal/erasure/scan", methods=("POST",), access=Access.INTERNAL)
-    async def scan_shards(self, request: Request) -> Response:
+    async def scan_shards(self, request: Request, body: _ScanBody) -> Response:
         """Scan one page of files for missing shards, and optionally queue their repair."""
-        body = decode(await request.body.read(_MAX_BODY_BYTES), _ScanBody)
-        _check_limit(body.limit, MAX_SCAN_PAGE)
         found = await self._filesystem.scan_shards(body.after, body.limit, body.queue)
         if found.queued:
             self._retry_repairs()
@@ -213,8 +206,3 @@ def _target(body: _DrainBody) -> BlobPlacement | None:
     if body.to_s3:
         return S3Placement()
     return None if body.to_instance is None else LocalPlacement(body.to_instance)
-
-
-def _check_limit(limit: int, maximum: int) -> None:
-    if not 1 <= limit <= maximum:
-        raise BadRequest(f"limit must be from 1 to {maximum}")

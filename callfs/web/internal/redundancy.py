@@ -19,30 +19,32 @@ from callfs.jobs.redundancy.status import list_files, read_status, take_survey
 from callfs.storage.cluster_state import probe_cluster, read_cluster
 from callfs.storage.context import StorageContext
 from callfs.storage.placement.assessment import FINDINGS, Condition
-from callfs.web.bodies import decode
+from callfs.web.bodies import JsonBody
 from callfs.web.messages import Request, Response
-from callfs.web.responses import json_response
+from callfs.web.responses import NO_STORE, json_response
 from callfs.web.routing import Access, route
 from callfs.web.semantics.dates import rfc3339
 
 MAX_RESERVE_SECONDS = 7 * 24 * 3600
 
 _ROUTES = "/v1/internal/redundancy"
-_MAX_BODY_BYTES = 16 * 1024
-_NO_STORE = {"Cache-Control": "no-store"}
 
 
-class _StatusBody(msgspec.Struct, frozen=True):
+class _Body(JsonBody, frozen=True):
+    max_bytes = 16 * 1024
+
+
+class _StatusBody(_Body, frozen=True):
     count_single_copies: bool = False
 
 
-class _ListBody(msgspec.Struct, frozen=True):
+class _ListBody(_Body, frozen=True):
     conditions: tuple[Condition, ...] = FINDINGS
     after: Annotated[str, msgspec.Meta(pattern=r"^[!-~]*\Z")] = ""
     limit: Annotated[int, msgspec.Meta(ge=1, le=1000)] = 500
 
 
-class _NodeBody(msgspec.Struct, frozen=True):
+class _NodeBody(_Body, frozen=True):
     instance_id: str
 
 
@@ -68,18 +70,16 @@ class RedundancyResource:
         self._scrubber = scrubber
 
     @route(router, f"{_ROUTES}/status", methods=("POST",), access=Access.INTERNAL)
-    async def status(self, request: Request) -> Response:
+    async def status(self, request: Request, body: _StatusBody) -> Response:
         """Probe the nodes and assess all files."""
-        body = decode(await request.body.read(_MAX_BODY_BYTES), _StatusBody)
         raft = self._monitor.raft_status()
         status = await read_status(self._context, raft, count_single_copies=body.count_single_copies)
         is_single_node = status.survey.cluster.topology.is_single_node  # which does not index them
         return json_response(request, describe(status, body.count_single_copies and not is_single_node))
 
     @route(router, f"{_ROUTES}/files", methods=("POST",), access=Access.INTERNAL)
-    async def files(self, request: Request) -> Response:
+    async def files(self, request: Request, body: _ListBody) -> Response:
         """List one page of the files that are in some conditions."""
-        body = decode(await request.body.read(_MAX_BODY_BYTES), _ListBody)
         survey = await take_survey(self._context, skip_suspected=bool(body.after))
         files, after = await list_files(self._context, survey, body.conditions, body.after, body.limit)
         gaps = survey.gaps()
@@ -103,7 +103,7 @@ class RedundancyResource:
             for each in describe_nodes(cluster)
             if each["zone"] is not None
         ]
-        return json_response(request, {"nodes": nodes}, headers=_NO_STORE)
+        return json_response(request, {"nodes": nodes}, headers=NO_STORE)
 
     @route(router, f"{_ROUTES}/rebalance", methods=("POST",), access=Access.INTERNAL)
     async def rebalance(self, request: Request) -> Response:
@@ -112,23 +112,20 @@ class RedundancyResource:
         return json_response(request, {"instance_id": self._context.settings.instance_id})
 
     @route(router, f"{_ROUTES}/stop", methods=("POST",), access=Access.INTERNAL)
-    async def stop(self, request: Request) -> Response:
+    async def stop(self, request: Request, body: _StopBody) -> Response:
         """Return the reasons not to stop a node, and optionally reserve the stop if there are none."""
-        body = decode(await request.body.read(_MAX_BODY_BYTES), _StopBody)
         await self._check_known(body.instance_id)
         found = await check_stop(self._context, self._monitor.raft_status(), body.instance_id, body.reserve_seconds)
         return json_response(request, {"safe": not found, "obstacles": found})
 
     @route(router, f"{_ROUTES}/release", methods=("POST",), access=Access.INTERNAL)
-    async def release(self, request: Request) -> Response:
+    async def release(self, request: Request, body: _NodeBody) -> Response:
         """Release a node's stop reservation."""
-        body = decode(await request.body.read(_MAX_BODY_BYTES), _NodeBody)
         return json_response(request, {"released": await release_reservation(self._context, body.instance_id)})
 
     @route(router, f"{_ROUTES}/join-estimate", methods=("POST",), access=Access.INTERNAL)
-    async def join_estimate(self, request: Request) -> Response:
+    async def join_estimate(self, request: Request, body: _JoinBody) -> Response:
         """Estimate the space for the replicas that are created when a node joins."""
-        body = decode(await request.body.read(_MAX_BODY_BYTES), _JoinBody)
         size = await space_for_new_zone(self._context, body.instance_id, body.zone or body.instance_id)
         return json_response(request, {"bytes": size})
 
@@ -158,7 +155,7 @@ class RedundancyResource:
             for each in await self._reconciler.failing()
         ]
         result = {"replica_backend": settings.replica_backend, "backlog": backlog, "failures": failures}
-        return json_response(request, result | {"redundancy": describe(status)}, headers=_NO_STORE)
+        return json_response(request, result | {"redundancy": describe(status)}, headers=NO_STORE)
 
     async def _check_known(self, instance_id: str) -> None:
         known = sorted((await read_cluster(self._context)).nodes)

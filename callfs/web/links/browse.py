@@ -8,38 +8,73 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
+from typing import Literal
 
 from klein import Klein
+from msgspec import UNSET, Struct, UnsetType
 
 from callfs import paths
 from callfs.errors import FileNotFound, NotFound, PermissionDenied
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.thumbnails.service import Thumbnails
 from callfs.fs.types import FoundLink
-from callfs.model import Inode, LinkKind
+from callfs.model import Inode, InodeType, LinkKind
 from callfs.telemetry.metrics import Metrics
 from callfs.web.links import pages
-from callfs.web.links.gate import NO_STORE, READ_PARAMETERS, LinkGate, is_embedded, wants_page
+from callfs.web.links.gate import (
+    HTML,
+    NO_STORE,
+    PASSWORD_FORM,
+    READ_PARAMETERS,
+    TOKEN_AND_PATH,
+    UNCHANGED,
+    LinkGate,
+    is_embedded,
+    wants_page,
+)
 from callfs.web.links.guard import LinkLimits
 from callfs.web.links.transfers import LinkTransfers
 from callfs.web.messages import Request, Response
-from callfs.web.openapi.schemas import text
-from callfs.web.parameters import parse_integer
 from callfs.web.query import Parameter
 from callfs.web.responses import json_response
 from callfs.web.rest.files import directory_archive
-from callfs.web.rest.files.cursors import MAX_LIMIT, PAGE_PARAMETERS, decode_cursor, encode_cursor
-from callfs.web.routing import Access, route
+from callfs.web.rest.files.cursors import CURSOR, DEFAULT_LIMIT, LIMIT, encode_cursor, position
+from callfs.web.rest.files.download import RANGE_HEADERS
+from callfs.web.routing import Access, Operation, route
+from callfs.web.schemas import BYTES, DateTime
 from callfs.web.semantics.dates import rfc3339
+from callfs.web.semantics.representation import JSON
 
 PATTERN = "/download/{token}/{path}"
-DEFAULT_LIMIT = 1000
 
 PARAMETERS = (
     *READ_PARAMETERS,
-    Parameter("archive", "Return a directory as an archive instead of listing it.", text(enum=["zip"])),
-    *PAGE_PARAMETERS,
+    Parameter("archive", "Return a directory as an archive instead of listing it.", Literal["zip"]),
+    LIMIT,
+    CURSOR,
 )
+
+
+class _Entry(Struct):
+    name: str
+    type: InodeType
+    size: int
+    mtime: DateTime
+
+
+class _Listing(Struct):
+    """
+    :param path: the directory's path, in which / is the link's directory.
+    :param next_cursor: present if there are more.
+    """
+
+    path: str
+    items: list[_Entry]
+    next_cursor: str | UnsetType = UNSET
+
+
+_BROWSED = "A directory's listing or archive, a file, or a page for browsers."
+_CONTENT = {JSON: _Listing, **BYTES, HTML: str}
 
 
 class BrowseResource:
@@ -68,13 +103,40 @@ class BrowseResource:
         self._has_thumbnails = thumbnails is not None
 
     @route(router, PATTERN, methods=("GET", "HEAD"), access=Access.PUBLIC, parameters=PARAMETERS)
+    @Operation(
+        "browseLink",
+        "links",
+        {200: _BROWSED, 206: "The requested range.", 304: UNCHANGED},
+        head="headBelowLink",
+        errors=(400, 403, 404, 410, 412, 415, 416, 429),
+        captures=TOKEN_AND_PATH,
+        headers=RANGE_HEADERS,
+        returns=_CONTENT,
+    )
     async def browse(self, request: Request) -> Response:
-        """Return a file or the listing of a directory. Browsers get a page."""
+        """
+        List a directory or download a file below the directory of a link.
+
+        Listings are free. Each file, archive or thumbnail is one use of the link.
+        """
         return await self._gate.serve(request, self._serve)
 
     @route(router, PATTERN, methods=("POST",), access=Access.PUBLIC, parameters=PARAMETERS)
+    @Operation(
+        "unlockBelowLink",
+        "links",
+        {200: _BROWSED, 303: "For a browser: redirects to the page."},
+        errors=(400, 403, 404, 410, 415, 429),
+        captures=TOKEN_AND_PATH,
+        body=PASSWORD_FORM,
+        returns=_CONTENT,
+    )
     async def unlock(self, request: Request) -> Response:
-        """Submit the link's password as a form. Browsers are redirected; programs get what GET would return."""
+        """
+        Submit a link's password, and get what GET would return.
+
+        The response sets a cookie that replaces the password in further requests.
+        """
         return await self._gate.serve(request, self._serve)
 
     async def _serve(self, request: Request, found: FoundLink) -> Response:
@@ -103,11 +165,8 @@ class BrowseResource:
 
 def listing_response(request: Request, entries: Sequence[Inode], cursor: str | None) -> Response:
     """Return a page of a listing as JSON."""
-    items = [
-        {"name": paths.name(each.path), "type": each.type.value, "size": each.size, "mtime": rfc3339(each.mtime)}
-        for each in entries
-    ]
-    listing = {"path": request.path, "items": items} | ({} if cursor is None else {"next_cursor": cursor})
+    items = [_Entry(paths.name(each.path), each.type, each.size, rfc3339(each.mtime)) for each in entries]
+    listing = _Listing(request.path, items, cursor or UNSET)
     return json_response(request, listing, headers={"Vary": "Accept", **NO_STORE})
 
 
@@ -115,9 +174,8 @@ async def read_page(
     request: Request, list_entries: Callable[[str, int], Awaitable[list[Inode]]]
 ) -> tuple[list[Inode], str | None]:
     """Return the requested entries and the next cursor. A cursor is readable, so it holds only a listed name."""
-    cursor = request.query("cursor")
-    limit = parse_integer("limit", request.query("limit") or str(DEFAULT_LIMIT), 1, MAX_LIMIT)
-    after = "" if cursor is None else decode_cursor(cursor, request.path, False)
+    limit = LIMIT.of(request) if request.query("limit") else DEFAULT_LIMIT
+    after = position(request, request.path, recursive=False)
     entries = await list_entries(after and paths.valid_name(after), limit + 1)
     if len(entries) <= limit:
         return entries, None

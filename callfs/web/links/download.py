@@ -20,11 +20,23 @@ from callfs.model import LinkKind
 from callfs.telemetry.metrics import Metrics
 from callfs.web.links import pages
 from callfs.web.links.browse import read_page
-from callfs.web.links.gate import NO_STORE, READ_PARAMETERS, LinkGate, html_response, wants_page
+from callfs.web.links.gate import (
+    HTML,
+    NO_STORE,
+    PASSWORD_FORM,
+    READ_PARAMETERS,
+    TOKEN,
+    UNCHANGED,
+    LinkGate,
+    html_response,
+    wants_page,
+)
 from callfs.web.links.guard import LinkLimits
 from callfs.web.links.transfers import LinkTransfers
 from callfs.web.messages import Request, Response
-from callfs.web.routing import Access, route
+from callfs.web.rest.files.download import RANGE_HEADERS
+from callfs.web.routing import Access, Operation, route
+from callfs.web.schemas import BYTES
 from callfs.web.ui import link_page
 
 PATTERN = "/download/{token}"
@@ -56,14 +68,49 @@ class DownloadResource:
         self._has_thumbnails = thumbnails is not None
 
     @route(router, PATTERN, methods=("GET", "HEAD"), access=Access.PUBLIC, parameters=READ_PARAMETERS)
+    @Operation(
+        "redeemLink",
+        "links",
+        {
+            200: "The file, the directory as a ZIP archive, or the landing page.",
+            206: "The requested range.",
+            304: UNCHANGED,
+        },
+        head="headLink",
+        errors=(400, 403, 404, 410, 412, 415, 416, 429),
+        captures=TOKEN,
+        headers=RANGE_HEADERS,
+        returns={**BYTES, HTML: str},
+    )
     async def download(self, request: Request) -> Response:
-        """Return the link's target, or a landing page for browsers. A use is counted by the bytes delivered."""
+        """
+        Download the target of a link.
+
+        A use counts once the responses add up to the file's size, or an archive is complete. HTML-preferring
+        clients get a landing page with a download button unless they send download=true. The landing page and HEAD
+        do not consume a use.
+        """
         return await self._gate.serve(request, self._serve)
 
     @route(router, PATTERN, methods=("POST",), access=Access.PUBLIC)
+    @Operation(
+        "unlockLink",
+        "links",
+        {
+            200: "The target of the link.",
+            204: "For an upload link: sets the cookie that authorizes uploads.",
+            303: "For a browser: sets the cookie and redirects to the landing page.",
+        },
+        errors=(400, 403, 404, 410, 429),
+        captures=TOKEN,
+        body=PASSWORD_FORM,
+        returns=BYTES,
+    )
     async def unlock(self, request: Request) -> Response:
         """
-        Submit a link's password as a form. Browsers are redirected to the landing page; programs get the file.
+        Submit a link's password.
+
+        Each link allows at most five failed attempts per minute.
         """
         return await self._gate.serve(request, self._serve)
 

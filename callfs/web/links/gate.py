@@ -6,6 +6,7 @@ import re
 from collections.abc import Awaitable, Callable
 from urllib.parse import parse_qs, quote
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from callfs import paths
@@ -24,7 +25,6 @@ from callfs.telemetry.metrics import LinkConsumption, Metrics
 from callfs.web.errors import error_response
 from callfs.web.links.guard import LinkLimits, masked_errors
 from callfs.web.messages import Policy, Request, Response
-from callfs.web.openapi.schemas import boolean
 from callfs.web.parameters import parse_boolean
 from callfs.web.query import Parameter
 from callfs.web.rest.files.thumbnail import THUMBNAIL, is_thumbnail_request
@@ -36,8 +36,8 @@ NO_STORE = {"Cache-Control": "no-store"}
 READ_PARAMETERS = (
     Parameter("download", "Return the file instead of the landing page, even to a browser."),
     THUMBNAIL,
-    Parameter("embedded", "Return the file for a player or an image on a page.", boolean(), is_reserved=False),
-    Parameter("preview", "Show pictures and players on the page.", boolean(), is_reserved=False),
+    Parameter("embedded", "Return the file for a player or an image on a page.", bool, is_reserved=False),
+    Parameter("preview", "Show pictures and players on the page.", bool, is_reserved=False),
 )
 
 _TOKEN = re.compile(r"[A-Za-z0-9_-]{1,128}\.[A-Za-z0-9_-]{1,128}")
@@ -54,7 +54,16 @@ FAILURE_STATUS: dict[type[CallFSError], LinkConsumption] = {
     LinkExpired: "expired",
     LinkUsed: "expired",
 }
+TOKEN = {"token": "The token of the link."}
+TOKEN_AND_PATH = TOKEN | {"path": "The path of the file, relative to the link's directory."}
+UNCHANGED = "The thumbnail has not changed. This is not a use."
 
+
+class _PasswordForm(Struct):
+    password: str
+
+
+PASSWORD_FORM = {"application/x-www-form-urlencoded": _PasswordForm}
 
 Handler = Callable[[Request, FoundLink], Awaitable[Response]]
 

@@ -23,7 +23,8 @@ from callfs.web.messages import Request, Response
 from callfs.web.parameters import parse_boolean
 from callfs.web.rest.files import directory_archive, download
 from callfs.web.rest.files.thumbnail import is_thumbnail_request, thumbnail_response
-from callfs.web.routing import Access, route
+from callfs.web.routing import Access, Operation, route
+from callfs.web.schemas import BYTES
 from callfs.web.ui import gallery
 
 VISITOR = Principal("", is_restricted=True, level=Level.READ)
@@ -52,8 +53,16 @@ class PublicResource:
         self._presentation = gallery.Presentation(root=self._root, has_thumbnails=thumbnails is not None)
 
     @route(router, "/public/{path}", methods=("GET", "HEAD"), access=Access.PUBLIC, parameters=PARAMETERS)
+    @Operation(
+        "readPublic",
+        "files",
+        {200: "The file, thumbnail or archive, or a listing as for a directory link.", **download.READ_RESULTS},
+        head="statPublic",
+        errors=(400, 404, 412, 415, 416, 429),
+        returns=BYTES,
+    )
     async def read(self, request: Request) -> Response:
-        """Return a public file, or the listing of a public directory. Browsers get a page."""
+        """Download or list what is granted to anyone, without credentials."""
         try:
             access = await self._filesystem.access(VISITOR, request.path)
             if not access.level_at(request.path):

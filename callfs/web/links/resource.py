@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from typing import Literal
+from contextlib import suppress
+from typing import Annotated, Literal
 from urllib.parse import urlsplit
 
 import msgspec
 from klein import Klein
+from msgspec import UNSET, Meta, Struct, UnsetType
 
 from callfs import paths
 from callfs.config.encodings import to_utf8
@@ -16,17 +18,16 @@ from callfs.fs.filesystem import Filesystem
 from callfs.fs.links.passwords import MAX_PASSWORD_LENGTH
 from callfs.fs.links.shared import ListedLink, link_id
 from callfs.fs.links.tokens import parse_token, token_hash
-from callfs.model import MAX_LINK_USES, LinkKind, LinkTerms
+from callfs.model import MAX_LINK_USES, InodeType, LinkKind, LinkTerms
 from callfs.telemetry.metrics import Metrics
-from callfs.web.bodies import decode
+from callfs.web.bodies import JsonBody, decode
 from callfs.web.links.guard import LinkLimits
 from callfs.web.messages import Request, Response
-from callfs.web.openapi.schemas import boolean
-from callfs.web.parameters import parse_boolean, parse_integer
 from callfs.web.query import Parameter
-from callfs.web.responses import json_response, small_response
-from callfs.web.rest.files.cursors import MAX_LIMIT, PAGE_PARAMETERS, decode_cursor, encode_cursor
-from callfs.web.routing import route
+from callfs.web.responses import NO_STORE, json_response, small_response
+from callfs.web.rest.files.cursors import CURSOR, LIMIT, decode_cursor, encode_cursor
+from callfs.web.routing import Operation, route
+from callfs.web.schemas import DateTime, documented
 from callfs.web.semantics.dates import rfc3339
 from callfs.web.semantics.representation import JSON
 
@@ -35,29 +36,69 @@ MAX_BODY_BYTES = 4096
 _MAX_ESCAPE_BYTES = 6
 """Maximum number of bytes that one byte of a path can take up when escaped in JSON."""
 
-_NO_STORE = {"Cache-Control": "no-store"}
 _LISTING = "links"
 _CHUNK_BYTES = 64 * 1024
-_LIST_PARAMETERS = (
-    Parameter("all", "List the links of all users. For administrators only.", boolean()),
-    *PAGE_PARAMETERS,
-)
+_ALL = Parameter("all", "List the links of all users. For administrators only.", bool)
 
 
-class LinkRequest(msgspec.Struct, frozen=True, kw_only=True):
+class LinkOrder(JsonBody, frozen=True, kw_only=True):
     """
-    The JSON body of a request to create a link.
+    The terms of a new link. They can have at most 4 KiB, apart from the path.
 
-    :param max_uses: the maximum number of transfers, or 0 for no limit. The default is one for downloads and the
-        highest limit for uploads.
-    :param kind: the purpose of a link to a directory. A link to a file is always a download link.
+    :param path: the path of a file, or of a directory if kind is set.
+    :param expiry_seconds: at most limits.max_link_expiry.
+    :param max_uses: 0 means unlimited. Defaults to 1, or to the maximum for uploads.
+    :param password: required before anything about the target is revealed.
+    :param kind: for a directory: download its contents, or upload files into it.
     """
+
+    max_bytes = MAX_BODY_BYTES + _MAX_ESCAPE_BYTES * paths.MAX_PATH_BYTES
 
     path: str
-    expiry_seconds: int
-    max_uses: int | None = None
-    password: str | None = None
+    expiry_seconds: Annotated[int, documented(minimum=1, maximum=31_536_000)]
+    max_uses: Annotated[int, Meta(ge=0, le=MAX_LINK_USES)] | None = None
+    password: Annotated[str, Meta(min_length=1, max_length=MAX_PASSWORD_LENGTH)] | None = None
     kind: Literal["download", "upload"] | None = None
+
+
+class Link(Struct):
+    """The link. Location is the URL for revoking it with DELETE."""
+
+    url: Annotated[str, documented(format="uri")]
+    token: str
+    expires: DateTime
+    expires_at: DateTime
+
+
+class OwnLink(Struct):
+    """
+    :param id: identifies the link for DELETE. It does not grant access to the link.
+    :param path: the current path of the target, or null if the caller cannot read it.
+    :param max_uses: 0 means unlimited.
+    :param uses: the number of completed transfers. It stays 0 if they are unlimited.
+    """
+
+    id: str
+    path: str | None
+    created_by: str
+    kind: Literal["download", "upload"]
+    type: InodeType
+    created_at: DateTime
+    expires_at: DateTime
+    max_uses: int
+    uses: int
+    has_password: bool
+
+
+class OwnLinks(Struct):
+    """
+    The links, sorted by expiry time.
+
+    :param next_cursor: present if there are more.
+    """
+
+    links: list[OwnLink]
+    next_cursor: str | UnsetType = UNSET
 
 
 class LinkResource:
@@ -85,14 +126,19 @@ class LinkResource:
         self._limits = limits
         self._metrics = metrics
 
-    @route(router, "/v1/links/generate", methods=("POST",))
+    @route(router, "/v1/links/generate", methods=("POST",), status=201)
+    @Operation("generateLink", "links", errors=(400, 403, 404, 409, 429), body=LinkOrder, returns=Link)
     async def generate(self, request: Request) -> Response:
-        """Create a link that works without credentials."""
+        """
+        Create a link that works without credentials.
+
+        By default, the link allows one download of a file. A link that lasts more than a day or has unlimited uses
+        requires the write level on its target.
+        """
         self._limits.check_create(request.client_address)
         options = await _read_options(request)
         path = request.audit.path = paths.canonical(options.path)
         self._links.lifetime.check(options.expiry_seconds)
-        _validate(options)
         if options.kind is None and (path == paths.ROOT or paths.indicates_directory(options.path)):
             raise NotAFile(_KIND_REQUIRED)
         terms = await self._terms(request, options, path)
@@ -101,22 +147,11 @@ class LinkResource:
         link = await self._links.issue(request.principal, path, options.expiry_seconds, terms, options.password)
         self._metrics.link_generated()
         expires = rfc3339(link.expires_at)
-        return json_response(
-            request,
-            {
-                "url": f"{self._base}/download/{link.token}",
-                "token": link.token,
-                "expires": expires,
-                "expires_at": expires,
-            },
-            status=201,
-            headers={
-                "Location": f"{self._path}/v1/links/{token_hash(parse_token(link.token)[0]).hex()}",
-                **_NO_STORE,
-            },
-        )
+        body = Link(f"{self._base}/download/{link.token}", link.token, expires, expires)
+        location = f"{self._path}/v1/links/{token_hash(parse_token(link.token)[0]).hex()}"
+        return json_response(request, body, 201, {"Location": location, **NO_STORE})
 
-    async def _terms(self, request: Request, options: LinkRequest, path: str) -> LinkTerms:
+    async def _terms(self, request: Request, options: LinkOrder, path: str) -> LinkTerms:
         default_uses = MAX_LINK_USES if options.kind == "upload" else 1
         uses = default_uses if options.max_uses is None else options.max_uses
         if options.kind is None:
@@ -128,37 +163,33 @@ class LinkResource:
             return LinkTerms(max_uses=uses)
         return LinkTerms(kind=LinkKind.FOLDER, max_uses=uses)
 
-    @route(router, "/v1/links", methods=("GET",), parameters=_LIST_PARAMETERS)
+    @route(router, "/v1/links", parameters=(_ALL, LIMIT, CURSOR))
+    @Operation("listLinks", "links", errors=(400, 403), returns=OwnLinks)
     async def list_links(self, request: Request) -> Response:
-        """List the links that are neither used up nor expired. A long list is streamed."""
-        of_everyone = parse_boolean("all", request.query("all"))
-        limit, cursor = request.query("limit"), request.query("cursor")
-        found = self._links.usable_links(request.principal, of_everyone, _position(cursor))
-        chunks = _document(found, None if limit is None else parse_integer("limit", limit, 1, MAX_LIMIT))
+        """List the caller's links that can still be used."""
+        found = self._links.usable_links(request.principal, _ALL.of(request), _position(CURSOR.of(request)))
+        chunks = _document(found, LIMIT.of(request))
         # Fetch the first chunk now, so that an error can still become the response.
         first = await anext(chunks)
         if len(first) < _CHUNK_BYTES:
-            return small_response(request, first, JSON, headers=_NO_STORE)
-        return Response(headers={"Content-Type": JSON, **_NO_STORE}, body=_prepend(first, chunks))
+            return small_response(request, first, JSON, headers=NO_STORE)
+        return Response(headers={"Content-Type": JSON, **NO_STORE}, body=_prepend(first, chunks))
 
     @route(router, "/v1/links/{id}", methods=("DELETE",))
-    async def revoke(self, request: Request) -> Response:
-        """Revoke a link. Transfers in progress are allowed to finish."""
+    @Operation("revokeLink", "links", "The link was revoked.", errors=(403, 404))
+    async def revoke(self, request: Request) -> None:
+        """
+        Revoke a link.
+
+        Administrators can revoke any user's link. Transfers in progress are allowed to finish.
+        """
         request.audit.path = await self._links.path_for_log(request.captured["id"])
         await self._links.revoke(request.principal, request.captured["id"])
-        return Response(status=204)
 
 
 _KIND_REQUIRED = (
     'the path is a directory: specify "kind": "download" to share its contents, or "upload" to accept files into it'
 )
-
-
-def _validate(options: LinkRequest) -> None:
-    if options.max_uses is not None and not 0 <= options.max_uses <= MAX_LINK_USES:
-        raise BadRequest(f"max_uses must be a whole number from 1 to {MAX_LINK_USES}, or 0 for unlimited uses")
-    if options.password is not None and not 1 <= len(options.password) <= MAX_PASSWORD_LENGTH:
-        raise BadRequest(f"password must be 1 to {MAX_PASSWORD_LENGTH} characters long")
 
 
 def _position(cursor: str | None) -> tuple[int, bytes]:
@@ -171,7 +202,7 @@ def _position(cursor: str | None) -> tuple[int, bytes]:
 
 
 async def _document(links: AsyncIterator[ListedLink], limit: int | None) -> AsyncIterator[bytes]:
-    """Stream the listing as a JSON object."""
+    """Stream the listing as the JSON of :class:`OwnLinks`."""
     text, count, last, end = bytearray(b'{"links":['), 0, "", b"]}"
     async for listed in links:
         if count == limit:
@@ -191,33 +222,39 @@ async def _prepend(first: bytes, rest: AsyncIterator[bytes]) -> AsyncIterator[by
         yield chunk
 
 
-def _entry(listed: ListedLink) -> dict[str, object]:
+def _entry(listed: ListedLink) -> OwnLink:
     link, terms = listed.link, listed.link.terms
-    return {
-        "id": link_id(link),
-        "path": listed.path,
-        "created_by": link.created_by,
-        "kind": "upload" if terms.kind is LinkKind.UPLOAD else "download",
-        "type": listed.type.value,
-        "created_at": rfc3339(link.created_at),
-        "expires_at": rfc3339(listed.expires_at),
-        "max_uses": terms.max_uses,
-        "uses": terms.uses,
-        "has_password": terms.password is not None,
-    }
+    return OwnLink(
+        id=link_id(link),
+        path=listed.path,
+        created_by=link.created_by,
+        kind="upload" if terms.kind is LinkKind.UPLOAD else "download",
+        type=listed.type,
+        created_at=rfc3339(link.created_at),
+        expires_at=rfc3339(listed.expires_at),
+        max_uses=terms.max_uses,
+        uses=terms.uses,
+        has_password=terms.password is not None,
+    )
+
+
+class _Path(msgspec.Struct, frozen=True):
+    path: str
 
 
 class _RawPath(msgspec.Struct, frozen=True):
     path: msgspec.Raw
 
 
-async def _read_options(request: Request) -> LinkRequest:
+async def _read_options(request: Request) -> LinkOrder:
     too_large = BadRequest(f"the body, excluding the path, exceeds {MAX_BODY_BYTES} bytes")
     try:
-        body = await request.body.read(MAX_BODY_BYTES + _MAX_ESCAPE_BYTES * paths.MAX_PATH_BYTES)
+        body = await request.body.read(LinkOrder.max_bytes)
     except PayloadTooLarge:
         raise too_large from None
-    options = decode(body, LinkRequest)
+    with suppress(BadRequest, ValueError, RecursionError):  # log the path even if another field is refused
+        request.audit.path = paths.canonical(msgspec.json.decode(to_utf8(body), type=_Path).path)
+    options = decode(body, LinkOrder)
     body = to_utf8(body)
     if len(body) - len(msgspec.json.decode(body, type=_RawPath).path) > MAX_BODY_BYTES:
         raise too_large

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
+from msgspec import Struct
 from twisted.logger import Logger
 
 from callfs.auth.rate_limit import RateLimiter
@@ -16,12 +17,21 @@ from callfs.metadata.interfaces import IMetadataStore
 from callfs.telemetry.metrics import Metrics
 from callfs.web.messages import Request, Response
 from callfs.web.responses import json_response
+from callfs.web.schemas import DateTime
 from callfs.web.semantics.dates import rfc3339
 
 NO_STORE = {"Cache-Control": "no-store"}
 
 _MAX_NAME_LENGTH = 64
 _log = Logger()
+
+
+class NewSession(Struct):
+    """The session. Its key is a bearer token for 12 hours."""
+
+    user: str
+    key: str
+    expires_at: DateTime
 
 
 class Attempts:
@@ -93,5 +103,5 @@ class Attempts:
             key_id=session.id,
             client_address=request.client_address,
         )
-        body = {"user": name, "key": session.token, "expires_at": rfc3339(session.key.expires_at or 0)}
+        body = NewSession(name, session.token, rfc3339(session.key.expires_at or 0))
         return json_response(request, body, 201, NO_STORE)

@@ -12,32 +12,50 @@ from __future__ import annotations
 
 import hmac
 import secrets
+from typing import Annotated
 
-import msgspec
 from klein import Klein
+from msgspec import Meta, Struct
 from msgspec.structs import replace
 
-from callfs.errors import AuthenticationFailed, BadRequest, Conflict
-from callfs.fs.accounts.registry import Accounts
+from callfs.errors import AuthenticationFailed, Conflict
+from callfs.fs.filesystem import Filesystem
 from callfs.metadata.accounts import Identity, User
-from callfs.web.login.attempts import NO_STORE, Attempts
+from callfs.web.bodies import JsonBody, read_json
+from callfs.web.login.attempts import Attempts, NewSession
 from callfs.web.login.id_tokens import MAX_SUBJECT_LENGTH
 from callfs.web.login.identities import Identities, with_claimed_groups
 from callfs.web.login.provider import Flow, Provider
 from callfs.web.messages import Request, Response
-from callfs.web.responses import json_response
-from callfs.web.rest.accounts.common import audited, read_json, require_administrator
-from callfs.web.routing import Access, route
+from callfs.web.routing import Access, Operation, route
+
+_IDENTITY = "/v1/users/{name}/identity"
+_MANAGE = "attach or detach an identity"
 
 
-class _Callback(msgspec.Struct):
+class _Callback(JsonBody, frozen=True):
     flow: str
     state: str
     code: str
 
 
-class _Subject(msgspec.Struct):
-    subject: str
+class _Subject(JsonBody, frozen=True):
+    """:param subject: the sub claim of the person's ID token."""
+
+    subject: Annotated[str, Meta(min_length=1, max_length=MAX_SUBJECT_LENGTH)]
+
+
+class _ProviderName(Struct):
+    """The name is null if no provider is configured."""
+
+    name: str | None
+
+
+class _StartedFlow(Struct):
+    """The page to open, and the secret to keep until the provider redirects to the web UI."""
+
+    url: str
+    flow: str
 
 
 class OidcResource:
@@ -49,8 +67,8 @@ class OidcResource:
 
     router = Klein()
 
-    def __init__(self, accounts: Accounts, identities: Identities, attempts: Attempts) -> None:
-        self._accounts = accounts
+    def __init__(self, filesystem: Filesystem, identities: Identities, attempts: Attempts) -> None:
+        self._accounts = filesystem.accounts
         self._identities = identities
         self._attempts = attempts
         self.provider: Provider | None = None
@@ -60,21 +78,23 @@ class OidcResource:
             raise Conflict("OpenID Connect is not configured on this node; set auth.oidc.issuer")
         return self.provider
 
-    @route(router, "/v1/oidc", methods=("GET",), access=Access.PUBLIC)
-    async def describe(self, request: Request) -> Response:
-        """Return the provider's name for the sign-in button."""
-        name = None if self.provider is None else self.provider.settings.name
-        return json_response(request, {"name": name}, headers=NO_STORE)
+    @route(router, "/v1/oidc", access=Access.PUBLIC)
+    @Operation("getProvider", "sign-in")
+    async def describe(self, request: Request) -> _ProviderName:
+        """Get the name of the OpenID Connect provider."""
+        return _ProviderName(None if self.provider is None else self.provider.settings.name)
 
     @route(router, "/v1/oidc/start", methods=("POST",), access=Access.PUBLIC)
-    async def start(self, request: Request) -> Response:
-        """Return the provider's sign-in page, and the secret that the browser needs to finish."""
+    @Operation("startOidc", "sign-in", errors=(409, 429))
+    async def start(self, request: Request) -> _StartedFlow:
+        """Start a sign-in at the provider."""
         provider, flow = self._configured(), Flow(secrets.token_urlsafe(32))
         with self._attempts.counted(request):
             url = await provider.authorization_url(flow)
-        return json_response(request, {"url": url, "flow": flow.secret}, headers=NO_STORE)
+        return _StartedFlow(url, flow.secret)
 
-    @route(router, "/v1/oidc/finish", methods=("POST",), access=Access.PUBLIC)
+    @route(router, "/v1/oidc/finish", methods=("POST",), access=Access.PUBLIC, status=201)
+    @Operation("finishOidc", "sign-in", errors=(400, 401, 403, 409, 413, 429), body=_Callback, returns=NewSession)
     async def finish(self, request: Request) -> Response:
         """Exchange the provider's response for a session."""
         provider = self._configured()
@@ -89,16 +109,20 @@ class OidcResource:
             name, user = await self._identities.user_of(provider.issuer, claims, provider.settings)
             return await self._attempts.open_session(request, name, user, "oidc")
 
-    @route(router, "/v1/users/{name}/identity", methods=("PUT", "DELETE"))
-    async def set_identity(self, request: Request) -> Response:
-        """Attach an identity to a user, or detach it. A change ends their sessions and their ``oidc:`` groups."""
-        name, identity = audited(request, "user", request.captured["name"]), None
-        require_administrator(request, "attach or detach an identity")
-        if request.method == "PUT":
-            subject = (await read_json(request, _Subject)).subject
-            if not 1 <= len(subject) <= MAX_SUBJECT_LENGTH:
-                raise BadRequest(f"a subject must be 1 to {MAX_SUBJECT_LENGTH} characters long")
-            identity = Identity(self._configured().issuer, subject)
+    @route(router, _IDENTITY, methods=("PUT",), access=Access.ADMIN, action=_MANAGE, subject="user")
+    @Operation("attachIdentity", "sign-in", "The identity is attached.", errors=(404, 409))
+    async def attach(self, request: Request, body: _Subject) -> None:
+        """Let a person at the provider sign in as this user."""
+        await self._set_identity(request.captured["name"], Identity(self._configured().issuer, body.subject))
+
+    @route(router, _IDENTITY, methods=("DELETE",), access=Access.ADMIN, action=_MANAGE, subject="user")
+    @Operation("detachIdentity", "sign-in", "The user has no identity.", errors=(404,))
+    async def detach(self, request: Request) -> None:
+        """Detach a user's identity, and end their sessions."""
+        await self._set_identity(request.captured["name"], None)
+
+    async def _set_identity(self, name: str, identity: Identity | None) -> None:
+        """Replace a user's identity. A change ends their sessions and their ``oidc:`` groups."""
 
         def change(user: User) -> User:
             if user.identity == identity:
@@ -106,4 +130,3 @@ class OidcResource:
             return replace(with_claimed_groups(name, user, []), identity=identity).without_sessions()
 
         await self._accounts.change(name, change)
-        return Response(status=204)

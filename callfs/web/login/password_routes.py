@@ -2,29 +2,50 @@
 
 from __future__ import annotations
 
-import msgspec
+from typing import Annotated
+
 from klein import Klein
+from msgspec import Struct
 from msgspec.structs import replace
 
 from callfs.errors import AuthenticationFailed, BadRequest, Conflict, PermissionDenied
 from callfs.fs.filesystem import Filesystem
-from callfs.metadata.accounts import User, is_session
-from callfs.web.login.attempts import NO_STORE, Attempts
-from callfs.web.login.passwords import Passwords
+from callfs.metadata.accounts import Identity, User, is_session
+from callfs.web.bodies import JsonBody
+from callfs.web.login.attempts import Attempts, NewSession
+from callfs.web.login.passwords import MAX_LENGTH, MIN_LENGTH, Passwords
 from callfs.web.messages import Request, Response
-from callfs.web.responses import json_response
-from callfs.web.rest.accounts.common import audited, read_json, require_administrator
-from callfs.web.routing import Access, route
+from callfs.web.responses import NO_STORE
+from callfs.web.routing import Access, Operation, require_administrator, route
+from callfs.web.schemas import documented
+
+_PASSWORD = "/v1/users/{name}/password"  # noqa: S105 - a URL pattern
+_TLS_RULE = "Requests from other machines need TLS, unless server.basic_over_http is set."
 
 
-class _Credentials(msgspec.Struct):
+class _Credentials(JsonBody, frozen=True):
     user: str
     password: str
 
 
-class _NewPassword(msgspec.Struct):
-    password: str
+class _NewPassword(JsonBody, frozen=True):
+    password: Annotated[str, documented(minLength=MIN_LENGTH, maxLength=MAX_LENGTH)]
     current_password: str | None = None
+
+
+class _SignInMethods(Struct):
+    """Whether the user has a password, and their identity or null."""
+
+    has_password: bool
+    identity: Identity | None
+
+
+def _require_self_or_administrator(request: Request) -> None:
+    """Check that the caller may manage the credentials of the user that the URL names."""
+    if request.principal.is_limited:
+        raise PermissionDenied("managing a password requires a manage key that has no path")
+    if request.captured["name"] != request.principal.user:
+        require_administrator(request, "manage the password of another user")
 
 
 class PasswordResource:
@@ -38,53 +59,58 @@ class PasswordResource:
         self._passwords = passwords
         self._attempts = attempts
 
-    @route(router, "/v1/login", methods=("GET",), access=Access.PUBLIC)
+    @route(router, "/v1/login", access=Access.PUBLIC, status=204)
+    @Operation("checkLogin", "sign-in", "A password may be sent.", errors=(403,), description=_TLS_RULE)
     async def check(self, request: Request) -> Response:
-        """Confirm that a password may be sent on this connection. Otherwise the front end has refused."""
-        return Response(status=204, headers=NO_STORE)
+        """Check that a password may be sent on this connection."""
+        return Response(status=204, headers=NO_STORE)  # otherwise the front end has refused
 
-    @route(router, "/v1/login", methods=("POST",), access=Access.PUBLIC)
-    async def sign_in(self, request: Request) -> Response:
-        """Exchange a user's name and password for a session."""
-        given = await read_json(request, _Credentials)
-        with self._attempts.counted(request, given.user):
-            user = await self._users.record(given.user)
-            is_correct = await self._passwords.matches(given.password, None if user is None else user.password)
+    @route(router, "/v1/login", methods=("POST",), access=Access.PUBLIC, status=201)
+    @Operation("login", "sign-in", errors=(401, 403, 429), description=_TLS_RULE, returns=NewSession)
+    async def sign_in(self, request: Request, body: _Credentials) -> Response:
+        """Exchange a password for a session."""
+        with self._attempts.counted(request, body.user):
+            user = await self._users.record(body.user)
+            is_correct = await self._passwords.matches(body.password, None if user is None else user.password)
             if user is None or not is_correct:
                 raise AuthenticationFailed("incorrect user name or password")
-            return await self._attempts.open_session(request, given.user, user, "password")
+            return await self._attempts.open_session(request, body.user, user, "password")
 
     @route(router, "/v1/login", methods=("DELETE",))
-    async def sign_out(self, request: Request) -> Response:
+    @Operation("logout", "sign-in", "The session has ended on all nodes.", errors=(400, 404))
+    async def sign_out(self, request: Request) -> None:
         """End the session that authenticates this request."""
         key_id = request.principal.key_id
         if key_id is None or not is_session(key_id):
             raise BadRequest("this is an API key, not a session; 'callfs key revoke' revokes a key")
         await self._accounts.keys.revoke(key_id)
-        return Response(status=204)
 
-    @route(router, "/v1/users/{name}/login", methods=("GET",))
-    async def describe(self, request: Request) -> Response:
-        """Return how a user can sign in."""
-        user = await self._accounts.get(_own_or_managed_user(request))
-        body = {"has_password": user.password is not None, "identity": user.identity}
-        return json_response(request, body, headers=NO_STORE)
+    @route(router, "/v1/users/{name}/login", subject="user", check=_require_self_or_administrator)
+    @Operation("getSignInMethods", "sign-in", errors=(403, 404), description="For the user and for administrators.")
+    async def describe(self, request: Request) -> _SignInMethods:
+        """Get how a user can sign in."""
+        user = await self._accounts.get(request.captured["name"])
+        return _SignInMethods(user.password is not None, user.identity)
 
-    @route(router, "/v1/users/{name}/password", methods=("PUT",))
-    async def set_password(self, request: Request) -> Response:
-        """Set a user's password, and end their sessions."""
-        principal, name = request.principal, _own_or_managed_user(request)
-        given = await read_json(request, _NewPassword)
+    @route(router, _PASSWORD, methods=("PUT",), subject="user", check=_require_self_or_administrator)
+    @Operation("setPassword", "sign-in", "The password is set.", errors=(403, 404, 409, 429), description=_TLS_RULE)
+    async def set_password(self, request: Request, body: _NewPassword) -> None:
+        """
+        Set a user's password, and end their sessions.
+
+        Administrators can set anyone's. Other users must give their current one.
+        """
+        principal, name = request.principal, request.captured["name"]
         await self._accounts.keys.check_lifetime(principal, None)
         old = (await self._accounts.get(name)).password
-        is_verified = old is not None and (given.current_password is not None or not principal.is_admin)
+        is_verified = old is not None and (body.current_password is not None or not principal.is_admin)
         if is_verified:
-            if given.current_password is None:
+            if body.current_password is None:
                 raise PermissionDenied("changing your password requires the current one as current_password")
             with self._attempts.counted(request, name):
-                if not await self._passwords.matches(given.current_password, old):
+                if not await self._passwords.matches(body.current_password, old):
                     raise PermissionDenied("the current password is incorrect")
-        new = await self._passwords.hash(given.password)
+        new = await self._passwords.hash(body.password)
 
         def change(user: User) -> User:
             if user.password != old and (is_verified or not principal.is_admin):
@@ -92,22 +118,10 @@ class PasswordResource:
             return replace(user, password=new).without_sessions()
 
         await self._accounts.change(name, change)
-        return Response(status=204)
 
-    @route(router, "/v1/users/{name}/password", methods=("DELETE",))
-    async def remove_password(self, request: Request) -> Response:
+    @route(router, _PASSWORD, methods=("DELETE",), access=Access.ADMIN, action="remove a password", subject="user")
+    @Operation("removePassword", "sign-in", "The user has no password.", errors=(404,))
+    async def remove_password(self, request: Request) -> None:
         """Remove a user's password, and end their sessions."""
-        name = audited(request, "user", request.captured["name"])
-        require_administrator(request, "remove a password")
+        name = request.captured["name"]
         await self._accounts.change(name, lambda user: replace(user, password=None).without_sessions())
-        return Response(status=204)
-
-
-def _own_or_managed_user(request: Request) -> str:
-    """Return the user that the URL names, if the caller may manage that user's credentials."""
-    name = audited(request, "user", request.captured["name"])
-    if request.principal.is_limited:
-        raise PermissionDenied("managing a password requires a manage key that has no path")
-    if name != request.principal.user:
-        require_administrator(request, "manage the password of another user")
-    return name

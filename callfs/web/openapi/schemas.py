@@ -82,7 +82,7 @@ SCHEMAS: dict[str, Schema] = {
             "instance_id": {"type": _NULLABLE, "description": "The node that stores the content."},
             "actions": _ACTIONS,
         },
-        Entry.__struct_fields__,
+        Entry.__struct_fields__[:-1],
     ),
     "DirectoryPage": object_schema(
         {

@@ -4,37 +4,66 @@ from __future__ import annotations
 
 import re
 from collections.abc import Awaitable, Callable
+from typing import Annotated, Literal
 
 from klein import Klein
+from msgspec import UNSET, Meta, Struct, UnsetType
 
 from callfs.errors import BadRequest
 from callfs.fs.changes.feed import MAX_CHANGES, ChangeFeed
 from callfs.fs.feed_entries import Cursor
 from callfs.model import Principal
-from callfs.web.messages import Request, Response
-from callfs.web.openapi.schemas import integer, text
-from callfs.web.parameters import parse_integer
+from callfs.web.messages import Request
 from callfs.web.query import Parameter
-from callfs.web.responses import json_response
-from callfs.web.routing import route
+from callfs.web.routing import Operation, route
+from callfs.web.schemas import Count, DateTime, documented
 from callfs.web.semantics.dates import rfc3339
 
 MAX_WAIT_SECONDS = 300
 
-PARAMETERS = (
-    Parameter("cursor", "The cursor of an earlier response or change. Defaults to the present.", text()),
-    Parameter(
-        "wait",
-        "The number of seconds to wait if there is no change yet.",
-        {"type": "number", "minimum": 0, "maximum": MAX_WAIT_SECONDS, "default": 0},
-        is_reserved=False,
-    ),
-    Parameter(
-        "limit", "The maximum number of changes.", integer(minimum=1, maximum=MAX_CHANGES, default=MAX_CHANGES)
-    ),
+_CURSOR = Parameter("cursor", "The cursor of an earlier response or change. Defaults to the present.")
+_WAIT = Parameter(
+    "wait",
+    "The number of seconds to wait if there is no change yet.",
+    Annotated[float, documented(minimum=0, maximum=MAX_WAIT_SECONDS, default=0)],
+    is_reserved=False,
 )
-
+_LIMIT = Parameter(
+    "limit", "The maximum number of changes.", Annotated[int, Meta(ge=1, le=MAX_CHANGES)], default=MAX_CHANGES
+)
 _SECONDS = re.compile(r"[0-9]{1,3}(\.[0-9]{1,20})?")
+
+
+class FeedChange(Struct, kw_only=True):
+    """
+    :param old_path: the path before a move.
+    :param size: the size of a file in bytes.
+    :param etag: the entity tag of a file, including its quotes.
+    :param cursor: the cursor from which to resume after this change.
+    """
+
+    kind: Literal["created", "modified", "attributes", "moved", "deleted", "rescan"]
+    path: str
+    old_path: str | UnsetType = UNSET
+    type: Literal["file", "directory"]
+    time: DateTime
+    user: str
+    size: Count | UnsetType = UNSET
+    etag: str | UnsetType = UNSET
+    cursor: str
+
+
+class FeedPage(Struct):
+    """
+    The changes after the cursor, oldest first.
+
+    :param cursor: the cursor for the next request. It can advance even if there are no changes.
+    :param more: whether the feed continues after this page.
+    """
+
+    changes: list[FeedChange]
+    cursor: str
+    more: bool
 
 
 class ChangeResource:
@@ -52,23 +81,22 @@ class ChangeResource:
         self._feed = feed
         self._authenticate = authenticate
 
-    @route(router, "/v1/changes/{path}", parameters=PARAMETERS, long_poll=True)
-    async def read(self, request: Request) -> Response:
-        """Return the changes after a cursor, waiting for one if the client asks to."""
-        seconds = _parse_wait(request.parameters.get("wait", "0"))
-        limit = parse_integer("limit", request.parameters.get("limit", str(MAX_CHANGES)), 1, MAX_CHANGES)
-        given = request.query("cursor")
+    @route(router, "/v1/changes/{path}", parameters=(_CURSOR, _WAIT, _LIMIT), long_poll=True)
+    @Operation("listChanges", "changes", errors=(400, 403, 410))
+    async def read(self, request: Request) -> FeedPage:
+        """
+        Read or wait for the changes at and below a path.
+
+        The path need not exist. The caller sees only changes in directories that they may list.
+        """
+        seconds = _parse_wait(request.parameters.get(_WAIT.name, "0"))
+        limit, given = _LIMIT.of(request), _CURSOR.of(request)
         cursor = await self._feed.present(request.principal, request.path) if given is None else Cursor.parse(given)
         authorization = request.header("authorization")
         page = await self._feed.poll(
             lambda: self._authenticate(authorization), request.path, cursor, seconds, limit
         )
-        body = {
-            "changes": [each.fields(rfc3339) for each in page.events],
-            "cursor": str(page.cursor),
-            "more": page.more,
-        }
-        return json_response(request, body, headers={"Cache-Control": "no-store"})
+        return FeedPage([FeedChange(**each.fields(rfc3339)) for each in page.events], str(page.cursor), page.more)
 
 
 def _parse_wait(given: str) -> float:

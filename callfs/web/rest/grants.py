@@ -2,30 +2,88 @@
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Sequence
+from typing import Annotated
 
-import msgspec
 from klein import Klein
+from msgspec import Meta, Struct
 
-from callfs.errors import BadRequest
-from callfs.fs.grants import Explanation, Grants
+from callfs.fs.filesystem import Filesystem
+from callfs.fs.grants import Explanation
 from callfs.grants import MAX_GRANTS_PER_DIRECTORY, parse_level
-from callfs.model import Inode, Level
-from callfs.web.bodies import decode
-from callfs.web.messages import Request, Response
+from callfs.model import Inode, InodeType, Level
+from callfs.web.bodies import JsonBody
+from callfs.web.messages import Request
 from callfs.web.query import Parameter
-from callfs.web.responses import json_response
-from callfs.web.routing import route
+from callfs.web.routing import Operation, route
+from callfs.web.schemas import LevelName, documented
 
-_MAX_BODY_BYTES = 32 * 1024
 _MAX_SUBJECTS = 2 * MAX_GRANTS_PER_DIRECTORY
-_NO_STORE = {"Cache-Control": "no-store"}
 _USER = Parameter("user", "Report this user's level instead of your own. It requires manage.", is_reserved=False)
 _SHARED_WITH = Parameter("user", "List another user's directories. For administrators only.", is_reserved=False)
+_AnyLevel = Annotated[str, documented(enum=[level.label for level in Level])]
 
 
-class _Change(msgspec.Struct, frozen=True):
-    grants: dict[str, str | None]
+class GrantChange(JsonBody, frozen=True):
+    """:param grants: the level of each subject. null revokes a grant. Other subjects are unchanged."""
+
+    max_bytes = 32 * 1024
+
+    grants: Annotated[dict[str, LevelName | None], Meta(min_length=1, max_length=_MAX_SUBJECTS)]
+
+
+class _Private(Struct):
+    path: str
+    owner: str
+
+
+class _Grant(Struct):
+    """
+    :param subject: the grantee: user:NAME, group:NAME or anyone.
+    :param directory: the directory that has the grant.
+    :param blocked_by: the private entry that keeps the grant from reaching the path, except for its owner.
+    """
+
+    subject: str
+    level: _AnyLevel
+    directory: str
+    blocked_by: _Private | None
+
+
+class Access(Struct):
+    """
+    The access to a path.
+
+    :param user: the user that level and reasons are about.
+    :param reasons: the rules that raise or limit the level.
+    :param owner_level: the level that ownership gives to the owner.
+    :param others_level: the level of unrestricted users without a grant.
+    """
+
+    path: str
+    type: InodeType
+    owner: str
+    user: str
+    level: _AnyLevel
+    reasons: Sequence[str]
+    owner_level: _AnyLevel
+    others_level: _AnyLevel
+    private: list[_Private]
+    grants: list[_Grant]
+
+
+class _SharedDirectory(Struct):
+    """:param level: your level."""
+
+    path: str
+    owner: str
+    level: _AnyLevel
+
+
+class _Shared(Struct):
+    """The directories, ordered by path."""
+
+    items: list[_SharedDirectory]
 
 
 class GrantResource:
@@ -34,56 +92,52 @@ class GrantResource:
     router = Klein()
     runs_in_workers = True
 
-    def __init__(self, grants: Grants) -> None:
-        self._grants = grants
+    def __init__(self, filesystem: Filesystem) -> None:
+        self._grants = filesystem.grants
 
-    @route(router, "/v1/grants/{path}", methods=("GET",), parameters=(_USER,))
-    async def explain(self, request: Request) -> Response:
-        """Return who has access to a file or directory, and why."""
-        found = await self._grants.explain(request.principal, request.path, request.query("user"))
-        return json_response(request, _describe(found), headers=_NO_STORE)
+    @route(router, "/v1/grants/{path}", parameters=(_USER,))
+    @Operation("explainAccess", "directories", errors=(400, 403, 404))
+    async def explain(self, request: Request) -> Access:
+        """Show who has access to a file or directory, and why."""
+        return _describe(await self._grants.explain(request.principal, request.path, _USER.of(request)))
 
-    @route(router, "/v1/grants/{path}", methods=("PATCH",))
-    async def change(self, request: Request) -> Response:
-        """Set and revoke grants of a directory."""
-        given = decode(await request.body.read(_MAX_BODY_BYTES), _Change).grants
-        if not 1 <= len(given) <= _MAX_SUBJECTS:
-            raise BadRequest(f"grants must list from 1 to {_MAX_SUBJECTS} subjects")
-        levels = {subject: Level.NONE if name is None else parse_level(name) for subject, name in given.items()}
-        return json_response(request, _describe(await self._grants.change(request.principal, request.path, levels)))
+    @route(router, "/v1/grants/{path}", methods=("PATCH",), headers={})
+    @Operation("changeGrants", "directories", "The access after the change.", errors=(403, 404, 409, 504, 507))
+    async def change(self, request: Request, body: GrantChange) -> Access:
+        """Set or revoke grants of a directory."""
+        levels = {who: Level.NONE if name is None else parse_level(name) for who, name in body.grants.items()}
+        return _describe(await self._grants.change(request.principal, request.path, levels))
 
-    @route(router, "/v1/shared", methods=("GET",), parameters=(_SHARED_WITH,))
-    async def shared(self, request: Request) -> Response:
-        """Return the directories that are shared with the caller."""
-        items = [
-            {"path": access.inode.path, "owner": access.inode.owner, "level": access.level.label}
-            for access in await self._grants.shared_with(request.principal, request.query("user"))
-        ]
-        return json_response(request, {"items": items}, headers=_NO_STORE)
+    @route(router, "/v1/shared", parameters=(_SHARED_WITH,))
+    @Operation("listShared", "directories", errors=(400, 403))
+    async def shared(self, request: Request) -> _Shared:
+        """List the directories that have a grant for you."""
+        found = await self._grants.shared_with(request.principal, _SHARED_WITH.of(request))
+        return _Shared([_SharedDirectory(each.inode.path, each.inode.owner, each.level.label) for each in found])
 
 
-def _describe(found: Explanation) -> dict[str, Any]:
-    return {
-        "path": found.inode.path,
-        "type": found.inode.type.value,
-        "owner": found.inode.owner,
-        "user": found.user,
-        "level": found.level.label,
-        "reasons": found.reasons,
-        "owner_level": found.owner_level.label,
-        "others_level": found.others_level.label,
-        "private": [_private(inode) for inode in found.closed],
-        "grants": [
-            {
-                "subject": grant.subject,
-                "level": grant.level.label,
-                "directory": grant.directory,
-                "blocked_by": grant.blocked_by and _private(grant.blocked_by),
-            }
-            for grant in found.grants
+def _describe(found: Explanation) -> Access:
+    return Access(
+        path=found.inode.path,
+        type=found.inode.type,
+        owner=found.inode.owner,
+        user=found.user,
+        level=found.level.label,
+        reasons=found.reasons,
+        owner_level=found.owner_level.label,
+        others_level=found.others_level.label,
+        private=[_private(inode) for inode in found.closed],
+        grants=[
+            _Grant(
+                each.subject,
+                each.level.label,
+                each.directory,
+                _private(each.blocked_by) if each.blocked_by else None,
+            )
+            for each in found.grants
         ],
-    }
+    )
 
 
-def _private(inode: Inode) -> dict[str, str]:
-    return {"path": inode.path, "owner": inode.owner}
+def _private(inode: Inode) -> _Private:
+    return _Private(inode.path, inode.owner)

@@ -7,60 +7,139 @@ The routes are separate from ``/v1/files``, because an older node would ignore a
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from typing import Annotated, Any, Literal
 
-import msgspec
 from klein import Klein
+from msgspec import UNSET, Meta, Struct, UnsetType
 from msgspec.structs import asdict, replace
 
 from callfs import paths
 from callfs.errors import BadRequest
-from callfs.fs.filesystem import OpenFile
-from callfs.fs.history.service import History
+from callfs.fs.filesystem import Filesystem, OpenFile
 from callfs.fs.history_items import Item
 from callfs.metadata.history.items import HISTORY_KINDS, Kind, is_version
 from callfs.model import Inode
-from callfs.web.bodies import decode, reject_body
+from callfs.web.bodies import JsonBody, reject_body
 from callfs.web.messages import Request, Response
-from callfs.web.openapi.schemas import boolean, text
-from callfs.web.parameters import parse_boolean, parse_integer, parse_time
+from callfs.web.parameters import parse_time
 from callfs.web.query import Parameter
-from callfs.web.responses import json_response
+from callfs.web.responses import NO_STORE, json_response
 from callfs.web.rest.files import download
-from callfs.web.rest.files.cursors import MAX_LIMIT, PAGE_PARAMETERS
-from callfs.web.routing import route
+from callfs.web.rest.files.cursors import CURSOR, DEFAULT_LIMIT, LIMIT
+from callfs.web.routing import Operation, route
+from callfs.web.schemas import BYTES, Count, Cursor, DateTime, any_of, documented
 from callfs.web.semantics.dates import rfc3339
-from callfs.web.semantics.representation import common_headers, entry
+from callfs.web.semantics.representation import JSON, Entry, common_headers, entry
 
 _PATTERN = "/v1/history/{path}"
-_DEFAULT_LIMIT = 1000
-_MAX_BODY_BYTES = 32 * 1024
-_NO_STORE = {"Cache-Control": "no-store"}
+_FORMER_PATH = {"path": "The percent-encoded path that the entry had. Slashes are not encoded."}
 _KINDS = {kind.value: kind for kind in HISTORY_KINDS}
 
-_LIMIT, _CURSOR = PAGE_PARAMETERS
-_RECURSIVE = Parameter("recursive", "Include the items that were below the path.", boolean())
-_VERSION = Parameter("version", "Select one item of the path.", text(pattern="^[0-9a-f]{24}$"), False)
-_READ_PARAMETERS = (
-    _VERSION,
-    Parameter("download", "With version: adds Content-Disposition: attachment.", boolean()),
-    _RECURSIVE,
-    Parameter("kind", f"List only these comma-separated kinds: {', '.join(_KINDS)}.", text(), False),
-    _LIMIT,
-    _CURSOR,
+_RECURSIVE = Parameter("recursive", "Include the items that were below the path.", bool)
+_VERSION = Parameter(
+    "version", "Select one item of the path.", Annotated[str, documented(pattern="^[0-9a-f]{24}$")], False
 )
-_PURGE_PARAMETERS = (_VERSION, _RECURSIVE, _CURSOR)
-_ROLLBACK_PARAMETERS = (
-    Parameter("to", "Required. An RFC 3339 time or UTC date in the past.", text(), False),
-    Parameter("dry_run", "Change nothing, and report the steps.", boolean(), False),
-    _CURSOR,
-)
+_DOWNLOAD = Parameter("download", "With version: adds Content-Disposition: attachment.", bool)
+_KIND = Parameter("kind", f"List only these comma-separated kinds: {', '.join(_KINDS)}.", is_reserved=False)
+_TO = Parameter("to", "Required. An RFC 3339 time or UTC date in the past.", is_reserved=False)
+_DRY_RUN = Parameter("dry_run", "Change nothing, and report the steps.", bool, is_reserved=False)
+_READ_PARAMETERS = (_VERSION, _DOWNLOAD, _RECURSIVE, _KIND, LIMIT, CURSOR)
+_PURGE_PARAMETERS = (_VERSION, _RECURSIVE, CURSOR)
+_ROLLBACK_PARAMETERS = (_TO, _DRY_RUN, CURSOR)
+_NextCursor = Annotated[Cursor, Meta(description="Present if more follows, even after an empty page.")]
 
 
-class _Restore(msgspec.Struct, frozen=True):
+class Restore(JsonBody, frozen=True):
+    """
+    :param version: the item to restore. The default is the newest.
+    :param destination: the absolute path to restore to. The default is the former path.
+    :param overwrite: replace an existing file, whose content then goes into the history.
+    """
+
+    max_bytes = 32 * 1024
+
     version: str | None = None
     destination: str | None = None
     overwrite: bool = False
+
+
+class Restored(Entry, frozen=True, kw_only=True):
+    """
+    The restored entry.
+
+    :param partial: whether a part of the deleted tree has been purged.
+    """
+
+    partial: bool
+
+
+class HistoryItem(Entry, frozen=True, kw_only=True):
+    """
+    :param version: identifies the item, together with its path.
+    :param retained_at: when the entry was deleted, replaced or overwritten.
+    :param retained_by: the user who made that change.
+    :param firm: whether the item cannot be purged before it expires.
+    :param partial: whether a part of the deleted tree has been purged.
+    """
+
+    version: str
+    kind: Annotated[str, documented(enum=list(_KINDS))]
+    retained_at: DateTime
+    retained_by: str
+    expires_at: DateTime
+    firm: bool
+    partial: bool
+
+
+class HistoryPage(Struct):
+    """:param count: the number of items in this page."""
+
+    path: str
+    count: int
+    items: Sequence[Annotated[Any, any_of(HistoryItem, Entry)]]
+    next_cursor: _NextCursor | UnsetType = UNSET
+
+
+class Purged(Struct):
+    """
+    The counts for this page.
+
+    :param purged: the number of items that were destroyed.
+    :param protected: the number left because of firm retention.
+    :param denied: the number left because the caller lacks manage.
+    """
+
+    purged: Count
+    protected: Count
+    denied: Count
+    next_cursor: _NextCursor | UnsetType = UNSET
+
+
+class _Step(Struct):
+    """:param problem: why the entry is not as it was."""
+
+    path: str
+    type: Literal["file", "directory"]
+    version: str | None
+    problem: str | None
+
+
+class RollbackPage(Struct):
+    """
+    The steps of this page.
+
+    :param newer: the number of files created after the time that were left in place.
+    :param warnings: the reasons why the history may lack changes.
+    """
+
+    steps: list[_Step]
+    newer: Count
+    warnings: Sequence[str]
+    next_cursor: _NextCursor | UnsetType = UNSET
+
+
+def _reject_query(request: Request) -> None:
+    _reject_unknown(request, (), "send version, destination and overwrite in a JSON body")
 
 
 class HistoryResource:
@@ -73,22 +152,41 @@ class HistoryResource:
     router = Klein()
     runs_in_workers = True
 
-    def __init__(self, history: History, instance_id: str) -> None:
-        self._history = history
+    def __init__(self, filesystem: Filesystem, instance_id: str) -> None:
+        self._history = filesystem.history
         self._instance_id = instance_id
 
     @route(router, _PATTERN, methods=("GET", "HEAD"), parameters=_READ_PARAMETERS)
+    @Operation(
+        "readHistory",
+        "history",
+        {200: "A page of items or entries, or the content of a file.", **download.READ_RESULTS},
+        head="headHistory",
+        errors=(400, 403, 404, 412, 415, 416),
+        captures=_FORMER_PATH,
+        headers=download.READ_HEADERS,
+        returns={**BYTES, JSON: (HistoryPage, Any)},
+    )
     async def read(self, request: Request) -> Response:
-        """List the items of a path. With a version, return a file's content or a directory's entries."""
-        recursive, kinds = parse_boolean("recursive", request.query("recursive")), request.query("kind")
-        as_attachment = parse_boolean("download", request.query("download"))
-        version = _version(request.query("version"))
+        """
+        List the history of a path, or read one version.
+
+        Without version, the items are listed. With it, the response is a file's content or a page of a directory's
+        entries. Items are visible only to users who could change them if they were still in place.
+        """
+        recursive, kinds, as_attachment = _RECURSIVE.of(request), _KIND.of(request), _DOWNLOAD.of(request)
+        version = _version(_VERSION.of(request))
         if version is None:
             page = await self._history.list(
-                request.principal, request.path, recursive, _kinds(kinds), _cursor(request), _limit(request)
+                request.principal,
+                request.path,
+                recursive,
+                _kinds(kinds),
+                _cursor(request),
+                LIMIT.of(request) or DEFAULT_LIMIT,
             )
             items = [self._item(item) for item in page.items]
-            return json_response(request, _page(request, items, page.cursor), headers=_NO_STORE)
+            return json_response(request, _page(request, items, page.cursor), headers=NO_STORE)
         if recursive or kinds is not None:
             raise BadRequest("recursive and kind apply only without version")
         inode = (await self._history.find(request.principal, request.path, version)).inode
@@ -98,10 +196,10 @@ class HistoryResource:
 
     async def _entries(self, request: Request, directory: Inode, version: str) -> Response:
         page = await self._history.children(
-            request.principal, request.path, version, _cursor(request), _limit(request)
+            request.principal, request.path, version, _cursor(request), LIMIT.of(request) or DEFAULT_LIMIT
         )
         entries = [entry(item.inode, self._instance_id) for item in page.items]
-        headers = common_headers(directory) | _NO_STORE
+        headers = {**common_headers(directory), **NO_STORE}
         return json_response(request, _page(request, entries, page.cursor), headers=headers)
 
     async def _content(self, request: Request, file: Inode, version: str, as_attachment: bool) -> Response:
@@ -113,75 +211,65 @@ class HistoryResource:
         opened = OpenFile(_uncacheable(opened.inode), opened.reader)
         return download.get_response(request, opened, self._instance_id, as_attachment=as_attachment)
 
-    @route(router, _PATTERN, methods=("POST",))
-    async def restore(self, request: Request) -> Response:
-        """Move an item, or an entry inside a deleted directory, out of the history."""
-        _reject_unknown(request, (), "send version, destination and overwrite in a JSON body")
-        raw = await request.body.read(_MAX_BODY_BYTES)
-        body = decode(raw, _Restore) if raw else _Restore()
+    @route(router, _PATTERN, methods=("POST",), check=_reject_query, headers={})
+    @Operation("restore", "history", errors=(403, 404, 409, 423, 504, 507), captures=_FORMER_PATH)
+    async def restore(self, request: Request, body: Restore = Restore()) -> Restored:
+        """
+        Restore a deleted entry or an earlier version.
+
+        If the destination exists, the response is 409 and nothing changes. Repeat a request only if it has a
+        version: without one, it would restore the next item.
+        """
         destination = request.audit.destination = (
             None if body.destination is None else paths.canonical(body.destination)
         )
         restored = await self._history.restore(
             request.principal, request.path, _version(body.version), destination, body.overwrite
         )
-        result = asdict(entry(restored.inode, self._instance_id)) | {"partial": restored.is_partial}
-        return json_response(request, result)
+        return Restored(**asdict(entry(restored.inode, self._instance_id)), partial=restored.is_partial)
 
-    @route(router, _PATTERN, methods=("DELETE",), parameters=_PURGE_PARAMETERS)
-    async def purge(self, request: Request) -> Response:
-        """Destroy one page of the items of a path."""
+    @route(router, _PATTERN, methods=("DELETE",), parameters=_PURGE_PARAMETERS, headers={})
+    @Operation("purgeHistory", "history", errors=(400, 403, 404, 409, 504), captures=_FORMER_PATH)
+    async def purge(self, request: Request) -> Purged:
+        """
+        Permanently delete the history of a path.
+
+        It requires manage. Repeat the request with next_cursor until there is none.
+        """
         await _check_query_only(request, _PURGE_PARAMETERS)
-        recursive, version = (
-            parse_boolean("recursive", request.query("recursive")),
-            _version(request.query("version")),
-        )
+        recursive, version = _RECURSIVE.of(request), _version(_VERSION.of(request))
         page = await self._history.purge(request.principal, request.path, recursive, version, _cursor(request))
-        counts = {"purged": page.purged, "protected": page.protected, "denied": page.denied}
-        return json_response(request, counts | _next_cursor(page.cursor))
+        return Purged(page.purged, page.protected, page.denied, page.cursor or UNSET)
 
-    @route(router, "/v1/rollback/{path}", methods=("POST",), parameters=_ROLLBACK_PARAMETERS)
-    async def rollback(self, request: Request) -> Response:
-        """Run or preview one page of a rollback."""
+    @route(router, "/v1/rollback/{path}", methods=("POST",), parameters=_ROLLBACK_PARAMETERS, headers={})
+    @Operation("rollback", "history", errors=(400, 403, 404, 409, 504, 507))
+    async def rollback(self, request: Request) -> RollbackPage:
+        """
+        Restore a directory to a point in time.
+
+        Repeat the request with next_cursor until there is none. If a step has a problem or there is a warning, the
+        result may differ from the state at that time.
+        """
         await _check_query_only(request, _ROLLBACK_PARAMETERS)
-        to, dry_run = (
-            parse_time("to", request.query("to") or ""),
-            parse_boolean("dry_run", request.query("dry_run")),
-        )
+        to, dry_run = parse_time("to", _TO.of(request) or ""), _DRY_RUN.of(request)
         page = await self._history.rollback(request.principal, request.path, to, dry_run, _cursor(request))
         steps = [
-            {
-                "path": step.path,
-                "type": "directory" if step.is_directory else "file",
-                "version": step.version,
-                "problem": step.problem,
-            }
+            _Step(step.path, "directory" if step.is_directory else "file", step.version, step.problem)
             for step in page.steps
         ]
-        result = {"steps": steps, "newer": page.newer, "warnings": page.warnings}
-        return json_response(request, result | _next_cursor(page.cursor))
+        return RollbackPage(steps, page.newer, page.warnings, page.cursor or UNSET)
 
-    def _item(self, item: Item) -> dict[str, Any]:
-        return asdict(entry(item.inode, self._instance_id)) | {
-            "version": item.version,
-            "kind": item.retained.kind.value,
-            "retained_at": rfc3339(item.retained.at),
-            "retained_by": item.retained.user,
-            "expires_at": rfc3339(item.retained.expires_at),
-            "firm": item.is_firm,
-            "partial": item.retained.is_partial and item.inode.is_directory,
-        }
-
-
-def retention_headers(item: Item | None) -> dict[str, str]:
-    """Return the headers that tell a client how to undo its DELETE request, if the entry was retained."""
-    if item is None:
-        return {}
-    return {
-        "X-CallFS-Version": item.version,
-        "X-CallFS-Retained-At": rfc3339(item.retained.at),
-        "X-CallFS-Retained-Until": rfc3339(item.retained.expires_at),
-    }
+    def _item(self, item: Item) -> HistoryItem:
+        return HistoryItem(
+            **asdict(entry(item.inode, self._instance_id)),
+            version=item.version,
+            kind=item.retained.kind.value,
+            retained_at=rfc3339(item.retained.at),
+            retained_by=item.retained.user,
+            expires_at=rfc3339(item.retained.expires_at),
+            firm=item.is_firm,
+            partial=item.retained.is_partial and item.inode.is_directory,
+        )
 
 
 def _uncacheable(file: Inode) -> Inode:
@@ -214,20 +302,11 @@ def _kinds(value: str | None) -> frozenset[Kind]:
     return frozenset(_KINDS[name] for name in names)
 
 
-def _limit(request: Request) -> int:
-    limit = request.query("limit")
-    return _DEFAULT_LIMIT if limit is None else parse_integer("limit", limit, 1, MAX_LIMIT)
-
-
 def _cursor(request: Request) -> str | None:
     if request.query("cursor") == "":
         raise BadRequest("cursor is empty; omit it for the first page")
     return request.query("cursor")
 
 
-def _next_cursor(cursor: str | None) -> dict[str, Any]:
-    return {} if cursor is None else {"next_cursor": cursor}
-
-
-def _page(request: Request, items: Sequence[object], cursor: str | None) -> dict[str, Any]:
-    return {"path": request.path, "count": len(items), "items": items} | _next_cursor(cursor)
+def _page(request: Request, items: Sequence[Entry], cursor: str | None) -> HistoryPage:
+    return HistoryPage(request.path, len(items), items, cursor or UNSET)

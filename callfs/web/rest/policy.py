@@ -3,49 +3,184 @@
 from __future__ import annotations
 
 from dataclasses import asdict
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
 from klein import Klein
+from msgspec import UNSET, Struct, UnsetType
 
 from callfs.errors import BadRequest
 from callfs.fs.filesystem import Filesystem
-from callfs.fs.policies import Policies, PolicyChange, PolicyView
+from callfs.fs.policies import EffectiveValue, Policies, PolicyView
+from callfs.fs.policies import PolicyChange as Change
 from callfs.metadata.history.policy import HistoryPolicy
-from callfs.metadata.storage.policy import StoragePolicy
+from callfs.metadata.storage.policy import MAX_S3_AFTER, MAX_SHARDS_FROM, MAX_SURVIVE, StoragePolicy
 from callfs.model import Level, Principal
 from callfs.paths import ROOT
-from callfs.web.bodies import decode
-from callfs.web.messages import Request, Response
-from callfs.web.openapi.schemas import boolean, text
-from callfs.web.parameters import parse_boolean
+from callfs.web.bodies import JsonBody
+from callfs.web.messages import Request
 from callfs.web.query import Parameter
-from callfs.web.responses import json_response
-from callfs.web.rest.accounts.common import require_administrator
-from callfs.web.rest.files.cursors import decode_cursor, encode_cursor
-from callfs.web.routing import route
+from callfs.web.rest.files.cursors import CURSOR, next_cursor, position
+from callfs.web.rest.usage import Limits, Quota
+from callfs.web.routing import Access, Operation, route
+from callfs.web.schemas import Count, DateTime, documented
 from callfs.web.semantics.dates import rfc3339
 
-_MAX_BODY_BYTES = 16 * 1024
-_NO_STORE = {"Cache-Control": "no-store"}
-_CURSOR = Parameter("cursor", "The next_cursor value of the previous page.", text(pattern="^[A-Za-z0-9_-]+$"))
-_PARAMETERS = (
-    Parameter("dry_run", "Change nothing, and estimate the space that the change needs.", boolean(), False),
-    _CURSOR,
-)
+_DRY_RUN = Parameter("dry_run", "Change nothing, and estimate the space that the change needs.", bool, False)
+_Zones = Annotated[int, documented(minimum=0, maximum=MAX_SURVIVE)]
 
 
-class _History(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    keep: int | msgspec.UnsetType | None = msgspec.UNSET
-    overwrites: bool | msgspec.UnsetType | None = msgspec.UNSET
-    firm: bool | msgspec.UnsetType | None = msgspec.UNSET
+class _Storage(Struct, frozen=True, forbid_unknown_fields=True):
+    """
+    :param survive: the number of zones that a file should be able to lose.
+    :param min_survive: the tolerance at which a write is acknowledged.
+    :param shards: an erasure profile such as 4+2, or none for whole copies.
+    :param shards_from: the size in bytes from which files are coded.
+    :param s3_after: the age in seconds at which content moves to S3, or 0 for never.
+    """
+
+    survive: _Zones | UnsetType | None = UNSET
+    min_survive: _Zones | UnsetType | None = UNSET
+    shards: Annotated[str, documented(pattern=r"^(none|[1-9][0-9]*\+[1-9][0-9]*)$")] | UnsetType | None = UNSET
+    shards_from: Annotated[int, documented(minimum=0, maximum=MAX_SHARDS_FROM)] | UnsetType | None = UNSET
+    s3_after: Annotated[int, documented(minimum=0, maximum=MAX_S3_AFTER)] | UnsetType | None = UNSET
 
 
-class _Body(msgspec.Struct, frozen=True):
-    storage: dict[str, Any] = {}
-    quota: dict[str, int | None] = {}
+class _History(Struct, frozen=True, forbid_unknown_fields=True):
+    """
+    :param keep: how many seconds deleted entries are kept, at most limits.max_retention.
+    :param overwrites: whether the old content of overwritten files is kept too.
+    :param firm: whether nobody can destroy content before keep has passed. Top-level directories only.
+    """
+
+    keep: Annotated[int, documented(minimum=0)] | UnsetType | None = UNSET
+    overwrites: bool | UnsetType | None = UNSET
+    firm: bool | UnsetType | None = UNSET
+
+
+class PolicyChange(JsonBody, frozen=True):
+    """
+    The changes to a policy. null unsets a field, and omitted fields are unchanged.
+
+    :param others_may_create: whether users without a grant may create entries. null inherits the value.
+    """
+
+    max_bytes = 16 * 1024
+
+    storage: _Storage = _Storage()
+    quota: Quota = Quota()
     history: _History = _History()
-    others_may_create: bool | msgspec.UnsetType | None = msgspec.UNSET
+    others_may_create: bool | UnsetType | None = UNSET
+
+
+class _Value(Struct):
+    """
+    :param value: null if the field has no default.
+    :param source: the directory that sets it, or null for the default.
+    """
+
+    value: int | str | bool | None
+    source: str | None
+
+
+class _EffectiveStorage(Struct):
+    survive: _Value
+    min_survive: _Value
+    shards: _Value
+    shards_from: _Value
+    s3_after: _Value
+
+
+class _EffectiveHistory(Struct):
+    keep: _Value
+    overwrites: _Value
+    firm: _Value
+
+
+class _EffectiveQuota(Limits):
+    """:param source: the directory that sets it."""
+
+    source: str
+
+
+class _Held(Struct):
+    """
+    :param keep: the earlier firm keep, which still applies.
+    :param until: when the reduction takes effect.
+    """
+
+    keep: Count
+    until: DateTime
+
+
+class _Effective(Struct):
+    """
+    :param quotas: the quotas of the directory and of the ancestors that you may read.
+    :param held: a reduction of firm retention that is held back.
+    """
+
+    storage: _EffectiveStorage
+    quotas: list[_EffectiveQuota]
+    others_may_create: _Value
+    history: _EffectiveHistory
+    held: _Held | None
+
+
+class PolicyEstimate(Struct):
+    """
+    :param files: the number of files in this page.
+    :param disk_bytes: the space that they use on the nodes' disks.
+    :param s3_bytes: the space that they use in S3.
+    :param new_disk_bytes: the space on the disks after the change.
+    :param new_s3_bytes: the space in S3 after the change.
+    :param free_bytes: the free space on all disks, if known.
+    :param next_cursor: present if more files follow.
+    """
+
+    files: Count
+    disk_bytes: Count
+    s3_bytes: Count
+    new_disk_bytes: Count
+    new_s3_bytes: Count
+    free_bytes: int | None
+    next_cursor: str | UnsetType = UNSET
+
+
+class Policy(Struct):
+    """
+    The fields that the directory sets itself, and the values in effect.
+
+    :param warnings: the parts of the policy that the cluster is too small for.
+    :param history_warnings: the history fields that have no effect, and why.
+    :param estimate: present with dry_run.
+    """
+
+    path: str
+    storage: _Storage
+    quota: Quota
+    history: _History
+    effective: _Effective
+    warnings: list[str]
+    history_warnings: list[str]
+    estimate: PolicyEstimate | UnsetType = UNSET
+
+
+class _OwnPolicy(Struct):
+    """:param sets: the parts of the policy that the directory sets itself."""
+
+    path: str
+    sets: list[Annotated[str, documented(enum=["storage", "history", "quota", "others_may_create"])]]
+
+
+class PolicyList(Struct):
+    """
+    The directories, sorted by path.
+
+    :param next_cursor: present if a part of the tree has not been searched yet.
+    """
+
+    policies: list[_OwnPolicy]
+    next_cursor: str | UnsetType = UNSET
 
 
 class PolicyResource:
@@ -57,81 +192,78 @@ class PolicyResource:
         self._filesystem = filesystem
         self._policies = policies
 
-    @route(router, "/v1/policies", parameters=(_CURSOR,))
-    async def find(self, request: Request) -> Response:
-        """Search one page of the tree for directories that have their own policy."""
-        require_administrator(request, "list policies")
-        cursor = request.query("cursor")
-        found, after = await self._policies.find(
-            "" if cursor is None else decode_cursor(cursor, ROOT, recursive=True)
-        )
-        more = {} if after is None else {"next_cursor": encode_cursor(ROOT, True, after)}
-        policies = [{"path": path, "sets": parts} for path, parts in found.items()]
-        return json_response(request, {"policies": policies, **more}, headers=_NO_STORE)
+    @route(router, "/v1/policies", access=Access.ADMIN, action="list policies", parameters=(CURSOR,))
+    @Operation("listPolicies", "directories", errors=(400,))
+    async def find(self, request: Request) -> PolicyList:
+        """
+        Find the directories that have their own policy.
 
-    @route(router, "/v1/policy/{path}", methods=("GET",))
-    async def read(self, request: Request) -> Response:
-        """Return the fields that a directory sets, and the values in effect."""
+        Each request examines 2,000 entries of the tree, so a page can be empty although more follow.
+        """
+        found, after = await self._policies.find(position(request, ROOT, recursive=True))
+        return PolicyList([_OwnPolicy(*each) for each in found.items()], next_cursor(ROOT, True, after))
+
+    @route(router, "/v1/policy/{path}")
+    @Operation("readPolicy", "directories", errors=(400, 403, 404))
+    async def read(self, request: Request) -> Policy:
+        """Read the policy of a directory."""
         await self._filesystem.require_level(request.principal, request.path, Level.READ)
-        return json_response(
-            request,
-            _describe(request.path, await self._policies.read(request.principal, request.path)),
-            headers=_NO_STORE,
-        )
+        return _describe(request.path, await self._policies.read(request.principal, request.path))
 
-    @route(router, "/v1/policy/{path}", methods=("PATCH",), parameters=_PARAMETERS)
-    async def change(self, request: Request) -> Response:
-        """Set or unset fields, or estimate the cost of doing so."""
-        path, cursor = request.path, request.query("cursor")
-        body = decode(await request.body.read(_MAX_BODY_BYTES), _Body)
-        if not parse_boolean("dry_run", request.query("dry_run")):
-            if cursor is not None:
+    @route(router, "/v1/policy/{path}", methods=("PATCH",), parameters=(_DRY_RUN, CURSOR), headers={})
+    @Operation("changePolicy", "directories", "The new policy.", errors=(403, 404, 409, 504, 507))
+    async def change(self, request: Request, body: PolicyChange) -> Policy:
+        """
+        Change the policy of a directory.
+
+        keep, overwrites and others_may_create require manage, and the rest is for administrators. Existing files
+        follow a new storage policy in the background.
+        """
+        path = request.path
+        if not _DRY_RUN.of(request):
+            if CURSOR.of(request) is not None:
                 raise BadRequest("cursor applies only with dry_run=true")
-            return json_response(request, _describe(path, await self._apply(request.principal, path, body)))
-        if body.others_may_create is not msgspec.UNSET:
+            return _describe(path, await self._apply(request.principal, path, body))
+        if body.others_may_create is not UNSET:
             raise BadRequest("others_may_create needs no space, and can't be part of a dry run")
-        after = "" if cursor is None else decode_cursor(cursor, path, recursive=True)
+        after = position(request, path, recursive=True)
         view, estimate = await self._policies.preview(request.principal, path, _parse(body), after)
         page = asdict(estimate)
-        if (after := page.pop("after")) is not None:
-            page["next_cursor"] = encode_cursor(path, True, after)
-        return json_response(request, _describe(path, view) | {"estimate": page})
+        page["next_cursor"] = next_cursor(path, True, page.pop("after"))
+        return _describe(path, view, PolicyEstimate(**page))
 
-    async def _apply(self, principal: Principal, path: str, body: _Body) -> PolicyView:
+    async def _apply(self, principal: Principal, path: str, body: PolicyChange) -> PolicyView:
         """Apply the fields that need the most permissions first, so that a refused request changes nothing."""
         change = _parse(body)
-        if change != PolicyChange() or body.others_may_create is msgspec.UNSET:
+        if change != Change() or body.others_may_create is UNSET:
             await self._policies.change(principal, path, change)
-        if body.others_may_create is not msgspec.UNSET:
+        if body.others_may_create is not UNSET:
             await self._filesystem.grants.set_others_may_create(principal, path, body.others_may_create)
         return await self._policies.read(principal, path)
 
 
-def _parse(body: _Body) -> PolicyChange:
-    storage = decode(msgspec.json.encode(body.storage), StoragePolicy)
-    history = msgspec.to_builtins(body.history)
-    return PolicyChange(storage, _unset(body.storage), body.quota, HistoryPolicy(**history), _unset(history))
+def _parse(body: PolicyChange) -> Change:
+    storage, quota, history = map(msgspec.to_builtins, (body.storage, body.quota, body.history))
+    return Change(StoragePolicy(**storage), _unset(storage), quota, HistoryPolicy(**history), _unset(history))
 
 
 def _unset(fields: dict[str, Any]) -> tuple[str, ...]:
     return tuple(name for name, value in fields.items() if value is None)
 
 
-def _describe(path: str, view: PolicyView) -> dict[str, Any]:
-    quotas = [{"source": source, **msgspec.structs.asdict(quota)} for source, quota in view.quotas.items()]
+def _describe(path: str, view: PolicyView, estimate: PolicyEstimate | UnsetType = UNSET) -> Policy:
     held = view.history.held
-    return {
-        "path": path,
-        "storage": view.own,
-        "quota": view.quota,
-        "history": view.history.own,
-        "effective": {
-            "storage": view.effective,
-            "quotas": quotas,
-            "others_may_create": view.others_may_create,
-            "history": view.history.effective,
-            "held": held and {"keep": held[0], "until": rfc3339(held[1])},
-        },
-        "warnings": view.warnings,
-        "history_warnings": view.history.warnings,
-    }
+    effective = _Effective(
+        storage=_EffectiveStorage(**_values(view.effective)),
+        quotas=[_EffectiveQuota(quota.bytes, quota.files, source) for source, quota in view.quotas.items()],
+        others_may_create=_Value(**asdict(view.others_may_create)),
+        history=_EffectiveHistory(**_values(view.history.effective)),
+        held=held and _Held(held[0], rfc3339(held[1])),
+    )
+    storage, history = _Storage(**msgspec.to_builtins(view.own)), msgspec.convert(view.history.own, _History)
+    quota = Quota.of(view.quota)
+    return Policy(path, storage, quota, history, effective, view.warnings, view.history.warnings, estimate)
+
+
+def _values(fields: dict[str, EffectiveValue]) -> dict[str, _Value]:
+    return {name: _Value(**asdict(value)) for name, value in fields.items()}

@@ -2,14 +2,90 @@
 
 from __future__ import annotations
 
+from typing import Annotated, Literal
+
 from klein import Klein
+from msgspec import Meta, Struct
 
 from callfs.jobs.health.inspector import Inspector
-from callfs.web.messages import Request, Response
-from callfs.web.responses import json_response
-from callfs.web.rest.accounts.common import UNCACHED, require_administrator
-from callfs.web.routing import route
+from callfs.storage.findings import SUMMARIES, Verdict
+from callfs.web.messages import Request
+from callfs.web.routing import Access, Operation, route
+from callfs.web.schemas import DateTime
 from callfs.web.semantics.dates import rfc3339
+
+_VERDICTS = " ".join(f"{verdict}: {summary}" for verdict, summary in SUMMARIES.items())
+
+
+class Finding(Struct):
+    """
+    :param severity: ``unknown`` if the check could not be completed.
+    :param subject: the thing that was checked.
+    :param node: the node that ran a check on itself, or null for the cluster.
+    :param text: what was found. It is empty if the severity is ok.
+    :param next_step: what to do, if anything.
+    :param alarm: its name in the metric callfs_alarm, if it has one.
+    :param advisory: whether callfs doctor succeeds in spite of it.
+    """
+
+    severity: Literal["critical", "unknown", "warning", "info", "ok"]
+    subject: str
+    node: str | None
+    text: str
+    next_step: str | None
+    alarm: str | None
+    advisory: bool
+
+
+class Status(Struct):
+    """
+    The verdict and the findings.
+
+    :param summary: the verdict as a sentence.
+    :param needs_action: whether callfs status exits with status 1.
+    :param instance_id: the node that collected the findings.
+    :param last_backup_at: the last verified backup of the whole store.
+    :param findings: worst first.
+    """
+
+    verdict: Annotated[Verdict, Meta(description=_VERDICTS)]
+    summary: str
+    needs_action: bool
+    instance_id: str
+    checked_at: DateTime
+    last_backup_at: DateTime | None
+    findings: list[Finding]
+
+
+class Node(Struct):
+    """
+    :param state: ``checking`` while it compares its disk with the metadata after a start.
+    :param zone: null if it has no disk.
+    :param free_bytes: the space for uploads at its last heartbeat, if known.
+    :param used_bytes: the used space on its disk at that time, if known.
+    :param reclaimable_bytes: the space that an early purge of the history would free.
+    :param url: the URL at which its peers reach it.
+    :param last_seen_at: the time of its last heartbeat.
+    :param version: null if it is down or too old to report it.
+    :param role: null if it is not a Raft member.
+    """
+
+    instance_id: str
+    state: Literal["up", "down", "draining", "checking"]
+    zone: str | None
+    free_bytes: int | None
+    used_bytes: int | None
+    reclaimable_bytes: int
+    url: str
+    last_seen_at: DateTime
+    version: str | None
+    role: Literal["leader", "follower", "learner"] | None
+
+
+class _Nodes(Struct):
+    """The nodes, sorted by ID."""
+
+    nodes: list[Node]
 
 
 class StatusResource:
@@ -20,16 +96,21 @@ class StatusResource:
     def __init__(self, inspector: Inspector) -> None:
         self._inspector = inspector
 
-    @route(router, "/v1/status")
-    async def status(self, request: Request) -> Response:
-        """Run all checks, and return the verdict with the findings."""
-        require_administrator(request, "read the status")
-        body = (await self._inspector.assess()).as_json()
-        return json_response(request, body, headers=UNCACHED)
+    @route(router, "/v1/status", access=Access.ADMIN, action="read the status")
+    @Operation("readStatus", "system")
+    async def status(self, request: Request) -> Status:
+        """
+        Check whether the data is safe.
 
-    @route(router, "/v1/nodes")
-    async def nodes(self, request: Request) -> Response:
-        """Probe the nodes, and return their state, space, version and role."""
-        require_administrator(request, "list nodes")
-        nodes = [each | {"last_seen_at": rfc3339(each["last_seen_at"])} for each in await self._inspector.nodes()]
-        return json_response(request, {"nodes": nodes}, headers=UNCACHED)
+        Assesses the redundancy and runs the checks of callfs doctor on every node. This takes at most 20 seconds.
+        The status is 200 whatever the verdict is.
+        """
+        fields = (await self._inspector.assess()).as_json()
+        return Status(**fields | {"findings": [Finding(**each) for each in fields["findings"]]})
+
+    @route(router, "/v1/nodes", access=Access.ADMIN, action="list nodes")
+    @Operation("listNodes", "system")
+    async def nodes(self, request: Request) -> _Nodes:
+        """Probe and list the nodes."""
+        found = await self._inspector.nodes()
+        return _Nodes([Node(**each | {"last_seen_at": rfc3339(each["last_seen_at"])}) for each in found])

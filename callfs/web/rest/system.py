@@ -1,27 +1,73 @@
-"""Routes about the daemon itself: health, metrics and the OpenAPI description."""
+"""Routes about the daemon itself: health, metrics, its addresses and the OpenAPI description."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from typing import Annotated, Any, Literal
+from urllib.parse import urlsplit
 
 import msgspec
 from klein import Klein
+from msgspec import Struct
 from twisted.internet.defer import Deferred
 
+from callfs.config.addresses import HostPort, tcp_address
+from callfs.config.schema import Config
 from callfs.errors import PermissionDenied
 from callfs.paths import ROOT
 from callfs.web.messages import Request, Response
 from callfs.web.openapi.document import document
-from callfs.web.responses import json_response, small_response
-from callfs.web.routing import Access, RouteEntry, entries_of, route
+from callfs.web.responses import NO_STORE, json_response, small_response
+from callfs.web.routing import (
+    Access,
+    Operation,
+    RouteEntry,
+    entries_of,
+    route,
+)
+from callfs.web.schemas import documented
 from callfs.web.semantics.representation import JSON
 from callfs.web.websocket.handshake import ENTRY as WEBSOCKET
 
-Readiness = Callable[[], Deferred[Mapping[str, Mapping[str, Any]]]]
+ReadinessCheck = Callable[[], Deferred[Mapping[str, Mapping[str, Any]]]]
 Render = Callable[[], tuple[str, bytes] | Deferred[tuple[str, bytes]]]
 
-_UNCACHED = {"Cache-Control": "no-store"}
+_WILDCARDS = ("", "0.0.0.0", "::")  # noqa: S104 - compared, not bound
+
+
+class Health(Struct):
+    """The process is alive."""
+
+    status: Literal["ok"]
+
+
+class Readiness(Struct):
+    """:param parts: the state of each component: ``ok``, and any further details."""
+
+    status: Literal["ready", "unavailable"]
+    parts: Mapping[
+        str, Annotated[Mapping[str, Any], documented(properties={"ok": {"type": "boolean"}}, required=["ok"])]
+    ]
+
+
+class _S3Endpoint(Struct):
+    """:param url: null for a UNIX socket."""
+
+    url: str | None
+    region: str
+
+
+class Endpoints(Struct):
+    """
+    The URLs of a node.
+
+    :param url: the base URL of the REST API.
+    :param s3: the S3 listener's own address, or null if the S3 API is disabled.
+    """
+
+    url: str
+    webdav: str
+    s3: _S3Endpoint | None
 
 
 class HealthResource:
@@ -34,21 +80,29 @@ class HealthResource:
 
     router = Klein()
 
-    def __init__(self, readiness: Readiness) -> None:
+    def __init__(self, readiness: ReadinessCheck) -> None:
         self._readiness = readiness
 
     @route(router, "/health", methods=("GET", "HEAD"), access=Access.PUBLIC)
-    async def alive(self, request: Request) -> Response:
-        """Report that the process is alive."""
-        return json_response(request, {"status": "ok"}, headers=_UNCACHED)
+    @Operation("health", "system", head="headHealth")
+    async def alive(self, request: Request) -> Health:
+        """Check whether the process is alive."""
+        return Health("ok")
 
     @route(router, "/health/ready", methods=("GET", "HEAD"), access=Access.PUBLIC)
+    @Operation(
+        "ready",
+        "system",
+        {200: "Every component is ready.", 503: "At least one component is not ready."},
+        head="headReady",
+        returns=Readiness,
+    )
     async def ready(self, request: Request) -> Response:
-        """Return 200 if every component is ready, otherwise 503 with the components that are not."""
+        """Check whether every component is ready."""
         parts = await self._readiness()
         is_ready = all(part.get("ok") is True for part in parts.values())
-        body = {"status": "ready" if is_ready else "unavailable", "parts": parts}
-        return json_response(request, body, 200 if is_ready else 503, _UNCACHED)
+        body = Readiness("ready" if is_ready else "unavailable", parts)
+        return json_response(request, body, 200 if is_ready else 503, NO_STORE)
 
 
 class MetricsResource:
@@ -64,8 +118,9 @@ class MetricsResource:
         self._render = render
 
     @route(router, "/metrics", methods=("GET", "HEAD"))
+    @Operation("metrics", "system", "All metrics.", head="headMetrics", returns={"text/plain": str})
     async def metrics(self, request: Request) -> Response:
-        """Return all metrics in the Prometheus text format."""
+        """Get metrics in the Prometheus text format."""
         if request.principal.scope != ROOT:
             raise PermissionDenied("a key that is limited to a path cannot read the metrics")
         return await _exposition(request, self._render)
@@ -89,6 +144,22 @@ class PublicMetricsResource:
         return await _exposition(request, self._render)
 
 
+class EndpointResource:
+    """The route that tells users how to configure their clients."""
+
+    router = Klein()
+
+    def __init__(self, config: Config) -> None:
+        s3 = None if config.s3.listen_addr is None else _S3Endpoint(_s3_url(config), config.s3.region)
+        self._endpoints = Endpoints(config.external_url, f"{config.external_url}/dav/", s3)
+
+    @route(router, "/v1/endpoints", headers={})
+    @Operation("getEndpoints", "system")
+    async def read(self, request: Request) -> Endpoints:
+        """Get the URLs of this node's REST API, WebDAV and S3 API."""
+        return self._endpoints
+
+
 class OpenAPIResource:
     """
     The OpenAPI description of the API.
@@ -106,12 +177,22 @@ class OpenAPIResource:
         self._body = msgspec.json.encode(document(rows, external_url))
 
     @route(router, "/v1/openapi.json", methods=("GET", "HEAD"))
+    @Operation("description", "system", "The OpenAPI 3.1 document.", head="headDescription", returns=dict)
     async def describe(self, request: Request) -> Response:
-        """Return the OpenAPI 3.1 description of the API."""
+        """Get this OpenAPI description."""
         return small_response(request, self._body, JSON)
 
 
 async def _exposition(request: Request, render: Render) -> Response:
     rendered = render()
     content_type, text = await rendered if isinstance(rendered, Deferred) else rendered
-    return small_response(request, text, content_type, headers=_UNCACHED)
+    return small_response(request, text, content_type, headers=NO_STORE)
+
+
+def _s3_url(config: Config) -> str | None:
+    """Return the S3 listener's own address, with the host of the external URL in place of a wildcard."""
+    address = tcp_address(config.s3.listen_addr or "")
+    if address is None:
+        return None
+    host = urlsplit(config.external_url).hostname or "" if address.host in _WILDCARDS else address.host
+    return f"{'https' if config.tls else 'http'}://{HostPort(host, address.port)}"

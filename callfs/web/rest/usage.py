@@ -2,24 +2,116 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated, Any
 from urllib.parse import unquote
 
 import msgspec
 from klein import Klein
+from msgspec import UNSET, Meta, Struct, UnsetType
+from msgspec.structs import asdict
 
+from callfs import model
 from callfs.errors import BadRequest, NotADirectory
-from callfs.fs.usage_reports import HistoryTotals, Report, UsageReports
+from callfs.fs.filesystem import Filesystem
+from callfs.fs.usage.reader import Accuracy
+from callfs.fs.usage_reports import HistoryTotals, Report
 from callfs.metadata.accounts import is_name
-from callfs.web.messages import Request, Response
-from callfs.web.openapi.schemas import boolean
-from callfs.web.parameters import parse_boolean
+from callfs.metadata.quotas import MAX_LIMIT, NO_QUOTA
+from callfs.model import InodeType
+from callfs.web.messages import Request
 from callfs.web.query import Parameter
-from callfs.web.responses import json_response
-from callfs.web.routing import route
+from callfs.web.routing import Access, Operation, route
+from callfs.web.schemas import documented
 
-_NO_STORE = {"Cache-Control": "no-store"}
-_HISTORY = Parameter("history", "false leaves out the history, which is faster.", boolean(), is_reserved=False)
+_HISTORY = Parameter("history", "false leaves out the history, which is faster.", bool, False, default=True)
+_Limit = Annotated[int, documented(minimum=0, maximum=MAX_LIMIT)]
+_Accuracy = Annotated[
+    Accuracy,
+    Meta(
+        description="current if the totals include every acknowledged change, behind if recent changes are "
+        "missing, or recounting if a part of the tree has not been counted yet."
+    ),
+]
+
+
+class Quota(Struct, frozen=True, forbid_unknown_fields=True):
+    """
+    The limits of a quota. In a request, null removes a limit, and omitted limits are unchanged.
+
+    :param bytes: the maximum total size of the files.
+    :param files: the maximum number of files.
+    """
+
+    bytes: _Limit | UnsetType | None = UNSET
+    files: _Limit | UnsetType | None = UNSET
+
+    @classmethod
+    def of(cls, quota: model.Quota | None) -> Quota:
+        """Return the limits that are set."""
+        return cls(**msgspec.to_builtins(quota or NO_QUOTA))
+
+
+class Limits(Struct):
+    """
+    A quota. null means no limit.
+
+    :param bytes: the maximum total size of the files.
+    :param files: the maximum number of files.
+    """
+
+    bytes: _Limit | None
+    files: _Limit | None
+
+
+class _HistoryUsage(Struct):
+    """
+    :param files: the number of deleted files and old versions.
+    :param bytes: the sum of their sizes.
+    :param firm_files: the number of those that are under firm retention.
+    :param firm_bytes: the sum of their sizes.
+    :param complete: false if not all items were added up, so that the figures are lower bounds.
+    """
+
+    files: int
+    bytes: int
+    firm_files: int
+    firm_bytes: int
+    complete: bool
+
+
+class _Usage(Struct, kw_only=True):
+    """
+    :param files: the number of files, without the history.
+    :param bytes: the sum of their sizes, without replicas or parity.
+    :param quota: its own quota.
+    :param history: null with history=false, and for a path if the key is below write.
+    """
+
+    files: int
+    bytes: int
+    quota: Limits
+    accuracy: _Accuracy
+    history: _HistoryUsage | None
+
+
+class PathUsage(_Usage):
+    """The totals of the files at or below a path."""
+
+    path: str
+    type: InodeType
+
+
+class UserUsage(_Usage):
+    """The totals of the files that are charged to a user."""
+
+    user: str
+
+
+class UserUsageList(Struct):
+    """The users, sorted by name."""
+
+    users: list[UserUsage]
+    accuracy: _Accuracy
 
 
 class UsageResource:
@@ -28,59 +120,60 @@ class UsageResource:
     router = Klein()
     runs_in_workers = True
 
-    def __init__(self, reports: UsageReports) -> None:
-        self._reports = reports
+    def __init__(self, filesystem: Filesystem) -> None:
+        self._reports = filesystem.usage
 
     @route(router, "/v1/usage/{path}", parameters=(_HISTORY,))
-    async def of_path(self, request: Request) -> Response:
-        """Return the number and total size of the files at or below a path."""
-        with_history = parse_boolean("history", request.query("history"), default=True)
-        inode, report = await self._reports.of_path(request.principal, request.path, with_history)
+    @Operation("readUsage", "directories", errors=(400, 403, 404))
+    async def of_path(self, request: Request) -> PathUsage:
+        """
+        Read the number and total size of the files at or below a path.
+
+        Private subdirectories are included. The history comprises the items that you may see, and only their number
+        affects the time. For an administrator, that of the root is that of the whole store.
+        """
+        inode, report = await self._reports.of_path(request.principal, request.path, _HISTORY.of(request))
         if request.directory_expected and not inode.is_directory:
             raise NotADirectory(f"{inode.path} is a file; request it without the trailing slash")
-        body = {"path": inode.path, "type": inode.type.value, **_describe(report)}
-        return json_response(request, body, headers=_NO_STORE)
+        return PathUsage(inode.path, inode.type, **_fields(report))
 
     @route(router, "/v1/me/usage")
-    async def of_caller(self, request: Request) -> Response:
-        """Return the caller's usage and quota."""
-        return await self._of_user(request, request.principal.user)
+    @Operation("readOwnUsage", "system")
+    async def of_caller(self, request: Request) -> UserUsage:
+        """Read your usage and quota."""
+        user = request.principal.user
+        return UserUsage(user, **_fields(await self._reports.of_user(request.principal, user)))
 
     @route(router, "/v1/users/{name}/usage")
-    async def of_user(self, request: Request) -> Response:
-        """Return a user's usage and quota."""
+    @Operation("readUserUsage", "system", errors=(400, 403, 404))
+    async def of_user(self, request: Request) -> UserUsage:
+        """
+        Read the usage and quota of a user.
+
+        Only administrators can read those of other users.
+        """
         if not is_name(user := unquote(request.captured["name"])):
             raise BadRequest("a user name must be 1 to 64 of A-Z a-z 0-9 . _ @ -")
-        return await self._of_user(request, user)
+        return UserUsage(user, **_fields(await self._reports.of_user(request.principal, user)))
 
-    @route(router, "/v1/user-usage")
-    async def of_all_users(self, request: Request) -> Response:
-        """Return the usage and quota of every user who has files."""
+    @route(router, "/v1/user-usage", access=Access.ADMIN, action="list the usage of all users")
+    @Operation("listUserUsage", "system")
+    async def of_all_users(self, request: Request) -> UserUsageList:
+        """List the usage of all users who have files."""
         reports, accuracy = await self._reports.of_all_users(request.principal)
-        users = [{"user": user, **_describe(report)} for user, report in reports.items()]
-        return json_response(request, {"users": users, "accuracy": accuracy.value}, headers=_NO_STORE)
-
-    async def _of_user(self, request: Request, user: str) -> Response:
-        report = await self._reports.of_user(request.principal, user)
-        return json_response(request, {"user": user, **_describe(report)}, headers=_NO_STORE)
+        return UserUsageList([UserUsage(user, **_fields(report)) for user, report in reports.items()], accuracy)
 
 
-def _describe(report: Report) -> dict[str, Any]:
+def _fields(report: Report) -> dict[str, Any]:
     return {
         "files": report.totals.files,
         "bytes": report.totals.bytes,
-        "quota": msgspec.structs.asdict(report.quota),
-        "accuracy": report.accuracy.value,
+        "quota": Limits(**asdict(report.quota)),
+        "accuracy": report.accuracy,
         "history": None if report.history is None else _describe_history(report.history),
     }
 
 
-def _describe_history(history: HistoryTotals) -> dict[str, Any]:
+def _describe_history(history: HistoryTotals) -> _HistoryUsage:
     total = history.ordinary + history.firm
-    return {
-        "files": total.files,
-        "bytes": total.bytes,
-        "firm_files": history.firm.files,
-        "firm_bytes": history.firm.bytes,
-        "complete": history.is_complete,
-    }
+    return _HistoryUsage(total.files, total.bytes, history.firm.files, history.firm.bytes, history.is_complete)

@@ -2,26 +2,88 @@
 
 from __future__ import annotations
 
-import msgspec
+from typing import Annotated, Literal
+
 from klein import Klein
+from msgspec import Struct
+from msgspec.structs import asdict
 
 from callfs.client.webhooks import without_password
-from callfs.errors import PermissionDenied
-from callfs.fs.webhooks.registry import HookStatus, Webhooks
+from callfs.fs.webhooks.registry import HookStatus
+from callfs.fs.webhooks.registry import Webhooks as WebhookRegistry
+from callfs.fs.webhooks.sender import MAX_URL_LENGTH
 from callfs.paths import ROOT, canonical
-from callfs.web.bodies import decode, reject_body
-from callfs.web.messages import Request, Response
-from callfs.web.responses import json_response
-from callfs.web.routing import route
+from callfs.web.bodies import JsonBody, reject_body
+from callfs.web.messages import Request
+from callfs.web.routing import Access, Operation, route
+from callfs.web.schemas import Count, DateTime, documented
 from callfs.web.semantics.dates import rfc3339
 
-_MAX_BODY_BYTES = 32 * 1024
-_UNCACHED = {"Cache-Control": "no-store"}
+_MANAGE = "manage webhooks"
+_WEBHOOK = "/v1/webhooks/{id}"
 
 
-class _Order(msgspec.Struct):
-    url: str
+class WebhookOrder(JsonBody, frozen=True):
+    """:param url: an http or https URL."""
+
+    max_bytes = 32 * 1024
+
+    url: Annotated[str, documented(maxLength=MAX_URL_LENGTH)]
     path: str = ROOT
+
+
+class Webhook(Struct):
+    """
+    :param url: the receiver's URL, with any password masked.
+    :param backlog: the number of undelivered changes. A large number is an upper bound.
+    :param last_error: why the last attempt failed, if it did.
+    """
+
+    id: str
+    url: str
+    path: str
+    created_by: str
+    created_at: DateTime
+    state: Literal["active", "failing", "disabled"]
+    backlog: Count
+    last_error: str | None
+
+
+class NewWebhook(Webhook):
+    """
+    The webhook and its signing secret.
+
+    :param secret: the signing secret. It is shown only once.
+    """
+
+    secret: str
+
+
+class Webhooks(Struct):
+    """The webhooks, oldest first."""
+
+    webhooks: list[Webhook]
+
+
+class WebhookTest(Struct):
+    """
+    The outcome of a test, which may be a failure.
+
+    :param delivered: whether the receiver responded with a 2xx status.
+    :param status: the receiver's status, if it responded.
+    """
+
+    delivered: bool
+    status: int | None
+    error: str | None
+
+
+class SkippedMessage(Struct):
+    """The message that was dropped."""
+
+    kind: str
+    path: str
+    error: str
 
 
 class WebhookResource:
@@ -29,73 +91,78 @@ class WebhookResource:
 
     router = Klein()
 
-    def __init__(self, webhooks: Webhooks) -> None:
+    def __init__(self, webhooks: WebhookRegistry) -> None:
         self._webhooks = webhooks
 
-    @route(router, "/v1/webhooks", methods=("POST",))
-    async def add(self, request: Request) -> Response:
-        """Add a webhook, and return it with its secret."""
-        _require_administrator(request)
-        order = decode(await request.body.read(_MAX_BODY_BYTES), _Order)
-        request.audit.path = path = canonical(order.path)
-        status, secret = await self._webhooks.add(request.principal, order.url, path)
-        return json_response(request, _describe(status) | {"secret": secret}, 201, _UNCACHED)
+    @route(router, "/v1/webhooks", methods=("POST",), access=Access.ADMIN, action=_MANAGE, status=201)
+    @Operation("addWebhook", "changes", errors=(409, 504, 507))
+    async def add(self, request: Request, body: WebhookOrder) -> NewWebhook:
+        """
+        Add a webhook.
 
-    @route(router, "/v1/webhooks", methods=("GET",))
-    async def list(self, request: Request) -> Response:
-        """Return all webhooks with their state."""
-        _require_administrator(request)
-        found = [_describe(each) for each in await self._webhooks.statuses()]
-        return json_response(request, {"webhooks": found}, headers=_UNCACHED)
+        All later changes at and below the path are posted to the URL.
+        """
+        request.audit.path = path = canonical(body.path)
+        status, secret = await self._webhooks.add(request.principal, body.url, path)
+        return NewWebhook(**asdict(_describe(status)), secret=secret)
 
-    @route(router, "/v1/webhooks/{id}", methods=("DELETE",))
-    async def remove(self, request: Request) -> Response:
+    @route(router, "/v1/webhooks", access=Access.ADMIN, action=_MANAGE)
+    @Operation("listWebhooks", "changes")
+    async def list(self, request: Request) -> Webhooks:
+        """List the webhooks."""
+        return Webhooks([_describe(each) for each in await self._webhooks.statuses()])
+
+    @route(router, _WEBHOOK, methods=("DELETE",), access=Access.ADMIN, action=_MANAGE)
+    @Operation("removeWebhook", "changes", "The webhook was removed.", errors=(400, 404, 504))
+    async def remove(self, request: Request) -> None:
         """Remove a webhook."""
         await self._webhooks.remove(await _webhook_id(request))
-        return Response(status=204)
 
-    @route(router, "/v1/webhooks/{id}/test", methods=("POST",))
-    async def test(self, request: Request) -> Response:
-        """Send a test message, and return the outcome."""
+    @route(router, f"{_WEBHOOK}/test", methods=("POST",), access=Access.ADMIN, action=_MANAGE, headers={})
+    @Operation("testWebhook", "changes", errors=(400, 404))
+    async def test(self, request: Request) -> WebhookTest:
+        """
+        Send a test message.
+
+        If the receiver accepts the message, a failing webhook is retried immediately.
+        """
         outcome = await self._webhooks.test(await _webhook_id(request))
-        body = {"delivered": outcome.error is None, "status": outcome.status, "error": outcome.error}
-        return json_response(request, body)
+        return WebhookTest(outcome.error is None, outcome.status, outcome.error)
 
-    @route(router, "/v1/webhooks/{id}/enable", methods=("POST",))
-    async def enable(self, request: Request) -> Response:
-        """Resume a disabled webhook, or retry a failing one immediately."""
+    @route(router, f"{_WEBHOOK}/enable", methods=("POST",), access=Access.ADMIN, action=_MANAGE)
+    @Operation("enableWebhook", "changes", "The webhook is enabled.", errors=(400, 404, 504))
+    async def enable(self, request: Request) -> None:
+        """Resume a disabled webhook or retry a failing one."""
         await self._webhooks.enable(await _webhook_id(request))
-        return Response(status=204)
 
-    @route(router, "/v1/webhooks/{id}/skip", methods=("POST",))
-    async def skip(self, request: Request) -> Response:
-        """Drop the message whose delivery has failed, and describe it."""
-        kind, path, error = await self._webhooks.skip(await _webhook_id(request))
-        request.audit.path = path
-        return json_response(request, {"kind": kind, "path": path, "error": error})
+    @route(router, f"{_WEBHOOK}/skip", methods=("POST",), access=Access.ADMIN, action=_MANAGE, headers={})
+    @Operation("skipWebhookMessage", "changes", errors=(400, 404, 409, 504))
+    async def skip(self, request: Request) -> SkippedMessage:
+        """
+        Drop the message whose delivery has failed.
 
-
-def _require_administrator(request: Request) -> None:
-    if not request.principal.is_admin:
-        raise PermissionDenied("only administrators may manage webhooks")
+        Delivery continues with the next message, unless the webhook is disabled.
+        """
+        skipped = SkippedMessage(*await self._webhooks.skip(await _webhook_id(request)))
+        request.audit.path = skipped.path
+        return skipped
 
 
 async def _webhook_id(request: Request) -> str:
-    """Check a request for one webhook, and return the ID."""
-    _require_administrator(request)
-    await reject_body(request, "this request takes no body")
+    """Check that a request for one webhook has no body, and return the ID."""
+    await reject_body(request)
     return request.captured["id"]
 
 
-def _describe(status: HookStatus) -> dict[str, object]:
+def _describe(status: HookStatus) -> Webhook:
     hook = status.hook
-    return {
-        "id": hook.id,
-        "url": without_password(hook.url),
-        "path": hook.path,
-        "created_by": hook.created_by,
-        "created_at": rfc3339(hook.created_at),
-        "state": "disabled" if hook.is_disabled else "active" if status.error is None else "failing",
-        "backlog": status.backlog,
-        "last_error": status.error,
-    }
+    return Webhook(
+        id=hook.id,
+        url=without_password(hook.url),
+        path=hook.path,
+        created_by=hook.created_by,
+        created_at=rfc3339(hook.created_at),
+        state="disabled" if hook.is_disabled else "active" if status.error is None else "failing",
+        backlog=status.backlog,
+        last_error=status.error,
+    )

@@ -5,12 +5,15 @@ from __future__ import annotations
 import re
 import unicodedata
 from collections.abc import Iterable, Mapping
+from typing import Annotated
 from urllib.parse import quote
 
 import msgspec
+from msgspec import UNSET, Meta, UnsetType
 
 from callfs import paths
 from callfs.errors import BadRequest
+from callfs.fs.history_items import Item
 from callfs.metadata.storage.layout import BUCKET, Layout
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import (
@@ -22,6 +25,7 @@ from callfs.model import (
     LocalPlacement,
     S3Placement,
 )
+from callfs.web.schemas import Count, DateTime, documented
 from callfs.web.semantics import user_headers
 from callfs.web.semantics.dates import http_date, rfc3339
 from callfs.web.semantics.digests import repr_digest
@@ -46,21 +50,37 @@ _NEEDS_QUOTING = re.compile(f"[^A-Za-z0-9{re.escape(_PATH_CHARS)}]")
 # Some clients decode anything that looks like percent-encoding, and clients disagree about backslashes.
 _NOT_PLAIN = re.compile(r'[^ -~]|["\\/]|%(?=[0-9A-Fa-f]{2})')
 
+Actions = Annotated[
+    list[Annotated[str, documented(enum=["read", "create", "write", "delete", "manage"])]],
+    Meta(description="The actions that the caller's permissions allow. Present only with actions=true."),
+]
+
 
 class Entry(msgspec.Struct, frozen=True, kw_only=True):
-    """An entry in a directory listing. The last four fields are ``null`` for a directory."""
+    """
+    An entry in a directory listing. etag, content_type, backend and instance_id are null for a directory.
+
+    :param name: the last segment of the path.
+    :param path: the canonical path.
+    :param size: the size in bytes; 0 for a directory.
+    :param mode: four octal digits.
+    :param etag: the value of the ETag header, including its quotes.
+    :param backend: the backend that stores the content.
+    :param instance_id: the node that stores the content.
+    """
 
     name: str
     path: str
     type: InodeType
-    size: int
-    mode: str
+    size: Count
+    mode: Annotated[str, Meta(examples=["0644"])]
     owner: str
-    mtime: str
-    etag: str | None = None
-    content_type: str | None = None
-    backend: str | None = None
-    instance_id: str | None = None
+    mtime: DateTime
+    etag: str | None
+    content_type: str | None
+    backend: str | None
+    instance_id: str | None
+    actions: Actions | UnsetType = UNSET
 
 
 def entry(inode: Inode, instance_id: str) -> Entry:
@@ -233,6 +253,17 @@ def tolerance_header(inode: Inode) -> dict[str, str]:
     """Return the header that reports how many node failures an erasure-coded file tolerates, if applicable."""
     nodes = erasure_tolerance(inode)
     return {} if nodes is None else {"X-CallFS-Erasure-Tolerance": str(nodes)}
+
+
+def retention_headers(item: Item | None) -> dict[str, str]:
+    """Return the headers that tell a client how to undo its DELETE request, if the entry was retained."""
+    if item is None:
+        return {}
+    return {
+        "X-CallFS-Version": item.version,
+        "X-CallFS-Retained-At": rfc3339(item.retained.at),
+        "X-CallFS-Retained-Until": rfc3339(item.retained.expires_at),
+    }
 
 
 def attachment(name: str) -> str:

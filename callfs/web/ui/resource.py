@@ -11,7 +11,7 @@ from callfs.auth.browser_session import BrowserSessions, session_headers
 from callfs.errors import NotFound, PermissionDenied
 from callfs.web.messages import Policy, Request, Response
 from callfs.web.query import Parameter
-from callfs.web.routing import Access, route
+from callfs.web.routing import Access, Operation, route
 from callfs.web.semantics.conditional import ReadOutcome, evaluate_read
 from callfs.web.semantics.representation import JSON, prefers
 from callfs.web.ui import INDEX_FILE, PageFile
@@ -95,16 +95,22 @@ class SessionResource:
         self._now = now
         self._base_path = base_path.rstrip("/")
 
-    @route(router, "/v1/session", methods=("POST",))
+    @route(router, "/v1/session", methods=("POST",), status=204)
+    @Operation("beginSession", "system", "The cookie is set.", errors=(403,))
     async def begin(self, request: Request) -> Response:
-        """Set a cookie that grants read access to files as the API key's user for 12 hours."""
+        """
+        Set a session cookie that lets a browser read files.
+
+        The cookie is valid for at most 12 hours, and only for GET and HEAD under /v1/files.
+        """
         key = bearer_token(request.header("authorization") or "") or ""
         cookie = self._sessions.cookie(request.principal, key, self._now())
         if cookie is None:
             raise PermissionDenied("sessions are only available to users with an API key")
         return Response(status=204, headers=session_headers(request.host, request.secure, self._base_path, cookie))
 
-    @route(router, "/v1/session", methods=("DELETE",))
+    @route(router, "/v1/session", methods=("DELETE",), status=204)
+    @Operation("endSession", "system", "The cookie is cleared.")
     async def end(self, request: Request) -> Response:
         """Clear the session cookie."""
         return Response(status=204, headers=session_headers(request.host, request.secure, self._base_path, None))

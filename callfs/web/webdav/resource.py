@@ -28,10 +28,9 @@ from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.web.bodies import has_empty_body
 from callfs.web.messages import Request, Response
 from callfs.web.rest.files.resource import FileResource
-from callfs.web.rest.history import retention_headers
 from callfs.web.routing import route
 from callfs.web.semantics import conditional, initial_attributes
-from callfs.web.semantics.representation import tolerance_header, validators
+from callfs.web.semantics.representation import retention_headers, tolerance_header, validators
 from callfs.web.webdav import headers, listing, proppatch
 from callfs.web.webdav.headers import PATTERN
 from callfs.web.webdav.properties import proppatch_response

@@ -12,13 +12,14 @@ import enum
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
+from typing import Literal
 
 from callfs.errors import BadRequest, PermissionDenied
 from callfs.web.cors import CorsPolicy
-from callfs.web.openapi.schemas import integer, text
 from callfs.web.parameters import parse_integer
 from callfs.web.query import Parameter
-from callfs.web.routing import Access, RouteEntry
+from callfs.web.routing import Access, Operation, RouteEntry
+from callfs.web.schemas import Count
 
 SUBPROTOCOL = "callfs"
 VERSION = "13"
@@ -47,12 +48,22 @@ ENTRY = RouteEntry(
     Access.USER,
     "websocket",
     (
-        Parameter("mode", "The direction of the transfer.", text(enum=["download", "upload"], default="download")),
-        Parameter("offset", "The byte offset at which a download starts.", integer(minimum=0)),
+        Parameter("mode", "The direction of the transfer.", Literal["download", "upload"], default="download"),
+        Parameter("offset", "The byte offset at which a download starts.", Count),
         Parameter(
             "size",
             "The size of an upload in bytes. The upload is committed once this many have arrived.",
-            integer(minimum=0),
+            Count,
+        ),
+    ),
+    operations=(
+        Operation(
+            "transferByWebSocket",
+            "files",
+            {101: "The WebSocket is open."},
+            errors=(400,),
+            summary="Download or upload a file over a WebSocket",
+            description="Requires a WebSocket upgrade. Any other request refers to an ordinary file below /ws.",
         ),
     ),
 )

@@ -21,7 +21,6 @@ from callfs.web.rest.accounts.groups import GroupResource
 from callfs.web.rest.accounts.keys import KeyResource
 from callfs.web.rest.accounts.users import UserResource
 from callfs.web.rest.changes import ChangeResource
-from callfs.web.rest.endpoints import EndpointResource
 from callfs.web.rest.files.directories import DirectoryResource
 from callfs.web.rest.files.resource import FileResource
 from callfs.web.rest.files.search import SearchResource
@@ -30,7 +29,13 @@ from callfs.web.rest.grants import GrantResource
 from callfs.web.rest.history import HistoryResource
 from callfs.web.rest.policy import PolicyResource
 from callfs.web.rest.status import StatusResource
-from callfs.web.rest.system import HealthResource, MetricsResource, OpenAPIResource, PublicMetricsResource
+from callfs.web.rest.system import (
+    EndpointResource,
+    HealthResource,
+    MetricsResource,
+    OpenAPIResource,
+    PublicMetricsResource,
+)
 from callfs.web.rest.usage import UsageResource
 from callfs.web.rest.webhooks import WebhookResource
 from callfs.web.routing import Access, RouteEntry, route_table

@@ -2,24 +2,49 @@
 
 from __future__ import annotations
 
-import msgspec
+from typing import Annotated
+
 from klein import Klein
+from msgspec import Struct
 
-from callfs.fs.accounts.groups import Groups
-from callfs.web.bodies import reject_body
-from callfs.web.messages import Request, Response
-from callfs.web.responses import json_response
-from callfs.web.rest.accounts.common import NO_BODY, UNCACHED, audited, read_json, require_administrator
-from callfs.web.routing import route
+from callfs.fs.accounts.groups import MAX_MEMBERS_PER_CHANGE
+from callfs.fs.filesystem import Filesystem
+from callfs.web.bodies import JsonBody, reject_body
+from callfs.web.messages import Request
+from callfs.web.rest.accounts import CHANGE_ERRORS, SETTLED
+from callfs.web.routing import Access, Operation, record_subject, route
+from callfs.web.schemas import documented
+
+_MANAGE = "manage groups"
+_Members = Annotated[tuple[str, ...], documented(maxItems=MAX_MEMBERS_PER_CHANGE)]
 
 
-class _Addition(msgspec.Struct, frozen=True):
+class GroupOrder(JsonBody, frozen=True):
+    """
+    A group and its new members.
+
+    :param group: 1 to 64 of A-Z a-z 0-9 . _ @ -
+    """
+
     group: str
-    members: tuple[str, ...] = ()
+    members: _Members = ()
 
 
-class _Removal(msgspec.Struct, frozen=True):
-    members: tuple[str, ...]
+class GroupMembers(JsonBody, frozen=True):
+    """The members to remove."""
+
+    members: _Members
+
+
+class _Group(Struct):
+    group: str
+    members: list[str]
+
+
+class Groups(Struct):
+    """The groups, sorted by name."""
+
+    groups: list[_Group]
 
 
 class GroupResource:
@@ -27,40 +52,38 @@ class GroupResource:
 
     router = Klein()
 
-    def __init__(self, groups: Groups) -> None:
-        self._groups = groups
+    def __init__(self, filesystem: Filesystem) -> None:
+        self._groups = filesystem.accounts.groups
 
-    @route(router, "/v1/groups", methods=("GET",))
-    async def list(self, request: Request) -> Response:
-        """Return all groups with their members."""
-        require_administrator(request, "list groups")
-        groups = [{"group": name, "members": members} for name, members in (await self._groups.members()).items()]
-        return json_response(request, {"groups": groups}, headers=UNCACHED)
+    @route(router, "/v1/groups", access=Access.ADMIN, action="list groups")
+    @Operation("listGroups", "users")
+    async def list(self, request: Request) -> Groups:
+        """List the groups with their members."""
+        return Groups([_Group(name, members) for name, members in (await self._groups.members()).items()])
 
-    @route(router, "/v1/groups", methods=("POST",))
-    async def add(self, request: Request) -> Response:
-        """Create a group if it does not exist, and add members to it."""
-        require_administrator(request, "create groups")
-        body = await read_json(request, _Addition)
-        await self._groups.add(audited(request, "group", body.group), body.members)
-        return Response(status=204)
+    @route(router, "/v1/groups", methods=("POST",), access=Access.ADMIN, action="create groups")
+    @Operation("addToGroup", "users", "The group has these members.", errors=CHANGE_ERRORS, description=SETTLED)
+    async def add(self, request: Request, body: GroupOrder) -> None:
+        """Create a group if needed and add members to it."""
+        record_subject(request, "group", body.group)
+        await self._groups.add(body.group, body.members)
 
-    @route(router, "/v1/groups/{name}", methods=("DELETE",))
-    async def remove(self, request: Request) -> Response:
+    @route(router, "/v1/groups/{name}", methods=("DELETE",), access=Access.ADMIN, action=_MANAGE, subject="group")
+    @Operation("removeGroup", "users", "The group was removed.", errors=CHANGE_ERRORS, description=SETTLED)
+    async def remove(self, request: Request) -> None:
         """Remove a group."""
-        name = _managed_group(request)
-        await reject_body(request, NO_BODY)
-        await self._groups.remove(name)
-        return Response(status=204)
+        await reject_body(request)
+        await self._groups.remove(request.captured["name"])
 
-    @route(router, "/v1/groups/{name}/remove-members", methods=("POST",))
-    async def remove_members(self, request: Request) -> Response:
+    @route(
+        router,
+        "/v1/groups/{name}/remove-members",
+        methods=("POST",),
+        access=Access.ADMIN,
+        action=_MANAGE,
+        subject="group",
+    )
+    @Operation("removeFromGroup", "users", "The users are not members.", errors=CHANGE_ERRORS, description=SETTLED)
+    async def remove_members(self, request: Request, body: GroupMembers) -> None:
         """Remove members from a group."""
-        name = _managed_group(request)
-        await self._groups.remove_members(name, (await read_json(request, _Removal)).members)
-        return Response(status=204)
-
-
-def _managed_group(request: Request) -> str:
-    require_administrator(request, "manage groups")
-    return audited(request, "group", request.captured["name"])
+        await self._groups.remove_members(request.captured["name"], body.members)

@@ -2,36 +2,82 @@
 
 from __future__ import annotations
 
-import msgspec
+from typing import Annotated
+
 from klein import Klein
+from msgspec import Meta, Struct
+from msgspec.structs import asdict
 
 from callfs.auth.signing_secrets import SigningSecrets
 from callfs.errors import BadRequest, Conflict, PermissionDenied
-from callfs.fs.accounts.keys import MAX_KEY_SECONDS, MAX_LABEL_LENGTH, Keys, NewKey
+from callfs.fs.accounts.keys import MAX_KEY_SECONDS, MAX_LABEL_LENGTH
+from callfs.fs.accounts.keys import NewKey as IssuedKey
 from callfs.fs.accounts.s3_keys import access_key_id
+from callfs.fs.filesystem import Filesystem
 from callfs.grants import parse_level
 from callfs.metadata.accounts import Key
 from callfs.model import INTERNAL_USER
 from callfs.paths import ROOT, canonical
-from callfs.web.bodies import reject_body
-from callfs.web.messages import Request, Response
-from callfs.web.openapi.schemas import text
+from callfs.web.bodies import JsonBody, reject_body
+from callfs.web.messages import Request
 from callfs.web.query import Parameter
-from callfs.web.responses import json_response
-from callfs.web.rest.accounts.common import NO_BODY, UNCACHED, audited, read_json, require_administrator
-from callfs.web.routing import route
+from callfs.web.rest.accounts import CHANGE_ERRORS, SETTLED
+from callfs.web.routing import Operation, record_subject, require_administrator, route
+from callfs.web.schemas import DateTime, LevelName
 from callfs.web.semantics.dates import rfc3339
 
-_USER = Parameter("user", "List this user's keys instead. For administrators only.", text(), is_reserved=False)
+_USER = Parameter("user", "List this user's keys instead. For administrators only.", is_reserved=False)
 
 
-class _NewKey(msgspec.Struct, frozen=True):
-    level: str = "write"
+class KeyOrder(JsonBody, frozen=True):
+    """
+    The limits of a new key.
+
+    :param path: the path to which the key is limited.
+    :param user: the key's user, for administrators. Defaults to the caller.
+    :param s3: whether to create a key for the S3 API instead. The node needs auth.key_secret.
+    """
+
+    level: LevelName = "write"
     path: str = ROOT
-    expiry_seconds: int | None = None
-    label: str = ""
+    expiry_seconds: Annotated[int, Meta(ge=1, le=MAX_KEY_SECONDS)] | None = None
+    label: Annotated[str, Meta(max_length=MAX_LABEL_LENGTH)] = ""
     user: str | None = None
     s3: bool = False
+
+
+class _Key(Struct):
+    """:param access_key_id: the access key ID of an S3 key, or null for an API key."""
+
+    id: str
+    user: str
+    level: LevelName
+    path: str
+    label: str
+    created_at: DateTime
+    expires_at: DateTime | None
+    access_key_id: str | None
+
+
+class NewKey(_Key):
+    """
+    The key with its secret.
+
+    :param key: the API key, or the secret access key of an S3 key. It is shown only once.
+    """
+
+    key: str
+
+
+class Keys(Struct):
+    """The keys, oldest first."""
+
+    keys: list[_Key]
+
+
+def _require_unlimited(request: Request) -> None:
+    if request.principal.is_limited:
+        raise PermissionDenied("managing keys requires a key with the level manage and no path")
 
 
 class KeyResource:
@@ -39,25 +85,26 @@ class KeyResource:
 
     router = Klein()
 
-    def __init__(self, keys: Keys, signing: SigningSecrets) -> None:
-        self._keys = keys
+    def __init__(self, filesystem: Filesystem, signing: SigningSecrets) -> None:
+        self._keys = filesystem.accounts.keys
         self._signing = signing
 
-    @route(router, "/v1/keys", methods=("POST",))
-    async def create(self, request: Request) -> Response:
-        """Create a key, and return it."""
-        _require_unlimited(request)
-        body = await read_json(request, _NewKey)
-        if body.expiry_seconds is not None and not 1 <= body.expiry_seconds <= MAX_KEY_SECONDS:
-            raise BadRequest(f"expiry_seconds must be from 1 to {MAX_KEY_SECONDS} (100 years), or omitted")
-        if len(body.label) > MAX_LABEL_LENGTH or "\0" in body.label:
-            raise BadRequest(f"a label can have at most {MAX_LABEL_LENGTH} characters, and no NUL")
+    @route(router, "/v1/keys", methods=("POST",), check=_require_unlimited, status=201)
+    @Operation("createKey", "users", errors=CHANGE_ERRORS)
+    async def create(self, request: Request, body: KeyOrder) -> NewKey:
+        """
+        Create a key.
+
+        Requires a key with the level manage and no path.
+        """
+        if "\0" in body.label:
+            raise BadRequest("a label must not contain NUL")
         level, path = parse_level(body.level), canonical(body.path)
         await self._keys.check_lifetime(request.principal, body.expiry_seconds)
         owner, master = _owner(request, body.user), self._s3_master() if body.s3 else None
         new = await self._keys.create(owner, level, path, body.expiry_seconds, body.label, master)
-        audited(request, "key", new.id)
-        return json_response(request, describe_new_key(new), 201, UNCACHED)
+        record_subject(request, "key", new.id)
+        return describe_new_key(new)
 
     def _s3_master(self) -> bytes:
         if not self._signing.masters:
@@ -67,28 +114,21 @@ class KeyResource:
             )
         return self._signing.masters[0]
 
-    @route(router, "/v1/keys", methods=("GET",), parameters=(_USER,))
-    async def list(self, request: Request) -> Response:
-        """Return a user's keys, without their secrets."""
-        _require_unlimited(request)
-        found = await self._keys.of_user(_owner(request, request.query("user")))
-        keys = [_describe(each.name, each.value) for each in found]
-        return json_response(request, {"keys": keys}, headers=UNCACHED)
+    @route(router, "/v1/keys", parameters=(_USER,), check=_require_unlimited)
+    @Operation("listKeys", "users", errors=(400, 403, 404, 409))
+    async def list(self, request: Request) -> Keys:
+        """List the caller's stored keys."""
+        found = await self._keys.of_user(_owner(request, _USER.of(request)))
+        return Keys([_describe(each.name, each.value) for each in found])
 
-    @route(router, "/v1/keys/{id}", methods=("DELETE",))
-    async def revoke(self, request: Request) -> Response:
+    @route(router, "/v1/keys/{id}", methods=("DELETE",), check=_require_unlimited)
+    @Operation("revokeKey", "users", "The key was revoked.", errors=CHANGE_ERRORS, description=SETTLED)
+    async def revoke(self, request: Request) -> None:
         """Revoke a key."""
-        _require_unlimited(request)
-        await reject_body(request, NO_BODY)
+        await reject_body(request)
         owner = None if request.principal.is_admin else request.principal.user
         await self._keys.revoke(request.captured["id"], owner)
-        audited(request, "key", request.captured["id"])
-        return Response(status=204)
-
-
-def _require_unlimited(request: Request) -> None:
-    if request.principal.is_limited:
-        raise PermissionDenied("managing keys requires a key with the level manage and no path")
+        record_subject(request, "key", request.captured["id"])
 
 
 def _owner(request: Request, user: str | None) -> str:
@@ -101,19 +141,19 @@ def _owner(request: Request, user: str | None) -> str:
     return request.principal.user
 
 
-def describe_new_key(new: NewKey) -> dict[str, object]:
-    """Return the JSON fields of a key, including the key itself."""
-    return _describe(new.id, new.key) | {"key": new.token}
+def describe_new_key(new: IssuedKey) -> NewKey:
+    """Return the JSON form of a key, including the key itself."""
+    return NewKey(**asdict(_describe(new.id, new.key)), key=new.token)
 
 
-def _describe(key_id: str, key: Key) -> dict[str, object]:
-    return {
-        "id": key_id,
-        "user": key.user,
-        "level": key.level.label,
-        "path": key.path,
-        "label": key.label,
-        "created_at": rfc3339(key.created_at),
-        "expires_at": None if key.expires_at is None else rfc3339(key.expires_at),
-        "access_key_id": access_key_id(key_id) if key.is_s3 else None,
-    }
+def _describe(key_id: str, key: Key) -> _Key:
+    return _Key(
+        id=key_id,
+        user=key.user,
+        level=key.level.label,
+        path=key.path,
+        label=key.label,
+        created_at=rfc3339(key.created_at),
+        expires_at=None if key.expires_at is None else rfc3339(key.expires_at),
+        access_key_id=access_key_id(key_id) if key.is_s3 else None,
+    )

@@ -2,45 +2,130 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 import msgspec
 from klein import Klein
-from msgspec import UNSET, UnsetType
+from msgspec import UNSET, Struct, UnsetType
 from msgspec.structs import asdict, replace
 
 from callfs.errors import Conflict
-from callfs.fs.accounts.registry import Accounts
-from callfs.fs.users import Users
-from callfs.metadata.accounts import User
+from callfs.fs.filesystem import Filesystem
+from callfs.metadata.accounts import User as UserRecord
 from callfs.metadata.quotas import NO_QUOTA, changed_quota
-from callfs.web.bodies import reject_body
-from callfs.web.messages import Request, Response
-from callfs.web.responses import json_response
-from callfs.web.rest.accounts.common import NO_BODY, UNCACHED, audited, read_json, require_administrator
-from callfs.web.rest.accounts.keys import describe_new_key
-from callfs.web.routing import route
+from callfs.web.bodies import JsonBody, reject_body
+from callfs.web.messages import Request
+from callfs.web.rest.accounts import CHANGE_ERRORS, SETTLED
+from callfs.web.rest.accounts.keys import NewKey, describe_new_key
+from callfs.web.rest.usage import Quota
+from callfs.web.routing import Access, Operation, record_subject, route
+from callfs.web.schemas import Count, LevelName
+
+_MANAGE = "manage users"
+_USER = "/v1/users/{name}"
 
 
-class _Settings(msgspec.Struct, frozen=True, kw_only=True):
+class UserChange(JsonBody, frozen=True, kw_only=True):
+    """
+    The settings of a user. Omitted fields are unchanged, and null removes a limit of the quota.
+
+    :param is_restricted: whether only grants give the user access.
+    :param is_disabled: whether the user's keys and links are refused.
+    """
+
     is_admin: bool | UnsetType = UNSET
     is_restricted: bool | UnsetType = UNSET
     is_disabled: bool | UnsetType = UNSET
-    quota: dict[str, int | None] = {}
+    quota: Quota = Quota()
 
-    def apply(self, user: User) -> User:
+    def apply(self, user: UserRecord) -> UserRecord:
         """Return the record with these settings."""
         flags = {name: value for name, value in asdict(self).items() if isinstance(value, bool)}
-        quota = changed_quota(user.quota or NO_QUOTA, self.quota)
+        quota = changed_quota(user.quota or NO_QUOTA, msgspec.to_builtins(self.quota))
         return replace(user, **flags, quota=None if quota == NO_QUOTA else quota)
 
 
-class _NewUser(_Settings, frozen=True, kw_only=True):
+class UserOrder(UserChange, frozen=True, kw_only=True):
+    """
+    A new user.
+
+    :param user: 1 to 64 of A-Z a-z 0-9 . _ @ -
+    """
+
     user: str
 
 
-class _Rotation(msgspec.Struct, frozen=True):
+class Rotation(JsonBody, frozen=True):
+    """:param now: whether to revoke the previous secrets, remove the password and end all sessions."""
+
     now: bool = False
+
+
+class User(Struct):
+    """The name and role of a user."""
+
+    user: str
+    is_admin: bool
+
+
+class Users(Struct):
+    """The users, sorted by name."""
+
+    users: list[User]
+
+
+class Me(User):
+    """
+    The caller.
+
+    :param is_admin: false for an administrator's limited key.
+    :param key_id: the ID of the key, or null for a key in the configuration.
+    :param path: the path to which the key is limited.
+    """
+
+    is_restricted: bool
+    groups: Sequence[str]
+    quota: Quota
+    key_id: str | None
+    level: LevelName
+    path: str
+
+
+class Account(User):
+    """
+    A user with their settings.
+
+    :param is_restricted: whether only grants give the user access.
+    :param is_disabled: whether the user's keys and links are refused.
+    :param stored_keys: the number of keys in the metadata store.
+    :param configured_keys: the number of keys in this node's configuration.
+    """
+
+    is_restricted: bool
+    is_disabled: bool
+    groups: Sequence[str]
+    quota: Quota
+    stored_keys: Count
+    configured_keys: Count
+
+
+class Accounts(Struct):
+    """The users with their settings, sorted by name."""
+
+    accounts: list[Account]
+
+
+class NewUser(Account):
+    """
+    The user and their first key.
+
+    :param key: the API key. It is shown only once.
+    :param warning: why the user has no home.
+    """
+
+    key: str
+    home: str | None
+    warning: str | None
 
 
 class UserResource:
@@ -52,114 +137,111 @@ class UserResource:
 
     router = Klein()
 
-    def __init__(self, users: Users, accounts: Accounts, configured_keys: Callable[[str], int]) -> None:
-        self._users = users
-        self._accounts = accounts
+    def __init__(self, filesystem: Filesystem, configured_keys: Callable[[str], int]) -> None:
+        self._users = filesystem.users
+        self._accounts = filesystem.accounts
         self._configured_keys = configured_keys
 
-    @route(router, "/v1/whoami", methods=("GET",))
-    async def whoami(self, request: Request) -> Response:
-        """Return the user that the API key belongs to."""
+    @route(router, "/v1/whoami")
+    @Operation("whoami", "system")
+    async def whoami(self, request: Request) -> User:
+        """Get the user that the API key belongs to."""
+        return User(request.principal.user, request.principal.is_admin)
+
+    @route(router, "/v1/me")
+    @Operation("getMe", "users")
+    async def me(self, request: Request) -> Me:
+        """Get the caller's role, groups and quota, and the limits of their key."""
         principal = request.principal
-        return json_response(request, {"user": principal.user, "is_admin": principal.is_admin}, headers=UNCACHED)
+        return Me(
+            user=principal.user,
+            is_admin=principal.is_admin,
+            is_restricted=principal.is_restricted,
+            groups=principal.groups,
+            quota=Quota.of(principal.quota),
+            key_id=principal.key_id,
+            level=principal.level.label,
+            path=principal.scope,
+        )
 
-    @route(router, "/v1/me", methods=("GET",))
-    async def me(self, request: Request) -> Response:
-        """Return the caller's role, groups and quota, and the limits of their key."""
-        principal = request.principal
-        body = {
-            "user": principal.user,
-            "is_admin": principal.is_admin,
-            "is_restricted": principal.is_restricted,
-            "groups": principal.groups,
-            "quota": principal.quota or NO_QUOTA,
-            "key_id": principal.key_id,
-            "level": principal.level.label,
-            "path": principal.scope,
-        }
-        return json_response(request, body, headers=UNCACHED)
+    @route(router, "/v1/users", access=Access.ADMIN, action="list users")
+    @Operation("listUsers", "system")
+    async def list(self, request: Request) -> Users:
+        """List the names and roles of all users."""
+        return Users(
+            [User(name, self._is_admin(name, user)) for name, user in (await self._accounts.all()).items()]
+        )
 
-    @route(router, "/v1/users", methods=("GET",))
-    async def list(self, request: Request) -> Response:
-        """Return the names and roles of all users, ordered by name."""
-        require_administrator(request, "list users")
-        found = (await self._accounts.all()).items()
-        users = [{"user": name, "is_admin": self._is_admin(name, user)} for name, user in found]
-        return json_response(request, {"users": users}, headers=UNCACHED)
+    @route(router, "/v1/accounts", access=Access.ADMIN, action="list users")
+    @Operation("listAccounts", "users")
+    async def list_in_full(self, request: Request) -> Accounts:
+        """List all users with their settings."""
+        return Accounts([self._describe(name, user) for name, user in (await self._accounts.all()).items()])
 
-    @route(router, "/v1/accounts", methods=("GET",))
-    async def list_in_full(self, request: Request) -> Response:
-        """Return all users with their settings, ordered by name."""
-        require_administrator(request, "list users")
-        found = [self._describe(name, user) for name, user in (await self._accounts.all()).items()]
-        return json_response(request, {"accounts": found}, headers=UNCACHED)
+    @route(router, "/v1/users", methods=("POST",), access=Access.ADMIN, action="add users", status=201)
+    @Operation("addUser", "users", errors=(409, 504, 507))
+    async def add(self, request: Request, body: UserOrder) -> NewUser:
+        """Add a user with a key and a home directory."""
+        record_subject(request, "user", body.user)
+        new = await self._accounts.add(body.user, body.apply)
+        account = self._describe(body.user, new.user)
+        return NewUser(**asdict(account), key=new.token or "", home=new.home, warning=new.warning)
 
-    @route(router, "/v1/users", methods=("POST",))
-    async def add(self, request: Request) -> Response:
-        """Add a user, and return their first key."""
-        require_administrator(request, "add users")
-        body = await read_json(request, _NewUser)
-        new = await self._accounts.add(audited(request, "user", body.user), body.apply)
-        more = {"key": new.token, "home": new.home, "warning": new.warning}
-        return json_response(request, self._describe(body.user, new.user) | more, 201, UNCACHED)
+    @route(router, _USER, access=Access.ADMIN, action=_MANAGE, subject="user")
+    @Operation("getUser", "users", errors=(404, 409))
+    async def read(self, request: Request) -> Account:
+        """Get a user's settings."""
+        name = request.captured["name"]
+        return self._describe(name, await self._accounts.get(name))
 
-    @route(router, "/v1/users/{name}", methods=("GET",))
-    async def read(self, request: Request) -> Response:
-        """Return a user's settings."""
-        name = _managed_user(request)
-        return json_response(request, self._describe(name, await self._accounts.get(name)), headers=UNCACHED)
-
-    @route(router, "/v1/users/{name}", methods=("PATCH",))
-    async def change(self, request: Request) -> Response:
+    @route(router, _USER, methods=("PATCH",), access=Access.ADMIN, action=_MANAGE, subject="user", headers={})
+    @Operation("changeUser", "users", errors=CHANGE_ERRORS, description=SETTLED)
+    async def change(self, request: Request, body: UserChange) -> Account:
         """Change a user's settings."""
-        name = _managed_user(request)
-        settings = await read_json(request, _Settings)
-        if settings.is_disabled is True or settings.is_admin is False:
+        name = request.captured["name"]
+        if body.is_disabled is True or body.is_admin is False:
             _refuse_lockout(request, name)
         configured = self._users.configured(name)
-        if configured is not None and settings.is_admin is not UNSET:
+        if configured is not None and body.is_admin is not UNSET:
             raise Conflict(f"{name} is defined in the configuration; change their role in auth.admins")
 
-        def change(user: User) -> User:
-            return settings.apply(user.without_sessions() if settings.is_disabled is True else user)
+        def change(user: UserRecord) -> UserRecord:
+            return body.apply(user.without_sessions() if body.is_disabled is True else user)
 
-        return json_response(request, self._describe(name, await self._accounts.change(name, change)))
+        return self._describe(name, await self._accounts.change(name, change))
 
-    @route(router, "/v1/users/{name}", methods=("DELETE",))
-    async def remove(self, request: Request) -> Response:
-        """Remove a user."""
-        name = _managed_user(request)
-        await reject_body(request, NO_BODY)
-        _refuse_lockout(request, name)
-        await self._accounts.remove(name)
-        return Response(status=204)
+    @route(router, _USER, methods=("DELETE",), access=Access.ADMIN, action=_MANAGE, subject="user")
+    @Operation("removeUser", "users", "The user was removed.", errors=CHANGE_ERRORS, description=SETTLED)
+    async def remove(self, request: Request) -> None:
+        """
+        Remove a user.
 
-    @route(router, "/v1/users/{name}/rotate", methods=("POST",))
-    async def rotate(self, request: Request) -> Response:
+        The user's keys, memberships, links, locks and uploads end. Files stay.
+        """
+        await reject_body(request)
+        _refuse_lockout(request, request.captured["name"])
+        await self._accounts.remove(request.captured["name"])
+
+    @route(router, f"{_USER}/rotate", methods=("POST",), access=Access.ADMIN, action=_MANAGE, subject="user")
+    @Operation("rotateKey", "users", errors=CHANGE_ERRORS, description=SETTLED)
+    async def rotate(self, request: Request, body: Rotation) -> NewKey:
         """Give a user's first key a new secret."""
-        name = _managed_user(request)
-        new = await self._accounts.keys.rotate(name, (await read_json(request, _Rotation)).now)
-        return json_response(request, describe_new_key(new), headers=UNCACHED)
+        return describe_new_key(await self._accounts.keys.rotate(request.captured["name"], body.now))
 
-    def _is_admin(self, name: str, user: User) -> bool:
+    def _is_admin(self, name: str, user: UserRecord) -> bool:
         return (self._users.configured(name) or user).is_admin
 
-    def _describe(self, name: str, user: User) -> dict[str, object]:
-        return {
-            "user": name,
-            "is_admin": self._is_admin(name, user),
-            "is_restricted": user.is_restricted,
-            "is_disabled": user.is_disabled,
-            "groups": user.groups,
-            "quota": user.quota or NO_QUOTA,
-            "stored_keys": len(user.keys),
-            "configured_keys": self._configured_keys(name),
-        }
-
-
-def _managed_user(request: Request) -> str:
-    require_administrator(request, "manage users")
-    return audited(request, "user", request.captured["name"])
+    def _describe(self, name: str, user: UserRecord) -> Account:
+        return Account(
+            user=name,
+            is_admin=self._is_admin(name, user),
+            is_restricted=user.is_restricted,
+            is_disabled=user.is_disabled,
+            groups=user.groups,
+            quota=Quota.of(user.quota),
+            stored_keys=len(user.keys),
+            configured_keys=self._configured_keys(name),
+        )
 
 
 def _refuse_lockout(request: Request, name: str) -> None:

@@ -12,23 +12,37 @@ import base64
 import binascii
 import hashlib
 import re
+from typing import Annotated
+
+from msgspec import UNSET, Meta, UnsetType
 
 from callfs.errors import BadRequest
 from callfs.paths import MAX_PATH_BYTES, MAX_SEGMENT_BYTES
-from callfs.web.openapi.schemas import integer, text
+from callfs.web.messages import Request
 from callfs.web.query import Parameter
+from callfs.web.schemas import Cursor
 
 MAX_LIMIT = 10_000
-PAGE_PARAMETERS = (
-    Parameter("limit", "The maximum number of items in this page.", integer(minimum=1, maximum=MAX_LIMIT)),
-    Parameter("cursor", "The next_cursor value of the previous page.", text(pattern="^[A-Za-z0-9_-]+$")),
-)
+DEFAULT_LIMIT = 1000
+LIMIT = Parameter("limit", "The maximum number of items in this page.", Annotated[int, Meta(ge=1, le=MAX_LIMIT)])
+CURSOR = Parameter("cursor", "The next_cursor value of the previous page.", Cursor)
 
 _VERSION = b"\x01"
 _CHECKSUM_BYTES = 8
 # A listing also includes the children of a directory whose own path has the maximum length.
 _MAX_BYTES = _CHECKSUM_BYTES + MAX_PATH_BYTES + 1 + MAX_SEGMENT_BYTES
 _CURSOR_PATTERN = re.compile(rf"[A-Za-z0-9_-]{{12,{-(-_MAX_BYTES * 4 // 3)}}}")
+
+
+def position(request: Request, directory: str, recursive: bool) -> str:
+    """Return the decoded ``cursor`` of a request, or an empty string for the first page."""
+    cursor = CURSOR.of(request)
+    return "" if cursor is None else decode_cursor(cursor, directory, recursive)
+
+
+def next_cursor(directory: str, recursive: bool, after: str | None) -> str | UnsetType:
+    """Return the field ``next_cursor`` of a page, which is absent from the last one."""
+    return UNSET if after is None else encode_cursor(directory, recursive, after)
 
 
 def encode_cursor(directory: str, recursive: bool, after: str) -> str:

@@ -8,20 +8,23 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
+from typing import Annotated, Literal, cast
 
 import msgspec
 from klein import Klein
+from msgspec import UNSET, Struct, UnsetType
+from msgspec.structs import replace
 
 from callfs.errors import BadRequest
 from callfs.fs.filesystem import Filesystem, Page
 from callfs.fs.listing import Listing
 from callfs.web.messages import Request, Response
-from callfs.web.openapi.schemas import boolean, integer
-from callfs.web.parameters import parse_boolean, parse_integer, parse_integer_or_none
+from callfs.web.parameters import parse_integer_or_none
 from callfs.web.query import Parameter
-from callfs.web.rest.files.cursors import MAX_LIMIT, PAGE_PARAMETERS, decode_cursor, encode_cursor
-from callfs.web.routing import route
-from callfs.web.semantics.representation import JSON, NDJSON, encode_entries, entry, prefers
+from callfs.web.rest.files.cursors import CURSOR, LIMIT, MAX_LIMIT, next_cursor, position
+from callfs.web.routing import Operation, route
+from callfs.web.schemas import Cursor, documented
+from callfs.web.semantics.representation import JSON, NDJSON, Actions, Entry, encode_entries, entry, prefers
 
 FindActions = Callable[[Page], Awaitable[dict[str, list[str]]]]
 
@@ -45,28 +48,39 @@ async def _json_lines(listing: Listing, instance_id: str, find_actions: FindActi
 def _encode(page: Page, instance_id: str, actions: dict[str, list[str]] | None) -> list[bytes]:
     if actions is None:
         return encode_entries(page.entries, instance_id)
-    return [
-        msgspec.json.encode(msgspec.structs.asdict(entry(inode, instance_id)) | {"actions": actions[inode.path]})
-        for inode in page.entries
-    ]
+    entries = (replace(entry(inode, instance_id), actions=actions[inode.path]) for inode in page.entries)
+    return [msgspec.json.encode(each) for each in entries]
 
 
 DEFAULT_DEPTH = 100
 MAX_DEPTH = 1000
 
-ACTIONS = Parameter(
-    "actions", "Add the actions that the caller is permitted to take.", boolean(), is_reserved=False
+ACTIONS = Parameter("actions", "Add the actions that the caller is permitted to take.", bool, is_reserved=False)
+_RECURSIVE = Parameter("recursive", "List all descendants instead of only the direct children.", bool)
+_MAX_DEPTH = Parameter(
+    "max_depth",
+    "The deepest level to include; 0 lists only the direct children.",
+    Annotated[int, documented(minimum=0, maximum=MAX_DEPTH, default=DEFAULT_DEPTH)],
 )
-PARAMETERS = (
-    Parameter("recursive", "List all descendants instead of only the direct children.", boolean()),
-    Parameter(
-        "max_depth",
-        "The deepest level to include; 0 lists only the direct children.",
-        integer(minimum=0, maximum=MAX_DEPTH, default=DEFAULT_DEPTH),
-    ),
-    ACTIONS,
-    *PAGE_PARAMETERS,
-)
+
+
+class DirectoryPage(Struct, kw_only=True):
+    """
+    One page of entries.
+
+    :param max_depth: present only in a recursive listing.
+    :param count: the number of items in this page.
+    :param next_cursor: present only if there are more entries.
+    """
+
+    path: str
+    type: Literal["directory"]
+    recursive: bool
+    max_depth: int | UnsetType = UNSET
+    actions: Actions | UnsetType = UNSET
+    count: int
+    items: list[Entry]
+    next_cursor: Cursor | UnsetType = UNSET
 
 
 class DirectoryResource:
@@ -87,27 +101,33 @@ class DirectoryResource:
         router,
         "/v1/directories/{path}",
         methods=("GET", "HEAD"),
-        parameters=PARAMETERS,
+        parameters=(_RECURSIVE, _MAX_DEPTH, ACTIONS, LIMIT, CURSOR),
         hint="to create a directory, use POST /v1/files/<path>/ with a trailing slash; modify it at the same URL",
+    )
+    @Operation(
+        "listDirectory",
+        "directories",
+        "One page of entries.",
+        head="headDirectory",
+        errors=(400, 404),
+        returns={JSON: DirectoryPage, NDJSON: Entry},
     )
     async def list(self, request: Request) -> Response:
         """
-        List one page of a directory's children or descendants, or stream all entries as newline-delimited JSON.
+        List a directory in pages.
+
+        With Accept: application/x-ndjson, all entries are streamed, one per line.
         """
-        recursive = parse_boolean("recursive", request.query("recursive"))
-        cursor = request.query("cursor")
-        limit = request.query("limit")
-        max_entries = None if limit is None else parse_integer("limit", limit, 1, MAX_LIMIT)
-        max_depth = _max_depth(request.query("max_depth")) if recursive else None
+        recursive, max_entries = _RECURSIVE.of(request), LIMIT.of(request)
+        max_depth = _max_depth(_MAX_DEPTH.of(request)) if recursive else None
         as_lines = prefers(request.header("accept"), NDJSON, JSON)
-        with_actions = parse_boolean("actions", request.query("actions"))
-        find_actions = partial(self._filesystem.actions, request.principal) if with_actions else None
+        find_actions = partial(self._filesystem.actions, request.principal) if ACTIONS.of(request) else None
         listing = await self._filesystem.listing(
             request.principal,
             request.path,
             recursive,
             max_depth,
-            after="" if cursor is None else decode_cursor(cursor, request.path, recursive),
+            after=position(request, request.path, recursive),
             limit=max_entries if as_lines else max_entries or MAX_LIMIT,
         )
         headers = {
@@ -153,12 +173,14 @@ async def _page_document(
         actions = find_actions and await find_actions(page)
         items += _encode(page, instance_id, actions)
         after = page.after
-    fields: dict[str, object] = {"path": path, "type": "directory", "recursive": recursive}
-    if max_depth is not None:
-        fields["max_depth"] = max_depth
-    if actions is not None:
-        fields["actions"] = actions[path]
-    fields |= {"count": len(items), "items": msgspec.Raw(b"[" + b",".join(items) + b"]")}
-    if after is not None:
-        fields["next_cursor"] = encode_cursor(path, recursive, after)
-    return msgspec.json.encode(fields), len(items)
+    document = DirectoryPage(
+        path=path,
+        type="directory",
+        recursive=recursive,
+        max_depth=UNSET if max_depth is None else max_depth,
+        actions=UNSET if actions is None else actions[path],
+        count=len(items),
+        items=cast("list[Entry]", msgspec.Raw(b"[" + b",".join(items) + b"]")),  # encoded page by page
+        next_cursor=next_cursor(path, recursive, after),
+    )
+    return msgspec.json.encode(document), len(items)

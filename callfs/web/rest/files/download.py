@@ -9,7 +9,27 @@ from callfs.backends.interfaces import ContentReader, IBlobReader
 from callfs.fs.filesystem import OpenFile
 from callfs.model import ByteRange, Inode
 from callfs.web.messages import BlobBody, Policy, Request, Response
+from callfs.web.query import Parameter
 from callfs.web.semantics import conditional, ranges, representation, user_headers
+
+CONDITIONS = (
+    Parameter("If-Match", "Proceed only if the entity tag is one of these; * matches any."),
+    Parameter(
+        "If-None-Match", "Proceed only if the entity tag is none of these; * requires that the path does not exist."
+    ),
+    Parameter("If-Unmodified-Since", "Proceed only if the resource has not been modified since this HTTP date."),
+)
+RANGE_HEADERS = (
+    Parameter("Range", "bytes=first-last. Multiple ranges are returned as multipart/byteranges."),
+    Parameter("If-Range", "Apply Range only if this entity tag or date is current."),
+)
+READ_HEADERS = (
+    *CONDITIONS,
+    Parameter("If-Modified-Since", "Return 304 if not modified since this HTTP date."),
+    *RANGE_HEADERS,
+)
+READ_RESULTS = {206: "The requested range or ranges.", 304: "Not modified."}
+"""The responses to a download other than 200."""
 
 
 def head_response(request: Request, inode: Inode, instance_id: str, *, as_attachment: bool = False) -> Response:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import re
 from contextlib import suppress
+from typing import Annotated
 
-import msgspec
-from msgspec import UNSET, UnsetType
+from msgspec import UNSET, Struct, UnsetType
 
 from callfs import paths
 from callfs import permissions as access
@@ -15,37 +15,69 @@ from callfs.fs.filesystem import MoveRequest
 from callfs.metadata import user_attributes
 from callfs.metadata.commands import AttributeChanges
 from callfs.model import Inode, Preconditions, Principal
-from callfs.web.bodies import decode
+from callfs.web.bodies import JsonBody, read_json
 from callfs.web.messages import Request
-from callfs.web.rest.files.placement_options import PlacementValidator
+from callfs.web.rest.files.placement_options import RELOCATION_TARGETS, PlacementValidator
+from callfs.web.schemas import DateTime, documented
 from callfs.web.semantics.initial_attributes import parse_mode, parse_mtime
-from callfs.web.semantics.representation import STORED_HEADERS, storable_content_type, storable_header
+from callfs.web.semantics.representation import (
+    MAX_CONTENT_TYPE_CHARACTERS,
+    STORED_HEADERS,
+    storable_content_type,
+    storable_header,
+)
 
-MAX_BODY_BYTES = 1024 * 1024
 _USER = re.compile(r"[A-Za-z0-9._@-]{1,64}")
 
 
-class Change(msgspec.Struct, frozen=True, kw_only=True):
-    """The JSON body of a PATCH request."""
+class Change(JsonBody, frozen=True, kw_only=True):
+    """
+    The changes to apply. At least one is required.
+
+    :param name: the new name within the same directory: one path segment.
+    :param destination: the absolute path to move to. Mutually exclusive with name.
+    :param backend: relocate the content to this backend.
+    :param instance: relocate the content to this node.
+    :param overwrite: replace a file, or an empty directory, at the destination.
+    :param create_parents: create missing parent directories of the destination.
+    :param mode: octal digits.
+    :param content_type: a media type.
+    :param owner: administrators only.
+    :param headers: stored headers such as Content-Encoding, by name. An empty string removes one.
+    :param tags: new values by key. null removes a key, and other keys are unchanged. Files only.
+    :param metadata: the user metadata, as for tags.
+    """
+
+    max_bytes = 1024 * 1024
 
     name: str | UnsetType = UNSET
     destination: str | UnsetType = UNSET
-    backend: str | UnsetType = UNSET
+    backend: Annotated[str, documented(enum=list(RELOCATION_TARGETS))] | UnsetType = UNSET
     instance: str | UnsetType = UNSET
     overwrite: bool | UnsetType = UNSET
     create_parents: bool | UnsetType = UNSET
-    mode: str | UnsetType = UNSET
-    mtime: str | UnsetType = UNSET
-    content_type: str | UnsetType = UNSET
-    owner: str | UnsetType = UNSET
+    mode: Annotated[str, documented(pattern="^[0-7]{3,4}$", examples=["0644"])] | UnsetType = UNSET
+    mtime: DateTime | UnsetType = UNSET
+    content_type: Annotated[str, documented(maxLength=MAX_CONTENT_TYPE_CHARACTERS)] | UnsetType = UNSET
+    owner: Annotated[str, documented(pattern=f"^{_USER.pattern}$")] | UnsetType = UNSET
     headers: dict[str, str] | UnsetType = UNSET
     tags: dict[str, str | None] = {}
     metadata: dict[str, str | None] = {}
 
 
+class Changed(Struct):
+    """
+    The result of a change.
+
+    :param path: the new canonical path.
+    """
+
+    path: str
+
+
 async def read_change(request: Request) -> Change:
     """Read the body of a PATCH request, and record its destination for the log."""
-    change = decode(await request.body.read(MAX_BODY_BYTES), Change)
+    change = await read_json(request, Change)
     with suppress(BadRequest):  # reported when the change is validated
         if change.name is not UNSET:
             request.audit.destination = paths.join(paths.parent(request.path), paths.valid_name(change.name))

@@ -39,7 +39,6 @@ from callfs.web.rest.files.placement_options import PARAMETERS as PLACEMENT
 from callfs.web.rest.files.placement_options import PlacementValidator
 from callfs.web.rest.files.shards import build_manifest
 from callfs.web.rest.files.thumbnail import THUMBNAIL, is_thumbnail_request, thumbnail_response
-from callfs.web.rest.history import retention_headers
 from callfs.web.routing import route
 from callfs.web.semantics import conditional, digests, initial_attributes, user_headers
 from callfs.web.semantics.dates import rfc3339
@@ -48,6 +47,7 @@ from callfs.web.semantics.representation import (
     common_headers,
     content_type_to_store,
     location,
+    retention_headers,
     stored_headers,
     tolerance_header,
     validators,

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Any
+from functools import partial
+from typing import Annotated, Literal
 
-import msgspec
 from klein import Klein
+from msgspec import UNSET, Meta, Struct, UnsetType
+from msgspec.structs import asdict, replace
 
 from callfs.errors import BadRequest
 from callfs.fs.filesystem import Filesystem
@@ -14,31 +16,45 @@ from callfs.metadata import user_attributes
 from callfs.model import Inode, InodeType, Principal
 from callfs.paths import MAX_SEGMENT_BYTES
 from callfs.permissions import may_read_entry
-from callfs.web.messages import Request, Response
-from callfs.web.openapi.schemas import integer, text
-from callfs.web.parameters import parse_boolean, parse_integer, parse_time
+from callfs.web.messages import Request
+from callfs.web.parameters import parse_time
 from callfs.web.query import Parameter
-from callfs.web.responses import json_response
-from callfs.web.rest.files.cursors import MAX_LIMIT, PAGE_PARAMETERS, decode_cursor, encode_cursor
+from callfs.web.rest.files.cursors import CURSOR, DEFAULT_LIMIT, LIMIT, next_cursor, position
 from callfs.web.rest.files.directories import ACTIONS
-from callfs.web.routing import route
-from callfs.web.semantics.representation import entry
+from callfs.web.routing import Operation, route
+from callfs.web.schemas import Cursor
+from callfs.web.semantics.representation import Entry, entry
 
-DEFAULT_LIMIT = 1000
-_MAX_SIZE = (1 << 63) - 1
-_TYPES = [each.value for each in InodeType]
-
-_FILTERS = (
-    ("name", "A pattern for the whole name, with the wildcards * and ?. Case is ignored.", text()),
-    ("type", "The type of the entries.", text(enum=_TYPES)),
-    ("min_size", "Only files of at least this many bytes.", integer(minimum=0)),
-    ("max_size", "Only files of at most this many bytes.", integer(minimum=0)),
-    ("modified_after", "Only entries modified at or after this RFC 3339 time or UTC date.", text()),
-    ("modified_before", "Only entries modified before this RFC 3339 time or UTC date.", text()),
-    ("tag", "Only files with all of these comma-separated tags, each as KEY or KEY=VALUE.", text()),
-)
-PARAMETERS = (*(Parameter(*each, is_reserved=False) for each in _FILTERS), ACTIONS, *PAGE_PARAMETERS)
+_Size = Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
+_filter = partial(Parameter, is_reserved=False)
+_NAME = _filter("name", "A pattern for the whole name, with the wildcards * and ?. Case is ignored.")
+_TYPE = _filter("type", "The type of the entries.", Literal["file", "directory"])
+_MIN_SIZE = _filter("min_size", "Only files of at least this many bytes.", _Size)
+_MAX_SIZE = _filter("max_size", "Only files of at most this many bytes.", _Size)
+_AFTER = _filter("modified_after", "Only entries modified at or after this RFC 3339 time or UTC date.")
+_BEFORE = _filter("modified_before", "Only entries modified before this RFC 3339 time or UTC date.")
+_TAG = _filter("tag", "Only files with all of these comma-separated tags, each as KEY or KEY=VALUE.")
+PARAMETERS = (_NAME, _TYPE, _MIN_SIZE, _MAX_SIZE, _AFTER, _BEFORE, _TAG, ACTIONS, LIMIT, CURSOR)
 _NAMES = [parameter.name for parameter in PARAMETERS]
+
+
+class _Match(Entry, frozen=True, kw_only=True):
+    tags: dict[str, str]
+    metadata: dict[str, str]
+
+
+class SearchPage(Struct):
+    """
+    One page of matches.
+
+    :param count: the number of items in this page.
+    :param next_cursor: present until the whole tree has been examined.
+    """
+
+    path: str
+    count: int
+    items: list[_Match]
+    next_cursor: Cursor | UnsetType = UNSET
 
 
 class SearchResource:
@@ -55,65 +71,57 @@ class SearchResource:
         self._filesystem = filesystem
         self._instance_id = instance_id
 
-    @route(router, "/v1/search/{path}", methods=("GET",), parameters=PARAMETERS)
-    async def search(self, request: Request) -> Response:
-        """Return one page of the entries below a directory that match all filters."""
-        cursor, limit = request.query("cursor"), request.query("limit")
-        with_actions = parse_boolean("actions", request.query("actions"))
+    @route(router, "/v1/search/{path}", parameters=PARAMETERS, headers={})
+    @Operation("search", "directories", errors=(400, 403, 404))
+    async def search(self, request: Request) -> SearchPage:
+        """
+        Search below a directory by name, size, date and tag.
+
+        A request examines at most 10,000 entries. Follow next_cursor even if a page is empty.
+        """
+        with_actions = ACTIONS.of(request)
         page = await self._filesystem.search(
             request.principal,
             request.path,
             _criteria(request),
-            "" if cursor is None else decode_cursor(cursor, request.path, recursive=True),
-            DEFAULT_LIMIT if limit is None else parse_integer("limit", limit, 1, MAX_LIMIT),
+            position(request, request.path, recursive=True),
+            LIMIT.of(request) or DEFAULT_LIMIT,
         )
         items = [self._item(request.principal, inode) for inode in page.entries]
         if with_actions:
             actions = await self._filesystem.actions(request.principal, page)
-            items = [item | {"actions": actions[item["path"]]} for item in items]
-        result = {"path": request.path, "count": len(items), "items": items}
-        if page.after is not None:
-            result["next_cursor"] = encode_cursor(request.path, True, page.after)
-        return json_response(request, result)
+            items = [replace(item, actions=actions[item.path]) for item in items]
+        return SearchPage(request.path, len(items), items, next_cursor(request.path, True, page.after))
 
-    def _item(self, principal: Principal, inode: Inode) -> dict[str, Any]:
+    def _item(self, principal: Principal, inode: Inode) -> _Match:
         stored = inode.headers if may_read_entry(principal, inode) else None
-        return msgspec.structs.asdict(entry(inode, self._instance_id)) | {
-            "tags": user_attributes.tags_in(stored),
-            "metadata": user_attributes.metadata_in(stored),
-        }
+        tags, metadata = user_attributes.tags_in(stored), user_attributes.metadata_in(stored)
+        return _Match(**asdict(entry(inode, self._instance_id)), tags=tags, metadata=metadata)
 
 
 def _criteria(request: Request) -> Criteria:
     # Unlike other reads, a search rejects unknown parameters: an ignored filter would match too much.
     for unknown in request.parameters.keys() - _NAMES:
         raise BadRequest(f"a search has no query parameter '{unknown[:64]}'; it takes {', '.join(_NAMES)}")
-    name, kind = request.query("name"), request.query("type")
+    name, kind = _NAME.of(request), _TYPE.of(request)
     if name is not None and (not 0 < len(name) <= MAX_SEGMENT_BYTES or "/" in name):
         raise BadRequest(
             f"name must be a pattern of 1 to {MAX_SEGMENT_BYTES} characters without '/', such as *.jpg"
         )
-    if kind is not None and kind not in _TYPES:
-        raise BadRequest("type must be file or directory")
     return Criteria(
         name=name,
         type=None if kind is None else InodeType(kind),
-        min_size=_size(request, "min_size"),
-        max_size=_size(request, "max_size"),
-        modified_after=_time(request, "modified_after"),
-        modified_before=_time(request, "modified_before"),
-        tags=_tags(request.query("tag")),
+        min_size=_MIN_SIZE.of(request),
+        max_size=_MAX_SIZE.of(request),
+        modified_after=_time(request, _AFTER),
+        modified_before=_time(request, _BEFORE),
+        tags=_tags(_TAG.of(request)),
     )
 
 
-def _size(request: Request, name: str) -> int | None:
-    value = request.query(name)
-    return None if value is None else parse_integer(name, value, 0, _MAX_SIZE)
-
-
-def _time(request: Request, name: str) -> int | None:
-    value = request.query(name)
-    return None if value is None else parse_time(name, value)
+def _time(request: Request, parameter: Parameter) -> int | None:
+    value = parameter.of(request)
+    return None if value is None else parse_time(parameter.name, value)
 
 
 def _tags(value: str | None) -> list[tuple[str, str | None]]:

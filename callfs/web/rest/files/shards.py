@@ -13,7 +13,8 @@ from callfs.storage.erasure.stripes import Stripes
 from callfs.web.messages import BlobBody, Policy, Request, Response
 from callfs.web.parameters import parse_integer_or_none
 from callfs.web.rest.files import download
-from callfs.web.routing import route
+from callfs.web.routing import Operation, route
+from callfs.web.schemas import BYTES
 from callfs.web.semantics import conditional, ranges
 from callfs.web.semantics.digests import repr_digest
 from callfs.web.semantics.representation import erasure_tolerance, shard_location, validators
@@ -105,8 +106,22 @@ class ShardResource:
         self._filesystem = filesystem
 
     @route(router, "/v1/shards/{path}/{index}", methods=("GET", "HEAD"))
+    @Operation(
+        "readShard",
+        "files",
+        {200: "The shard.", **download.READ_RESULTS},
+        head="headShard",
+        errors=(400, 404, 412, 416),
+        captures={"index": "The index of the shard."},
+        headers=download.READ_HEADERS,
+        returns=BYTES,
+    )
     async def read(self, request: Request) -> Response:
-        """Return one shard of an erasure-coded file. The response carries the file's entity tag."""
+        """
+        Read one shard of an erasure-coded file.
+
+        A shard has the entity tag of its file. Use If-Match to avoid mixing shards of two versions.
+        """
         index = parse_integer_or_none(request.captured["index"])
         if index is None:
             raise BadRequest("the path of a shard must end with its integer index")

@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from callfs.errors import BadRequest
 from callfs.fs.thumbnails.service import Thumbnails, order_for
 from callfs.fs.thumbnails.types import SIZES
 from callfs.model import Inode
 from callfs.web.messages import Policy, Request, Response
-from callfs.web.openapi.schemas import integer
 from callfs.web.query import Parameter
+from callfs.web.schemas import documented
 from callfs.web.semantics import conditional
 
 THUMBNAIL = Parameter(
     "thumbnail",
     "Return a thumbnail of an image, whose longer side has at most this many pixels.",
-    integer(enum=list(SIZES)),
+    Annotated[int, documented(enum=list(SIZES))],
     is_reserved=False,
 )
 _SIZES = {str(size): size for size in SIZES}
