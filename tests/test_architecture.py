@@ -35,7 +35,8 @@ LEVELS = (
     ADAPTERS,
     ("storage", "fs", "jobs"),
     ("offline",),
-    ("auth", "web", "cli"),
+    ("auth",),
+    ("web", "cli"),
     ("daemon", "callfs.tap", "callfs.__main__"),
 )
 """A module imports from its own level and from those above it in this table."""

@@ -15,17 +15,14 @@ import binascii
 import hashlib
 import hmac
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from callfs.metadata.accounts import KEY_ID_PATTERN, digest_of
 from callfs.model import Principal
-from callfs.web.server.http.request_head import RequestHead, tokens
 
 LIFETIME_SECONDS = 12 * 3600
 _SECOND = 1_000_000
-_FILES_PATH = "/v1/files"
-_ALLOWED_FETCH_SITES = (None, "same-origin", "none")
 _STORED_KEY_COOKIE = re.compile(rf"(~({KEY_ID_PATTERN})\.([0-9]{{1,12}}))\.([A-Za-z0-9_-]{{43}})")
 
 
@@ -37,43 +34,13 @@ class StoredKeyCookie(NamedTuple):
     signature: str
 
 
-def stored_key_cookie(cookies: str, name: str, now: int) -> StoredKeyCookie | None:
-    """Return the cookie for a stored key in a ``Cookie`` header, if there is one."""
-    for value in _values(cookies, name):
+def stored_key_cookie(cookies: Iterable[str], now: int) -> StoredKeyCookie | None:
+    """Return the cookie for a stored key among these values, if there is one."""
+    for value in cookies:
         match = _STORED_KEY_COOKIE.fullmatch(value)
         if match is not None and now // _SECOND < int(match[3]):
             return StoredKeyCookie(match[2], match[1], match[4])
     return None
-
-
-def _values(cookies: str, name: str) -> Iterator[str]:
-    for cookie in cookies.split(";"):
-        key, _, value = cookie.strip(" \t").partition("=")
-        if key == name:
-            yield value
-
-
-def cookie_name(host: str, secure: bool) -> str:
-    """
-    Return the cookie name for a server. It includes the port, because cookies are not isolated by port.
-
-    :param host: the host of the request, with its port if it has one.
-    """
-    port = host.rpartition(":")[2]
-    return f"callfs_read_{port if port.isdecimal() else 443 if secure else 80}"
-
-
-def may_read_by_cookie(head: RequestHead) -> bool:
-    """Return whether the cookie can authorize a request, which must be a file read that is not cross-site."""
-    return (
-        head.method in ("GET", "HEAD")
-        and (head.path == _FILES_PATH or head.path.startswith(f"{_FILES_PATH}/"))
-        and "authorization" not in head.headers
-        # An upgrade is a GET, but the protocol that follows can write.
-        and "upgrade" not in head.headers
-        and head.headers.get("sec-fetch-site") in _ALLOWED_FETCH_SITES
-        and "cors" not in tokens(head.headers.get("sec-fetch-mode"))
-    )
 
 
 class BrowserSessions:
@@ -119,15 +86,9 @@ class BrowserSessions:
         content = f"{subject}.{now // _SECOND + LIFETIME_SECONDS}"
         return f"{content}.{_signature(_derive_signing_key(self._secrets[0], key), content)}"
 
-    def principal(self, cookies: str, name: str, now: int) -> Principal | None:
-        """
-        Return the user in the configuration whose session cookie is in a ``Cookie`` header.
-
-        :param cookies: the header value.
-        :param name: the cookie name, from :func:`cookie_name`.
-        :return: ``None`` if there is no valid cookie.
-        """
-        for value in _values(cookies, name):
+    def principal(self, cookies: Iterable[str], now: int) -> Principal | None:
+        """Return the user in the configuration whose valid session cookie is among these values, or ``None``."""
+        for value in cookies:
             if (found := self._verify(value, now)) is not None:
                 return found
         return None
@@ -159,16 +120,3 @@ def _signature(key: bytes, content: str) -> str:
 
 def _base64url(data: bytes) -> str:
     return base64.urlsafe_b64encode(data).rstrip(b"=").decode()
-
-
-def session_headers(host: str, secure: bool, base_path: str, value: str | None) -> Mapping[str, str]:
-    """
-    Return the response headers that set or delete the cookie.
-
-    :param base_path: the path prefix from ``server.external_url``.
-    :param value: the cookie value, or ``None`` to delete the cookie.
-    """
-    max_age = LIFETIME_SECONDS if value else 0
-    cookie = f"{cookie_name(host, secure)}={value or ''}; Path={base_path}{_FILES_PATH}; Max-Age={max_age}"
-    attributes = "; HttpOnly; SameSite=Strict" + ("; Secure" if secure else "")
-    return {"Set-Cookie": cookie + attributes, "Cache-Control": "no-store"}

@@ -80,6 +80,7 @@ from callfs.storage.placement.rules import LOCAL_BACKEND, S3_BACKEND
 from callfs.storage.settings import JanitorSettings
 from callfs.telemetry.metrics import Metrics
 from callfs.web.cors import CorsPolicy
+from callfs.web.credentials import RequestAuthenticator
 from callfs.web.front_end import RestFrontEnd
 from callfs.web.internal.blobs import InternalBlobResource
 from callfs.web.internal.cluster import ClusterResource
@@ -120,7 +121,7 @@ from callfs.web.rest.system import (
 )
 from callfs.web.rest.usage import UsageResource
 from callfs.web.rest.webhooks import WebhookResource
-from callfs.web.routing import Access, route_table
+from callfs.web.routing import route_table
 from callfs.web.semantics.dates import rfc3339
 from callfs.web.server.http.context import SiteSettings
 from callfs.web.server.http.forwarded import TrustedProxies
@@ -385,11 +386,11 @@ def build(
         wall_clock,
         users=filesystem.users,
         lookups=KeyLookups(filesystem.users, reactor),
-        needs_account=needs_account,
         limit=limits.auth_failures,
         seconds=reactor.seconds,
         metrics=metrics,
     )
+    credentials = RequestAuthenticator(authenticator, needs_account)
     feed = ChangeFeed(store, reactor)
     guard = AddressGuard(reactor, config.webhooks.allowed_networks)
     sender = Sender(reactor, guard, webhook_secrets(config), CLOCK.likeliest, rfc3339)
@@ -454,7 +455,7 @@ def build(
         render,
         feed,
         Webhooks(store, feed, sender, wall_clock, secrets.token_bytes, dispatcher.kick),
-        authenticator,
+        credentials,
         sign_in,
         inspector,
     )
@@ -474,7 +475,7 @@ def build(
         return CallFSSite(
             served,
             settings=site_settings(config),
-            authenticate=authenticator.authenticate_request,
+            authenticate=credentials.authenticate,
             metrics=metrics,
             reactor=reactor,
             now=wall_clock,
@@ -548,7 +549,7 @@ def _resources(
     render: Render,
     feed: ChangeFeed,
     webhooks: Webhooks,
-    authenticator: Authenticator,
+    credentials: RequestAuthenticator,
     sign_in: SignIn,
     inspector: Inspector,
 ) -> list[object]:
@@ -580,7 +581,7 @@ def _resources(
         UserResource(filesystem, lambda user: keys.counts[user]),
         GroupResource(filesystem),
         KeyResource(filesystem, keys.signing),
-        ChangeResource(feed, lambda authorization: authenticator.authenticate(authorization, Access.USER)),
+        ChangeResource(feed, credentials.reauthenticate),
         *sign_in.resources,
         WebhookResource(webhooks),
         HistoryResource(filesystem, instance_id),

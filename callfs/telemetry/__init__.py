@@ -10,7 +10,7 @@ the library's.
 - ``log_stream``: writes log lines without blocking on the reader
 - ``log_relay``: forwards the log lines of workers to the main process's output
 - ``journal``: sends log events and their fields to the systemd journal
-- ``audit``: records who changed which file in a separate log
+- ``audit``: the access event of a request, and the separate log of who changed which file
 - ``redaction``: masks secrets
 - ``outage``: logs the start and end of an outage
 - ``metrics``: the metrics of a node

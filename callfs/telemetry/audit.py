@@ -1,4 +1,9 @@
-"""The audit log, a separate file with one JSON line for each request that tries to change something."""
+"""
+The access event of a finished request, and the audit log that is derived from it.
+
+The audit log is a separate file with one JSON line for each request that tries to change something. A server of
+any protocol feeds both logs by calling :func:`log_request`.
+"""
 
 from __future__ import annotations
 
@@ -6,12 +11,14 @@ import os
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
+from time import time
 
 import msgspec
-from twisted.logger import ILogObserver, LogEvent, Logger, globalLogPublisher
+from twisted.logger import ILogObserver, LogEvent, Logger, LogLevel, globalLogPublisher
 from zope.interface import implementer
 
-from callfs.telemetry.log import ACCESS_EVENT, PATH_FIELDS, json_line, timestamp
+from callfs.telemetry.log import ACCESS_EVENT, MORE_FOLLOW, PATH_FIELDS, json_line, timestamp
+from callfs.telemetry.tracing import Origin
 
 _FIELDS = (
     "user",
@@ -62,6 +69,75 @@ class AuditDetails(msgspec.Struct, omit_defaults=True):
     version_id: str | None = None
     objects: int | None = None
     close_code: int | None = None
+
+
+_NO_DETAILS = AuditDetails()
+
+
+class RequestSummary(msgspec.Struct, frozen=True, kw_only=True):
+    """
+    A summary of a finished request.
+
+    It holds neither credentials nor the URL, which can contain a link token or an API key.
+
+    :param method: the method or operation, and ``OTHER`` for an unknown one. It must not come from the client.
+    :param route: the route's pattern.
+    :param status: the response status, or 499 if the client disconnected before there was a response.
+    :param bytes_in: the number of request body bytes received.
+    :param bytes_out: the number of response body bytes sent.
+    :param aborted: whether the response failed to reach the client in full.
+    :param origin: for a request from a peer, the user request on that node that caused it.
+    :param trace_id: the client's trace ID, or empty if there is none.
+    """
+
+    method: str
+    route: str
+    status: int
+    bytes_in: int
+    bytes_out: int
+    duration_seconds: float
+    request_id: str
+    user: str
+    client_address: str
+    aborted: bool
+    origin: Origin | None = None
+    trace_id: str = ""
+    audit: AuditDetails = msgspec.field(default_factory=AuditDetails)
+
+
+def log_request(log: Logger, summary: RequestSummary, level: LogLevel, more_follow: bool = False) -> None:
+    """Emit the access event. ``more_follow`` means that another one follows immediately."""
+    # Build the event by hand, because Logger.info would cost more than all the rest of this function. The format
+    # string has no fields for the same reason.
+    event: LogEvent = {
+        "log_logger": log,
+        "log_level": level,
+        "log_namespace": log.namespace,
+        "log_source": log.source,
+        "log_format": "request",
+        "log_time": time(),
+        "event": ACCESS_EVENT,
+        "method": summary.method,
+        "route": summary.route,
+        "status": summary.status,
+        "bytes_in": summary.bytes_in,
+        "bytes_out": summary.bytes_out,
+        "duration_seconds": round(summary.duration_seconds * 1e6) / 1e6,
+        "request_id": summary.request_id,
+        "user": summary.user,
+        "client_address": summary.client_address,
+        "aborted": summary.aborted,
+    }
+    if summary.audit != _NO_DETAILS:
+        event |= msgspec.to_builtins(summary.audit)
+    if summary.origin is not None:
+        event["origin_request_id"] = summary.origin.request_id
+        event["origin_user"] = summary.origin.user
+    if summary.trace_id:
+        event["trace_id"] = summary.trace_id
+    if more_follow:
+        event[MORE_FOLLOW] = True
+    log.observer(event)
 
 
 @implementer(ILogObserver)

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import fail
 
 from callfs.auth.authenticator import ApiKeys, Authenticator
-from callfs.auth.browser_session import LIFETIME_SECONDS, cookie_name
+from callfs.auth.browser_session import LIFETIME_SECONDS
 from callfs.auth.rate_limit import RateLimiter
 from callfs.daemon.node import needs_account
 from callfs.errors import (
@@ -32,6 +32,7 @@ from callfs.metadata.commands import LockPath
 from callfs.metadata.decisions.tree.lock_records import read_locks_of_user
 from callfs.model import Level, Principal
 from callfs.telemetry.metrics import Metrics
+from callfs.web.credentials import RequestAuthenticator, cookie_name
 from callfs.web.routing import Access
 from callfs.web.server.http.request_head import RequestHead
 from tests.backends.support import make_local
@@ -56,7 +57,6 @@ class AccountCase(EngineCase):
             self.now,
             users=self.other.users,
             lookups=KeyLookups(self.other.users, self.clock),
-            needs_account=needs_account,
             limit=RateLimiter(1e-6, 10),
         )
 
@@ -74,7 +74,9 @@ class AccountCase(EngineCase):
     async def sign_in(self, token, path="/v1/files/f", access=Access.USER, address="192.0.2.1", header=None):
         headers = header or {"authorization": f"Bearer {token}"}
         head = RequestHead(method="GET", path=path, query="", host="x", headers=headers, body_length=0)
-        return await self.authenticator.authenticate_request(head, address, True, access)
+        return await RequestAuthenticator(self.authenticator, needs_account).authenticate(
+            head, address, True, access
+        )
 
     async def is_accepted(self, token):
         return isinstance(await outcome(self.sign_in(token)), Principal)

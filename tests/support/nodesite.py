@@ -18,6 +18,7 @@ from callfs.jobs.redundancy.monitor import Monitor
 from callfs.jobs.redundancy.walker import Walker
 from callfs.metadata.commands import RegisterInstance
 from callfs.storage.cluster_state import read_cluster
+from callfs.web.credentials import RequestAuthenticator
 from callfs.web.front_end import RestFrontEnd
 from callfs.web.internal.nodes import NodeResource
 from callfs.web.internal.redundancy import RedundancyResource
@@ -67,7 +68,7 @@ class NodeSiteCase(NodesCase):
         self.site = CallFSSite(
             list(resources),
             settings=SiteSettings(),
-            authenticate=Authenticator(keys).authenticate_request,
+            authenticate=RequestAuthenticator(Authenticator(keys)).authenticate,
             metrics=Counted(),
             reactor=reactor,
             now=lambda: time.time_ns() // 1000,

@@ -20,6 +20,7 @@ from twisted.logger import LogEvent, Logger
 from callfs.auth.authenticator import ApiKeys, Authenticator
 from callfs.runtime.tcp import unacked_bytes, underlying_transport
 from callfs.telemetry.metrics import Metrics
+from callfs.web.credentials import RequestAuthenticator
 from callfs.web.front_end import RestFrontEnd
 from callfs.web.rest.files.placement_options import PlacementValidator
 from callfs.web.rest.files.resource import FileResource
@@ -154,7 +155,7 @@ class WebSocketCase(EngineCase):
         self.site = CallFSSite(
             [FileResource(self.filesystem, placements, MAX_UPLOAD_BYTES)],
             settings=SiteSettings(),
-            authenticate=Authenticator(keys).authenticate_request,
+            authenticate=RequestAuthenticator(Authenticator(keys)).authenticate,
             metrics=self.counted,
             reactor=reactor,
             now=lambda: time.time_ns() // 1000,

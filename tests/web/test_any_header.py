@@ -9,10 +9,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from callfs.auth.authenticator import bearer_token
-from callfs.auth.browser_session import BrowserSessions, cookie_name
+from callfs.auth.browser_session import BrowserSessions
 from callfs.errors import CallFSError
 from callfs.model import Principal
+from callfs.web.credentials import bearer_token, cookie_name, cookie_values
 from callfs.web.errors import status_of
 from callfs.web.semantics import tus
 from callfs.web.semantics.conditional import evaluate_read, range_applies, write_preconditions
@@ -54,7 +54,9 @@ READERS: dict[str, Callable[[str], object]] = {
     "Content-Length": declared_length,
     "Content-MD5": lambda text: expected_digests({"content-md5": text}),
     "Content-Type": storable_content_type,
-    "Cookie": lambda text: SESSIONS.principal(text, cookie_name("files.example:443", True), CHANGED_AT),
+    "Cookie": lambda text: SESSIONS.principal(
+        cookie_values(text, cookie_name("files.example:443", True)), CHANGED_AT
+    ),
     "Expect": tokens,
     "Forwarded": lambda text: PROXIES.client_address("192.0.2.1", {"forwarded": text}),
     "Host": lambda text: (is_host(text), cookie_name(text, True)),

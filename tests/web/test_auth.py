@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from callfs.auth.authenticator import ApiKeys, Authenticator
-from callfs.auth.browser_session import cookie_name
 from callfs.auth.rate_limit import RateLimiter
 from callfs.errors import AuthenticationFailed, CallFSError
 from callfs.model import Principal
+from callfs.web.credentials import RequestAuthenticator, cookie_name
 from callfs.web.routing import Access
 from callfs.web.server.http.request_head import RequestHead
 from tests.support.waiting import completed
@@ -34,7 +34,9 @@ def keys() -> ApiKeys:
 
 def whose(authorization: str | None, access: Access = Access.USER, known: ApiKeys | None = None) -> Principal:
     """Who sends this header."""
-    return completed(Authenticator(known or keys()).authenticate(authorization, access))
+    headers = {} if authorization is None else {"authorization": authorization}
+    head = RequestHead(method="GET", path="/", query="", host="x", headers=headers, body_length=0)
+    return completed(RequestAuthenticator(Authenticator(known or keys())).authenticate(head, "", False, access))
 
 
 class TestUsers:
@@ -108,11 +110,6 @@ class TestUsers:
 class TestAccess:
     """Who may call which route."""
 
-    def test_a_public_route_asks_nobody(self) -> None:
-        """Whatever is sent, it is nobody."""
-        for authorization in (None, "Bearer nonsense", "Bearer alice-key-number-1"):
-            assert whose(authorization, Access.PUBLIC) == Principal("")
-
     def test_an_internal_route_takes_the_secret_alone(self) -> None:
         """Not even an administrator's key."""
         assert whose(f"Bearer {SECRET}", Access.INTERNAL).user == "internal-proxy"
@@ -149,7 +146,9 @@ class TestWrongKeys:
         headers = {} if authorization is None else {"authorization": authorization}
         head = RequestHead(method="GET", path="/", query="", host="x", headers=headers, body_length=0)
         try:
-            return completed(self.authenticator.authenticate_request(head, "192.0.2.1", False, access)).user
+            return completed(
+                RequestAuthenticator(self.authenticator).authenticate(head, "192.0.2.1", False, access)
+            ).user
         except CallFSError as error:
             return error.code
 
@@ -165,6 +164,14 @@ class TestWrongKeys:
         self.seconds = 31.0
         assert self.attempt("Bearer wrong") == "AUTHENTICATION_FAILED"
 
+    def test_a_malformed_header_counts(self) -> None:
+        assert [self.attempt("wrong") for _ in range(3)] == ["AUTHENTICATION_FAILED"] * 2 + ["RATE_LIMITED"]
+
+    def test_a_key_that_is_verified_again_does_not_count(self) -> None:
+        for _ in range(3):
+            with pytest.raises(AuthenticationFailed):
+                completed(RequestAuthenticator(self.authenticator).reauthenticate("Bearer revoked"))
+
     def test_what_does_not_count(self) -> None:
         """Missing keys don't count, and other nodes are always told that the secrets differ."""
         for empty in (None, "", "Bearer", "bearer ", "Basic Og=="):
@@ -179,7 +186,9 @@ class TestCookies:
         known.replace({"alice": ["key"]}, session_secrets=[b"secret"])
         headers = {"cookie": f"{cookie_name('x', True)}={known.sessions.cookie(Principal('alice'), 'key', 0)}"}
         head = RequestHead(method=method, path="/v1/files/a", query="", host="x", headers=headers, body_length=0)
-        return completed(Authenticator(known, now=lambda: 0).authenticate_request(head, "192.0.2.1", True, access))
+        return completed(
+            RequestAuthenticator(Authenticator(known, now=lambda: 0)).authenticate(head, "192.0.2.1", True, access)
+        )
 
     def test_reads_with_the_role_of_its_user(self):
         assert self.authenticate("GET", Access.USER) == Principal("alice", is_admin=False)

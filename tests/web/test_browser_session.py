@@ -4,14 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from callfs.auth.browser_session import (
-    LIFETIME_SECONDS,
-    BrowserSessions,
-    cookie_name,
-    may_read_by_cookie,
-    session_headers,
-)
+from callfs.auth.browser_session import LIFETIME_SECONDS, BrowserSessions
 from callfs.model import Principal
+from callfs.web.credentials import cookie_name, cookie_values, may_read_by_cookie, session_headers
 from callfs.web.server.http.request_head import RequestHead
 
 ALICE, BOB = Principal("alice"), Principal("bob", is_admin=True)
@@ -31,18 +26,20 @@ def test_every_node_knows_it_until_its_end() -> None:
     """Another node with the same secret finds the same user, for twelve hours."""
     cookie = sessions(b"one").cookie(ALICE, "alice-2", NOW)
     other = sessions(b"two", b"one")
-    assert other.principal(f"a=b; name={cookie}; c", "name", NOW) == ALICE
-    assert other.principal(f"name={cookie}", "name", END - 1_000_000) == ALICE
-    assert other.principal(f"name={cookie}", "name", END) is None
-    assert other.principal(f"name={cookie}", "another", NOW) is None
+    assert other.principal(cookie_values(f"a=b; name={cookie}; c", "name"), NOW) == ALICE
+    assert other.principal(cookie_values(f"name={cookie}", "name"), END - 1_000_000) == ALICE
+    assert other.principal(cookie_values(f"name={cookie}", "name"), END) is None
+    assert other.principal(cookie_values(f"name={cookie}", "another"), NOW) is None
 
 
 def test_ends_with_the_key() -> None:
     """When the key or the secret is taken back, the cookie is none any more."""
     cookie = f"name={sessions(b'one').cookie(ALICE, 'alice-2', NOW)}"
-    assert sessions(b"one", keys=[KEYS[0], KEYS[2]]).principal(cookie, "name", NOW) is None
-    assert sessions(b"two").principal(cookie, "name", NOW) is None
-    assert sessions(b"one", keys=[(Principal("alice", is_admin=True), "alice-2")]).principal(cookie, "name", NOW)
+    assert sessions(b"one", keys=[KEYS[0], KEYS[2]]).principal(cookie_values(cookie, "name"), NOW) is None
+    assert sessions(b"two").principal(cookie_values(cookie, "name"), NOW) is None
+    assert sessions(b"one", keys=[(Principal("alice", is_admin=True), "alice-2")]).principal(
+        cookie_values(cookie, "name"), NOW
+    )
 
 
 def test_who_has_no_key_has_none() -> None:
@@ -53,7 +50,7 @@ def test_who_has_no_key_has_none() -> None:
 @pytest.mark.parametrize("value", ["", ".", "..", "a.b.c", "YWxpY2U.99999999999.", "YWxpY2U..x", "ä.1.2", "=.1.2"])
 def test_nonsense(value: str) -> None:
     """Whatever else comes is nobody's."""
-    assert sessions(b"one").principal(f"name={value}", "name", NOW) is None
+    assert sessions(b"one").principal(cookie_values(f"name={value}", "name"), NOW) is None
 
 
 @pytest.mark.parametrize(

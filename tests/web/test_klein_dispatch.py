@@ -18,6 +18,7 @@ from twisted.logger import Logger
 from callfs.auth.authenticator import ApiKeys, Authenticator
 from callfs.errors import BadRequest
 from callfs.telemetry import tracing
+from callfs.web.credentials import RequestAuthenticator
 from callfs.web.front_end import RestFrontEnd
 from callfs.web.internal.blobs import InternalBlobResource
 from callfs.web.messages import Request, Response
@@ -193,7 +194,7 @@ class ShortcutTests(WebdavCase):
         site = CallFSSite(
             resources,
             settings=SiteSettings(),
-            authenticate=keys.authenticate_request,
+            authenticate=RequestAuthenticator(keys).authenticate,
             metrics=Counted(),
             reactor=reactor,
             now=self.now,

@@ -6,9 +6,9 @@ from collections.abc import Callable, Mapping
 
 from klein import Klein
 
-from callfs.auth.authenticator import bearer_token
-from callfs.auth.browser_session import BrowserSessions, session_headers
+from callfs.auth.browser_session import BrowserSessions
 from callfs.errors import NotFound, PermissionDenied
+from callfs.web.credentials import bearer_token, session_headers
 from callfs.web.messages import Policy, Request, Response
 from callfs.web.query import Parameter
 from callfs.web.routing import Access, Operation, route

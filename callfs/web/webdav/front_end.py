@@ -5,10 +5,11 @@ from __future__ import annotations
 from contextlib import suppress
 from ipaddress import ip_address
 
-from callfs.auth.authenticator import Authenticator, basic_credentials, has_key
+from callfs.auth.authenticator import Authenticator
 from callfs.errors import AuthenticationFailed, CallFSError, NotSignedIn, PermissionDenied
 from callfs.model import Principal
 from callfs.web.cors import Vocabulary
+from callfs.web.credentials import basic_credentials, has_key
 from callfs.web.front_end import RestFrontEnd
 from callfs.web.messages import Response
 from callfs.web.routing import Access

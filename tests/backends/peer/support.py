@@ -32,6 +32,7 @@ from callfs.backends.peer.tls import VerifiedPeers
 from callfs.config.secret import Secret
 from callfs.model import Instance
 from callfs.runtime.threads import ThreadRunner
+from callfs.web.credentials import RequestAuthenticator
 from callfs.web.front_end import RestFrontEnd
 from callfs.web.internal.blobs import InternalBlobResource
 from callfs.web.server.http.context import SiteSettings
@@ -89,7 +90,7 @@ class Holder:
         self.site = CallFSSite(
             [InternalBlobResource(backend, instance_id)],
             settings=settings or SiteSettings(),
-            authenticate=Authenticator(keys).authenticate_request,
+            authenticate=RequestAuthenticator(Authenticator(keys)).authenticate,
             metrics=self.metrics,
             reactor=reactor,
             now=lambda: time.time_ns() // 1000,

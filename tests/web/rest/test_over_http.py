@@ -20,6 +20,7 @@ from zope.interface import implementer
 from callfs.auth.authenticator import ApiKeys, Authenticator
 from callfs.auth.rate_limit import RateLimiter
 from callfs.telemetry.metrics import Metrics
+from callfs.web.credentials import RequestAuthenticator
 from callfs.web.front_end import RestFrontEnd
 from callfs.web.links.download import DownloadResource
 from callfs.web.links.guard import LinkLimits
@@ -115,7 +116,7 @@ class HttpCase(EngineCase):
         site = CallFSSite(
             resources,
             settings=SiteSettings(),
-            authenticate=authenticator.authenticate_request,
+            authenticate=RequestAuthenticator(authenticator).authenticate,
             metrics=self.counted,
             reactor=reactor,
             now=lambda: time.time_ns() // 1000,

@@ -11,6 +11,7 @@ import pytest
 from callfs.auth.authenticator import ApiKeys, Authenticator
 from callfs.auth.rate_limit import RateLimiter
 from callfs.errors import CallFSError
+from callfs.web.credentials import RequestAuthenticator
 from callfs.web.routing import Access
 from callfs.web.server.http.request_head import RequestHead
 from callfs.web.webdav.front_end import WebdavFrontEnd
@@ -29,7 +30,7 @@ def attempts(*headers: str | None, address="192.0.2.1", secure=True, basic_over_
         fields = {} if header is None else {"authorization": header}
         incoming: Any = SimpleNamespace(
             head=RequestHead(method="GET", path="/dav/", query="", host="x", headers=fields, body_length=0),
-            site=SimpleNamespace(authenticate=authenticator.authenticate_request),
+            site=SimpleNamespace(authenticate=RequestAuthenticator(authenticator).authenticate),
             client_address=address,
             secure=secure,
             client_uses_tls=lambda: secure,

@@ -14,12 +14,12 @@ from callfs.errors import BadRequest, CallFSError
 from callfs.model import INTERNAL_USER, Principal
 from callfs.runtime.deferreds import Task
 from callfs.telemetry import tracing
-from callfs.telemetry.audit import AuditDetails
+from callfs.telemetry.audit import AuditDetails, RequestSummary
 from callfs.web.application import Target
 from callfs.web.errors import internal_error
 from callfs.web.messages import Request, Response
 from callfs.web.query import query_parameters
-from callfs.web.server.http.access_log import NO_ROUTE, RequestSummary, report, report_if_slow
+from callfs.web.server.http.access_log import NO_ROUTE, OTHER_METHOD, report, report_if_slow
 from callfs.web.server.http.context import Context
 from callfs.web.server.http.front_end import Upgraded
 from callfs.web.server.http.request_body import BodyStream
@@ -292,7 +292,7 @@ class Exchange:
         if self._upgraded is not None:
             received, sent = self._upgraded.traffic()
         summary = RequestSummary(
-            method=self.head.method,
+            method=self.head.method if self.head.method in self.site.vocabulary.methods else OTHER_METHOD,
             route=self.route,
             status=self._status,
             bytes_in=received,
