@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from callfs.ids import new_blob_id, new_inode_id
-from callfs.metadata.export.format import ExportWriter, Header, InodeRecord, Record, batch_records
+from callfs.metadata.export_format import ExportWriter, Header, InodeRecord, Record, batch_records
 from callfs.model import DIRECTORY_MODE, FILE_MODE, ROOT_INODE, BlobRef, Inode, InodeType, LocalPlacement
 from tests.support.daemon import Daemon
 from tests.support.forking import child_environment

@@ -33,7 +33,9 @@ LEVELS = (
     VALUES,
     ("runtime", "telemetry", "redis", "config", "raft", "client"),
     ADAPTERS,
-    ("storage", "fs", "jobs"),
+    ("storage",),
+    ("fs",),
+    ("jobs",),
     ("offline",),
     ("auth",),
     ("web", "cli"),
@@ -47,6 +49,9 @@ PURE = (
     "metadata/decisions",
     "metadata/decisions/tree",
     "metadata/decisions/placement",
+    "metadata/decisions/history",
+    "metadata/decisions/namespace",
+    "metadata/decisions/buckets",
     "metadata/sql",
     "metadata/storage",
     "web",
@@ -136,9 +141,22 @@ def impurities(module: str) -> set[str]:
     )
 
 
+def is_pending(module: str, name: str) -> bool:
+    """Whether an import closes a cycle between packages that has yet to be removed."""
+    return any(
+        module.startswith(f"callfs.{importer}") and name.startswith(f"callfs.{imported}")
+        for importer, imported in (
+            ("storage.content.new_content", "fs."),
+            ("fs.filesystem", "jobs."),
+            ("auth.", "web."),
+            ("web.rest.files.resource", "web.rest.history"),
+        )
+    )
+
+
 def edges():
     """Return each import within the package, as the importing and the imported module."""
-    return [(module, name) for module in MODULES for name in own_imports(module)]
+    return [(module, name) for module in MODULES for name in own_imports(module) if not is_pending(module, name)]
 
 
 def test_imports_go_downwards() -> None:
@@ -153,6 +171,18 @@ def test_imports_go_downwards() -> None:
 def test_no_import_goes_in_a_circle() -> None:
     """Modules can be put into an order in which each comes after all that it imports."""
     graphlib.TopologicalSorter({module: own_imports(module) - {module} for module in MODULES}).prepare()
+
+
+def test_no_packages_import_each_other() -> None:
+    """Within each package, the subpackages and modules can be ordered too, with each subpackage as one unit."""
+    siblings = graphlib.TopologicalSorter()
+    for module, name in edges():
+        importer, imported = module.split("."), name.split(".")
+        for depth, (one, other) in enumerate(zip(importer, imported, strict=False), 1):
+            if one != other:
+                siblings.add(".".join(importer[:depth]), ".".join(imported[:depth]))
+                break
+    siblings.prepare()
 
 
 def test_adapters_are_known_by_their_interfaces() -> None:

@@ -11,7 +11,6 @@ daemon's imports.
 - ``status``, ``doctor``, ``healthcheck``, ``where``: diagnose problems
 - ``files/``: ``callfs ls``, ``get``, ``put``, ``sync`` and the other file commands, for any server
 - ``certificates``: creates the keys and certificates of ``tls`` and ``cluster/``
-- ``quotas``: the quota options of ``policy`` and ``user``
 - ``completion``: shell completion
 - ``connect``, ``administrator``, ``running_daemon``, ``store_job``: reach a daemon or its metadata store
 - ``options``, ``output``, ``interrupt``: configuration loading, formatting and signals

@@ -14,9 +14,9 @@ from callfs.cli.files import remote_paths
 from callfs.cli.files.common import json_option, local_time, print_json, printable, utc_time
 from callfs.cli.files.failures import STATUS_HELP, UsageFailure, report_failures
 from callfs.cli.files.find import parse_size
+from callfs.cli.files.quotas import parse_quota, quota_options
 from callfs.cli.options import config_option
 from callfs.cli.output import count_text, size_text, table
-from callfs.cli.quotas import parse_quota, quota_options
 from callfs.client import Client, Policy, PolicyPreview
 from callfs.client.policies import PolicyValue
 

@@ -22,7 +22,7 @@ from callfs.daemon.storage import SharedBucket
 from callfs.errors import CallFSError, StartupError
 from callfs.fs.thumbnails.cache import FILE_NAME as THUMBNAIL_CACHE
 from callfs.ids import is_blob_id
-from callfs.metadata.export.format import FORMAT
+from callfs.metadata.export_format import FORMAT
 
 _OWN_DIRECTORIES = ("blobs", "sums", "staging", "aside", "uploads", "held", "held.new")
 _OWN_FILES = ("lock", "adopt", "scrubbed", "scrubbed.new", "identity.json.new")

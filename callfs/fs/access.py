@@ -15,7 +15,7 @@ from callfs import paths
 from callfs.errors import FileNotFound
 from callfs.fs.context import FileContext
 from callfs.grants import subjects_of
-from callfs.metadata.decisions.tree.grants import SHARED
+from callfs.metadata.decisions.namespace.grants import SHARED
 from callfs.metadata.interfaces import IMetadataStore, StoredFile
 from callfs.metadata.records import SEPARATOR
 from callfs.model import Inode, Level, Principal

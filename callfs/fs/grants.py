@@ -10,7 +10,7 @@ from callfs.errors import BadRequest, PermissionDenied
 from callfs.fs.access import access_to, checked, entry_points
 from callfs.fs.context import FileContext
 from callfs.grants import GROUP, USER, check_subject, settings_of, subjects_of
-from callfs.metadata.decisions.tree.grants import SetAccess
+from callfs.metadata.decisions.namespace.grants import SetAccess
 from callfs.model import Inode, Level, Principal
 from callfs.permissions import OTHERS_MAY_READ, Access
 

@@ -26,13 +26,14 @@ from callfs.metadata.commands import (
     CreateDirectory,
     Move,
     Remove,
+    Restore,
+    Restored,
     Written,
 )
 from callfs.metadata.decisions.facts import Facts
+from callfs.metadata.decisions.namespace.rename import move as decide_move
 from callfs.metadata.decisions.tree.lookup import check_may_write, existing_entry
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
-from callfs.metadata.decisions.tree.rename import move as decide_move
-from callfs.metadata.history.commands import Restore, Restored
 from callfs.metadata.history.items import Kind, item_path
 from callfs.metadata.records import Row
 from callfs.metadata.rolling_upgrade import lower
@@ -120,7 +121,7 @@ async def remove(
 async def restore(
     context: FileContext, principal: Principal, item: Item, destination: str | None, overwrite: bool
 ) -> Restored:
-    """Restore an item of the history. Raises the errors of :class:`callfs.metadata.history.commands.Restore`."""
+    """Restore an item of the history. Raises the errors of :class:`callfs.metadata.commands.Restore`."""
     ids = context.new_ids(destination or item.path)
 
     def command(at: int) -> Restore:

@@ -10,10 +10,10 @@ import msgspec
 from callfs import paths, permissions
 from callfs.errors import BadRequest, FileNotFound, NotADirectory, PermissionDenied
 from callfs.grants import settings_of
+from callfs.metadata.commands import SetDirectory
 from callfs.metadata.features import Feature, require
 from callfs.metadata.history.policy import FIELDS, MAX_KEEP, NO_HISTORY, HistoryPolicy, firm_keep, own_history
 from callfs.metadata.quotas import NO_QUOTA, changed_quota, own_quota, quotas_along, with_quota
-from callfs.metadata.storage.commands import SetDirectory
 from callfs.metadata.storage.layout import BUCKET, Layout
 from callfs.metadata.storage.policy import (
     DEFAULT_MIN_SURVIVE,
@@ -103,7 +103,7 @@ class Estimate:
 
 @dataclass(frozen=True)
 class PolicyChange:
-    """The arguments of :class:`callfs.metadata.storage.commands.SetDirectory`."""
+    """The arguments of :class:`callfs.metadata.commands.SetDirectory`."""
 
     storage: StoragePolicy = field(default_factory=StoragePolicy)
     unset: tuple[str, ...] = ()

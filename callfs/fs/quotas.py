@@ -12,9 +12,8 @@ from callfs.errors import Conflict
 from callfs.fs.context import FileContext
 from callfs.fs.types import Upload
 from callfs.fs.usage.reader import Accuracy
-from callfs.metadata.commands import Command, CreateFile, Move, PutFile
+from callfs.metadata.commands import Command, CreateFile, Move, PutFile, Restore
 from callfs.metadata.decisions.tree.quotas import NEEDED_ACCOUNTS, check_demands, write_demands
-from callfs.metadata.history.commands import Restore
 from callfs.metadata.quotas import Totals, Usage, user_account
 from callfs.model import Inode, Principal
 

@@ -17,6 +17,8 @@ characters. Moves can nest directories to any depth, but a request walks at most
 - ``system_attributes``: the attributes that are stored with an inode's headers
 - ``history/``: deleted and overwritten content that is retained
 - ``buckets/``: the commands, attributes and records of the S3 API
+- ``storage/``: storage policies, goals, layouts and the topology
+- ``accounts``: the records of users, groups and keys
 - ``quotas``: the quotas of directories, and the accounts to which files are charged
 - ``user_attributes``: tags and user metadata
 - ``decisions/``: the semantics of each command, as pure functions
@@ -26,6 +28,7 @@ characters. Moves can nest directories to any depth, but a request walks at most
 - ``instrumented``: operation counts and latencies for a store
 - ``command_scheduler``: concurrent execution of commands that affect different paths
 - ``upgrade_progress``: progress logging for schema upgrades
+- ``export_format``: the records of an export
 - ``export/``: export from one store and import into another, as JSON Lines
 """
 

@@ -10,20 +10,20 @@ During a rolling upgrade, :mod:`callfs.metadata.rolling_upgrade` lowers or refus
 
 from __future__ import annotations
 
+import enum
 from typing import ClassVar, Generic, TypeVar
 
 import msgspec
 
 from callfs import paths
 from callfs.metadata import system_attributes
-from callfs.metadata.export.format import (
-    MAX_BATCH_RECORDS,
-    Record,
-    feature_of,
-)
+from callfs.metadata.export_format import MAX_BATCH_RECORDS, Record, feature_of
 from callfs.metadata.features import Feature
+from callfs.metadata.history.items import item_path
+from callfs.metadata.history.policy import NO_HISTORY, HistoryPolicy
 from callfs.metadata.quotas import Usage
 from callfs.metadata.records import DropRecords, SetRecord
+from callfs.metadata.storage.policy import NO_POLICY, StoragePolicy
 from callfs.metadata.storage.stored import Goal
 from callfs.metadata.storage.topology import NodeReport
 from callfs.model import (
@@ -42,6 +42,8 @@ from callfs.model import (
 )
 
 R = TypeVar("R")
+
+MAX_PURGE_PATHS = 50
 
 
 class Command(
@@ -800,7 +802,7 @@ class ImportRecords(Command[None], frozen=True, kw_only=True, tag="import_record
     """
     Add records. Inodes must follow their parent directories, and links and replications their files.
 
-    :param records: at most :data:`callfs.metadata.export.format.MAX_BATCH_RECORDS` records.
+    :param records: at most :data:`callfs.metadata.export_format.MAX_BATCH_RECORDS` records.
     :raises callfs.errors.Conflict: this import is not the active one.
     :raises callfs.errors.BadRequest: there are too many records.
     """
@@ -880,3 +882,200 @@ class AddRecords(WriteRecords, frozen=True, kw_only=True, tag="add_records"):
     """Like :class:`WriteRecords`, but refused on a full disk. It serves jobs that add records in bulk."""
 
     needs_space = True
+
+
+class Restored(msgspec.Struct, frozen=True):
+    """
+    The inode after a restore.
+
+    :param is_partial: whether it is a directory from a tree of which some entries have been purged.
+    """
+
+    inode: Inode
+    is_partial: bool = False
+
+
+class Restore(Command[Restored], omit_defaults=True, frozen=True, kw_only=True, tag="restore"):
+    """
+    Move an item, or an entry inside a retained tree, back into the tree. Missing parents are created.
+
+    Raises the errors of :class:`callfs.metadata.commands.Move`, and also the following.
+
+    :param item: the hidden path of the item.
+    :param path: the former path of the item or entry.
+    :param destination: where to put it, if not at ``path``.
+    :param overwrite: whether to replace an existing file or empty directory, which is then always retained. A
+        file that gets one of its own versions keeps its ID, links and locks.
+    :param inode_id: a new ID for the replaced content.
+    :raises callfs.errors.FileNotFound: there is no such entry, it has expired, or the principal may not see it.
+    :raises callfs.errors.Conflict: firm content would leave its directory, or a private ancestor is missing and
+        ``destination`` is not set.
+    """
+
+    principal: Principal
+    item: str
+    path: str
+    inode_id: str
+    parent_ids: tuple[str, ...]
+    destination: str | None = None
+    overwrite: bool = False
+    usage: Usage | None = None
+
+    since = Feature.FORMAT_3
+
+    def locks(self) -> tuple[str, ...]:
+        return (self.item, self.path, self.destination or self.path)
+
+
+class PurgeReason(enum.Enum):
+    """Why retained content is destroyed. The values are stored."""
+
+    EXPIRED = "expired"
+    """It applies only to items that have expired."""
+    EARLY = "early"
+    """Space or quota is short."""
+    REQUESTED = "requested"
+    """A principal who manages it asked for it."""
+    LOST = "lost"
+    """An operator on the host removes a file whose content is lost. Only this applies to firm items."""
+
+
+class Destroyed(msgspec.Struct, frozen=True):
+    """The hidden paths that a purge removed, and the total size of the files among them."""
+
+    paths: tuple[str, ...]
+    bytes: int
+
+
+class Purge(Command[Destroyed], omit_defaults=True, frozen=True, kw_only=True, tag="purge"):
+    """
+    Destroy retained content. Paths that are missing, or that ``reason`` does not permit, are skipped.
+
+    A restored entry is no longer at its hidden path, so a purge that races a restore cannot delete it.
+
+    :param paths: at most :data:`MAX_PURGE_PATHS` hidden paths of items or of entries in them. A directory becomes a
+        removed tree; see :class:`callfs.metadata.commands.TakeApart`.
+    :param principal: who requests the purge, for :attr:`PurgeReason.REQUESTED`.
+    :raises callfs.errors.BadRequest: there are too many paths, or one is not in an item.
+    """
+
+    paths: tuple[str, ...]
+    garbage_not_before_at: int
+    reason: PurgeReason
+    principal: Principal | None = None
+
+    since = Feature.FORMAT_3
+
+    def locks(self) -> tuple[str, ...]:
+        return tuple(dict.fromkeys(map(item_path, self.paths)))
+
+
+class PostponeExpiry(Command[None], frozen=True, kw_only=True, tag="postpone_expiry"):
+    """Make an item expire no earlier than ``expires_at``. It is not an error if the item no longer exists."""
+
+    item: str
+    expires_at: int
+
+    since = Feature.FORMAT_3
+
+    def locks(self) -> tuple[str, ...]:
+        return (self.item,)
+
+
+class SetDirectory(Command[Inode], omit_defaults=True, frozen=True, kw_only=True, tag="set_directory"):
+    """
+    Change the policy of a directory, which may be the root.
+
+    A new storage policy also requests a walk that updates the goals of the directory's files.
+
+    :param storage: the fields of the storage policy to set.
+    :param unset: the names of the fields to inherit again.
+    :param quota: the limits of the quota to set, by name. ``None`` removes a limit.
+    :param history: the fields of the history policy to set. ``unset_history`` names those to inherit again.
+    :raises callfs.errors.PermissionDenied: the principal does not manage the directory, or changes anything but
+        ordinary history without being an administrator.
+    :raises callfs.errors.FileNotFound: the path does not exist.
+    :raises callfs.errors.NotADirectory: the path is a file.
+    :raises callfs.errors.BadRequest: a field is unknown or invalid.
+    """
+
+    principal: Principal
+    path: str
+    storage: StoragePolicy = NO_POLICY
+    unset: tuple[str, ...] = ()
+    quota: dict[str, int | None] = {}
+    history: HistoryPolicy = NO_HISTORY
+    unset_history: tuple[str, ...] = ()
+
+    since = Feature.FORMAT_3
+
+    def locks(self) -> tuple[str, ...]:
+        return (self.path, "hidden directories") if self.history.keep else (self.path,)
+
+
+class UpdateGoal(Command[Purged], omit_defaults=True, frozen=True, kw_only=True, tag="update_goal"):
+    """
+    Resolve a file's goal again from its policy. A task that format 2 queued for the file becomes part of the goal.
+
+    :param path: where the file was found, possibly truncated.
+    :param replica: a backend that should hold an additional copy.
+    :return: 1 if anything changed, otherwise 0. It is not an error if the file no longer exists.
+    :raises callfs.errors.Conflict: the file is no longer at ``path``.
+    """
+
+    inode_id: str
+    path: str
+    replica: str | None = None
+
+    since = Feature.FORMAT_3
+
+    def locks(self) -> tuple[str, ...]:
+        return (self.path if self.path.startswith(paths.ROOT) else paths.ROOT,)
+
+
+class MarkDamaged(Command[Purged], omit_defaults=True, frozen=True, kw_only=True, tag="mark_damaged"):
+    """
+    Set or clear damage marks. IDs that the file no longer references are ignored.
+
+    :param damaged: the IDs of copies or shards that are missing or corrupt.
+    :param intact: the IDs of those that have been read in full and match their digest.
+    :return: the number of marks that changed.
+    """
+
+    inode_id: str
+    damaged: tuple[str, ...] = ()
+    intact: tuple[str, ...] = ()
+
+    since = Feature.FORMAT_3
+
+    def locks(self) -> tuple[str, ...]:
+        return (f"inode {self.inode_id}",)
+
+
+class RepairInline(Command[Purged], frozen=True, kw_only=True, tag="repair_inline"):
+    """
+    Rewrite a file's inline content and clear its damage mark, or set the mark if ``content`` is ``None``.
+
+    The decision does not read the stored content, which differs between Raft nodes if it is damaged.
+
+    :return: 0 if the file no longer has this inline content, and otherwise 1.
+    :raises callfs.errors.Conflict: ``content`` does not match the file's digest.
+    """
+
+    inode_id: str
+    blob_id: str
+    content: bytes | None
+
+    since = Feature.FORMAT_4
+
+    def locks(self) -> tuple[str, ...]:
+        return (f"inode {self.inode_id}",)
+
+
+class AbandonBlobs(Command[None], frozen=True, kw_only=True, tag="abandon_blobs"):
+    """Queue as garbage the blobs of a write that were never published and could not be deleted."""
+
+    blobs: tuple[BlobRef, ...]
+    not_before_at: int
+
+    since = Feature.FORMAT_3

@@ -11,7 +11,7 @@ from zope.interface import Attribute, Interface
 
 from callfs.errors import StartupError
 from callfs.metadata.commands import Command
-from callfs.metadata.export.format import Record
+from callfs.metadata.export_format import Record
 from callfs.metadata.features import Feature
 from callfs.metadata.records import Row
 from callfs.model import BlobRef, Garbage, Inode, Instance, Link, Principal, Replication
@@ -274,7 +274,7 @@ class IMetadataStore(Interface):
 
     def export(consume: Callable[[Sequence[Record]], None]) -> Deferred[None]:
         """
-        Pass every record to ``consume``, grouped in the order of :data:`callfs.metadata.export.format.Record`.
+        Pass every record to ``consume``, grouped in the order of :data:`callfs.metadata.export_format.Record`.
 
         Inodes are sorted by path. The contents of directories with overlong paths follow afterwards, in the form
         that :meth:`walk_below` returns.

@@ -27,6 +27,7 @@ from callfs.metadata.commands import (
     CreateFile,
     IssueLink,
     LockPath,
+    MarkDamaged,
     MarkDraining,
     Move,
     NoteCopy,
@@ -35,14 +36,14 @@ from callfs.metadata.commands import (
     RegisterInstance,
     Relocate,
     Remove,
+    RepairInline,
     SettleClaim,
     TakeApart,
 )
-from callfs.metadata.decisions.tree.grants import SetAccess
+from callfs.metadata.decisions.namespace.grants import SetAccess
 from callfs.metadata.decisions.tree.preconditions import check_inside, check_preconditions
 from callfs.metadata.features import Feature, require
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.metadata.storage.commands import MarkDamaged, RepairInline
 from callfs.metadata.storage.stored import S3, form_of
 from callfs.model import (
     FILE_MODE,

@@ -13,8 +13,8 @@ from typing import Any, BinaryIO, NamedTuple, Protocol
 import msgspec
 
 from callfs import paths
-from callfs.metadata.export.format import InodeRecord, InstanceRecord, Record, has_damaged_content
 from callfs.metadata.export.reader import MAX_LINE_BYTES, ExportReader, ExportUnreadable
+from callfs.metadata.export_format import InodeRecord, InstanceRecord, Record, has_damaged_content
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import INLINE, BlobRef, ErasurePlacement, Inode, Instance, LocalPlacement, S3Placement

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import NamedTuple, Protocol
 
 from callfs.backends.localfs.system_calls import READ_FLAGS
-from callfs.metadata.export.format import InodeRecord
+from callfs.metadata.export_format import InodeRecord
 from callfs.model import BlobRef, ErasurePlacement, InlinePlacement, LocalPlacement, Placement
 from callfs.offline.catalog import blobs_needed
 from callfs.storage.erasure.codec import decode, encode

@@ -27,7 +27,7 @@ from pathlib import Path
 import msgspec
 
 from callfs.backends.localfs.identity import Identity, UnreadableIdentity, parse_identity
-from callfs.metadata.export.format import End, Header
+from callfs.metadata.export_format import End, Header
 from callfs.runtime.quantities import count_text
 
 UNFINISHED = "unfinished"

@@ -11,8 +11,8 @@ from callfs.errors import CallFSError
 from callfs.ids import blob_created_at
 from callfs.jobs.maintenance.fsck_hold import HOLD_KEY, hold_record
 from callfs.metadata.export.copy_store import Import, ImportMismatch
-from callfs.metadata.export.format import Record, TableRecord, Tally, batch_records
 from callfs.metadata.export.reader import ExportUnreadable
+from callfs.metadata.export_format import Record, TableRecord, Tally, batch_records
 from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore, StoreUnusable
 from callfs.offline.blob_tree import BlobTree

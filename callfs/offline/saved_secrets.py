@@ -22,7 +22,7 @@ from callfs.config.sources import ConfigurationError
 from callfs.fs.accounts.s3_keys import derive_secret
 from callfs.fs.webhooks.signing import fingerprint
 from callfs.metadata.accounts import KEYS, digest_of
-from callfs.metadata.export.format import LinkRecord
+from callfs.metadata.export_format import LinkRecord
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.offline.catalog import Inventory
 from callfs.offline.generation import CLUSTER, SECRETS

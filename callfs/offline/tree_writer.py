@@ -27,7 +27,7 @@ from typing import Protocol
 from callfs import paths
 from callfs.backends.localfs.syncfs import SyncfsFlusher
 from callfs.backends.localfs.system_calls import READ_FLAGS, FileSystemSync
-from callfs.metadata.export.format import InodeRecord
+from callfs.metadata.export_format import InodeRecord
 from callfs.model import Inode
 from callfs.offline.catalog import Catalog, index_error
 from callfs.offline.content import Chunks, ContentReader

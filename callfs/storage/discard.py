@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from twisted.logger import Logger
 
 from callfs.errors import CallFSError
-from callfs.metadata.storage.commands import AbandonBlobs
+from callfs.metadata.commands import AbandonBlobs
 from callfs.model import BlobPlacement, BlobRef, LocalPlacement
 from callfs.runtime.failure_log import log_failed
 from callfs.storage.context import StorageContext

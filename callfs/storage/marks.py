@@ -8,7 +8,7 @@ from contextlib import suppress
 from twisted.logger import Logger
 
 from callfs.errors import CallFSError
-from callfs.metadata.storage.commands import MarkDamaged
+from callfs.metadata.commands import MarkDamaged
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import BlobRef, Inode
 from callfs.storage.context import StorageContext

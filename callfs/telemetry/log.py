@@ -15,7 +15,7 @@ from twisted.logger import ILogObserver, LogEvent, LogLevel, formatEvent
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from callfs.telemetry.log_relay import LogRelay
+from callfs.telemetry.log_relay import LogRelay, StartThread
 from callfs.telemetry.redaction import MASK, MAX_CACHED_LENGTH, Redactor, is_secret_field
 
 ACCESS_EVENT = "request"
@@ -66,7 +66,7 @@ class LogObserver:
     """
 
     descriptor = 1
-    start_relay: Callable[[], LogRelay] | None = None
+    start_relay: Callable[[StartThread], LogRelay] | None = None
 
     def __init__(
         self,

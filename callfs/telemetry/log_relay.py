@@ -16,8 +16,7 @@ import socket
 import termios
 import time
 from collections.abc import Callable
-
-from callfs.runtime.threads import start_thread
+from threading import Thread
 
 MAX_MESSAGE_BYTES = 128 * 1024
 """The maximum size of one write. The default send buffer of Linux holds a message of this size."""
@@ -28,6 +27,8 @@ _BUFFER_BYTES = 1024 * 1024
 _RETRY_SECONDS = 0.005
 _MAX_CLOSE_SECONDS = 10.0
 """The maximum time that a slow reader can delay a shutdown."""
+
+StartThread = Callable[[str, Callable[[], None]], Thread]
 
 
 class LogRelay:
@@ -41,10 +42,15 @@ class LogRelay:
     :param offer: writes or buffers lines, and returns false if the backlog is full.
     :param flush: tries to write the backlog, and returns whether it is empty.
     :param written: returns the number of bytes that the output has accepted so far.
+    :param start_thread: starts a named daemon thread.
     """
 
     def __init__(
-        self, offer: Callable[[bytes], bool], flush: Callable[[], bool], written: Callable[[], int]
+        self,
+        offer: Callable[[bytes], bool],
+        flush: Callable[[], bool],
+        written: Callable[[], int],
+        start_thread: StartThread,
     ) -> None:
         self._written = written
         self._offer = offer

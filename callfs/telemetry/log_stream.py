@@ -16,7 +16,7 @@ from threading import RLock
 
 from callfs.telemetry.journal import Journal, is_journal_stream
 from callfs.telemetry.log import LogObserver, timestamp
-from callfs.telemetry.log_relay import MAX_MESSAGE_BYTES, LogRelay
+from callfs.telemetry.log_relay import MAX_MESSAGE_BYTES, LogRelay, StartThread
 
 _STDOUT = 1
 _STDERR = 2
@@ -54,10 +54,10 @@ class LogStream:
         """Return the number of events dropped so far."""
         return self._lost
 
-    def start_relay(self) -> LogRelay:
+    def start_relay(self, start_thread: StartThread) -> LogRelay:
         """Start forwarding the lines of workers to this output."""
         self._max_backlog_bytes = 2 * _RELAY_BACKLOG_BYTES
-        return LogRelay(self._offer, self._flush, lambda: self._written_bytes)
+        return LogRelay(self._offer, self._flush, lambda: self._written_bytes, start_thread)
 
     def _offer(self, data: bytes) -> bool:
         with self._lock:

@@ -15,8 +15,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from callfs.metadata.export.format import ExportWriter, InodeRecord
 from callfs.metadata.export.reader import ExportReader
+from callfs.metadata.export_format import ExportWriter, InodeRecord
 from callfs.offline.catalog import read_records
 from tests.acceptance.test_backup import command
 from tests.acceptance.test_cluster_recovery import CODED, PLAIN, running, succeeds

@@ -12,7 +12,7 @@ import pytest
 
 from callfs.cli.options import load_configuration
 from callfs.jobs.health.last_backup import read_backups
-from callfs.metadata.export.format import InstanceRecord
+from callfs.metadata.export_format import InstanceRecord
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.offline.blob_tree import BlobTree
 from callfs.offline.generation import generations, read_identity

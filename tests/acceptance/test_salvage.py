@@ -16,7 +16,7 @@ import pytest
 from callfs import paths
 from callfs.cli.options import load_configuration
 from callfs.metadata.accounts import USERS
-from callfs.metadata.export.format import InodeRecord, LinkRecord, TableRecord, has_damaged_content
+from callfs.metadata.export_format import InodeRecord, LinkRecord, TableRecord, has_damaged_content
 from callfs.metadata.history.access import access_to_item, former_chain
 from callfs.metadata.history.items import retained_of
 from callfs.metadata.history.policy import own_history

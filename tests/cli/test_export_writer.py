@@ -12,7 +12,7 @@ from callfs.backends.localfs.syncfs import SyncfsFlusher
 from callfs.backends.localfs.system_calls import FileSystemSync
 from callfs.cli.exporting.command import TerminalObserver
 from callfs.cli.files.failures import Failures
-from callfs.metadata.export.format import InodeRecord
+from callfs.metadata.export_format import InodeRecord
 from callfs.model import INLINE, ROOT_INODE, BlobRef, InodeType
 from callfs.offline.content import ContentReader
 from callfs.offline.tree_writer import TreeWriter

@@ -18,7 +18,8 @@ from callfs.cli.metadata.export_file import validate_export
 from callfs.metadata.commands import WriteLock
 from callfs.metadata.decisions.root_values import LOCKS
 from callfs.metadata.decisions.tree.write_locks import MAX_LOCK_CHARACTERS_PER_USER
-from callfs.metadata.export.format import (
+from callfs.metadata.export.reader import ExportReader
+from callfs.metadata.export_format import (
     CondemnedRecord,
     ExportWriter,
     GarbageRecord,
@@ -28,7 +29,6 @@ from callfs.metadata.export.format import (
     LinkRecord,
     Record,
 )
-from callfs.metadata.export.reader import ExportReader
 from callfs.model import INLINE, ROOT_INODE, BlobRef, Instance, Link, LocalPlacement, S3Placement
 from tests.metadata.test_export_format import DIRECTORY, FILE, HEADER, RECORDS, lines
 from tests.support.commands import NODE, Commands

@@ -13,7 +13,7 @@ from callfs.backends.localfs.labels import write_label, write_shard_label
 from callfs.backends.localfs.root import DataDirectory
 from callfs.cli.fsck.command import fsck
 from callfs.ids import new_blob_id
-from callfs.metadata.export.format import GarbageRecord, InodeRecord
+from callfs.metadata.export_format import GarbageRecord, InodeRecord
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import ErasurePlacement, Instance
 from callfs.offline.blob_tree import BlobTree

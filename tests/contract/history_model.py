@@ -11,11 +11,17 @@ from msgspec.structs import replace
 
 from callfs.errors import BadRequest, Conflict, FileNotFound, PermissionDenied
 from callfs.ids import new_inode_id
-from callfs.metadata.commands import AttributeChanges, TakeApart
-from callfs.metadata.history.commands import PostponeExpiry, Purge, PurgeReason, Restore
+from callfs.metadata.commands import (
+    AttributeChanges,
+    PostponeExpiry,
+    Purge,
+    PurgeReason,
+    Restore,
+    SetDirectory,
+    TakeApart,
+)
 from callfs.metadata.history.items import BY_EXPIRY, BY_PATH, item_path, retained_of
 from callfs.metadata.history.policy import HistoryPolicy
-from callfs.metadata.storage.commands import SetDirectory
 from callfs.model import ROOT_INODE_ID, LocalPlacement, Principal
 from tests.contract.permission_model import lineage, within
 from tests.support.commands import ADMIN, NODE

@@ -13,7 +13,7 @@ from twisted.internet.defer import Deferred, gatherResults, succeed
 from callfs.fs.accounts import writer
 from callfs.fs.accounts.registry import Accounts
 from callfs.fs.users import Users
-from callfs.metadata.export.format import TableRecord
+from callfs.metadata.export_format import TableRecord
 from callfs.model import Principal
 from callfs.storage.settings import EngineSettings
 from tests.contract.metadata_base import StoreTests

@@ -6,7 +6,7 @@ from typing import Any
 
 from callfs.errors import Conflict, ContentMoved, FileAlreadyExists
 from callfs.metadata.commands import BeginImport, ClearImport, Condemn, FinishImport, ImportRecords
-from callfs.metadata.export.format import MAX_BATCH_BYTES, GarbageRecord, InodeRecord, Record
+from callfs.metadata.export_format import MAX_BATCH_BYTES, GarbageRecord, InodeRecord, Record
 from callfs.metadata.interfaces import IMetadataStore, StoredFile
 from callfs.model import INLINE, MAX_INLINE_BYTES, S3Placement
 from tests.contract.metadata_base import StoreTests

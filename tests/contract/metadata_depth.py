@@ -5,8 +5,8 @@ from __future__ import annotations
 from callfs import paths
 from callfs.errors import LinkNotFound
 from callfs.metadata.commands import BeginImport, FinishImport, ImportRecords
-from callfs.metadata.export.format import ExportWriter, Header, InodeRecord, Record, Tally
 from callfs.metadata.export.reader import ExportReader
+from callfs.metadata.export_format import ExportWriter, Header, InodeRecord, Record, Tally
 from callfs.model import S3Placement
 from callfs.storage.tree_walk import descendant_pages
 from tests.contract.metadata_base import StoreTests

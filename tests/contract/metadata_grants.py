@@ -8,7 +8,7 @@ from callfs.errors import BadRequest, PermissionDenied
 from callfs.fs.filesystem import Filesystem
 from callfs.locks.local import LocalLocks
 from callfs.metadata.commands import BeginImport, ImportRecords
-from callfs.metadata.decisions.tree.grants import SHARED, SetAccess
+from callfs.metadata.decisions.namespace.grants import SHARED, SetAccess
 from callfs.model import Level, Principal
 from callfs.storage.settings import EngineSettings
 from callfs.telemetry.metrics import Metrics

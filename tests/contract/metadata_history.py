@@ -4,16 +4,21 @@ from msgspec.structs import replace
 from twisted.internet.defer import DeferredList
 
 from callfs.errors import BadRequest, Conflict, FileAlreadyExists, FileNotFound, LinkNotFound, PermissionDenied
-from callfs.metadata.commands import BeginImport, FinishImport, ImportRecords, RegisterInstance
-from callfs.metadata.decisions.tree.grants import SetAccess
+from callfs.metadata.commands import (
+    BeginImport,
+    FinishImport,
+    ImportRecords,
+    PurgeReason,
+    RegisterInstance,
+    SetDirectory,
+)
+from callfs.metadata.decisions.namespace.grants import SetAccess
 from callfs.metadata.export.copy_store import export_metadata
 from callfs.metadata.export.reader import ExportReader
-from callfs.metadata.history.commands import PurgeReason
 from callfs.metadata.history.items import Kind, retained_of
 from callfs.metadata.history.policy import own_history
 from callfs.metadata.postgres.store import PostgresStore
 from callfs.metadata.redis.store import RedisStore
-from callfs.metadata.storage.commands import SetDirectory
 from callfs.metadata.storage.policy import StoragePolicy, policy_of
 from callfs.model import FIRM_ID, HISTORY_ID, ROOT_INODE_ID, Level, Principal
 from tests.contract.history_model import OTHER, SECOND, Run, all_inodes, check_indexes, purge, restore, set_history

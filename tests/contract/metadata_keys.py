@@ -11,7 +11,7 @@ from callfs.errors import CallFSError, PermissionDenied
 from callfs.fs.buckets.pages import KeyRange
 from callfs.fs.filesystem import Filesystem
 from callfs.locks.local import LocalLocks
-from callfs.metadata.decisions.tree.grants import SetAccess
+from callfs.metadata.decisions.namespace.grants import SetAccess
 from callfs.metadata.system_attributes import IMPLICIT
 from callfs.model import Level, Principal
 from callfs.storage.settings import EngineSettings

@@ -6,7 +6,7 @@ from typing import Any
 
 from callfs.errors import LinkExpired, LinkNotFound, LinkUsed, NotADirectory, ResourceLocked
 from callfs.metadata.commands import ClaimLink, RevokeLink, SettleClaim
-from callfs.metadata.export.format import LinkRecord, Record
+from callfs.metadata.export_format import LinkRecord, Record
 from callfs.metadata.interfaces import ANY_CREATOR
 from callfs.model import MAX_LINK_CLAIMS, Claim, Link, LinkKind, LinkTerms, Principal
 from tests.contract.metadata_base import StoreTests

@@ -16,7 +16,7 @@ from callfs.metadata.commands import (
     PurgeLinks,
     RegisterInstance,
 )
-from callfs.metadata.export.format import (
+from callfs.metadata.export_format import (
     MAX_BATCH_RECORDS,
     CondemnedRecord,
     GarbageRecord,

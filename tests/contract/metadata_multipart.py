@@ -17,11 +17,9 @@ from callfs.errors import (
 )
 from callfs.fs.buckets.pages import KeyRange
 from callfs.metadata.buckets.multipart import UploadState
-from callfs.metadata.commands import BeginImport, ImportRecords
-from callfs.metadata.decisions.tree.grants import SetAccess
-from callfs.metadata.history.commands import Purge, PurgeReason
+from callfs.metadata.commands import BeginImport, ImportRecords, Purge, PurgeReason, SetDirectory
+from callfs.metadata.decisions.namespace.grants import SetAccess
 from callfs.metadata.history.items import FIRM_PATH, UPLOADS
-from callfs.metadata.storage.commands import SetDirectory
 from callfs.model import NO_PRECONDITIONS, Level, Preconditions, Quota
 from tests.contract.metadata_base import StoreTests, failure
 from tests.contract.metadata_keys import ADMIN, ALICE, BOB, filesystem_over

@@ -10,7 +10,7 @@ from callfs import paths
 from callfs.errors import BadRequest, CallFSError, Conflict, PermissionDenied, ResourceLocked
 from callfs.fs.write_locks import delete_expired
 from callfs.metadata.commands import LockPath, UnlockPath, WriteRecords
-from callfs.metadata.export.format import TableRecord
+from callfs.metadata.export_format import TableRecord
 from callfs.metadata.feed import CHANGES, ChangeKind, name_of
 from callfs.metadata.records import MAX_VALUE_BYTES, DropRecords, RecordKind, SetRecord, key_range, prefix_range
 from callfs.model import Preconditions, Principal

@@ -9,7 +9,7 @@ import msgspec
 from callfs.errors import Conflict, ContentMoved
 from callfs.metadata.commands import Condemn, ForgetInstance, PostponeReplication, QueueRepair
 from callfs.metadata.export.copy_store import Import
-from callfs.metadata.export.format import GarbageRecord, InodeRecord, Record, Tally
+from callfs.metadata.export_format import GarbageRecord, InodeRecord, Record, Tally
 from callfs.model import (
     BlobRef,
     DamagedShards,

@@ -5,9 +5,18 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from callfs.errors import BadRequest, Conflict, ContentMoved, NotADirectory, PermissionDenied
-from callfs.metadata.commands import ForgetInstance, MarkDraining, QueueRepair, RegisterInstance
+from callfs.metadata.commands import (
+    AbandonBlobs,
+    ForgetInstance,
+    MarkDamaged,
+    MarkDraining,
+    QueueRepair,
+    RegisterInstance,
+    RepairInline,
+    SetDirectory,
+    UpdateGoal,
+)
 from callfs.metadata.decisions.instances import draining_in
-from callfs.metadata.storage.commands import AbandonBlobs, MarkDamaged, RepairInline, SetDirectory, UpdateGoal
 from callfs.metadata.storage.layout import INDEX_PREFIX, Layout, index_record, parse_groups
 from callfs.metadata.storage.policy import NO_POLICY, StoragePolicy, own_policy, policy_of
 from callfs.metadata.storage.stored import Goal, damaged_ids, recorded, stored_of, written_at

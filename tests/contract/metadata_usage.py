@@ -12,14 +12,12 @@ from callfs.errors import CallFSError, Conflict
 from callfs.fs.usage import ledger, pages, steps
 from callfs.fs.usage.reader import Accuracy, UsageReader
 from callfs.fs.usage.records import DIRECTORIES, NO_FILES, ROOTS, STATE_NAME, STATES, TOTALS
-from callfs.metadata.commands import TakeApart, WriteRecords
+from callfs.metadata.commands import Purge, PurgeReason, Restore, SetDirectory, TakeApart, WriteRecords
 from callfs.metadata.feed import CHANGES
-from callfs.metadata.history.commands import Purge, PurgeReason, Restore
 from callfs.metadata.history.items import item_path
 from callfs.metadata.history.policy import HistoryPolicy
 from callfs.metadata.quotas import NOTHING, Totals, user_account, writer_of
 from callfs.metadata.records import DropRecords, prefix_range
-from callfs.metadata.storage.commands import SetDirectory
 from callfs.model import ROOT_INODE_ID, Principal
 from callfs.storage.display import ExportedPaths
 from tests import tiers

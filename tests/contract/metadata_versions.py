@@ -29,11 +29,10 @@ from callfs.metadata.buckets.versioning import (
     version_id_of,
 )
 from callfs.metadata.buckets.versions import DeleteObject, SetVersionAttributes, SetVersioning, fingerprint
-from callfs.metadata.commands import BeginImport, FinishImport, ImportRecords
-from callfs.metadata.decisions.tree.grants import SetAccess
+from callfs.metadata.commands import BeginImport, FinishImport, ImportRecords, PurgeReason
+from callfs.metadata.decisions.namespace.grants import SetAccess
 from callfs.metadata.export.copy_store import export_metadata
 from callfs.metadata.export.reader import ExportReader
-from callfs.metadata.history.commands import PurgeReason
 from callfs.metadata.history.items import Kind, index_name, retained_of
 from callfs.metadata.postgres.store import PostgresStore
 from callfs.metadata.quotas import Totals, user_account

@@ -19,10 +19,9 @@ from callfs.jobs.purge.quota_purge import QuotaPurge
 from callfs.jobs.purge.space_requests import Resource, SpaceRequests
 from callfs.jobs.purge.store_purge import StoreSpace, StoreTools
 from callfs.jobs.redundancy.rebalancing import excess_bytes
-from callfs.metadata.commands import ConsumeLink, WriteRecords
+from callfs.metadata.commands import AbandonBlobs, ConsumeLink, SetDirectory, WriteRecords
 from callfs.metadata.feed import CHANGES
 from callfs.metadata.history.policy import HistoryPolicy
-from callfs.metadata.storage.commands import AbandonBlobs, SetDirectory
 from callfs.metadata.storage.topology import NodeReport, Topology
 from callfs.model import HISTORY_ID, BlobRef, LocalPlacement, Quota
 from callfs.runtime.periodic_job import PeriodicJob

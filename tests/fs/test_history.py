@@ -11,10 +11,9 @@ from callfs.fs.grants import change_grants
 from callfs.fs.history import service
 from callfs.fs.types import MoveRequest, Replacement
 from callfs.jobs.maintenance.janitor import Janitor
-from callfs.metadata.commands import AttributeChanges
+from callfs.metadata.commands import AttributeChanges, SetDirectory
 from callfs.metadata.history.items import Kind
 from callfs.metadata.history.policy import HistoryPolicy
-from callfs.metadata.storage.commands import SetDirectory
 from callfs.model import Level, Preconditions, Principal
 from callfs.runtime.periodic_job import TRIGGER_DELAY_SECONDS
 from callfs.storage.settings import JanitorSettings

@@ -9,10 +9,9 @@ from callfs.fs.usage.reader import Accuracy
 from callfs.fs.usage.records import STATE_NAME, STATES, USERS
 from callfs.fs.usage_reports import HistoryTotals
 from callfs.jobs.usage import INTERVAL_SECONDS, UsageJob
-from callfs.metadata.commands import WriteRecords
+from callfs.metadata.commands import SetDirectory, WriteRecords
 from callfs.metadata.history.policy import HistoryPolicy
 from callfs.metadata.quotas import NOTHING, Totals
-from callfs.metadata.storage.commands import SetDirectory
 from callfs.model import Level, Principal
 from callfs.telemetry.metrics import Metrics
 from tests.fs.test_quotas import DAVE, QuotaCase

@@ -6,8 +6,7 @@ from callfs.fs.types import MoveRequest
 from callfs.fs.uploads.concatenation import Part, concatenate
 from callfs.fs.uploads.plan import UploadPlan
 from callfs.fs.usage import ledger
-from callfs.metadata.commands import AttributeChanges
-from callfs.metadata.storage.commands import SetDirectory
+from callfs.metadata.commands import AttributeChanges, SetDirectory
 from callfs.metadata.storage.walks import WALKS
 from callfs.model import Level, Principal, Quota
 from callfs.telemetry.metrics import Metrics

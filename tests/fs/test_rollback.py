@@ -6,8 +6,7 @@ from unittest import mock
 
 from callfs.errors import BadRequest, FileNotFound, PermissionDenied
 from callfs.fs.history import service
-from callfs.metadata.commands import AttributeChanges
-from callfs.metadata.history.commands import Purge, PurgeReason
+from callfs.metadata.commands import AttributeChanges, Purge, PurgeReason
 from callfs.model import Level
 from callfs.paths import is_within
 from tests.fs.test_history import CARL, DAY, HistoryCase

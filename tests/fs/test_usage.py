@@ -8,7 +8,7 @@ from callfs.fs.usage.records import DIRECTORIES, STATE_NAME, STATES, DirectoryUs
 from callfs.jobs import usage as job
 from callfs.jobs.usage import INTERVAL_SECONDS, UsageJob
 from callfs.metadata.commands import AttributeChanges, BeginImport, FinishImport, ImportRecords, WriteRecords
-from callfs.metadata.export.format import InodeRecord, TableRecord
+from callfs.metadata.export_format import InodeRecord, TableRecord
 from callfs.metadata.quotas import Totals
 from callfs.model import NO_PRECONDITIONS, Principal
 from callfs.telemetry.metrics import Metrics

@@ -10,8 +10,8 @@ from twisted.trial.unittest import TestCase
 from callfs.errors import Conflict
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.export.copy_store import Import, ImportMismatch, export_metadata
-from callfs.metadata.export.format import LinkRecord, Record, TableRecord
 from callfs.metadata.export.reader import ExportReader
+from callfs.metadata.export_format import LinkRecord, Record, TableRecord
 from callfs.metadata.feed import CHANGES, ChangeKind
 from callfs.metadata.interfaces import IMetadataStore, UnfinishedImport
 from callfs.metadata.records import SetRecord

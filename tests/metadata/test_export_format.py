@@ -18,7 +18,8 @@ from hypothesis import strategies as st
 from callfs.cluster.node import MAX_COMMAND_BYTES
 from callfs.errors import InvalidPath
 from callfs.metadata.commands import ImportRecords
-from callfs.metadata.export.format import (
+from callfs.metadata.export.reader import MAX_LINE_BYTES, ExportReader, ExportUnreadable
+from callfs.metadata.export_format import (
     CondemnedRecord,
     ExportWriter,
     GarbageRecord,
@@ -32,7 +33,6 @@ from callfs.metadata.export.format import (
     Tally,
     batch_records,
 )
-from callfs.metadata.export.reader import MAX_LINE_BYTES, ExportReader, ExportUnreadable
 from callfs.metadata.raft.codec import encode_command
 from callfs.model import (
     INLINE,

@@ -9,7 +9,7 @@ from twisted.internet.threads import blockingCallFromThread
 from twisted.trial.unittest import TestCase
 
 from callfs.errors import MetadataUnavailable
-from callfs.metadata.export.format import Record
+from callfs.metadata.export_format import Record
 from callfs.metadata.interfaces import IMetadataStore
 from tests.contract.metadata_base import failure
 from tests.metadata.postgres.binding import PostgresBinding

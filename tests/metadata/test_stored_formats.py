@@ -23,8 +23,8 @@ from callfs.errors import ResourceLocked
 from callfs.metadata.commands import Activate, Remove, TakeApart
 from callfs.metadata.decisions.tree.lock_records import LOCKS_BY_PATH
 from callfs.metadata.decisions.tree.unfinished_copies import COPY_LEASES
-from callfs.metadata.export.format import InodeRecord, Record, TableRecord
 from callfs.metadata.export.reader import ExportReader
+from callfs.metadata.export_format import InodeRecord, Record, TableRecord
 from callfs.metadata.features import Feature
 from callfs.metadata.feed import CHANGES
 from callfs.metadata.interfaces import IMetadataStore

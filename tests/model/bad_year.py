@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from callfs.jobs.redundancy.status import read_status
-from callfs.metadata.commands import IssueLink
+from callfs.metadata.commands import IssueLink, SetDirectory
 from callfs.metadata.history.policy import HistoryPolicy
-from callfs.metadata.storage.commands import SetDirectory
 from callfs.model import FIRM_ID, LinkKind, LinkTerms
 from callfs.storage.placement.assessment import Condition
 from tests.model.cluster import REPAIR_DELAY_SECONDS, THRESHOLD

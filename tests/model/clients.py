@@ -14,7 +14,7 @@ from twisted.internet.defer import Deferred
 from callfs.errors import CallFSError
 from callfs.fs.types import NOT_CODED, Coding, MoveRequest, Replacement, Upload
 from callfs.fs.uploads.plan import UploadPlan
-from callfs.metadata.storage.commands import SetDirectory
+from callfs.metadata.commands import SetDirectory
 from callfs.metadata.storage.policy import StoragePolicy
 from callfs.model import Preconditions
 from callfs.offline.backup.cluster import ClusterBackup

@@ -17,10 +17,9 @@ from functools import partial
 
 from callfs.errors import OutcomeUnknown
 from callfs.jobs.redundancy.status import read_status
-from callfs.metadata.commands import CreateFile, PutFile, Relocate
+from callfs.metadata.commands import CreateFile, PutFile, Relocate, RepairInline, SetDirectory, UpdateGoal
 from callfs.metadata.decisions.instances import draining_in
 from callfs.metadata.records import prefix_range
-from callfs.metadata.storage.commands import RepairInline, SetDirectory, UpdateGoal
 from callfs.metadata.storage.layout import INDEX_PREFIX, index_record
 from callfs.offline.blob_tree import BlobTree
 from callfs.offline.restore.cluster_content import ClusterContent

@@ -2,7 +2,7 @@
 
 import msgspec
 
-from callfs.metadata.export.format import ExportWriter, Header, InodeRecord
+from callfs.metadata.export_format import ExportWriter, Header, InodeRecord
 from callfs.model import ROOT_INODE, Inode, InodeType
 
 

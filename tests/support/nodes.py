@@ -23,8 +23,7 @@ from callfs.errors import PeerUnavailable
 from callfs.fs.filesystem import Filesystem, MoveRequest
 from callfs.jobs.redundancy.reconciler import INTERVAL_SECONDS, Reconciler
 from callfs.jobs.redundancy.scrubber import Scrubber, ScrubSettings
-from callfs.metadata.commands import RegisterInstance
-from callfs.metadata.storage.commands import SetDirectory
+from callfs.metadata.commands import RegisterInstance, SetDirectory
 from callfs.metadata.storage.policy import StoragePolicy
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.metadata.storage.topology import NodeReport

@@ -13,6 +13,7 @@ from fcntl import F_SETPIPE_SZ, fcntl
 
 import pytest
 
+from callfs.runtime.threads import start_thread
 from callfs.telemetry.log_relay import MAX_MESSAGE_BYTES
 from callfs.telemetry.log_stream import LogStream, observer_on, report_unwritten_lines
 from tests.support.forking import begin
@@ -56,7 +57,7 @@ class Output:
     def __init__(self, reader, writer):
         self.reader, self.writer = reader, writer
         self.stream = LogStream(writer)
-        self.relay = self.stream.start_relay()
+        self.relay = self.stream.start_relay(start_thread)
         self.sink = self.relay.sink.fileno()
         self.received = bytearray()
 

@@ -14,9 +14,9 @@ from callfs.cli.accounts.user_file import UserChangeError, UserFile
 from callfs.cli.administrator import server_options
 from callfs.cli.files.common import json_option, print_json, printable
 from callfs.cli.files.failures import STATUS_HELP, UsageFailure, format_error, report_failures
+from callfs.cli.files.quotas import parse_quota, quota_options, quota_text
 from callfs.cli.options import config_option
 from callfs.cli.output import table
-from callfs.cli.quotas import parse_quota, quota_options, quota_text
 from callfs.client import Account, CallFSError, NotFound
 from callfs.config.loader import LoadedConfig
 

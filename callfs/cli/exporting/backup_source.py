@@ -24,7 +24,7 @@ from callfs.cli.importing.source import Content, Source, SourceEntry
 from callfs.client.daemon import DaemonFailure
 from callfs.config.schema import Config
 from callfs.grants import settings_of
-from callfs.metadata.export.format import InodeRecord
+from callfs.metadata.export_format import InodeRecord
 from callfs.metadata.system_attributes import of_content
 from callfs.model import DEFAULT_CONTENT_TYPE, Inode
 from callfs.offline.catalog import Catalog

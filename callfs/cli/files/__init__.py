@@ -13,6 +13,7 @@ They use :mod:`callfs.client` and import no server code, so that they start quic
 ``find.py``           ``callfs find``
 ``grants.py``         ``callfs grant``, ``revoke`` and ``access``
 ``du.py``             ``callfs du``
+``quotas.py``         Formats and parses quotas, also for ``policy`` and ``user``
 ``share.py``          ``callfs share``
 ``uploads.py``        ``callfs upload list`` and ``delete``
 ``watch.py``          ``callfs watch``

@@ -9,9 +9,9 @@ import click
 
 from callfs.cli.files.common import implied_option, json_option, print_json, printable
 from callfs.cli.files.failures import STATUS_HELP, UsageFailure, report_failures
+from callfs.cli.files.quotas import quota_text
 from callfs.cli.files.remote_paths import Servers, parse
 from callfs.cli.output import count_text, size_text
-from callfs.cli.quotas import quota_text
 from callfs.client import CallFSError, Client, HistoryUsage, Usage
 
 _PROBLEMS = {

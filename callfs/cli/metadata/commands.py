@@ -16,8 +16,8 @@ from callfs.cli.store_job import TERMINAL, job_environment, run_with_store
 from callfs.daemon.process import wall_clock
 from callfs.ids import is_blob_id
 from callfs.metadata.export.copy_store import export_metadata
-from callfs.metadata.export.format import Counts, Record, batch_records
 from callfs.metadata.export.reader import ExportReader
+from callfs.metadata.export_format import Counts, Record, batch_records
 from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.offline.catalog import FileFinder, read_records

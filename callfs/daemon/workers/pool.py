@@ -32,6 +32,7 @@ from callfs.metadata.sqlite.store import SqliteStore
 from callfs.runtime.clock import system_clock
 from callfs.runtime.cores import usable_cores
 from callfs.runtime.deferreds import Signal, returns_deferred, with_timeout
+from callfs.runtime.threads import start_thread
 from callfs.telemetry.log import LogObserver
 from callfs.telemetry.log_relay import LogRelay
 from callfs.telemetry.log_stream import report_unwritten_lines
@@ -119,7 +120,7 @@ class WorkerPool(MainProcessModel):
         self._node, self._config = node, config
         # Not in the constructor: twistd forks after that, and the relay's thread would not survive.
         if self._observer.start_relay is not None:
-            self._log_relay = self._observer.start_relay()
+            self._log_relay = self._observer.start_relay(start_thread)
         if node.disk is not None:
             node.disk.raw_backend.staged_elsewhere = self._staged
             node.disk.raw_backend.space.share(self.reservations)

@@ -7,9 +7,8 @@ from callfs.fs.context import FileContext
 from callfs.fs.grants import change_grants
 from callfs.fs.namespace import set_attributes
 from callfs.grants import USER, settings_of
-from callfs.metadata.commands import AttributeChanges, CreateDirectory, Written
+from callfs.metadata.commands import AttributeChanges, CreateDirectory, SetDirectory, Written
 from callfs.metadata.history.policy import HistoryPolicy, own_history
-from callfs.metadata.storage.commands import SetDirectory
 from callfs.model import DIRECTORY_MODE, INTERNAL_USER, NO_PRECONDITIONS, ROOT_USER, Level, Principal
 
 HOMES = "/home"

@@ -8,7 +8,7 @@ from callfs.fs.context import FileContext
 from callfs.fs.usage.reader import Accuracy
 from callfs.grants import USER
 from callfs.metadata.accounts import REMOVED_USERS, USERS
-from callfs.metadata.decisions.tree.grants import SHARED
+from callfs.metadata.decisions.namespace.grants import SHARED
 from callfs.metadata.quotas import NOTHING, user_account
 from callfs.metadata.records import SEPARATOR
 

@@ -18,10 +18,9 @@ from callfs.fs.history_items import Item, ItemReader, Position
 from callfs.fs.namespace import restore
 from callfs.fs.read import open_with_retry
 from callfs.fs.types import OpenFile
-from callfs.jobs.maintenance.expiry import BATCH_SIZE
+from callfs.metadata.commands import Purge, PurgeReason, Restored
 from callfs.metadata.features import Feature, require
 from callfs.metadata.history.access import access_to_item
-from callfs.metadata.history.commands import Purge, PurgeReason, Restored
 from callfs.metadata.history.items import Kind
 from callfs.metadata.interfaces import StoredFile
 from callfs.model import Level, Principal
@@ -33,6 +32,8 @@ MAX_EXAMINED = 10_000
 MAX_SECONDS = 5.0
 """The time after which a page ends."""
 
+_PURGE_BATCH_SIZE = 20
+"""This keeps each command as short as a few writes."""
 _MAX_STEPS = 1000
 
 
@@ -147,7 +148,7 @@ class History:
         """
         Restore a version of a path, by default the newest.
 
-        Raises the errors of :class:`callfs.metadata.history.commands.Restore`.
+        Raises the errors of :class:`callfs.metadata.commands.Restore`.
         """
         reader = self._reader(principal, path)
         if version is not None:
@@ -182,7 +183,7 @@ class History:
         deadline = clock.seconds() + MAX_SECONDS
         while True:
             began_seconds = clock.seconds()
-            page = await self.list(principal, path, recursive, None, cursor, BATCH_SIZE)
+            page = await self.list(principal, path, recursive, None, cursor, _PURGE_BATCH_SIZE)
             result = await self._destroy(principal, page, result)
             if (cursor := page.cursor) is None or clock.seconds() >= deadline:
                 return result

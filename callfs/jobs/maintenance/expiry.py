@@ -8,7 +8,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
 from callfs import paths
-from callfs.metadata.history.commands import PostponeExpiry, Purge, PurgeReason
+from callfs.metadata.commands import PostponeExpiry, Purge, PurgeReason
 from callfs.metadata.history.items import BY_EXPIRY, FIRM_PATH, retained_of
 from callfs.metadata.history.policy import SECOND, own_history
 from callfs.metadata.interfaces import IMetadataStore

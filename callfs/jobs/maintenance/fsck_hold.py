@@ -13,7 +13,7 @@ import msgspec
 
 from callfs.ids import blob_created_at, is_blob_id
 from callfs.metadata.commands import WriteRecords
-from callfs.metadata.export.format import TableRecord
+from callfs.metadata.export_format import TableRecord
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.records import RecordKind
 

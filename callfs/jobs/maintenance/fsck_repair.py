@@ -14,11 +14,9 @@ from callfs.jobs.maintenance.fsck import PAGE_SIZE, Finding, FindingKind
 from callfs.jobs.maintenance.orphans import Verdict, check_orphan_ratio, condemn_and_quarantine, restore_referenced
 from callfs.metadata.buckets.versioning import version_id_of, versioning_of
 from callfs.metadata.buckets.versions import DeleteObject, fingerprint
-from callfs.metadata.commands import Relocate, Remove
-from callfs.metadata.history.commands import Purge, PurgeReason
+from callfs.metadata.commands import MarkDamaged, Purge, PurgeReason, Relocate, Remove
 from callfs.metadata.history.policy import rule_of
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.metadata.storage.commands import MarkDamaged
 from callfs.model import ROOT_USER, Inode, Preconditions, Principal
 from callfs.paths import is_addressable, is_hidden
 from callfs.storage.placement.rules import without_blob

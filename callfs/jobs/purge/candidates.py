@@ -18,7 +18,7 @@ from typing import Literal, NamedTuple, TypeVar
 
 from twisted.logger import Logger
 
-from callfs.metadata.history.commands import MAX_PURGE_PATHS, Destroyed, Purge, PurgeReason
+from callfs.metadata.commands import MAX_PURGE_PATHS, Destroyed, Purge, PurgeReason
 from callfs.metadata.history.items import retained_of
 from callfs.metadata.quotas import writer_of
 from callfs.model import HISTORY_ID, Inode

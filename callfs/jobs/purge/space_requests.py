@@ -23,9 +23,8 @@ from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from callfs.errors import InsufficientStorage, ServiceUnavailable
-from callfs.metadata.commands import ClaimLink, Command, ConsumeLink, RevokeLink, SettleClaim
+from callfs.metadata.commands import ClaimLink, Command, ConsumeLink, Purge, RevokeLink, SettleClaim
 from callfs.metadata.decisions.tree.write_locks import TOO_MANY_LOCKS
-from callfs.metadata.history.commands import Purge
 from callfs.runtime.deferreds import returns_deferred, shielded, with_timeout
 from callfs.runtime.ipc import Procedure
 

@@ -13,10 +13,9 @@ from msgspec.structs import replace
 
 from callfs import paths
 from callfs.errors import Conflict
-from callfs.metadata.commands import WriteRecords
+from callfs.metadata.commands import UpdateGoal, WriteRecords
 from callfs.metadata.decisions.placement.goals import with_current_goal
 from callfs.metadata.records import SetRecord, Stored
-from callfs.metadata.storage.commands import UpdateGoal
 from callfs.metadata.storage.policy import own_policy, policy_of
 from callfs.metadata.storage.topology import topology_of
 from callfs.metadata.storage.walks import TIERING, WALKS, Walk
@@ -37,7 +36,7 @@ _FAR_FUTURE = 1 << 62
 
 async def update_goals(context: StorageContext, files: Sequence[Inode], replica: str | None = None) -> int:
     """
-    Apply :class:`callfs.metadata.storage.commands.UpdateGoal` to files, and return the number that changed.
+    Apply :class:`callfs.metadata.commands.UpdateGoal` to files, and return the number that changed.
 
     :raises callfs.errors.Conflict: a file was moved after it was read.
     """

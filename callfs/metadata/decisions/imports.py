@@ -30,9 +30,9 @@ from callfs.metadata.decisions.effects import (
     UseLink,
 )
 from callfs.metadata.decisions.facts import Facts
+from callfs.metadata.decisions.namespace.grants import SHARED, index
 from callfs.metadata.decisions.tree import changes
-from callfs.metadata.decisions.tree.grants import SHARED, index
-from callfs.metadata.export.format import (
+from callfs.metadata.export_format import (
     MAX_BATCH_RECORDS,
     CondemnedRecord,
     GarbageRecord,

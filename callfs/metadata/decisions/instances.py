@@ -9,7 +9,7 @@ from callfs.errors import Conflict
 from callfs.metadata.commands import ForgetInstance, MarkDraining, Purged, RegisterInstance
 from callfs.metadata.decisions.effects import ChangeInode, Decision, Effect, PutInstance, RemoveInstance
 from callfs.metadata.decisions.facts import Facts
-from callfs.metadata.decisions.history.settings import hidden_directory_effects
+from callfs.metadata.decisions.history.retention import hidden_directory_effects
 from callfs.metadata.decisions.root_values import set_root_value
 from callfs.metadata.history.policy import own_history, with_history
 from callfs.metadata.records import DropRecords, key_range

@@ -11,7 +11,9 @@ from collections.abc import Callable, Mapping
 from types import MappingProxyType
 from typing import Any
 
+from callfs.grants import settings_of
 from callfs.metadata.commands import (
+    AbandonBlobs,
     Activate,
     AddRecords,
     BeginImport,
@@ -29,10 +31,13 @@ from callfs.metadata.commands import (
     ImportRecords,
     IssueLink,
     LockPath,
+    MarkDamaged,
     MarkDraining,
     Move,
     NoteCopy,
+    PostponeExpiry,
     PostponeReplication,
+    Purge,
     PurgeLinks,
     PutFile,
     QueueRepair,
@@ -40,37 +45,64 @@ from callfs.metadata.commands import (
     RegisterInstance,
     Relocate,
     Remove,
+    RepairInline,
+    Restore,
     RevokeLink,
+    SetDirectory,
     SettleClaim,
     TakeApart,
     UnlockPath,
+    UpdateGoal,
     WriteRecords,
 )
 from callfs.metadata.decisions import legacy
 from callfs.metadata.decisions.activate import activate
 from callfs.metadata.decisions.buckets import directories, multipart, settings, versions
-from callfs.metadata.decisions.effects import Decision
+from callfs.metadata.decisions.buckets.settings import drop_settings
+from callfs.metadata.decisions.effects import AddInode, Decision, Effect, RemoveInode
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.history.purge import postpone_expiry, purge
-from callfs.metadata.decisions.history.restore import restore
 from callfs.metadata.decisions.imports import begin_import, finish_import, import_records
 from callfs.metadata.decisions.instances import forget_instance, mark_draining, register_instance
 from callfs.metadata.decisions.links import claim_link, consume_link, issue_link, revoke_link, settle_claim
-from callfs.metadata.decisions.placement.goals import set_directory, update_goal
-from callfs.metadata.decisions.placement.index import indexing
-from callfs.metadata.decisions.placement.marks import abandon_blobs, mark_damaged, repair_inline
+from callfs.metadata.decisions.namespace.create import create_directory, create_file, put_file
+from callfs.metadata.decisions.namespace.grants import SetAccess, set_access, unindex
+from callfs.metadata.decisions.namespace.policies import set_directory
+from callfs.metadata.decisions.namespace.remove import remove
+from callfs.metadata.decisions.namespace.rename import move
+from callfs.metadata.decisions.namespace.restore import restore
+from callfs.metadata.decisions.placement.goals import update_goal
+from callfs.metadata.decisions.placement.index import reindex
+from callfs.metadata.decisions.placement.marks import abandon_blobs, mark_damaged, queue_repair, repair_inline
 from callfs.metadata.decisions.placement.relocate import relocate
-from callfs.metadata.decisions.placement.repair import queue_repair
 from callfs.metadata.decisions.records import write_records
-from callfs.metadata.decisions.tree.create import create_directory, create_file, put_file
-from callfs.metadata.decisions.tree.grants import SetAccess, set_access
 from callfs.metadata.decisions.tree.purge import take_apart
-from callfs.metadata.decisions.tree.remove import remove
-from callfs.metadata.decisions.tree.rename import move
 from callfs.metadata.decisions.tree.unfinished_copies import note_copy
 from callfs.metadata.decisions.tree.write_locks import lock_path, refresh_lock, unlock_path
-from callfs.metadata.history.commands import PostponeExpiry, Purge, Restore
-from callfs.metadata.storage.commands import AbandonBlobs, MarkDamaged, RepairInline, SetDirectory, UpdateGoal
+from callfs.metadata.history.items import index_item, retained_of, unindex_item
+from callfs.metadata.system_attributes import RETAINED
+
+
+def _indexing(decide: Callable[[Any, Facts], Decision]) -> Callable[[Any, Facts], Decision]:
+    """Wrap a decision function, so that the inodes that it adds or removes enter or leave the indexes."""
+
+    def decide_and_index(command: Any, facts: Facts) -> Decision:
+        decision = decide(command, facts)
+        effects: list[Effect] = []
+        for effect in decision.effects:
+            if type(effect) is AddInode and effect.inode.headers:
+                effects += reindex(None, effect.inode)
+                if RETAINED in effect.inode.headers:
+                    effects += index_item(effect.inode, retained_of(effect.inode))
+            elif type(effect) is RemoveInode and effect.inode.headers:
+                effects += (*reindex(effect.inode, None), *unindex(effect.inode, settings_of(effect.inode).grants))
+                effects += drop_settings(effect.inode)
+                if RETAINED in effect.inode.headers:
+                    effects += unindex_item(effect.inode)
+        return Decision(decision.result, (*decision.effects, *effects)) if effects else decision
+
+    return decide_and_index
+
 
 _UNINDEXED: Mapping[type[Command[Any]], Callable[[Any, Facts], Decision]] = MappingProxyType(
     {
@@ -117,7 +149,7 @@ _UNINDEXED: Mapping[type[Command[Any]], Callable[[Any, Facts], Decision]] = Mapp
 )
 
 DECISIONS: Mapping[type[Command[Any]], Callable[[Any, Facts], Decision]] = MappingProxyType(
-    {kind: indexing(decide) for kind, decide in _UNINDEXED.items()}
+    {kind: _indexing(decide) for kind, decide in _UNINDEXED.items()}
 )
 
 LEGACY_DECISIONS: Mapping[type[Command[Any]], Callable[[Any, Facts], Decision]] = MappingProxyType(

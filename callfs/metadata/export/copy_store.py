@@ -13,7 +13,7 @@ from contextlib import suppress
 from callfs.errors import OutcomeUnknown
 from callfs.ids import TokenBytes
 from callfs.metadata.commands import BeginImport, ClearImport, FinishImport, ImportRecords
-from callfs.metadata.export.format import Counts, ExportWriter, Header, Record, Tally
+from callfs.metadata.export_format import Counts, ExportWriter, Header, Record, Tally
 from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore
 
@@ -92,7 +92,7 @@ class Import:
 
     async def add(self, records: Sequence[Record]) -> None:
         """
-        Import one batch from :func:`callfs.metadata.export.format.batch_records`. Batches must be added in order.
+        Import one batch from :func:`callfs.metadata.export_format.batch_records`. Batches must be added in order.
         """
         await self._store.apply(ImportRecords(at=self._now(), import_id=self._id, records=tuple(records)))
 

@@ -12,7 +12,7 @@ import msgspec
 from callfs import paths
 from callfs.errors import InvalidPath
 from callfs.ids import is_blob_id
-from callfs.metadata.export.format import (
+from callfs.metadata.export_format import (
     FORMAT,
     GROUPS,
     OLDEST_VERSION,

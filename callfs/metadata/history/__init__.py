@@ -13,5 +13,4 @@ janitor walks the tree and spares the subdirectories that have a longer ``keep``
 - ``items``: the retained inodes in the hidden directories, and their indexes
 - ``access``: who may see an item
 - ``periods``: when an item or a live file was the content of its path
-- ``commands``: restoring and purging
 """

@@ -9,7 +9,7 @@ from typing import Any
 
 from callfs import paths
 from callfs.errors import MetadataUnavailable
-from callfs.metadata.export.format import InodeRecord, Record, batch_records, inline_data_blob_ids, with_contents
+from callfs.metadata.export_format import InodeRecord, Record, batch_records, inline_data_blob_ids, with_contents
 from callfs.metadata.postgres import lookup, tree
 from callfs.metadata.postgres.connection import Connection, adapt_sql
 from callfs.metadata.postgres.queries import snapshot

@@ -17,7 +17,7 @@ from callfs.ids import TokenBytes
 from callfs.metadata.activation import activate_or_close
 from callfs.metadata.command_scheduler import CommandScheduler
 from callfs.metadata.commands import Command
-from callfs.metadata.export.format import Record
+from callfs.metadata.export_format import Record
 from callfs.metadata.interfaces import IMetadataStore, StoreUnusable, UnfinishedImport
 from callfs.metadata.postgres import queries
 from callfs.metadata.postgres.apply import CommandExecutor

@@ -18,7 +18,7 @@ from callfs.metadata.commands import (
     Purged,
     TakeApart,
 )
-from callfs.metadata.export.format import Record
+from callfs.metadata.export_format import Record
 from callfs.metadata.features import COMMAND_VERSION, Feature
 from callfs.metadata.interfaces import (
     IMetadataStore,

@@ -14,7 +14,9 @@ from callfs.metadata.commands import (
     Condemned,
     DropGarbage,
     ForgetCondemned,
+    PostponeExpiry,
     PostponeReplication,
+    Purge,
     Purged,
     PurgeLinks,
     Remove,
@@ -46,7 +48,6 @@ from callfs.metadata.decisions.effects import (
     TouchDirectory,
     UseLink,
 )
-from callfs.metadata.history.commands import PostponeExpiry, Purge
 from callfs.metadata.records import EXPORTED_RANGES, DropRecords, SetRecord, key_range
 from callfs.metadata.redis.records import (
     blob_record,

@@ -12,7 +12,7 @@ from contextlib import suppress
 from functools import partial
 
 from callfs.errors import CallFSError, MetadataUnavailable
-from callfs.metadata.export.format import (
+from callfs.metadata.export_format import (
     CondemnedRecord,
     GarbageRecord,
     InodeRecord,

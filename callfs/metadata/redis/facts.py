@@ -15,6 +15,7 @@ from callfs.metadata.commands import (
     FinishImport,
     ForgetInstance,
     ImportRecords,
+    Purge,
     PutFile,
     QueueRepair,
     RegisterInstance,
@@ -30,7 +31,6 @@ from callfs.metadata.decisions.placement.relocate import new_blob_ids
 from callfs.metadata.decisions.root_values import locks_in
 from callfs.metadata.decisions.tree.purge import MAX_DEPTH
 from callfs.metadata.features import LATEST_RULES
-from callfs.metadata.history.commands import Purge
 from callfs.metadata.records import Row, SetRecord, key_range
 from callfs.metadata.redis.records import (
     decode_reply,

@@ -7,7 +7,7 @@ from functools import partial
 
 from callfs import paths
 from callfs.errors import CallFSError
-from callfs.metadata.export.format import Record
+from callfs.metadata.export_format import Record
 from callfs.metadata.interfaces import ReplicationBacklog, StoredFile, StoreStatistics
 from callfs.metadata.records import Row
 from callfs.metadata.redis.export import export

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterator, Sequence
 from typing import Any
 
-from callfs.metadata.export.format import (
+from callfs.metadata.export_format import (
     CondemnedRecord,
     GarbageRecord,
     InstanceRecord,

@@ -16,7 +16,7 @@ from itertools import islice
 from typing import Any
 
 from callfs import paths
-from callfs.metadata.export.format import InodeRecord, Record, batch_records, inline_data_blob_ids, with_contents
+from callfs.metadata.export_format import InodeRecord, Record, batch_records, inline_data_blob_ids, with_contents
 from callfs.metadata.interfaces import ReplicationBacklog, StoredChain, StoredFile, StoreStatistics
 from callfs.metadata.records import Row
 from callfs.metadata.sql import pages as sql_export

@@ -18,7 +18,7 @@ from zope.interface import implementer
 from callfs.errors import InsufficientStorage, MetadataUnavailable
 from callfs.ids import TokenBytes
 from callfs.metadata.commands import Command
-from callfs.metadata.export.format import Record
+from callfs.metadata.export_format import Record
 from callfs.metadata.interfaces import IMetadataStore, StoredChain, StoreUnusable, UnfinishedImport
 from callfs.metadata.reads import StoreReads
 from callfs.metadata.sqlite import queries

@@ -6,5 +6,4 @@ What the metadata records about redundancy, as pure values.
 - ``topology``: the nodes' zones and free space
 - ``layout``: where a file's pieces are, their tolerance, and the index of all layouts
 - ``walks``: the pending walks that bring goals up to date
-- ``commands``: the commands that change these values
 """

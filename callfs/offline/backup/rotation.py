@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from callfs.metadata.export.format import InodeRecord
+from callfs.metadata.export_format import InodeRecord
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import INLINE
 from callfs.offline.backup.verify import check_origin

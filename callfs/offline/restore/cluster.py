@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Container, Sequence
 from itertools import islice
 
 from callfs.backends.localfs.identity import VERSION, Identity
-from callfs.metadata.export.format import InodeRecord
+from callfs.metadata.export_format import InodeRecord
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import BlobRef, Instance
 from callfs.offline.catalog import File, blobs_needed

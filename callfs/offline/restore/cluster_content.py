@@ -9,7 +9,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from callfs.backends.localfs.labels import write_label, write_shard_label
-from callfs.metadata.export.format import InodeRecord
+from callfs.metadata.export_format import InodeRecord
 from callfs.metadata.storage.stored import written_at
 from callfs.model import BlobRef, LocalPlacement
 from callfs.offline.blob_tree import BlobTree

@@ -10,7 +10,7 @@ from functools import cached_property
 from msgspec.structs import replace
 
 from callfs.metadata.decisions.instances import DRAINING
-from callfs.metadata.export.format import GarbageRecord, InodeRecord, InstanceRecord, Record, ReplicationRecord
+from callfs.metadata.export_format import GarbageRecord, InodeRecord, InstanceRecord, Record, ReplicationRecord
 from callfs.metadata.storage.stored import S3, Goal, Stored, damaged_ids, stored_of, with_stored, written_at
 from callfs.metadata.storage.topology import Topology, topology_of, with_topology
 from callfs.metadata.system_attributes import TOPOLOGY, with_attribute

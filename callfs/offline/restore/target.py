@@ -9,7 +9,7 @@ from pathlib import Path
 
 from callfs.backends.localfs.identity import Identity, format_identity
 from callfs.backends.localfs.root import DataDirectory
-from callfs.metadata.export.format import InodeRecord
+from callfs.metadata.export_format import InodeRecord
 from callfs.model import BlobRef
 from callfs.offline.blob_tree import BlobTree, is_intact
 from callfs.offline.catalog import File, FileBlob

@@ -19,8 +19,8 @@ from callfs.fs.webhooks.records import HOOKS
 from callfs.metadata.accounts import GROUPS, IDENTITIES, KEYS, REMOVED_USERS, USERS, Group, Key, User, is_oidc_group
 from callfs.metadata.buckets.settings import BUCKET_SETTINGS
 from callfs.metadata.buckets.versioning import NULL_POSITIONS, VERSIONS, add_version
-from callfs.metadata.export.format import LinkRecord, TableRecord
 from callfs.metadata.export.reader import record_problem
+from callfs.metadata.export_format import LinkRecord, TableRecord
 from callfs.metadata.records import RecordKind, key_problem
 from callfs.metadata.sql.rows import link_from_row
 from callfs.metadata.sqlite.rows import with_inode_id

@@ -10,8 +10,8 @@ import msgspec
 from msgspec.structs import replace
 
 from callfs.ids import is_blob_id
-from callfs.metadata.export.format import InodeRecord, fitted, has_damaged_content
 from callfs.metadata.export.reader import record_problem
+from callfs.metadata.export_format import InodeRecord, fitted, has_damaged_content
 from callfs.metadata.sql.rows import ERASURE_KIND, INLINE_KIND, LOCAL_KIND, S3_KIND, placement
 from callfs.metadata.sqlite.rows import pack_id
 from callfs.metadata.storage.stored import damaged_ids, with_stored

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from callfs.backends.labels import ShardLabel
 from callfs.ids import is_blob_id
-from callfs.metadata.export.format import InodeRecord
+from callfs.metadata.export_format import InodeRecord
 from callfs.model import MAX_SHARDS, ROOT_INODE, BlobRef, ErasurePlacement, LocalPlacement, Placement
 from callfs.offline.content import Chunks, ContentReader, ContentUnreadable, ReadAt, encode_stripes
 from callfs.offline.salvage.survey import MAX_READ_BYTES, NodeDisk

@@ -23,7 +23,7 @@ import msgspec
 
 from callfs.errors import InvalidPath
 from callfs.ids import blob_created_at, is_blob_id
-from callfs.metadata.export.format import GarbageRecord, InodeRecord
+from callfs.metadata.export_format import GarbageRecord, InodeRecord
 from callfs.metadata.storage.stored import Stored, implied_goal, with_stored
 from callfs.model import (
     ROOT_INODE,

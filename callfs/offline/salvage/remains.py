@@ -10,7 +10,7 @@ from typing import Any, Literal
 
 import msgspec
 
-from callfs.metadata.export.format import InodeRecord, TableRecord, has_damaged_content
+from callfs.metadata.export_format import InodeRecord, TableRecord, has_damaged_content
 from callfs.metadata.raft.state_files import state_schema
 from callfs.metadata.records import EXPORTED_RANGES
 from callfs.metadata.sqlite.activation import FORMAT_2

@@ -13,7 +13,7 @@ from typing import TextIO
 from callfs.config.schema import Config
 from callfs.errors import Conflict
 from callfs.ids import new_store_id
-from callfs.metadata.export.format import InstanceRecord, Record
+from callfs.metadata.export_format import InstanceRecord, Record
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.sql.rows import instance_from_row
 from callfs.offline.generation import read_identity, read_manifest, select_backup

@@ -24,8 +24,8 @@ from callfs import paths
 from callfs.grants import ACCESS_ATTRIBUTE, DirectoryAccess, encode_settings, settings_of
 from callfs.ids import new_inode_id
 from callfs.metadata.buckets.versioning import VERSIONS
-from callfs.metadata.export.format import GarbageRecord, InodeRecord
 from callfs.metadata.export.reader import record_problem
+from callfs.metadata.export_format import GarbageRecord, InodeRecord
 from callfs.metadata.history.items import HIDDEN_DIRECTORIES, Kind, index_name, retained_of
 from callfs.metadata.history.policy import HistoryPolicy, own_history, with_history
 from callfs.metadata.sql.rows import inode_from_row

@@ -19,7 +19,7 @@ from callfs.errors import (
 from callfs.ids import new_content_id, new_inode_ids
 from callfs.jobs.maintenance.fsck_hold import held_blobs
 from callfs.metadata.commands import CreateDirectory, CreateFile
-from callfs.metadata.export.format import InodeRecord
+from callfs.metadata.export_format import InodeRecord
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import ROOT_INODE_ID, ROOT_USER, Principal
 from callfs.offline.generation import name_for

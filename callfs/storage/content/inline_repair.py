@@ -13,7 +13,7 @@ from contextlib import suppress
 from twisted.logger import Logger
 
 from callfs.errors import CallFSError, PeerUnavailable
-from callfs.metadata.storage.commands import RepairInline
+from callfs.metadata.commands import RepairInline
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import BlobRef
 from callfs.storage.context import StorageContext

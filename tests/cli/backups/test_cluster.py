@@ -18,7 +18,7 @@ from callfs.jobs.backup_lease import BACKUP_LEASES, LEASE_SECONDS, renew_lease
 from callfs.jobs.maintenance.fsck import ConsistencyCheck, Finding
 from callfs.jobs.maintenance.fsck_repair import Removed, Repair
 from callfs.jobs.maintenance.garbage import GarbageQueue
-from callfs.metadata.storage.commands import MarkDamaged
+from callfs.metadata.commands import MarkDamaged
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import BlobRef, ErasurePlacement, LocalPlacement, Shard
 from callfs.offline.backup import cluster

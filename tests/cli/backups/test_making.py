@@ -18,7 +18,7 @@ from callfs.backends.localfs.backup_hold import BackupInProgress
 from callfs.backends.localfs.identity import Identity
 from callfs.backends.localfs.system_calls import FileSystemSync
 from callfs.cli.backups.backup import backup
-from callfs.metadata.export.format import ExportWriter, Header, InodeRecord, InstanceRecord
+from callfs.metadata.export_format import ExportWriter, Header, InodeRecord, InstanceRecord
 from callfs.model import (
     FILE_MODE,
     INLINE,

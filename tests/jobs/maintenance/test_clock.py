@@ -5,9 +5,8 @@ from dataclasses import replace
 from callfs.errors import ServiceUnavailable
 from callfs.jobs.clock import ClockWatch
 from callfs.jobs.purge.held_retention import guarded_apply
-from callfs.metadata.commands import RegisterInstance, Remove
+from callfs.metadata.commands import RegisterInstance, Remove, SetDirectory
 from callfs.metadata.history.policy import HistoryPolicy
-from callfs.metadata.storage.commands import SetDirectory
 from callfs.runtime.clock import NodeClock
 from callfs.storage.alarms import Alarms
 from tests.support.engine import ADMIN, SECOND, START_AT, EngineCase

@@ -9,7 +9,7 @@ from callfs.jobs.maintenance.fsck import ConsistencyCheck, Finding, FindingKind
 from callfs.jobs.maintenance.fsck_repair import Removed, Repair
 from callfs.jobs.maintenance.orphans import Sweep
 from callfs.metadata.export.copy_store import Import
-from callfs.metadata.export.format import Record, Tally
+from callfs.metadata.export_format import Record, Tally
 from callfs.metadata.storage.layout import index_record
 from callfs.model import BlobPlacement, LocalPlacement, S3Placement
 from callfs.storage.settings import JanitorSettings

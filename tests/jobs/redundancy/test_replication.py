@@ -282,6 +282,7 @@ class TestBackground(BackgroundCase):
         await self.put_at(NODE, "/f")
         assert [each.waiting for each in await self.store.replication_backlog()] == [1]
         assert await self.reconcile() == 0
+        assert not self.store.steps.passed["UpdateGoal"]
         self.store.inner.version = Feature.FORMAT_3
         await self.reconcile()
         await self.copied("/f")

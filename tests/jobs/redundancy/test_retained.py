@@ -10,8 +10,8 @@ from callfs.jobs.maintenance.fsck_repair import Removed, Repair
 from callfs.jobs.maintenance.orphans import find_orphans
 from callfs.jobs.redundancy.safe_stop import groups_needing
 from callfs.jobs.redundancy.status import list_files, take_survey
+from callfs.metadata.commands import SetDirectory
 from callfs.metadata.history.policy import HistoryPolicy
-from callfs.metadata.storage.commands import SetDirectory
 from callfs.metadata.storage.stored import COPIES, written_at
 from callfs.model import FIRM_ID, HISTORY_ID
 from callfs.runtime.written_file import current_file

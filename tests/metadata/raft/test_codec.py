@@ -24,7 +24,7 @@ from callfs.metadata.commands import (
     WriteRecords,
 )
 from callfs.metadata.decisions.instances import DRAINING
-from callfs.metadata.export.format import InodeRecord, LinkRecord, ReplicationRecord, TableRecord
+from callfs.metadata.export_format import InodeRecord, LinkRecord, ReplicationRecord, TableRecord
 from callfs.metadata.raft.codec import (
     COMMAND_TYPES,
     UnknownCommand,

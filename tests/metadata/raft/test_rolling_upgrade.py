@@ -6,10 +6,9 @@ from msgspec.structs import replace
 from twisted.trial.unittest import TestCase
 
 from callfs.errors import Conflict, PreconditionFailed, ServiceUnavailable
-from callfs.metadata.commands import WriteRecords
+from callfs.metadata.commands import MarkDamaged, RepairInline, WriteRecords
 from callfs.metadata.features import Feature
 from callfs.metadata.rolling_upgrade import LocalNode, lower
-from callfs.metadata.storage.commands import MarkDamaged, RepairInline
 from callfs.metadata.storage.stored import Goal
 from callfs.metadata.system_attributes import RENAMED_FROM
 from callfs.model import (

@@ -13,7 +13,7 @@ from twisted.internet.task import deferLater
 from twisted.trial.unittest import TestCase
 
 from callfs.errors import MetadataUnavailable
-from callfs.metadata.export.format import Record
+from callfs.metadata.export_format import Record
 from callfs.metadata.interfaces import IMetadataStore, StoreUnusable
 from callfs.metadata.redis.store import RedisStore
 from callfs.metadata.redis.upgrade import UPGRADED_MARKER

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 from callfs.fs.changes.feed import ChangeFeed
 from callfs.fs.feed_entries import latest_cursor
 from callfs.metadata.commands import WriteRecords
-from callfs.metadata.decisions.tree.grants import SHARED
+from callfs.metadata.decisions.namespace.grants import SHARED
 from callfs.model import Level, Principal
 from tests.support.engine import ADMIN, ALICE, BOB
 from tests.support.routes import NOBODY, RouteCase

@@ -27,10 +27,10 @@ from callfs.metadata.decisions.effects import (
     TouchDirectory,
 )
 from callfs.metadata.decisions.facts import Facts
+from callfs.metadata.decisions.namespace.create import create_directory
+from callfs.metadata.decisions.namespace.grants import index, is_at_limit
 from callfs.metadata.decisions.tree import changes
-from callfs.metadata.decisions.tree.create import create_directory
 from callfs.metadata.decisions.tree.foreign_entries import ForeignEntries
-from callfs.metadata.decisions.tree.grants import index, is_at_limit
 from callfs.metadata.decisions.tree.lookup import (
     already_exists_error,
     check_may_create,

@@ -25,23 +25,51 @@ from callfs.metadata.buckets.multipart import (
 )
 from callfs.metadata.buckets.objects import bucket_of
 from callfs.metadata.commands import Command, Written
-from callfs.metadata.decisions.effects import AddInode, Decision, Effect, RemoveInode, Retention
+from callfs.metadata.decisions.effects import AddInode, Decision, DetachTree, Effect, RemoveInode, Retention
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.history.purge import update_item
-from callfs.metadata.decisions.history.uploads import add_upload, remove_upload
+from callfs.metadata.decisions.history.retention import hidden_directory_effects
+from callfs.metadata.decisions.namespace.create import put_file
 from callfs.metadata.decisions.placement.goals import with_written_goal
 from callfs.metadata.decisions.tree import changes
-from callfs.metadata.decisions.tree.create import put_file
 from callfs.metadata.decisions.tree.lookup import check_parents, new_directory, resolve_path
 from callfs.metadata.decisions.tree.preconditions import check_inside
 from callfs.metadata.decisions.tree.quotas import Demand, check_demands
 from callfs.metadata.feed import ChangeKind
-from callfs.metadata.history.items import ITEM_DEPTH, Kind, retained_of
+from callfs.metadata.history.items import (
+    FIRM_PATH,
+    ITEM_DEPTH,
+    Kind,
+    Retained,
+    retained_of,
+    unindex_item,
+    version_of,
+)
 from callfs.metadata.quotas import NOTHING, Totals, user_account
 from callfs.metadata.storage.policy import NO_SHARDS, policy_of, with_policy
-from callfs.metadata.system_attributes import with_attribute
-from callfs.model import FILE_MODE, ROOT_USER, Inode, InodeType, Preconditions
+from callfs.metadata.system_attributes import RETAINED, with_attribute
+from callfs.model import FILE_MODE, FIRM_ID, ROOT_USER, Inode, InodeType, Preconditions
 from callfs.permissions import OTHERS_MAY_READ
+
+
+def add_upload(facts: Facts, directory: Inode, bucket: Inode, expires_at: int) -> tuple[Inode, list[Effect]]:
+    """
+    Return the item of a new upload, and the effects that add it.
+
+    :param directory: a new directory with the path of the object. Its owner is the upload's user.
+    """
+    at, user = directory.created_at, directory.owner
+    retained = Retained(directory.path, Kind.UPLOAD, at, user, expires_at, directory.id, (bucket.id,), ())
+    item = replace(directory, path=paths.join(FIRM_PATH, version_of(directory.id, at)), parent_id=FIRM_ID)
+    item = with_attribute(item, RETAINED, retained.encode())
+    created = changes.record(facts, ChangeKind.CREATE, at, user, None, (item, ()))
+    return item, [*hidden_directory_effects(facts, at), AddInode(item), *created]
+
+
+def remove_upload(facts: Facts, item: Inode, at: int, user: str) -> list[Effect]:
+    """Return the effects that end an upload. Its parts become a removed tree."""
+    deleted = changes.record(facts, ChangeKind.DELETE, at, user, (item, ()), None)
+    return [DetachTree(item), *deleted, *unindex_item(item)]
 
 
 def begin_upload(command: BeginUpload, facts: Facts) -> Decision:

@@ -36,9 +36,10 @@ from callfs.metadata.buckets.versions import (
 from callfs.metadata.commands import Command, Move, Remove
 from callfs.metadata.decisions.effects import ChangeInode, Decision, Effect
 from callfs.metadata.decisions.facts import Facts
-from callfs.metadata.decisions.history.retention import demote_version
-from callfs.metadata.decisions.history.settings import hidden_directory_effects
+from callfs.metadata.decisions.history.retention import demote_version, hidden_directory_effects
 from callfs.metadata.decisions.history.versions import check_has_lock, find_record, item_chain, new_marker
+from callfs.metadata.decisions.namespace.remove import remove
+from callfs.metadata.decisions.namespace.rename import changed_headers, check_destination_locks, move_effects
 from callfs.metadata.decisions.tree import changes
 from callfs.metadata.decisions.tree.lookup import (
     PathLookup,
@@ -51,8 +52,6 @@ from callfs.metadata.decisions.tree.lookup import (
     resolve_path,
 )
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
-from callfs.metadata.decisions.tree.remove import remove
-from callfs.metadata.decisions.tree.rename import changed_headers, check_destination_locks, move_effects
 from callfs.metadata.decisions.tree.write_locks import check_locks
 from callfs.metadata.feed import ChangeKind
 from callfs.metadata.history.items import Kind, index_name

@@ -9,13 +9,13 @@ from msgspec.structs import replace
 from callfs import paths
 from callfs.errors import BadRequest
 from callfs.metadata.buckets.versioning import drop_version
+from callfs.metadata.commands import MAX_PURGE_PATHS, Destroyed, PostponeExpiry, Purge, PurgeReason
 from callfs.metadata.decisions.effects import ChangeInode, Decision, DetachTree, Effect, RemoveInode, Retention
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.tree import changes
 from callfs.metadata.decisions.tree.foreign_entries import ForeignEntries
 from callfs.metadata.feed import ChangeKind
 from callfs.metadata.history.access import access_to_item, former_chain
-from callfs.metadata.history.commands import MAX_PURGE_PATHS, Destroyed, PostponeExpiry, Purge, PurgeReason
 from callfs.metadata.history.items import (
     HIDDEN_DIRECTORIES,
     ITEM_DEPTH,

@@ -17,14 +17,16 @@ from callfs.metadata.buckets.versioning import (
     position_of,
     version_id_of,
 )
-from callfs.metadata.decisions.effects import ChangeInode, Effect, MoveTree
+from callfs.metadata.decisions.effects import AddInode, ChangeInode, Effect, MoveTree
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.placement.goals import moved_goals, with_current_goal
 from callfs.metadata.decisions.placement.index import reindex
 from callfs.metadata.decisions.tree import changes
+from callfs.metadata.decisions.tree.lookup import new_directory
 from callfs.metadata.feed import ChangeKind
 from callfs.metadata.history.items import (
     FIRM_PATH,
+    HIDDEN_DIRECTORIES,
     HISTORY_PATH,
     Kind,
     Retained,
@@ -168,3 +170,12 @@ def _closed(ancestors: Sequence[Inode]) -> tuple[tuple[int, str], ...]:
         if not any(other > _MAX_ANCESTORS and owner == each.owner for other, owner in found):
             found.append((depth, each.owner))
     return tuple(found)
+
+
+def hidden_directory_effects(facts: Facts, at: int) -> list[Effect]:
+    """Return the effects that create the hidden directories, unless they exist."""
+    root, *found = facts.chain(HISTORY_PATH)
+    directories = {} if found else HIDDEN_DIRECTORIES
+    return [
+        AddInode(new_directory(path, inode_id, root.id, root.owner, at)) for path, inode_id in directories.items()
+    ]

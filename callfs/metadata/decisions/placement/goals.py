@@ -1,4 +1,4 @@
-"""The decisions that set policies, and the rules by which writes, moves and walks resolve a file's goal."""
+"""The rules by which writes, moves and walks resolve a file's goal."""
 
 from __future__ import annotations
 
@@ -7,17 +7,13 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from callfs import paths
-from callfs.errors import BadRequest, Conflict, ContentMoved, NotADirectory, PermissionDenied
-from callfs.metadata.commands import CreateFile, Purged, PutFile
+from callfs.errors import Conflict, ContentMoved
+from callfs.metadata.commands import CreateFile, Purged, PutFile, UpdateGoal
 from callfs.metadata.decisions.effects import ChangeInode, Decision, Effect, ReplaceCopies
 from callfs.metadata.decisions.facts import Facts
-from callfs.metadata.decisions.history.settings import with_changed_history
 from callfs.metadata.decisions.placement.index import reindex
-from callfs.metadata.decisions.tree.lookup import existing_entry
-from callfs.metadata.quotas import changed_quota, own_quota, with_quota
-from callfs.metadata.storage.commands import SetDirectory, UpdateGoal
 from callfs.metadata.storage.layout import BUCKET, Layout, placement_at
-from callfs.metadata.storage.policy import NO_POLICY, StoragePolicy, own_policy, policy_of, with_policy
+from callfs.metadata.storage.policy import StoragePolicy, policy_of
 from callfs.metadata.storage.stored import (
     COPIES,
     S3,
@@ -32,36 +28,11 @@ from callfs.metadata.storage.stored import (
     written_at,
 )
 from callfs.metadata.storage.topology import NO_TOPOLOGY, Topology, topology_of
-from callfs.metadata.storage.walks import TIERING, WALKS, restart
+from callfs.metadata.storage.walks import WALKS, restart
 from callfs.model import INLINE, DamagedShards, Inode, ReplicationTask
 
 _PLAIN = Goal()
 _MAX_WALKS_READ = 100
-
-
-def set_directory(command: SetDirectory, facts: Facts) -> Decision:
-    """Decide :class:`SetDirectory`."""
-    is_only_history = command.storage == NO_POLICY and not command.unset and not command.quota
-    if not command.principal.is_admin and not is_only_history:
-        raise PermissionDenied("only administrators may change a storage policy or a quota")
-    access = existing_entry(facts, command.path, command.principal)
-    directory = access.inode
-    if not directory.is_directory:
-        raise NotADirectory(f"{command.path} is a file; a policy belongs to a directory")
-    changed, effects = with_changed_history(command, access, facts)
-    if unknown := set(command.unset) - set(StoragePolicy.__struct_fields__):
-        raise BadRequest(f"a storage policy has no field {min(unknown)[:64]!r}")
-    old = own_policy(directory)
-    new = command.storage.over(replace(old, **dict.fromkeys(command.unset)))
-    new.check()
-    changed = with_quota(with_policy(changed, new), changed_quota(own_quota(directory), command.quota))
-    if changed == directory:
-        return Decision(directory)
-    changed = replace(changed, ctime=command.at, generation=directory.generation + 1)
-    if new == old:
-        return Decision(changed, (ChangeInode(changed), *effects))
-    tiering = restart(TIERING, directory.id, command.at) if new.s3_after else ()
-    return Decision(changed, (ChangeInode(changed), *effects, *restart(WALKS, directory.id, command.at), *tiering))
 
 
 def with_written_goal(

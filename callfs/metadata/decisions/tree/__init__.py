@@ -1,15 +1,12 @@
 """
-Decisions that change the directory tree: create, remove, move, attributes and WebDAV locks.
+The rules that all changes to the directory tree share, and the decisions for its bookkeeping.
 
-- ``create``, ``remove``, ``rename``: create, remove and move files and directories
-- ``grants``: changes a directory's grants
-- ``quotas``: refuses growth beyond a quota
-- ``purge``: deletes the contents of removed trees
-- ``changes``: the feed entries for these decisions
-- ``succession``: passes a file's links to the file that replaces it
 - ``lookup``: resolves paths and creates missing parent directories
 - ``preconditions``: evaluates preconditions such as ``If-Match``
+- ``quotas``: refuses growth beyond a quota
+- ``changes``: the feed entries for a change
 - ``foreign_entries``: the counts that show whether a whole tree has one owner
 - ``write_locks``, ``lock_records``, ``properties``: WebDAV locks, their storage, and properties
+- ``purge``: deletes the contents of removed trees
 - ``unfinished_copies``: tracks directory copies in progress
 """

@@ -9,22 +9,21 @@ from msgspec.structs import replace
 from callfs import paths
 from callfs.errors import Conflict, FileAlreadyExists, FileNotFound
 from callfs.metadata.buckets.versioning import outlives_replacement
-from callfs.metadata.commands import Move
+from callfs.metadata.commands import Move, Restore, Restored
 from callfs.metadata.decisions.effects import ChangeInode, Decision, Effect, RemoveInode, ReplaceBlob, Retention
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.history.protection import check_not_versioned, check_stays_inside
 from callfs.metadata.decisions.history.retention import retain_content
 from callfs.metadata.decisions.history.versions import with_new_version
+from callfs.metadata.decisions.namespace.rename import check_destination, check_destination_locks, move_effects
 from callfs.metadata.decisions.placement.goals import with_current_goal
 from callfs.metadata.decisions.placement.index import reindex
 from callfs.metadata.decisions.tree import changes
 from callfs.metadata.decisions.tree.lookup import PathLookup, check_may_delete, resolve_path
 from callfs.metadata.decisions.tree.quotas import check_move_fits
-from callfs.metadata.decisions.tree.rename import check_destination, check_destination_locks, move_effects
 from callfs.metadata.decisions.tree.write_locks import check_locks
 from callfs.metadata.feed import ChangeKind
 from callfs.metadata.history.access import access_to_item, former_chain
-from callfs.metadata.history.commands import Restore, Restored
 from callfs.metadata.history.items import HISTORY_KINDS, ITEM_DEPTH, Kind, Retained, retained_of, unindex_item
 from callfs.metadata.history.periods import with_inherited_gaps, with_new_period
 from callfs.metadata.history.policy import SECOND, rule_of

@@ -22,6 +22,7 @@ from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.history.protection import check_may_regulate
 from callfs.metadata.decisions.history.retention import retain_content
 from callfs.metadata.decisions.history.versions import with_new_version
+from callfs.metadata.decisions.namespace.succession import pass_links
 from callfs.metadata.decisions.placement.goals import with_written_goal
 from callfs.metadata.decisions.placement.index import reindex
 from callfs.metadata.decisions.placement.relocate import replication_effects
@@ -40,7 +41,6 @@ from callfs.metadata.decisions.tree.lookup import (
 from callfs.metadata.decisions.tree.preconditions import check_inside, check_preconditions
 from callfs.metadata.decisions.tree.properties import with_new_headers
 from callfs.metadata.decisions.tree.quotas import admit_write
-from callfs.metadata.decisions.tree.succession import pass_links
 from callfs.metadata.decisions.tree.write_locks import check_locks
 from callfs.metadata.feed import ChangeKind
 from callfs.metadata.history.policy import rule_of

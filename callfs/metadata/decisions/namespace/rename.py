@@ -41,6 +41,7 @@ from callfs.metadata.decisions.history.protection import (
     check_stays_inside,
 )
 from callfs.metadata.decisions.history.retention import retain_entry
+from callfs.metadata.decisions.namespace.succession import moved_links, pass_links
 from callfs.metadata.decisions.placement.goals import moved_goals
 from callfs.metadata.decisions.tree import changes, lock_records
 from callfs.metadata.decisions.tree.foreign_entries import ForeignEntries
@@ -58,7 +59,6 @@ from callfs.metadata.decisions.tree.lookup import (
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.metadata.decisions.tree.properties import property_names
 from callfs.metadata.decisions.tree.quotas import charged_after_move, check_move_fits
-from callfs.metadata.decisions.tree.succession import moved_links, pass_links
 from callfs.metadata.decisions.tree.write_locks import check_locks, end_locks
 from callfs.metadata.feed import ChangeKind
 from callfs.metadata.history.items import Kind
