@@ -1,17 +1,26 @@
 """
-The HTTP API and the server that hosts it.
+The HTTP server and the protocols that it carries.
 
+A request passes from ``server/`` to a front end, and from there through Klein to a route of a resource.
+
+- ``server/``: HTTP/1, HTTP/2 and HTTP/3
+- ``front_end``: the default front end, which authenticates requests and calls routes
+- ``application``, ``klein_adapter``: dispatch through Klein, and the shortcut for transfers
+- ``credentials``: parses the ``Authorization`` header and the session cookie for :mod:`callfs.auth`
+- ``routing``: route declarations
 - ``messages``: transport-independent requests and responses
-- ``routing``, ``application``: route declarations, and the matching of requests to routes
-- ``rest``: the default front end, which authenticates requests and calls routes
-- ``query``: declaration and validation of query parameters
-- ``errors``: maps errors to status codes and JSON responses
-- ``access/``: authentication, browser sessions, CORS and rate limits
+- ``query``, ``parameters``, ``bodies``, ``schemas``: declaration and validation of query parameters and JSON bodies
+- ``responses``, ``errors``: JSON responses, and the status codes of errors
+- ``cors``: cross-origin access
 - ``semantics/``: HTTP semantics as pure functions
-- ``http/``, ``http2/``, ``http3/``: the servers
-- ``streams/``: request handling shared by HTTP/2 and HTTP/3
-- ``resources/``, ``openapi/``: the REST API and its OpenAPI description
-- ``uploads/``, ``webdav/``, ``websocket/``: the front ends for resumable uploads, WebDAV and WebSocket transfers
-- ``s3/``: the S3 API
+
+The protocols and resources:
+
+- ``rest/``, ``openapi/``: the REST API and its OpenAPI description
+- ``links/``: share links and public directories
+- ``login/``: signing in with a password or OpenID Connect
+- ``internal/``: the routes for other nodes and for administration commands
+- ``tus/``, ``webdav/``, ``websocket/``: resumable uploads, WebDAV and WebSocket transfers
+- ``s3/``: the S3 API, which has its own table of operations
 - ``ui/``: the web UI
 """

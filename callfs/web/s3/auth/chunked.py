@@ -12,7 +12,7 @@ import hmac
 import re
 from collections.abc import Collection
 
-from callfs.web.s3.auth.scope import Scope
+from callfs.web.s3.auth.claims import Scope
 from callfs.web.s3.auth.signature_v4 import ALGORITHM
 from callfs.web.s3.errors import S3Error
 

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import hmac
 import re
 from collections.abc import Callable, Mapping, Sequence
+from functools import lru_cache
 
 import msgspec
 
-from callfs.web.s3.auth.scope import Scope
 from callfs.web.s3.errors import S3Error
 from callfs.web.semantics.dates import SECOND, parse_http_date, rfc3339
 from callfs.web.server.http.parser import HTTP1Head
@@ -19,6 +20,37 @@ AMZ_PREFIX = "x-amz-"
 
 _HEADER_NAME = re.compile(TOKEN)
 _HEADER_VALUE = re.compile(VALUE)
+
+
+class Scope(msgspec.Struct, frozen=True):
+    """
+    The part of a signature that selects the signing key.
+
+    :param text: such as ``20260131/us-east-1/s3/aws4_request``.
+    :param time: the request's time, such as ``20260131T081500Z``.
+    """
+
+    text: str
+    time: str
+
+    def string_to_sign(self, algorithm: str, rest: str) -> bytes:
+        """Return the text that the signature of a request, chunk or trailer covers."""
+        return f"{algorithm}\n{self.time}\n{self.text}\n{rest}".encode()
+
+    def sign(self, secret: str, text: bytes) -> str:
+        """Return a signature."""
+        signer = _signer(secret, self.text).copy()
+        signer.update(text)
+        return signer.hexdigest()
+
+
+@lru_cache(4096)
+def _signer(secret: str, scope: str) -> hmac.HMAC:
+    """Return an HMAC with the signing key. Copying it is cheaper than creating one, and keeps the GIL."""
+    key = f"AWS4{secret}".encode()
+    for part in scope.split("/"):
+        key = hmac.digest(key, part.encode(), "sha256")
+    return hmac.new(key, digestmod="sha256")
 
 
 class Claim(msgspec.Struct, frozen=True):

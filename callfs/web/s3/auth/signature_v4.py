@@ -14,12 +14,12 @@ from callfs.web.s3.auth.claims import (
     MAX_SKEW_SECONDS,
     MAX_URL_SECONDS,
     Claim,
+    Scope,
     check_expiry,
     check_skew,
     parse_request_date,
     signed_value,
 )
-from callfs.web.s3.auth.scope import Scope
 from callfs.web.s3.errors import S3Error
 from callfs.web.semantics.dates import SECOND, rfc3339
 from callfs.web.server.http.request_head import RequestHead

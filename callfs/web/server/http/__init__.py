@@ -5,7 +5,6 @@ An ``Exchange`` runs one request over an ``ExchangeTransport``: an HTTP/1 ``Chan
 or HTTP/3.
 
 =====================  ================================================================
-``site.py``            Accepting connections, and closing them at shutdown
 ``tls_negotiator.py``  TLS detection, the handshake, and protocol selection by ALPN
 ``tls_transport.py``   Encryption and decryption of an established connection
 ``refusal.py``         Error responses for connections that cannot be served

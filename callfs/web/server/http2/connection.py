@@ -47,8 +47,7 @@ from callfs.web.server.http2.session import (
 from callfs.web.server.http2.windows import ReceiveWindows
 from callfs.web.server.streams.flood import MAX_LATE_RESETS, MAX_OVERHEAD_FRAMES, MAX_RESETS, FloodGuard
 from callfs.web.server.streams.request import request_head
-from callfs.web.server.streams.reset import ResetReason
-from callfs.web.server.streams.stream import MAX_STREAMS, Stream
+from callfs.web.server.streams.stream import MAX_STREAMS, ResetReason, Stream
 
 GOAWAY_GRACE_SECONDS = 1.0
 """The delay between the first GOAWAY and the final one. Requests that arrive in between are still served."""

@@ -5,7 +5,6 @@ Each request is handled by a stream from :mod:`callfs.web.server.streams`.
 
 =================  ====================================================================
 ``endpoint.py``    One UDP port: routing datagrams and accepting new connections
-``refusal.py``     Stateless refusal of connections over the limit
 ``connection.py``  One connection: its streams and shutdown
 ``quic.py``        Overrides of the flow control in ``aioquic``
 ``library.py``     Overrides of how ``aioquic`` handles malformed requests

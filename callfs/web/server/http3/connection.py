@@ -39,8 +39,7 @@ from callfs.web.server.http3.library import HeadersTooLong, ServerH3Connection
 from callfs.web.server.http3.quic import ServerQuicConnection, delivered, unsent_bytes
 from callfs.web.server.streams.flood import MAX_LATE_RESETS, MAX_RESETS, FloodGuard
 from callfs.web.server.streams.request import request_head
-from callfs.web.server.streams.reset import ResetReason
-from callfs.web.server.streams.stream import MAX_STREAMS, Stream
+from callfs.web.server.streams.stream import MAX_STREAMS, ResetReason, Stream
 
 MAX_LARGE_WINDOW_STREAMS = 8
 GOAWAY_GRACE_SECONDS = 1.0

@@ -24,13 +24,18 @@ from typing import Any, Protocol
 from aioquic.buffer import Buffer  # type: ignore[attr-defined]
 from aioquic.h3.connection import H3_ALPN
 from aioquic.quic.configuration import SMALLEST_MAX_DATAGRAM_SIZE, QuicConfiguration
+from aioquic.quic.connection import TRANSPORT_CLOSE_FRAME_CAPACITY
+from aioquic.quic.crypto import CryptoPair
 from aioquic.quic.packet import (
+    QuicErrorCode,
+    QuicFrameType,
     QuicHeader,
     QuicPacketType,
     encode_quic_retry,
     encode_quic_version_negotiation,
     pull_quic_header,
 )
+from aioquic.quic.packet_builder import QuicPacketBuilder
 from aioquic.quic.retry import QuicRetryTokenHandler
 from cryptography import x509
 from twisted.internet.interfaces import IDelayedCall
@@ -41,7 +46,6 @@ from callfs.web.server.http.context import Context
 from callfs.web.server.http3.connection import HTTP3Connection
 from callfs.web.server.http3.datagrams import Address, Datagram, DatagramSender, receive, report_local_addresses
 from callfs.web.server.http3.quic import CONNECTION_WINDOW_BYTES, INITIAL_WINDOW_BYTES, ServerQuicConnection
-from callfs.web.server.http3.refusal import refusal_packet
 from callfs.web.server.streams.stream import MAX_STREAMS
 
 MAX_PENDING_HANDSHAKES = 100
@@ -273,3 +277,27 @@ class Endpoint(DatagramProtocol):
         for connection_id in self._ids.pop(connection, ()):
             self._connections.pop(connection_id, None)
         self._admission.unregister(connection)
+
+
+def refusal_packet(header: QuicHeader) -> bytes:
+    """
+    Build the CONNECTION_REFUSED packet for a connection that was never set up (RFC 9000, section 5.2.2).
+
+    :param header: the header of the client's Initial packet, whose connection ID determines the keys.
+    """
+    assert header.version is not None
+    keys = CryptoPair()
+    keys.setup_initial(cid=header.destination_cid, is_client=False, version=header.version)
+    builder = QuicPacketBuilder(
+        host_cid=header.destination_cid,
+        is_client=False,
+        max_datagram_size=SMALLEST_MAX_DATAGRAM_SIZE,
+        peer_cid=header.source_cid,
+        version=header.version,
+    )
+    builder.start_packet(QuicPacketType.INITIAL, keys)
+    frame = builder.start_frame(QuicFrameType.TRANSPORT_CLOSE, capacity=TRANSPORT_CLOSE_FRAME_CAPACITY)
+    frame.push_uint_var(QuicErrorCode.CONNECTION_REFUSED)
+    frame.push_uint_var(QuicFrameType.PADDING)
+    frame.push_uint_var(0)
+    return builder.flush()[0][0]

@@ -15,23 +15,25 @@ A stream outlives its exchange until its queue has been sent.
 
 from __future__ import annotations
 
+import enum
 from collections import deque
-from typing import Protocol
+from typing import NoReturn, Protocol
 
 from twisted.internet.defer import Deferred
 
+from callfs.backends.interfaces import DetachedSocket
+from callfs.backends.sidecars import Checksums
 from callfs.errors import BadRequest, CallFSError, RequestTimeout
 from callfs.runtime.deferreds import returns_deferred
 from callfs.web.server.http.access_log import report_rejection
 from callfs.web.server.http.context import Context
 from callfs.web.server.http.exchange import REQUEST_ID_BYTES, Exchange
+from callfs.web.server.http.front_end import Upgraded
 from callfs.web.server.http.headers import header_fields, lower_case, static_fields
 from callfs.web.server.http.idle_timer import IdleTimer, SlowReaderTimer
 from callfs.web.server.http.request_body import BodyStream
 from callfs.web.server.http.request_head import RequestHead
 from callfs.web.server.http.response_body import SMALL_BODY_BYTES, ResponseHead, head_of, try_send_immediately
-from callfs.web.server.streams.framed import FramedTransport
-from callfs.web.server.streams.reset import ResetReason
 
 MAX_STREAMS = 100
 """The maximum number of concurrent requests. Each counts until its exchange ends, even if the client reset it."""
@@ -49,6 +51,19 @@ both arrive together, curl 7.88 discards the unread response.
 """
 
 _NO_CONTENT = 204
+
+
+class ResetReason(enum.Enum):
+    """The reason for a stream reset. Each HTTP version maps it to its own error code."""
+
+    UNWANTED = enum.auto()
+    """The response is complete, and the rest of the request is not needed."""
+    FAILED = enum.auto()
+    """The response cannot be completed."""
+    CANCELLED = enum.auto()
+    """The request was canceled, or the client stopped reading the response for too long."""
+    REFUSED = enum.auto()
+    """The request was not processed, so the client may safely retry it on another connection."""
 
 
 class Connection(Protocol):
@@ -87,7 +102,7 @@ class Connection(Protocol):
         """Wait until the client has acknowledged all data sent. Return false if it never will."""
 
 
-class Stream(FramedTransport):
+class Stream:
     """
     One request and its response.
 
@@ -301,6 +316,28 @@ class Stream(FramedTransport):
         self._close()
         # Notify the exchange later, because it may be the caller.
         self._context.clock.callLater(0, self._notify_exchange)
+
+    def acked_bytes(self) -> int:
+        """Return a counter that increases as long as the connection accepts more data."""
+        return self.bytes_sent
+
+    def send_file(
+        self, descriptor: int, start: int, length: int, checksums: Checksums | None
+    ) -> Deferred[int] | None:
+        """Return ``None``, because framed output cannot use ``sendfile``."""
+        return None
+
+    def can_splice(self) -> bool:
+        """Return false, because framed output cannot use ``splice``."""
+        return False
+
+    def send_socket(self, source: DetachedSocket, length: int) -> Deferred[int] | None:
+        """Return ``None``, because framed output cannot use ``splice``."""
+        return None
+
+    def hand_over(self, upgraded: Upgraded) -> NoReturn:
+        """Raise, because only HTTP/1.1 has upgrades."""
+        raise NotImplementedError
 
     def exchange_ended(self) -> None:
         """Handle the end of the exchange. Queued data is still sent."""
