@@ -61,7 +61,7 @@ PURE = (
 )
 """Folders whose own files do no I/O, read no clock, and draw no random numbers."""
 READS_FILES = ("callfs.config.files", "callfs.config.references")
-USES_TWISTED = ("callfs.web.klein_adapter",)
+USES_TWISTED = ("callfs.web.klein_adapter", "callfs.auth.attempts", "callfs.auth.passwords")
 """Modules in pure folders that need Deferreds or a logger, and are pure otherwise."""
 
 COMMANDS_THAT_BUILD_A_NODE = (

@@ -1,9 +1,13 @@
 """
-Access to the API: authentication, browser sessions, CORS and rate limits.
+Authentication and its failure limits, independent of any protocol.
 
-- ``auth``: maps API keys and other credentials to principals
+Credentials and a client address go in, and a principal comes out. A protocol's server parses its own credentials,
+as :mod:`callfs.web.credentials` does for HTTP.
+
+- ``authenticator``: maps API keys, session cookies and S3 access keys to principals
 - ``signing_secrets``: the secrets for S3 signatures
-- ``browser_session``: the session cookie
-- ``cors``: cross-origin access
+- ``browser_session``: signs and verifies the value of the session cookie
+- ``attempts``: exchanges a password or a verified identity for a session, and limits failed attempts
+- ``passwords``: password hashing
 - ``rate_limit``: per-client rate limits
 """

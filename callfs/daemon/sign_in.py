@@ -5,14 +5,14 @@ from __future__ import annotations
 import time
 from typing import Any
 
+from callfs.auth.attempts import Attempts
+from callfs.auth.passwords import Passwords
 from callfs.config.schema import Config
 from callfs.fs.filesystem import Filesystem
 from callfs.storage.context import StorageContext
-from callfs.web.login.attempts import Attempts
 from callfs.web.login.identities import Identities
 from callfs.web.login.oidc_routes import OidcResource
 from callfs.web.login.password_routes import PasswordResource
-from callfs.web.login.passwords import Passwords
 from callfs.web.login.provider import Provider
 
 
@@ -25,9 +25,9 @@ class SignIn:
 
     def __init__(self, config: Config, reactor: Any, filesystem: Filesystem, storage: StorageContext) -> None:
         self._reactor = reactor
-        self._attempts = Attempts(storage.metadata, filesystem.accounts.keys, storage.metrics, time.monotonic)
-        self._oidc = OidcResource(filesystem, Identities(filesystem), self._attempts)
         passwords = Passwords(storage.jobs, storage.background)
+        self._attempts = Attempts(storage.metadata, filesystem, passwords, storage.metrics, time.monotonic)
+        self._oidc = OidcResource(filesystem, Identities(filesystem), self._attempts)
         self.resources = (PasswordResource(filesystem, passwords, self._attempts), self._oidc)
         self.reload(config)
 

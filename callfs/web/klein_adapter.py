@@ -64,8 +64,8 @@ class _RawSegment(BaseConverter):
     weight = 100
 
 
-def register(router: Klein, entry: Route, function: Callable[..., Any]) -> None:
-    """Add a route to the Klein app of its resource."""
+def register(router: Klein, entry: Route) -> None:
+    """Add a route to the Klein app of its resource. It calls the resource's method ``entry.name``."""
     if entry.name in router.endpoints:
         raise ValueError(f"two routes of one resource have the name {entry.name}")
 

@@ -208,7 +208,7 @@ def route(
         is_plain = returns is Response and access is not Access.ADMIN and not (body or subject or check)
         function: RouteFunction = handler if is_plain else enforce
         function.route_entry = entry  # type: ignore[attr-defined]
-        register(router, entry, function)
+        register(router, entry)
         return function
 
     return declare

@@ -106,6 +106,7 @@ class Channel(Protocol):
         send_now(self.transport)
 
     def dataReceived(self, data: bytes) -> None:
+        # Int32StringReceiver copies its whole buffer on every read, which is far slower for large frames.
         if self._input:
             self._input.append(data)
             self._missing_bytes -= len(data)

@@ -2,14 +2,12 @@
 Signing in to the web UI. Each method yields a session, which is a key that lasts 12 hours.
 
 - ``password_routes``: ``/v1/login``, and the routes that set passwords
-- ``passwords``: password hashing
 - ``front_end``: refuses passwords on unencrypted connections
 - ``oidc_routes``: ``/v1/oidc``, and the routes that attach identities
 - ``provider``: the client of the OpenID Connect provider
 - ``id_tokens``: verifies the provider's ID tokens
 - ``claims``: decides who is admitted, and with which groups
 - ``identities``: maps an ID token to a user
-- ``attempts``: rate limits, logging and the response of a sign-in
 
-Only the main process serves these routes, so its limits hold for the whole node.
+Only the main process serves these routes, so the limits of :mod:`callfs.auth.attempts` hold for the whole node.
 """

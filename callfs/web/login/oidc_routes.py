@@ -18,13 +18,14 @@ from klein import Klein
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
+from callfs.auth.attempts import Attempts
 from callfs.errors import AuthenticationFailed, Conflict
 from callfs.fs.filesystem import Filesystem
 from callfs.metadata.accounts import Identity, User
 from callfs.web.bodies import JsonBody, read_json
-from callfs.web.login.attempts import Attempts, NewSession
 from callfs.web.login.id_tokens import MAX_SUBJECT_LENGTH
 from callfs.web.login.identities import Identities, with_claimed_groups
+from callfs.web.login.password_routes import NewSession, session_response
 from callfs.web.login.provider import Flow, Provider
 from callfs.web.messages import Request, Response
 from callfs.web.routing import Access, Operation, route
@@ -89,7 +90,7 @@ class OidcResource:
     async def start(self, request: Request) -> _StartedFlow:
         """Start a sign-in at the provider."""
         provider, flow = self._configured(), Flow(secrets.token_urlsafe(32))
-        with self._attempts.counted(request):
+        with self._attempts.counted(request.client_address):
             url = await provider.authorization_url(flow)
         return _StartedFlow(url, flow.secret)
 
@@ -100,14 +101,15 @@ class OidcResource:
         provider = self._configured()
         given = await read_json(request, _Callback)
         flow = Flow(given.flow)
-        with self._attempts.counted(request):
+        with self._attempts.counted(request.client_address):
             if not hmac.compare_digest(flow.state.encode(), given.state.encode()):
                 raise AuthenticationFailed(
                     "this sign-in was not started here, or a newer one replaced it; try again"
                 )
             claims = await provider.redeem(flow, given.code)
             name, user = await self._identities.user_of(provider.issuer, claims, provider.settings)
-            return await self._attempts.open_session(request, name, user, "oidc")
+            session = await self._attempts.open_session(request.client_address, name, user, "oidc")
+        return session_response(request, name, session)
 
     @route(router, _IDENTITY, methods=("PUT",), access=Access.ADMIN, action=_MANAGE, subject="user")
     @Operation("attachIdentity", "sign-in", "The identity is attached.", errors=(404, 409))

@@ -8,16 +8,18 @@ from klein import Klein
 from msgspec import Struct
 from msgspec.structs import replace
 
-from callfs.errors import AuthenticationFailed, BadRequest, Conflict, PermissionDenied
+from callfs.auth.attempts import Attempts
+from callfs.auth.passwords import MAX_LENGTH, MIN_LENGTH, Passwords
+from callfs.errors import BadRequest, Conflict, PermissionDenied
+from callfs.fs.accounts.keys import NewKey
 from callfs.fs.filesystem import Filesystem
 from callfs.metadata.accounts import Identity, User, is_session
 from callfs.web.bodies import JsonBody
-from callfs.web.login.attempts import Attempts, NewSession
-from callfs.web.login.passwords import MAX_LENGTH, MIN_LENGTH, Passwords
 from callfs.web.messages import Request, Response
-from callfs.web.responses import NO_STORE
+from callfs.web.responses import NO_STORE, json_response
 from callfs.web.routing import Access, Operation, require_administrator, route
-from callfs.web.schemas import documented
+from callfs.web.schemas import DateTime, documented
+from callfs.web.semantics.dates import rfc3339
 
 _PASSWORD = "/v1/users/{name}/password"  # noqa: S105 - a URL pattern
 _TLS_RULE = "Requests from other machines need TLS, unless server.basic_over_http is set."
@@ -31,6 +33,22 @@ class _Credentials(JsonBody, frozen=True):
 class _NewPassword(JsonBody, frozen=True):
     password: Annotated[str, documented(minLength=MIN_LENGTH, maxLength=MAX_LENGTH)]
     current_password: str | None = None
+
+
+class NewSession(Struct):
+    """The session. Its key is a bearer token for 12 hours."""
+
+    user: str
+    key: str
+    expires_at: DateTime
+
+
+def session_response(request: Request, name: str, session: NewKey) -> Response:
+    """Return the response to a successful sign-in."""
+    request.audit.subject = f"user:{name}"
+    return json_response(
+        request, NewSession(name, session.token, rfc3339(session.key.expires_at or 0)), 201, NO_STORE
+    )
 
 
 class _SignInMethods(Struct):
@@ -54,7 +72,6 @@ class PasswordResource:
     router = Klein()
 
     def __init__(self, filesystem: Filesystem, passwords: Passwords, attempts: Attempts) -> None:
-        self._users = filesystem.users
         self._accounts = filesystem.accounts
         self._passwords = passwords
         self._attempts = attempts
@@ -69,12 +86,8 @@ class PasswordResource:
     @Operation("login", "sign-in", errors=(401, 403, 429), description=_TLS_RULE, returns=NewSession)
     async def sign_in(self, request: Request, body: _Credentials) -> Response:
         """Exchange a password for a session."""
-        with self._attempts.counted(request, body.user):
-            user = await self._users.record(body.user)
-            is_correct = await self._passwords.matches(body.password, None if user is None else user.password)
-            if user is None or not is_correct:
-                raise AuthenticationFailed("incorrect user name or password")
-            return await self._attempts.open_session(request, body.user, user, "password")
+        session = await self._attempts.sign_in_with_password(request.client_address, body.user, body.password)
+        return session_response(request, body.user, session)
 
     @route(router, "/v1/login", methods=("DELETE",))
     @Operation("logout", "sign-in", "The session has ended on all nodes.", errors=(400, 404))
@@ -107,7 +120,7 @@ class PasswordResource:
         if is_verified:
             if body.current_password is None:
                 raise PermissionDenied("changing your password requires the current one as current_password")
-            with self._attempts.counted(request, name):
+            with self._attempts.counted(request.client_address, name):
                 if not await self._passwords.matches(body.current_password, old):
                     raise PermissionDenied("the current password is incorrect")
         new = await self._passwords.hash(body.password)

@@ -13,6 +13,7 @@ from callfs.errors import BadRequest
 from callfs.model import Principal
 from callfs.runtime.deferreds import shielded
 from callfs.telemetry import tracing
+from callfs.web.application import Application
 from callfs.web.messages import Request, Response
 from callfs.web.routing import route
 from tests.support.channels import immediate_channels
@@ -40,6 +41,12 @@ class Notes:
     async def add(self, request: Request) -> Response:
         """Take the body in, whether the client is there or not."""
         await shielded(Deferred.fromCoroutine(self._take_in(request)))
+        return Response()
+
+    @route(router, "/notes", methods=("DELETE",))
+    async def wait(self, request: Request) -> Response:
+        """Wait until the request is canceled."""
+        await self.go_on
         return Response()
 
     async def _take_in(self, request: Request) -> None:
@@ -93,6 +100,15 @@ class RequestTests(SynchronousTestCase):
             self.successResultOf(Deferred.fromCoroutine(self.standing_in.read(asking)))
             assert self.notes.origin is not None
             assert self.notes.origin.user == told
+
+    def test_klein_cancels_the_route_in_the_main_process(self) -> None:
+        request = self.request(method="DELETE")
+        dispatched = Application([self.standing_in]).dispatch("DELETE", "/notes", lambda match: match.call(request))
+        asking = Deferred.fromCoroutine(dispatched)
+        self.assertNoResult(asking)
+        asking.cancel()
+        self.failureResultOf(asking, CancelledError)
+        assert self.notes.go_on.called
 
     def test_body_of_a_client_that_has_gone(self) -> None:
         """A body that breaks off is never taken for whole, however late it is asked for."""

@@ -3,7 +3,7 @@
 import pytest
 
 from callfs.web.s3.auth.chunked import ChunkDecoder, SignatureChain
-from callfs.web.s3.auth.scope import Scope
+from callfs.web.s3.auth.claims import Scope
 from callfs.web.s3.errors import S3Error
 
 

@@ -10,7 +10,7 @@ import pytest
 
 from callfs.web.s3 import xml
 from callfs.web.s3.auth.chunked import ChunkDecoder, SignatureChain
-from callfs.web.s3.auth.scope import Scope
+from callfs.web.s3.auth.claims import Scope
 from callfs.web.s3.errors import S3Error
 from callfs.web.s3.form_data import FormReader
 from callfs.web.s3.post_policy import parse_policy

@@ -5,47 +5,44 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from msgspec import Struct
 from twisted.logger import Logger
 
+from callfs.auth.passwords import Passwords
 from callfs.auth.rate_limit import RateLimiter
 from callfs.errors import AuthenticationFailed, PermissionDenied, RateLimited
-from callfs.fs.accounts.keys import Keys
+from callfs.fs.accounts.keys import NewKey
+from callfs.fs.filesystem import Filesystem
 from callfs.metadata.accounts import User
 from callfs.metadata.features import Feature, require
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.telemetry.metrics import Metrics
-from callfs.web.messages import Request, Response
-from callfs.web.responses import json_response
-from callfs.web.schemas import DateTime
-from callfs.web.semantics.dates import rfc3339
-
-NO_STORE = {"Cache-Control": "no-store"}
 
 _MAX_NAME_LENGTH = 64
 _log = Logger()
-
-
-class NewSession(Struct):
-    """The session. Its key is a bearer token for 12 hours."""
-
-    user: str
-    key: str
-    expires_at: DateTime
 
 
 class Attempts:
     """
     The accounting of sign-in attempts.
 
+    A successful attempt yields a session. Its key authenticates like any other, so a server of any protocol gets
+    the principal from :class:`callfs.auth.authenticator.Authenticator`, and notices when the session ends.
+
     :param seconds: a monotonic clock.
     """
 
     def __init__(
-        self, metadata: IMetadataStore, keys: Keys, metrics: Metrics, seconds: Callable[[], float]
+        self,
+        metadata: IMetadataStore,
+        filesystem: Filesystem,
+        passwords: Passwords,
+        metrics: Metrics,
+        seconds: Callable[[], float],
     ) -> None:
         self._metadata = metadata
-        self._keys = keys
+        self._users = filesystem.users
+        self._keys = filesystem.accounts.keys
+        self._passwords = passwords
         self._metrics = metrics
         self._seconds = seconds
         self._by_address, self._by_name = RateLimiter(1, 1), RateLimiter(1, 1)
@@ -56,7 +53,7 @@ class Attempts:
             limiter.replace(failures_per_minute / 60, failures_per_minute)
 
     @contextmanager
-    def counted(self, request: Request, name: str | None = None) -> Iterator[None]:
+    def counted(self, address: str, name: str | None = None) -> Iterator[None]:
         """
         Count the block as a failed attempt unless it completes. It counts from its start, which also limits
         concurrent attempts.
@@ -65,7 +62,7 @@ class Attempts:
         :raises RateLimited: too many attempts have failed. The block does not run.
         """
         require(self._metadata, Feature.FORMAT_3, "signing in without an API key")
-        address, name_key = request.client_address, f"user {(name or '')[:_MAX_NAME_LENGTH]}"
+        name_key = f"user {(name or '')[:_MAX_NAME_LENGTH]}"
         self._take(self._by_address, address, "from this address")
         if name is not None:
             self._take(self._by_name, name_key, "for this user")
@@ -91,17 +88,28 @@ class Attempts:
                 f"too many failed sign-ins {scope}; try again later", retry_after_seconds=wait_seconds
             )
 
-    async def open_session(self, request: Request, name: str, verified: User, method: str) -> Response:
-        """Create a session for the user whose record was just verified, and return the response with its key."""
+    async def sign_in_with_password(self, address: str, name: str, password: str) -> NewKey:
+        """
+        Exchange a user's password for a session.
+
+        :raises AuthenticationFailed: the name or the password is wrong. Both take equally long to detect.
+        """
+        with self.counted(address, name):
+            user = await self._users.record(name)
+            is_correct = await self._passwords.matches(password, None if user is None else user.password)
+            if user is None or not is_correct:
+                raise AuthenticationFailed("incorrect user name or password")
+            return await self.open_session(address, name, user, "password")
+
+    async def open_session(self, address: str, name: str, verified: User, method: str) -> NewKey:
+        """Create a session for the user whose record was just verified."""
         session = await self._keys.create_session(name, verified)
-        request.audit.subject = f"user:{name}"
         _log.info(
             "{user} signed in from {client_address}",
             event="signed_in",
             user=name,
             method=method,
             key_id=session.id,
-            client_address=request.client_address,
+            client_address=address,
         )
-        body = NewSession(name, session.token, rfc3339(session.key.expires_at or 0))
-        return json_response(request, body, 201, NO_STORE)
+        return session

@@ -8,10 +8,10 @@ from argon2 import PasswordHasher
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
+from callfs.auth.passwords import MAX_WAITING, Passwords
 from callfs.errors import ServiceUnavailable
 from callfs.runtime.deferreds import BackgroundTasks
 from callfs.runtime.threads import SynchronousRunner
-from callfs.web.login.passwords import MAX_WAITING, Passwords
 
 
 class HeldJobs:

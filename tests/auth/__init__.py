@@ -1,0 +1,1 @@
+"""Tests of authentication that need no protocol."""
