@@ -145,7 +145,7 @@ def route(
     long_poll: bool = False,
     action: str = "use this route",
     subject: str = "",
-    check: Callable[[Request], None] | None = None,
+    precheck: Callable[[Request], None] | None = None,
     status: int = 200,
     headers: Mapping[str, str] = NO_STORE,
 ) -> Callable[[Handler], RouteFunction]:
@@ -164,7 +164,7 @@ def route(
     :param long_poll: see :class:`RouteEntry`.
     :param action: with :attr:`Access.ADMIN`, the end of the message "only administrators may ...".
     :param subject: ``user`` or ``group`` if the capture ``{name}`` is one, which is then recorded for the logs.
-    :param check: a further check, such as of a permission, which runs before the body is read.
+    :param precheck: a further check, such as of a permission, which runs before the body is read.
     :param status: the status with which a returned struct is sent.
     :param headers: the headers with which a returned struct is sent.
     """
@@ -196,8 +196,8 @@ def route(
                 record_subject(request, subject, request.captured["name"])
             if access is Access.ADMIN:
                 require_administrator(request, action)
-            if check is not None:
-                check(request)
+            if precheck is not None:
+                precheck(request)
             arguments = () if entry.body is None else (await read_json(request, entry.body, entry.default_body),)
             result = await handler(resource, request, *arguments)
             if result is None:
@@ -205,7 +205,7 @@ def route(
             return result if isinstance(result, Response) else json_response(request, result, status, headers)
 
         # File transfers declare none of these, and must not pay for another coroutine.
-        is_plain = returns is Response and access is not Access.ADMIN and not (body or subject or check)
+        is_plain = returns is Response and access is not Access.ADMIN and not (body or subject or precheck)
         function: RouteFunction = handler if is_plain else enforce
         function.route_entry = entry  # type: ignore[attr-defined]
         register(router, entry)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Iterator
 
@@ -51,6 +52,7 @@ def callers(daemon: Daemon) -> Iterator[dict[str, Client]]:
 LET_IN = {
     Access.PUBLIC: {"nobody", "stranger", "user", "administrator", "node"},
     Access.USER: {"user", "administrator", "node"},
+    Access.ADMIN: {"user", "administrator", "node"},
     Access.INTERNAL: {"node"},
 }
 
@@ -70,6 +72,47 @@ def test_every_route(table: tuple[RouteEntry, ...], callers: dict[str, Client]) 
             let_in = {name for name, status in answers.items() if status != 401}
             assert let_in == LET_IN[entry.access], (method, entry.pattern, answers)
             assert 405 not in answers.values(), (method, entry.pattern)
+
+
+FOR_ADMINISTRATORS = {
+    "/v1/accounts": "GET",
+    "/v1/groups": "GET POST",
+    "/v1/groups/{name}": "DELETE",
+    "/v1/groups/{name}/remove-members": "POST",
+    "/v1/nodes": "GET",
+    "/v1/policies": "GET",
+    "/v1/status": "GET",
+    "/v1/user-usage": "GET",
+    "/v1/users": "GET POST",
+    "/v1/users/{name}": "DELETE GET PATCH",
+    "/v1/users/{name}/identity": "DELETE PUT",
+    "/v1/users/{name}/password": "DELETE",
+    "/v1/users/{name}/rotate": "POST",
+    "/v1/webhooks": "GET POST",
+    "/v1/webhooks/{id}": "DELETE",
+    "/v1/webhooks/{id}/enable": "POST",
+    "/v1/webhooks/{id}/skip": "POST",
+    "/v1/webhooks/{id}/test": "POST",
+}
+"""Listed here so that a route cannot lose its declaration unnoticed."""
+
+
+def test_routes_for_administrators(
+    daemon: Daemon, table: tuple[RouteEntry, ...], callers: dict[str, Client]
+) -> None:
+    """Users and an administrator's limited key get 403, even if the body is invalid too."""
+    declared = {
+        (entry.pattern, method) for entry in table if entry.access is Access.ADMIN for method in entry.methods
+    }
+    assert declared == {
+        (path, method) for path, methods in FOR_ADMINISTRATORS.items() for method in methods.split()
+    }
+    issued = callers["administrator"].request("POST", "/v1/keys", json.dumps({"level": "write"}).encode()).json()
+    callers["limited"] = Client(daemon.address, issued["key"])
+    for pattern, method in declared:
+        answers = {name: called(client, method, pattern).status for name, client in callers.items()}
+        assert {name for name, status in answers.items() if status == 403} == {"user", "limited"}, (method, pattern)
+    assert callers["administrator"].request("DELETE", f"/v1/keys/{issued['id']}").status == 204
 
 
 def test_public_routes(table: tuple[RouteEntry, ...]) -> None:

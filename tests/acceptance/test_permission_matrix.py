@@ -361,6 +361,6 @@ def test_every_route_with_a_path_is_covered(table):  # noqa: F811
         (method, entry.pattern.partition("{path}")[0])
         for entry in table
         for method in entry.methods
-        if "{path}" in entry.pattern and entry.access is Access.USER
+        if "{path}" in entry.pattern and entry.access in (Access.USER, Access.ADMIN)
     }
     assert routes <= sent

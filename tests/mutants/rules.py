@@ -37,6 +37,8 @@ MUST_MATCH = re.compile(
 """Matches a comparison of digests or of identities."""
 CHECKER = re.compile(r"_?(check|require|verify)(_\w+)?")
 """Matches the name of a function that raises if a check fails. It counts only if it contains a check."""
+DECLARED_CHECKERS = {"precheck"}
+"""The names under which ``route`` calls the checks that a route declares."""
 SYNC = re.compile(r"f(data)?sync|_?sync(fs|_(all|batch|directory|entries|names?|one|path|tree))?")
 SYNCHRONOUS = re.compile(r"(PRAGMA synchronous = |'synchronous_commit', ')(FULL|NORMAL|on)")
 NARROWING = ("without_admin", "without_sessions")
@@ -85,6 +87,7 @@ def generate(trees: dict[str, ast.Module]) -> list[Mutant]:
     """Return the mutants of the modules, which are keyed by file."""
     everything = [(file, name, node) for file, tree in trees.items() for name, node in functions(tree)]
     checkers = _checkers([(file, node) for file, _, node in everything if CHECKER.fullmatch(node.name)])
+    checkers |= DECLARED_CHECKERS
     mutants = []
     for file, name, function in everything:
         sites = [(node, "condition", str(value)) for node, value in _conditions(function).items()]

@@ -98,14 +98,14 @@ class PasswordResource:
             raise BadRequest("this is an API key, not a session; 'callfs key revoke' revokes a key")
         await self._accounts.keys.revoke(key_id)
 
-    @route(router, "/v1/users/{name}/login", subject="user", check=_require_self_or_administrator)
+    @route(router, "/v1/users/{name}/login", subject="user", precheck=_require_self_or_administrator)
     @Operation("getSignInMethods", "sign-in", errors=(403, 404), description="For the user and for administrators.")
     async def describe(self, request: Request) -> _SignInMethods:
         """Get how a user can sign in."""
         user = await self._accounts.get(request.captured["name"])
         return _SignInMethods(user.password is not None, user.identity)
 
-    @route(router, _PASSWORD, methods=("PUT",), subject="user", check=_require_self_or_administrator)
+    @route(router, _PASSWORD, methods=("PUT",), subject="user", precheck=_require_self_or_administrator)
     @Operation("setPassword", "sign-in", "The password is set.", errors=(403, 404, 409, 429), description=_TLS_RULE)
     async def set_password(self, request: Request, body: _NewPassword) -> None:
         """

@@ -211,7 +211,7 @@ class HistoryResource:
         opened = OpenFile(_uncacheable(opened.inode), opened.reader)
         return download.get_response(request, opened, self._instance_id, as_attachment=as_attachment)
 
-    @route(router, _PATTERN, methods=("POST",), check=_reject_query, headers={})
+    @route(router, _PATTERN, methods=("POST",), precheck=_reject_query, headers={})
     @Operation("restore", "history", errors=(403, 404, 409, 423, 504, 507), captures=_FORMER_PATH)
     async def restore(self, request: Request, body: Restore = Restore()) -> Restored:
         """

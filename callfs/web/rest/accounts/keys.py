@@ -89,7 +89,7 @@ class KeyResource:
         self._keys = filesystem.accounts.keys
         self._signing = signing
 
-    @route(router, "/v1/keys", methods=("POST",), check=_require_unlimited, status=201)
+    @route(router, "/v1/keys", methods=("POST",), precheck=_require_unlimited, status=201)
     @Operation("createKey", "users", errors=CHANGE_ERRORS)
     async def create(self, request: Request, body: KeyOrder) -> NewKey:
         """
@@ -114,14 +114,14 @@ class KeyResource:
             )
         return self._signing.masters[0]
 
-    @route(router, "/v1/keys", parameters=(_USER,), check=_require_unlimited)
+    @route(router, "/v1/keys", parameters=(_USER,), precheck=_require_unlimited)
     @Operation("listKeys", "users", errors=(400, 403, 404, 409))
     async def list(self, request: Request) -> Keys:
         """List the caller's stored keys."""
         found = await self._keys.of_user(_owner(request, _USER.of(request)))
         return Keys([_describe(each.name, each.value) for each in found])
 
-    @route(router, "/v1/keys/{id}", methods=("DELETE",), check=_require_unlimited)
+    @route(router, "/v1/keys/{id}", methods=("DELETE",), precheck=_require_unlimited)
     @Operation("revokeKey", "users", "The key was revoked.", errors=CHANGE_ERRORS, description=SETTLED)
     async def revoke(self, request: Request) -> None:
         """Revoke a key."""
