@@ -10,16 +10,34 @@ from __future__ import annotations
 
 import hashlib
 import struct
+import zlib
+from collections.abc import Callable
 
 import msgspec
-
-from callfs.runtime.crc32 import crc32
 
 CHUNK_BYTES = 256 * 1024
 
 _MAGIC = b"CFSSUM01"
 _HEADER = struct.Struct(">8sQ32s")
 _CRC_BYTES = 4
+
+
+def _fastest_crc32() -> Callable[[bytes | memoryview, int], int]:
+    """Return zlib's CRC-32, or anycrc's, which computes the same values about four times as fast."""
+    try:
+        import anycrc
+    except ImportError:
+        return zlib.crc32
+    calc: Callable[[bytes | memoryview, int], int] = anycrc.Model("CRC32").calc
+    return calc
+
+
+crc32 = _fastest_crc32()
+"""
+Return the CRC of data, given the CRC of the preceding data, or 0 at the start.
+
+anycrc holds the GIL, so pass one chunk at a time.
+"""
 
 
 class Checksums(msgspec.Struct, frozen=True):

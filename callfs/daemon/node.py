@@ -13,7 +13,9 @@ from urllib.parse import urlsplit
 from twisted.python.threadpool import ThreadPool
 
 from callfs import __version__
+from callfs.auth.attempts import Attempts
 from callfs.auth.authenticator import PEPPER_BYTES, ApiKeys, Authenticator
+from callfs.auth.passwords import Passwords
 from callfs.auth.rate_limit import RateLimiter
 from callfs.backends.peer.forwarding import PeerRequestForwarder
 from callfs.config.schema import Config
@@ -30,7 +32,6 @@ from callfs.daemon.settings import (
     scrub_settings,
     webhook_secrets,
 )
-from callfs.daemon.sign_in import SignIn
 from callfs.daemon.space import build_early_purge, connect_writes, disk_low_bytes
 from callfs.daemon.storage import (
     LocalDisk,
@@ -55,8 +56,7 @@ from callfs.fs.webhooks.registry import Webhooks
 from callfs.fs.webhooks.sender import Sender
 from callfs.jobs.clock import ClockWatch
 from callfs.jobs.feed_trimming import MAX_BYTES, MAX_ENTRIES, MAX_REDIS_BYTES, MAX_REDIS_ENTRIES, FeedTrimmer
-from callfs.jobs.health.inspector import Inspector
-from callfs.jobs.health.watch import StatusWatch
+from callfs.jobs.health.inspector import Inspector, StatusWatch
 from callfs.jobs.lifecycle import LifecycleJob
 from callfs.jobs.maintenance.janitor import Janitor
 from callfs.jobs.purge.early_purge import EarlyPurge
@@ -67,8 +67,7 @@ from callfs.jobs.redundancy.scrubber import Scrubber
 from callfs.jobs.services import BackgroundJobs
 from callfs.jobs.stored_alarms import CorruptionAlarm
 from callfs.jobs.usage import UsageJob
-from callfs.jobs.webhooks.delivery import DeliveryContext
-from callfs.jobs.webhooks.dispatcher import Dispatcher
+from callfs.jobs.webhooks import DeliveryContext, Dispatcher
 from callfs.metadata.instrumented import instrumented_store
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.runtime.cores import usable_cores
@@ -97,6 +96,10 @@ from callfs.web.links.public import PublicResource
 from callfs.web.links.resource import LinkResource
 from callfs.web.links.upload import LinkUploadResource
 from callfs.web.login.front_end import PasswordFrontEnd
+from callfs.web.login.identities import Identities
+from callfs.web.login.oidc_routes import OidcResource
+from callfs.web.login.password_routes import PasswordResource
+from callfs.web.login.provider import Provider
 from callfs.web.rest.accounts.groups import GroupResource
 from callfs.web.rest.accounts.keys import KeyResource
 from callfs.web.rest.accounts.users import UserResource
@@ -154,6 +157,28 @@ _CLUSTER_THREADS = 4
 _PATHS_WITHOUT_METADATA = ("/metrics", "/v1/status", "/v1/whoami", "/v1/session", "/v1/openapi.json")
 
 _MAX_DECODERS = 4
+
+
+class SignIn:
+    """
+    The sign-in components of a node.
+
+    :ivar resources: the resources to serve.
+    """
+
+    def __init__(self, config: Config, reactor: Any, filesystem: Filesystem, storage: StorageContext) -> None:
+        self._reactor = reactor
+        passwords = Passwords(storage.jobs, storage.background)
+        self._attempts = Attempts(storage.metadata, filesystem, passwords, storage.metrics, time.monotonic)
+        self._oidc = OidcResource(filesystem, Identities(filesystem), self._attempts)
+        self.resources = (PasswordResource(filesystem, passwords, self._attempts), self._oidc)
+        self.reload(config)
+
+    def reload(self, config: Config) -> None:
+        """Apply the provider and the rate limit of a configuration."""
+        self._attempts.set_limit(config.limits.auth_failures)
+        oidc, web_ui = config.auth.oidc, f"{config.external_url}/"
+        self._oidc.provider = None if oidc.issuer is None else Provider(self._reactor, oidc.issuer, oidc, web_ui)
 
 
 @dataclass(frozen=True, kw_only=True)

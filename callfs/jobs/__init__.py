@@ -1,1 +1,21 @@
-"""Package."""
+"""
+The work that a node does on its own behalf: repair, cleanup, accounting, delivery and health checks.
+
+Each job is a Twisted service that only the main process runs. :func:`callfs.daemon.node.build` adds them all to one
+:class:`~callfs.jobs.services.BackgroundJobs`.
+
+- ``services``: that parent service, and the factory for periodic work
+- ``leases``: lets one node do the work for the whole cluster
+- ``heartbeat``: registers the node so that its peers can find it
+- ``clock``: judges whether the system clock can be trusted
+- ``redundancy/``: detects damage, and moves content until each file meets its goal
+- ``maintenance/``: garbage collection, expiry, the orphan sweep and the consistency check
+- ``backup_lease``: pauses garbage collection during a cluster backup
+- ``purge/``: purges history early if space is short
+- ``lifecycle``: applies the lifecycle rules of buckets
+- ``usage``: stores the usage totals
+- ``webhooks``: delivers the change feed to webhooks
+- ``feed_trimming``: deletes the oldest entries of the change feed
+- ``health/``: assesses the cluster
+- ``stored_alarms``: the alarms that outlast a restart
+"""

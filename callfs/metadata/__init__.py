@@ -24,6 +24,7 @@ characters. Moves can nest directories to any depth, but a request walks at most
 - ``decisions/``: the semantics of each command, as pure functions
 - ``reads``: the read methods shared by all stores
 - ``sqlite/``, ``postgres/``, ``redis/``, ``raft/``: the stores
+- ``go_server``: recognizes the database of the original Go server
 - ``sql/``: code shared by the SQLite and PostgreSQL stores
 - ``instrumented``: operation counts and latencies for a store
 - ``command_scheduler``: concurrent execution of commands that affect different paths

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
@@ -20,13 +20,34 @@ from callfs.runtime.deferreds import BackgroundTasks
 from callfs.runtime.failpoints import Failpoint, no_failpoint
 from callfs.runtime.threads import JobRunner, SynchronousRunner
 from callfs.storage.alarms import Alarms
-from callfs.storage.erasure.damage_reports import DamageReports
 from callfs.storage.placement.cluster import Cluster
 from callfs.storage.placement.rules import backend_of
 from callfs.storage.settings import EngineSettings
 from callfs.telemetry.metrics import Metrics
 
 MICROSECONDS = 1_000_000
+
+REPORT_INTERVAL_SECONDS = 60.0
+"""Time after which a shard that is still damaged is reported again."""
+
+
+class DamageReports:
+    """The shards that were reported within the last minute."""
+
+    def __init__(self) -> None:
+        self._reported: dict[str, float] = {}
+
+    def take_unreported(self, shard_ids: Iterable[str], seconds: float) -> list[str]:
+        """
+        Return the shards that have not been reported recently, and mark them as reported.
+
+        :param seconds: the current time of a monotonic clock.
+        """
+        while self._reported and next(iter(self._reported.values())) <= seconds - REPORT_INTERVAL_SECONDS:
+            del self._reported[next(iter(self._reported))]
+        unreported = [shard_id for shard_id in shard_ids if shard_id not in self._reported]
+        self._reported.update(dict.fromkeys(unreported, seconds))
+        return unreported
 
 
 def microseconds(seconds: float) -> int:

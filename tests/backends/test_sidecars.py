@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 from twisted.trial.unittest import TestCase
 
+from callfs.backends import sidecars
 from callfs.backends.sidecars import CHUNK_BYTES, BlobHasher, parse_sidecar
-from callfs.runtime import crc32
 from tests.backends.s3.support import make_s3, wall_clock
 from tests.backends.support import make_local, new_folder
 from tests.contract.backends import MIB, content, get, new_id, put
@@ -40,8 +40,8 @@ def test_stored_format(step: int) -> None:
 
 def test_zlib_is_used_without_anycrc(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "anycrc", None)
-    fallback = importlib.util.module_from_spec(crc32.__spec__)
-    crc32.__spec__.loader.exec_module(fallback)
+    fallback = importlib.util.module_from_spec(sidecars.__spec__)
+    sidecars.__spec__.loader.exec_module(fallback)
     assert fallback.crc32 is zlib.crc32
 
 

@@ -11,7 +11,7 @@ from click.testing import CliRunner
 from callfs.cli.accounts.user import user
 from callfs.cli.config import init
 from callfs.cli.files import servers
-from callfs.cli.metadata.export_file import open_output
+from callfs.cli.metadata.commands import open_output
 from tests.support.disk_calls import DiskCalls
 from tests.support.mounts import SmallDisk
 

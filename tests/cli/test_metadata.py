@@ -14,7 +14,7 @@ import msgspec
 import pytest
 import yaml
 
-from callfs.cli.metadata.export_file import validate_export
+from callfs.cli.metadata.commands import validate_export
 from callfs.metadata.commands import WriteLock
 from callfs.metadata.decisions.root_values import LOCKS
 from callfs.metadata.decisions.tree.write_locks import MAX_LOCK_CHARACTERS_PER_USER

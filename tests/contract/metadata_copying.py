@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from callfs.errors import ResourceLocked
-from callfs.jobs.maintenance.abandoned_copies import copy_leases
+from callfs.jobs.maintenance.janitor import copy_leases
 from callfs.metadata.commands import LockPath, NoteCopy
 from callfs.metadata.features import Feature
 from callfs.model import Principal

@@ -33,7 +33,7 @@ from callfs.model import (
     S3Placement,
     Shard,
 )
-from callfs.storage.erasure.damage_reports import REPORT_INTERVAL_SECONDS
+from callfs.storage.context import REPORT_INTERVAL_SECONDS
 from callfs.storage.placement.rules import backend_of
 from callfs.storage.settings import ErasureSettings
 from callfs.web.semantics.representation import erasure_tolerance

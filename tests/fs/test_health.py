@@ -15,14 +15,14 @@ from callfs.config.schema import Config, ServerConfig
 from callfs.daemon.health import NodeReports
 from callfs.errors import MetadataUnavailable
 from callfs.fs.policies import Policies, PolicyChange
-from callfs.jobs.health import machine, retention
+from callfs.jobs.health import machine
+from callfs.jobs.health import store as store_checks
 from callfs.jobs.health.backups import check_backups
-from callfs.jobs.health.inspector import Inspector, SelfReport, run_checks
+from callfs.jobs.health.inspector import INTERVAL_SECONDS, Inspector, SelfReport, StatusWatch, run_checks
 from callfs.jobs.health.last_backup import LastBackup
 from callfs.jobs.health.machine import check_certificates, check_directories
 from callfs.jobs.health.redundancy import FILE_PROBLEMS, check_gaps, check_machines, explain_files
 from callfs.jobs.health.store import check_clock, check_heartbeat, check_responding
-from callfs.jobs.health.watch import INTERVAL_SECONDS, StatusWatch
 from callfs.jobs.stored_alarms import CORRUPTION, CORRUPTION_SECONDS, read_alarm, store_alarm
 from callfs.metadata.history.policy import HistoryPolicy
 from callfs.model import Instance, Principal
@@ -226,10 +226,10 @@ class TestWatch(CodedCase):
             assert len(await read_alarm(context, CORRUPTION, CORRUPTION_SECONDS)) == count
 
     async def test_the_end_of_firm_retention_in_a_large_root(self):
-        self.patch(retention, "PAGE_SIZE", 2)
+        self.patch(store_checks, "PAGE_SIZE", 2)
         for path in ("/a", "/b", "/z/file"):
             await self.put_at(NODE, path, b"content")
-        policies, watch = Policies(self.context_of()), retention.RetentionWatch(self.context_of())
+        policies, watch = Policies(self.context_of()), store_checks.RetentionWatch(self.context_of())
         for firm, expected in ((True, [0, 0]), (False, [0, 1, 1, 1]), (True, [0])):
             change = PolicyChange(history=HistoryPolicy(keep=3600, firm=firm))
             await policies.change(Principal("root", is_admin=True), "/z", change)

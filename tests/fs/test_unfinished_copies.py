@@ -7,7 +7,7 @@ from twisted.internet.defer import Deferred
 from callfs.errors import FileNotFound, MetadataUnavailable, ServiceUnavailable
 from callfs.fs.copies.unfinished import LEASE_SECONDS, RENEWAL_INTERVAL_SECONDS, UnfinishedCopies
 from callfs.fs.filesystem import MoveRequest
-from callfs.jobs.maintenance.abandoned_copies import copy_leases, remove_abandoned
+from callfs.jobs.maintenance.janitor import copy_leases, remove_abandoned
 from callfs.model import NO_PRECONDITIONS
 from tests.support.engine import ALICE, BOB, EngineCase, started
 

@@ -21,8 +21,7 @@ from callfs.fs.webhooks.registry import MAX_HOOKS, Webhooks
 from callfs.fs.webhooks.sender import TIMEOUT_SECONDS, Outcome, Sender, retry_after_seconds
 from callfs.fs.webhooks.signing import fingerprint
 from callfs.jobs.feed_trimming import FeedTrimmer
-from callfs.jobs.webhooks.delivery import DeliveryContext
-from callfs.jobs.webhooks.dispatcher import LEASE_SECONDS, Dispatcher
+from callfs.jobs.webhooks import LEASE_SECONDS, DeliveryContext, Dispatcher
 from callfs.telemetry.metrics import Metrics
 from tests.support.engine import ADMIN, EngineCase
 from tests.support.feed import CountingStore
@@ -135,7 +134,7 @@ class TestDelivery(EngineCase):
     def patch_lease(self, seconds):
         """Let the clock move in large steps without losing the lease."""
         patch = pytest.MonkeyPatch()
-        patch.setattr("callfs.jobs.webhooks.dispatcher.LEASE_SECONDS", seconds)
+        patch.setattr("callfs.jobs.webhooks.LEASE_SECONDS", seconds)
         self.addCleanup(patch.undo)
 
     async def test_a_successful_test_ends_the_backoff(self):

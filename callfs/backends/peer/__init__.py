@@ -15,8 +15,7 @@ the IDs of the client requests.
 ``registry.py``         Peer discovery
 ``reader.py``           Reads open blobs
 ``upload.py``           Uploads staged blobs
-``small_blobs.py``      Sends concurrent small blobs in one request
-``small_reads.py``      Fetches concurrent small blobs in one request
+``small_blobs.py``      Sends or fetches concurrent small blobs in one request
 ``forwarding.py``       Forwards client requests to another node
 ``requests.py``         Sends requests to one peer and interprets its errors
 ``responses.py``        Reads response headers and small bodies

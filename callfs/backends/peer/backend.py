@@ -30,8 +30,7 @@ from callfs.backends.labels import ILabelingBackend, ShardLabel
 from callfs.backends.peer.reader import PeerReader, open_stream
 from callfs.backends.peer.requests import VERIFIED_HEADER, VERIFY_HEADER, BlobExists, PeerSession
 from callfs.backends.peer.responses import header
-from callfs.backends.peer.small_blobs import SmallBlobs
-from callfs.backends.peer.small_reads import SmallReads
+from callfs.backends.peer.small_blobs import SmallBlobs, SmallReads
 from callfs.backends.peer.upload import PeerStagedBlob, upload_whole
 from callfs.errors import InsufficientStorage
 from callfs.runtime.deferreds import returns_deferred

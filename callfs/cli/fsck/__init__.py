@@ -4,6 +4,5 @@
 - ``command``: the command and its report
 - ``adoption``: adopts a new data directory in place of a lost disk
 - ``rebuild``: the modes that recover metadata through :mod:`callfs.offline.salvage`
-- ``recount``: counts the usage again
 - ``remote_disk``: serves a stopped node's disk to the node that rebuilds the metadata
 """

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import secrets
 import sys
+import time
 from collections import Counter
 from collections.abc import Coroutine
 from contextlib import suppress
@@ -21,11 +22,11 @@ from callfs.backends.localfs.backend import LocalBackend
 from callfs.backends.localfs.identity import Verdict, check_identity
 from callfs.backends.localfs.labels import read_label
 from callfs.backends.localfs.root import DataDirectory, RootUnusable
+from callfs.cli.connect import connect, run_or_exit
 from callfs.cli.fsck.adoption import adopt, adopt_at_first_start
-from callfs.cli.fsck.recount import recount_usage
 from callfs.cli.interrupt import exit_on_signals
 from callfs.cli.options import config_option, config_path, load_configuration
-from callfs.cli.output import count_text, os_error_text
+from callfs.cli.output import count_text, os_error_text, size_text
 from callfs.config.schema import Config
 from callfs.daemon.metadata import tool_store
 from callfs.daemon.process import wall_clock
@@ -51,6 +52,8 @@ _REMOVED = {
     Removed.COPY: "kept {path}: dropped the lost copy; another copy exists",
     Removed.SHARD: "kept {path}: enough shards remain for the daemons to rebuild the lost one",
 }
+
+_POLL_SECONDS = 1.0
 
 
 @dataclass(frozen=True)
@@ -529,3 +532,17 @@ def _print_findings(findings: list[Finding], storage: Storage) -> None:
             "fsck --adopt-unclaimed' to get those on the disk back, or --discard-unclaimed to give all of them up.",
             err=True,
         )
+
+
+def recount_usage(config: Config) -> None:
+    """Start a recount and wait until it has finished. It continues if the command is interrupted."""
+
+    def run() -> None:
+        daemon = connect(config)
+        daemon.post("/v1/internal/recount", {})
+        click.echo("Recounting. Quotas are inactive until this has finished.", err=True)
+        while (usage := daemon.get("/v1/usage/"))["accuracy"] != "current":
+            time.sleep(_POLL_SECONDS)
+        click.echo(f"Counted {count_text(usage['files'], 'file')}, {size_text(usage['bytes'])}.")
+
+    run_or_exit("fsck", run)

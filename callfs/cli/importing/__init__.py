@@ -11,7 +11,6 @@ tells a later run that it may replace the file. ``--move`` sets it to a constant
 
 - ``command``: the options, and the choice of the source
 - ``source``: the interface of ``directory``, ``bucket`` and ``server``
-- ``bucket_listing``, ``bucket_attributes``: the pages of a bucket, and the attributes of its objects
 - ``overlap``: the sources that belong to the node itself
 - ``batches``: walks a source and divides it into batches
 - ``plan``: decides what to do with an entry

@@ -1,12 +1,19 @@
-"""A prefix of an S3 bucket as a source. Keys are divided into directories at their slashes."""
+"""
+A prefix of an S3 bucket as a source. Keys are divided into directories at their slashes.
+
+The listing does not use botocore's paginator, which ends silently at a truncated page without a token.
+"""
 
 from __future__ import annotations
 
 import hashlib
 import os
-from collections.abc import Iterator, Mapping
-from contextlib import closing, contextmanager
+import re
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import closing, contextmanager, suppress
+from decimal import Decimal
 from typing import Any
+from urllib.parse import quote
 
 import botocore.config
 import botocore.exceptions
@@ -17,13 +24,16 @@ from msgspec.structs import replace
 from callfs.backends.s3.settings import S3Keys
 from callfs.cli.files.failures import Skipped, UsageFailure
 from callfs.cli.files.trees import join
-from callfs.cli.importing.bucket_attributes import original_mtime, stored_attributes
-from callfs.cli.importing.bucket_listing import list_bucket, name_of, with_collisions
 from callfs.cli.importing.source import Content, Source, SourceEntry
 from callfs.client import CallFSError, ConnectionFailed, ContentChanged
 from callfs.client.values import to_microseconds
 from callfs.config.schema import BackendConfig
+from callfs.errors import BadRequest
+from callfs.metadata.user_attributes import to_headers, with_changes
+from callfs.web.s3.attributes import STORED_HEADERS, as_ascii
 from callfs.web.semantics import representation
+from callfs.web.semantics.dates import is_representable, parse_rfc3339
+from callfs.web.semantics.representation import storable_header
 
 _GENERIC_TYPES = ("application/octet-stream", "binary/octet-stream")
 _OWN_SETTINGS = ("AWS_ACCESS_KEY_ID", "AWS_PROFILE", "AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3")
@@ -31,6 +41,12 @@ _MAX_CONNECTIONS = 65
 _UNREACHABLE = (botocore.exceptions.EndpointConnectionError, botocore.exceptions.ConnectTimeoutError)
 _ARCHIVE_CLASSES = ("GLACIER", "DEEP_ARCHIVE")
 _ARCHIVED = "skipped because it is archived; restore it with `aws s3api restore-object`, and run the command again"
+
+Listed = Mapping[str, Any]
+"""An object with its ``Key``, or a common prefix with its ``Prefix``."""
+
+_SECONDS = re.compile(r"-?[0-9]{1,12}(\.[0-9]+)?")
+_FILENAME = re.compile(r';\s*filename\s*=\s*(?:"((?:[^"\\]|\\.)*)"|([^;]*))', re.IGNORECASE)
 
 
 class _Object(SourceEntry, frozen=True):
@@ -214,3 +230,103 @@ def _translated() -> Iterator[None]:
         raise {403: PermissionError, 404: FileNotFoundError}.get(status, CallFSError)(str(error)) from None
     except (botocore.exceptions.BotoCoreError, urllib3.exceptions.HTTPError) as error:
         raise CallFSError(str(error)) from None
+
+
+def name_of(item: Listed) -> str:
+    """Return the key or the prefix."""
+    return str(item["Key"] if "Key" in item else item["Prefix"])
+
+
+def list_bucket(client: Any, **query: Any) -> Iterator[Listed]:
+    """
+    Yield the objects and common prefixes that match a query, ordered by name.
+
+    :raises CallFSError: the server does not continue a truncated listing.
+    """
+    page = client.list_objects_v2(**query)
+    # A server without ListObjectsV2 responds as to ListObjects, and botocore then discards the marker.
+    uses_markers = page.get("IsTruncated") and not page.get("NextContinuationToken")
+    if uses_markers:
+        page = client.list_objects(**query)
+    seen: set[str] = set()
+    last = None
+    while True:
+        items = sorted([*page.get("Contents", ()), *page.get("CommonPrefixes", ())], key=name_of)
+        new = [item for item in items if name_of(item) != last]  # a common prefix can span two pages
+        last = name_of(items[-1]) if items else last
+        position = page.get("NextMarker" if uses_markers else "NextContinuationToken")
+        if not page.get("IsTruncated", bool(position)):
+            yield from new
+            return
+        if uses_markers:
+            position = position or last
+        if not position or position in seen:
+            raise CallFSError("the listing is incomplete, because the server does not send its next page")
+        seen.add(position)
+        yield from new
+        if uses_markers:
+            page = client.list_objects(**query, Marker=position)
+        else:
+            page = client.list_objects_v2(**query, ContinuationToken=position)
+
+
+def with_collisions(items: Iterator[Listed]) -> Iterator[tuple[Listed, bool]]:
+    """Yield each item of an ordered listing, and whether it is an object with the name of a directory."""
+    # "a.txt" sorts between "a" and "a/". Each waiting key is a prefix of the next one, so few keys wait.
+    waiting: list[Listed] = []
+    for item in items:
+        while waiting and (directory := f"{name_of(waiting[-1])}/") <= name_of(item):
+            yield waiting.pop(), directory == name_of(item)
+        if "Key" in item:
+            waiting.append(item)
+        else:
+            yield item, False
+    for item in waiting:
+        yield item, False
+
+
+def original_mtime(response: Mapping[str, Any]) -> int | None:
+    """Return the modification time that a tool such as rclone has stored in the metadata, if it is valid."""
+    text = response["ResponseMetadata"]["HTTPHeaders"].get("x-amz-meta-mtime", "")
+    mtime = int(Decimal(text) * 1_000_000) if _SECONDS.fullmatch(text) else parse_rfc3339(text)
+    return mtime if mtime is not None and is_representable(mtime) else None
+
+
+def stored_attributes(
+    response: Mapping[str, Any], read_tags: Callable[[], Mapping[str, str]]
+) -> tuple[dict[str, str], Skipped | None]:
+    """Return the attributes that can be stored, and an error that names the others."""
+    stored: dict[str, str] = {}
+    omitted: dict[str, str] = {}
+
+    @contextmanager
+    def omitting(attribute: str) -> Iterator[None]:
+        try:
+            yield
+        except (BadRequest, PermissionError) as error:
+            omitted[attribute] = str(error)
+
+    for name in STORED_HEADERS:
+        if value := response["ResponseMetadata"]["HTTPHeaders"].get(name.lower()):
+            if name == "Content-Disposition" and not value.isascii():
+                value = _FILENAME.sub("" if "filename*" in value.lower() else _encoded_filename, value)
+            with omitting(f"header {name}"):
+                stored[name.lower()] = storable_header(name, value)
+    for key, value in sorted(response.get("Metadata", {}).items()):
+        with omitting(f"metadata {key}"):
+            stored = with_changes(stored, to_headers({}, {key: as_ascii(value)})) or {}
+    if response.get("TagCount"):
+        with omitting("tags"):
+            for key, value in sorted(read_tags().items()):
+                with omitting(f"tag {key}"):
+                    stored = with_changes(stored, to_headers({key: value}, {})) or {}
+    reasons = "; ".join(dict.fromkeys(omitted.values()))
+    return stored, Skipped(f"imported without its {', '.join(omitted)}: {reasons}") if omitted else None
+
+
+def _encoded_filename(found: re.Match[str]) -> str:
+    """Return a ``filename`` parameter in the encoding of RFC 8187."""
+    name = found[2] if found[1] is None else re.sub(r"\\(.)", r"\1", found[1])
+    with suppress(UnicodeError):  # headers are decoded as Latin-1, but most are UTF-8
+        name = name.encode("latin-1").decode()
+    return f"; filename*=UTF-8''{quote(name, safe='')}"

@@ -8,8 +8,7 @@ Worker processes that serve a node's clients (``server.workers``).
 - ``worker``: the worker process
 - ``channel``: the RPC channel between the main process and a worker
 - ``command_link``: carries a worker's commands to the SQLite writer thread
-- ``stores``: shares a PostgreSQL or Redis metadata store among the processes
-- ``cluster``: gives workers access to the Raft metadata and the distributed locks
+- ``stores``: shares the metadata store and the distributed locks among the processes
 - ``connections``: passes an accepted connection to a worker
 - ``datagrams``: runs HTTP/3 in a dedicated worker
 - ``requests``: forwards requests that only the main process can handle

@@ -15,11 +15,11 @@ from callfs.backends.peer.suspicion import TABLE_BYTES, SuspicionTable
 from callfs.daemon.process import CLOCK
 from callfs.daemon.process_model import ProcessModel, ServedNode
 from callfs.daemon.workers.channel import Channel
-from callfs.daemon.workers.cluster import cluster_handlers
 from callfs.daemon.workers.datagrams import PortConnectionTracker
 from callfs.daemon.workers.rate_limits import SharedRateLimiter, shared_tables
 from callfs.daemon.workers.requests import ForwardedRequestHandler
 from callfs.daemon.workers.semaphore import WorkerPermits
+from callfs.daemon.workers.stores import cluster_handlers
 from callfs.metadata.sqlite.store import SqliteStore
 from callfs.runtime.clock import SHARED_BYTES
 from callfs.runtime.deferreds import returns_deferred, with_timeout

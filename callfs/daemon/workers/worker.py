@@ -29,14 +29,19 @@ from callfs.daemon.shutdown import Shutdown
 from callfs.daemon.workers.body_writer import CANCEL_WRITE, WRITE, BodyWriter
 from callfs.daemon.workers.bucket import apply_bucket_event
 from callfs.daemon.workers.channel import Channel, connect, unpack
-from callfs.daemon.workers.cluster import replicated_store, shared_locks
 from callfs.daemon.workers.command_link import CommandSender
 from callfs.daemon.workers.connections import ConnectionReceiver
 from callfs.daemon.workers.datagrams import serve_port
 from callfs.daemon.workers.rate_limits import SharedRateLimiter
 from callfs.daemon.workers.requests import RequestForwarder
 from callfs.daemon.workers.semaphore import RemoteSemaphore
-from callfs.daemon.workers.stores import StoreShare, uses_database_server, with_connections
+from callfs.daemon.workers.stores import (
+    StoreShare,
+    replicated_store,
+    shared_locks,
+    uses_database_server,
+    with_connections,
+)
 from callfs.errors import InsufficientStorage, MetadataUnavailable
 from callfs.locks.interfaces import ILockService
 from callfs.metadata.commands import Command

@@ -8,11 +8,10 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 from twisted.logger import Logger
 
-from callfs.errors import CallFSError, Conflict
+from callfs.errors import CallFSError, Conflict, ServiceUnavailable
 from callfs.fs.accounts.groups import Groups
-from callfs.fs.accounts.homes import create_home
+from callfs.fs.accounts.homes import HOMES, create_home
 from callfs.fs.accounts.keys import Keys, first_key
-from callfs.fs.accounts.used_names import was_used
 from callfs.fs.accounts.writer import (
     Account,
     Change,
@@ -25,10 +24,14 @@ from callfs.fs.accounts.writer import (
 )
 from callfs.fs.buckets.multipart import MultipartUploads
 from callfs.fs.context import FileContext
+from callfs.fs.usage.reader import Accuracy
+from callfs.grants import USER
 from callfs.metadata.accounts import IDENTITIES, KEYS, REMOVED_USERS, USERS, Identity, User, check_name, is_name
+from callfs.metadata.decisions.namespace.grants import SHARED
 from callfs.metadata.decisions.tree import lock_records
 from callfs.metadata.features import Feature
-from callfs.metadata.records import Stored
+from callfs.metadata.quotas import NOTHING, user_account
+from callfs.metadata.records import SEPARATOR, Stored
 from callfs.runtime.deferreds import returns_deferred
 
 _log = Logger()
@@ -237,3 +240,25 @@ class Accounts:
             raise Conflict("an administrator cannot be restricted; choose one of the two")
         if new.identity is not None and (owner := await self.find(new.identity)) not in (None, account.name):
             raise Conflict(f"this identity already belongs to the user {owner}")
+
+
+async def was_used(context: FileContext, name: str) -> bool:
+    """
+    Return whether a user name has a record, a home, grants, links or files, or was ever removed.
+
+    :raises ServiceUnavailable: the usage totals are not current, so that files could be missed.
+    """
+    metadata = context.metadata
+    if (
+        await USERS.read(metadata, name) is not None
+        or await REMOVED_USERS.read(metadata, name) is not None
+        or await metadata.get(f"{HOMES}/{name}") is not None
+        or await SHARED.read_page(metadata, USER + name + SEPARATOR, limit=1)
+        or await metadata.list_links(name, (context.now(), b""), 1)
+    ):
+        return True
+    account = user_account(name)
+    reading = await context.usage.read(metadata, context.clock, context.now(), [account])
+    if reading.accuracy is not Accuracy.CURRENT:
+        raise ServiceUnavailable("no account can be created while the server counts its files; try again later")
+    return reading.users[account].total != NOTHING

@@ -9,5 +9,5 @@ the two, the directory is listed as a key until the client repeats the delete.
 - ``keys``, ``pages``: listings in key order, and their grouping into pages
 - ``multipart``: multipart uploads
 - ``versions``, ``version_listing``: versions, delete markers and object lock
-- ``lifecycle``, ``lifecycle_job``: lifecycle rules, and the job that applies them
+- ``lifecycle``: lifecycle rules, which :mod:`callfs.jobs.lifecycle` applies
 """

@@ -9,7 +9,6 @@ A token is signed for an inode ID, so a link that passes to a replacement file r
 - ``tokens.py``: creates and verifies tokens
 - ``links.py``: issues, looks up and redeems links
 - ``creator.py``: the permissions that a link takes from its creator
-- ``lifetime.py``: the limit on the lifetime of links
 - ``browsing.py``: lookups and listings below a link's directory
 - ``shared.py``: links with a use limit, a password or a directory as target; listing and revocation
 - ``use.py``: tracks a transfer, which counts as a use only if it completes

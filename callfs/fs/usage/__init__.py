@@ -1,5 +1,7 @@
 """
-Usage totals of directories and users, which are derived from the change feed, and the quotas that limit them.
+Usage totals of directories and users, which are derived from the change feed.
+
+:mod:`callfs.fs.quotas` checks writes against them, and :mod:`callfs.fs.usage_reports` shows them to users.
 
 Each user's totals are split into live files, ordinary history and firm history. While the job transfers a tree
 between them, admission deducts the untransferred amount from every user, so that a deletion never causes a refusal.
@@ -13,9 +15,7 @@ corrected with the feed entries that were appended while it was read.
 ``overlay.py``     Buffers changes to those records
 ``ledger.py``      Applies feed entries and recounted pages to the totals
 ``pages.py``       Reads a page of a directory for a recount, and keeps it in step with the feed
-``job.py``         The leased job that stores the ledger's results
+``steps.py``       Stores the ledger's results, for :mod:`callfs.jobs.usage`
 ``reader.py``      Reads totals that include the entries that the job has yet to apply
-``admission.py``   Gives commands the totals that their quotas need, and refuses writes early
-``reports.py``     The usage and remaining space that a principal may see
 =================  ===========================================================================
 """

@@ -5,16 +5,11 @@ The overall verdict is the worst of the findings. A check that fails or times ou
 knowledge is never reported as safe. The main process assesses redundancy and asks each peer to check itself. While
 the daemon is down, the commands run the checks of the machine in their own process.
 
-- ``findings``: the result of a check, and the verdict that follows from all results
-- ``alarms``: the problems that background jobs report
-- ``stored_alarms``: the alarms that outlast a restart
 - ``last_backup``: the record that a verified backup leaves on its node
 - ``backups``: the age of the last backup of the whole store
 - ``arrays``: the state of btrfs, md and ZFS arrays
-- ``retention``: pending reductions of firm retention
 - ``machine``: checks of a node's directories, certificates and limits
 - ``store``: checks that read the metadata store
 - ``redundancy``: the findings of a redundancy assessment
-- ``inspector``: runs all checks for the whole cluster, and lists its nodes
-- ``watch``: repeats the assessment for the metrics
+- ``inspector``: runs all checks for the whole cluster, lists its nodes, and repeats the checks for the metrics
 """

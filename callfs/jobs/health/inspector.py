@@ -8,6 +8,7 @@ from typing import Any, Protocol
 
 import msgspec
 from msgspec.structs import replace
+from twisted.application.service import Service
 from twisted.internet.defer import Deferred, FirstError, gatherResults
 from twisted.internet.interfaces import IReactorTime
 
@@ -16,10 +17,17 @@ from callfs.errors import CallFSError, PeerUnavailable
 from callfs.jobs.health import redundancy
 from callfs.jobs.health.backups import check_backups
 from callfs.jobs.health.last_backup import LastBackup
-from callfs.jobs.health.retention import RetentionWatch
-from callfs.jobs.health.store import check_heartbeat, check_responding, describe_history, node_subject, unreachable
+from callfs.jobs.health.store import (
+    RetentionWatch,
+    check_heartbeat,
+    check_responding,
+    describe_history,
+    node_subject,
+    unreachable,
+)
 from callfs.jobs.redundancy.description import describe, describe_nodes
 from callfs.jobs.redundancy.status import Status, Survey, read_status
+from callfs.jobs.services import new_job
 from callfs.jobs.stored_alarms import CORRUPTION, CORRUPTION_SECONDS, read_alarm
 from callfs.model import Instance
 from callfs.runtime.deferreds import shielded, with_timeout
@@ -35,6 +43,8 @@ _VERSION_SECONDS = 2.0
 _CLUSTER_SECONDS = 20.0
 
 Check = Coroutine[Any, Any, list[Finding]]
+
+INTERVAL_SECONDS = 60.0
 
 
 class SelfReport(msgspec.Struct, frozen=True):
@@ -293,3 +303,23 @@ def _role(status: ClusterStatus, node: Instance) -> str | None:
     for member in matches or [each for each in members if each.api_endpoint == node.api_endpoint]:
         return "leader" if member.node_id == status.raft.leader else "follower" if member.voter else "learner"
     return None
+
+
+class StatusWatch(Service):
+    """A service that assesses the cluster once a minute."""
+
+    def __init__(self, context: StorageContext, inspector: Inspector) -> None:
+        async def assess() -> None:
+            await inspector.assess(in_background=True)
+
+        self._job = new_job(context, "status", "status", "assessment_failed", assess, INTERVAL_SECONDS)
+
+    def startService(self) -> None:
+        """Start the job. Its first run waits for one interval, during which the cluster settles."""
+        Service.startService(self)
+        self._job.start()
+
+    def stopService(self) -> None:
+        """Stop the job. A run is not awaited, because it changes nothing and may be waiting for a dead node."""
+        Service.stopService(self)
+        self._job.stop()

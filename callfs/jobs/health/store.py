@@ -1,26 +1,74 @@
-"""Checks that read the metadata store: missing checksums, the history, and the registered nodes."""
+"""Checks that read the metadata store: missing checksums, the history, firm retention and the registered nodes."""
 
 from __future__ import annotations
 
 import time
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 
+from twisted.internet.defer import DeferredLock
 from twisted.internet.interfaces import IReactorTime
 
+from callfs.backends.sidecars import CHUNK_BYTES, parse_sidecar
 from callfs.config.schema import Config
 from callfs.fs.usage.reader import Accuracy, UsageReader
-from callfs.jobs.maintenance.sidecar_census import ReadSidecar, count_without_sidecar
 from callfs.metadata.features import Feature
-from callfs.metadata.history.policy import rule_of
+from callfs.metadata.history.policy import own_history, rule_of
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.model import FIRM_ID, HISTORY_ID, Instance, LocalPlacement, Placement
+from callfs.model import FIRM_ID, HISTORY_ID, BlobRef, Instance, LocalPlacement, Placement
 from callfs.paths import ROOT
 from callfs.runtime.quantities import count_text, size_text
-from callfs.storage.cluster_state import ALIVE_SECONDS
-from callfs.storage.context import MICROSECONDS
-from callfs.storage.findings import Finding, Verdict, warning
+from callfs.storage.cluster_state import ALIVE_SECONDS, read_root
+from callfs.storage.context import MICROSECONDS, StorageContext
+from callfs.storage.findings import Finding, Verdict, time_text, warning
 
 _CENSUS_SECONDS = 5
 _MAX_SKEW_SECONDS = 5.0
+
+PAGE_SIZE = 1000
+
+ReadSidecar = Callable[[str], Awaitable[bytes | None]]
+
+
+@dataclass
+class Census:
+    """
+    The result of :func:`count_without_sidecar`.
+
+    :param count: the number of blobs without a usable sidecar.
+    :param is_complete: whether all blobs were examined. If not, the count is a lower bound.
+    """
+
+    count: int = 0
+    is_complete: bool = False
+
+
+async def count_without_sidecar(
+    store: IMetadataStore, placement: Placement, read_sidecar: ReadSidecar, has_time: Callable[[], bool]
+) -> Census:
+    """
+    Count the whole copies in one location that need a sidecar and have none.
+
+    :param has_time: returns false to end the count early.
+    """
+    census, after = Census(), ""
+    instance_id = placement.instance_id if isinstance(placement, LocalPlacement) else None
+    while page := await store.list_blobs(after, instance_id=instance_id):
+        for blob, _ in page:
+            if not has_time():
+                return census
+            if blob.placement == placement and blob.size > CHUNK_BYTES:
+                checksums = parse_sidecar(await read_sidecar(blob.id), blob.size, blob.sha256)
+                census.count += checksums is None and await _is_whole_copy(store, blob)
+        after = page[-1][0].id
+    census.is_complete = True
+    return census
+
+
+async def _is_whole_copy(store: IMetadataStore, blob: BlobRef) -> bool:
+    """Return whether a blob is a copy of a file. Shards have checksums in the metadata store."""
+    inode = await store.get_by_blob(blob.id)
+    return inode is not None and inode.blob is not None and not inode.blob.shards
 
 
 async def check_checksums(
@@ -92,3 +140,41 @@ def check_responding(node: Instance, skew_seconds: float, now: int) -> Finding:
         return clock
     step = "check that the metadata store is available, and that its disk is neither full nor read-only"
     return Finding(node_subject(node), "it is running, but cannot record its heartbeat", step, Verdict.UNKNOWN)
+
+
+class RetentionWatch:
+    """
+    A scan of the top-level directories, which are the only ones that can be firm.
+
+    Each check reads the next page of the root and the earlier matches, because the root may hold millions of files.
+    """
+
+    def __init__(self, context: StorageContext) -> None:
+        self._context = context
+        self._lock = DeferredLock()
+        self._after = ""
+        self._matches: set[str] = set()
+        self._has_seen_all = False
+
+    async def check(self) -> list[Finding]:
+        """Return an alarm for each pending reduction."""
+        metadata, now, found = self._context.metadata, self._context.now(), {}
+        root = await read_root(self._context)
+        async with self._lock:
+            page = await metadata.list_children(root.id, self._after, PAGE_SIZE)
+            for inode in filter(None, [*page, *[await metadata.get_by_id(each) for each in self._matches]]):
+                policy = own_history(inode)
+                if (later := policy.firm_keep(policy.held_until)) < policy.firm_keep(now):
+                    found[inode.id] = Finding(
+                        f"firm retention of {inode.path}",
+                        f"it {'becomes shorter' if later else 'ends'} at {time_text(policy.held_until)}",
+                        "if this is not intended, restore the policy and rotate the administrators' keys",
+                        Verdict.NEEDS_ATTENTION,
+                        alarm="firm_retention",
+                        is_advisory=True,
+                    )
+            self._matches = set(found)
+            self._after = page[-1].path[1:] if len(page) == PAGE_SIZE else ""
+            self._has_seen_all |= not self._after
+        remarks = [] if self._has_seen_all else [Finding("firm retention", "the root is still being examined")]
+        return [*found.values(), *remarks]

@@ -1,1 +1,13 @@
-"""Package."""
+"""
+The early purge, which destroys ordinary history before it expires if space is short.
+
+- ``early_purge``: the service
+- ``disk_purge``, ``store_purge``, ``quota_purge``: its rules for a disk, the metadata store and quotas
+- ``candidates``: finds the files for them
+- ``evacuation``: moves those files to other nodes instead, if possible
+- ``collector``: first deletes what cannot be restored anyway
+- ``pacing``: makes background purges give way to writes
+- ``purge_pause``: pauses the early purge while it frees no space
+- ``space_requests``: lets a write wait for the early purge
+- ``held_retention``: protects firm retention while the time is in doubt
+"""

@@ -5,10 +5,7 @@ A piece that is marked as damaged is kept until it has been replaced or is no lo
 chunks may be intact. After a start, a node's content counts toward the status only when the scrubber has compared
 its disk with the metadata. The status is also incomplete while a walk is updating goals.
 
-- ``planner``: the pure function that returns a better layout
-- ``executor``: changes a file's layout
-- ``reconciler``: the background job that plans and executes
-- ``jobs``: builds its periodic jobs, and those of the scrubber
+- ``reconciler``: the background job that plans and executes changes of layout
 - ``backoff``: the reconciler's memory of failures
 - ``lost_nodes``: decides when a node's pieces are replaced
 - ``rebalancing``: moves pieces off an overfull disk
@@ -16,14 +13,10 @@ its disk with the metadata. The status is also incomplete while a walk is updati
 - ``scrubber``: the background job that detects damage
 - ``inline_scrub``: its verification of inline content
 - ``inventory``: finds the blobs that are missing from a disk or the bucket
-- ``marks``: records which copies and shards are damaged
-- ``relocation``: moves a file or tree to the backend or node that a client chooses
 - ``drain``: empties a node before it is decommissioned
 - ``scans``: checks all files for missing replicas and shards at an administrator's request
-- ``assessment``: the pure functions that compare groups and Raft with their targets
 - ``status``: assesses the cluster, and lists the deficient files
 - ``description``: the JSON form of the status
 - ``monitor``: the background job that exports the status as metrics
 - ``safe_stop``: decides whether a node can be stopped
-- ``policies``: reads and changes storage policies, and estimates their cost
 """

@@ -12,7 +12,7 @@ builds on those listed before it.
 - ``history/``: retaining and purging deleted and overwritten content
 - ``namespace/``: creating, removing, moving and restoring entries, and the settings of directories
 - ``buckets/``: buckets, directory markers, S3 versions and multipart uploads
-- ``links``: share links
+- ``links``, ``link_uses``: share links, and the counting of their uses
 - ``instances``: node registration and draining
 - ``imports``: imports into an empty store
 - ``records``: compare-and-set on the record table

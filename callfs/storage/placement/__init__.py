@@ -12,9 +12,7 @@ space. The history counts if the alternative is a refusal or a missing copy.
 
 - ``rules``: which copy serves a read, and how a file's copies are arranged
 - ``cluster``: the state of the nodes, and their ranking
-- ``cluster_state``: reads that state
-- ``new_content``: chooses between inline content, copies and shards, and selects their nodes
-- ``stalls``: gives up on a node that freezes during a write
-- ``copy_blob``: copies a blob to another location and verifies it
-- ``discard``: disposes of blobs that will never be published
+- ``shards``: assigns shards to locations
+- ``planner``: returns a better layout for a file
+- ``assessment``: compares the layouts and the Raft membership with their targets
 """

@@ -10,7 +10,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from callfs.metadata.postgres import clear_import, effects, export, facts, feed, lookup, queries, transaction, tree
+from callfs.metadata.postgres import effects, export, facts, feed, lookup, queries, transaction, tree
 from callfs.metadata.postgres.migrations import migrations, prepare
 from callfs.metadata.postgres.pool import prepare_session
 from tests.support.postgres import shared_server
@@ -50,9 +50,9 @@ REQUESTS = {
     "foreign entries": (facts.FOREIGN_ENTRIES, f"{FOLDER}, 'alice'"),
     "condemned or not": (facts.ANY_CONDEMNED, "ARRAY['a']"),
     "purge of links": (transaction.PURGE_LINKS, "1, 1, 1, 100"),
-    "leaves of a tree": (clear_import.LEAVES, f"{FOLDER}, 50"),
+    "leaves of a tree": (transaction.LEAVES, f"{FOLDER}, 50"),
     "lock on leaves": (effects.LOCK_INODES, f"ARRAY[{FOLDER}]::uuid[], ARRAY[1]"),
-    "leaves that come to the top": (clear_import.MOVE_TO_TOP, f"ARRAY[{FOLDER}]::uuid[]"),
+    "leaves that come to the top": (transaction.MOVE_TO_TOP, f"ARRAY[{FOLDER}]::uuid[]"),
     "removal of leaves": (effects.REMOVE_INODES, f"ARRAY[{FOLDER}]::uuid[]"),
     "records": (feed.RECORDS, "'a', 'b', 100"),
     "last records": (feed.LAST_RECORDS, "'a', 'b', 100"),
