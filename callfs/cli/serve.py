@@ -6,11 +6,11 @@ import errno
 import os
 import shlex
 import socket
+import ssl
 import subprocess  # nosec B404
 import sys
 import threading
 import time
-import urllib.request
 from pathlib import Path
 
 import click
@@ -23,6 +23,7 @@ from callfs.cli.importing.overlap import check_directory
 from callfs.cli.importing.source import is_local
 from callfs.cli.options import USAGE_STATUS, config_path, load_configuration
 from callfs.cli.server import run_server
+from callfs.client.daemon import DaemonClient, DaemonFailure
 from callfs.config.addresses import addresses_conflict, default_base_url, parse_host_port
 from callfs.config.schema import Config
 
@@ -166,16 +167,13 @@ def _is_in_use(address: str) -> bool:
 
 def _wait_until_ready(config: Config, key: str) -> bool:
     """Return whether the example command succeeds in time. Another daemon at this address would reject the key."""
-    url = f"{config.external_url}/v1/directories/"
-    request = urllib.request.Request(url, headers={"Authorization": f"Bearer {key}"})  # noqa: S310 - our own address
-    # Ignore proxies configured in the environment. They would see the key and cannot reach a local address.
-    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    tls = ssl.create_default_context()
     deadline = time.monotonic() + _STARTUP_TIMEOUT_SECONDS
     while time.monotonic() < deadline:
         try:
-            with opener.open(request, timeout=1):
-                return True
-        except OSError:
+            DaemonClient(config.external_url, key, 1.0, tls).get("/v1/directories/")
+            return True
+        except DaemonFailure:
             time.sleep(0.1)
     return False
 
