@@ -76,6 +76,41 @@ COMMANDS_THAT_BUILD_A_NODE = (
     "callfs.cli.exporting.services",
 )
 
+KNOW_THE_UPGRADE_LEVEL = {
+    "a read would return an empty or incomplete answer instead of 503": (
+        "auth.attempts",
+        "fs.accounts.writer",
+        "fs.buckets.service",
+        "fs.changes.feed",
+        "fs.history.service",
+        "fs.policies",
+        "fs.usage_reports",
+        "fs.users",
+        "fs.webhooks.registry",
+        "jobs.health.store",
+        "jobs.redundancy.status",
+    ),
+    "a request must be refused although its commands would succeed, or before it has any effect": (
+        "cli.metadata.commands",
+        "fs.imports.service",
+        "fs.links.shared",
+        "jobs.redundancy.safe_stop",
+        "jobs.redundancy.scans",
+        "web.internal.nodes",
+    ),
+    "background work must not start": (
+        "fs.accounts.registry",
+        "jobs.redundancy.reconciler",
+        "jobs.redundancy.scrubber",
+        "jobs.stored_alarms",
+        "jobs.usage",
+        "storage.shards.labels",
+    ),
+    "content is placed before its command exists": ("daemon.metadata", "storage.content.new_content"),
+    "pending removal": ("fs.replace", "fs.write.checks", "fs.write.pipeline"),
+}
+"""The modules that may ask for the level of a rolling upgrade, by reason. All others just apply their commands."""
+
 IMPURE_MODULES = {
     "twisted",
     "time",
@@ -194,6 +229,17 @@ def test_adapters_are_known_by_their_interfaces() -> None:
         and package(name) in set(ADAPTERS) - {package(module)}
         if not name.endswith(".interfaces") and impurities(name)
     ]
+
+
+def test_few_modules_know_the_upgrade_level() -> None:
+    """Older nodes are handled by ``callfs.metadata.rolling_upgrade``, where a command enters the store."""
+    asking = {
+        module.removeprefix("callfs.")
+        for module, path in MODULES.items()
+        if package(module) != "metadata"
+        and re.search(r"\.supports\(|(?<![\w.])require\(.*Feature", path.read_text())
+    }
+    assert asking <= {module for modules in KNOW_THE_UPGRADE_LEVEL.values() for module in modules}
 
 
 def test_pure_modules_do_no_io() -> None:
