@@ -45,12 +45,14 @@ from callfs.daemon.tls.certificates import Certificates
 from callfs.daemon.tls.server_tls import ServerTLS
 from callfs.fs.accounts.lookups import KeyLookups
 from callfs.fs.changes.feed import ChangeFeed
+from callfs.fs.context import FileContext
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.policies import Policies
 from callfs.fs.thumbnails.cache import Cache
 from callfs.fs.thumbnails.decoder import Decoder
 from callfs.fs.thumbnails.generator import Generator
 from callfs.fs.thumbnails.service import Thumbnails
+from callfs.fs.users import Users
 from callfs.fs.webhooks.addresses import AddressGuard
 from callfs.fs.webhooks.registry import Webhooks
 from callfs.fs.webhooks.sender import Sender
@@ -105,7 +107,6 @@ from callfs.web.rest.accounts.keys import KeyResource
 from callfs.web.rest.accounts.users import UserResource
 from callfs.web.rest.changes import ChangeResource
 from callfs.web.rest.files.directories import DirectoryResource
-from callfs.web.rest.files.placement_options import PlacementValidator
 from callfs.web.rest.files.resource import FileResource
 from callfs.web.rest.files.search import SearchResource
 from callfs.web.rest.files.shards import ShardResource
@@ -360,7 +361,7 @@ def build(
     if membership is not None:
         membership.state.on_damaged_content = scrubber.inline.report
     monitor = Monitor(storage, reconciler, membership.raft.status if membership else lambda: None)
-    filesystem = Filesystem(
+    file_context = FileContext(
         metadata=store,
         backends=backends,
         locks=locks.service,
@@ -370,9 +371,7 @@ def build(
         clock=reactor,
         token_bytes=random_source(),
         metrics=metrics,
-        link_secrets=encode_secrets(config.auth.single_use_link_secret),
-        users=configured_users(config),
-        monotonic=time.monotonic,
+        users=Users(configured_users(config), store, wall_clock, time.monotonic),
         peers=peer_clients.peers,
         on_garbage_queued=processes.notifier("garbage", janitor.kick),
         on_replication_queued=processes.notifier("replication", reconciler.kick),
@@ -382,8 +381,12 @@ def build(
         failpoint=failpoint,
         jobs=ThreadRunner(reactor, pools.disk),
         s3_upload_slots=processes.semaphore(MAX_S3_CODED_UPLOADS),
-        upload_store=None if disk is None else disk.growing,
-        upload_expiry_seconds=config.server.upload_expiry,
+    )
+    filesystem = Filesystem(
+        file_context,
+        encode_secrets(config.auth.single_use_link_secret),
+        None if disk is None else disk.growing,
+        config.server.upload_expiry,
     )
     keys = ApiKeys(secrets.token_bytes(PEPPER_BYTES), {})
     load_keys(keys, config)
@@ -472,7 +475,6 @@ def build(
         storage,
         disk,
         peer_clients,
-        tuple(backends),
         keys,
         LinkLimits(limits.generate, limits.download, processes.limiter, time.monotonic, metrics, limits.embedded),
         metrics,
@@ -566,7 +568,6 @@ def _resources(
     storage: StorageContext,
     disk: LocalDisk | None,
     peer_clients: PeerClients,
-    backends: tuple[str, ...],
     keys: ApiKeys,
     link_limits: LinkLimits,
     metrics: Metrics,
@@ -580,18 +581,15 @@ def _resources(
 ) -> list[object]:
     instance_id = config.instance_discovery.instance_id
     base_path = urlsplit(config.external_url).path
-    placements = PlacementValidator(
-        instance_id, backends, config.erasure.shard_backend if config.erasure.enabled else None
-    )
-    files = FileResource(filesystem, placements, config.server.max_upload_bytes, config.external_url, thumbnails)
+    files = FileResource(filesystem, config.server.max_upload_bytes, config.external_url, thumbnails)
     max_bytes = config.server.max_upload_bytes
-    uploads = LocalUploads(filesystem.uploads, placements, max_bytes, secrets.token_bytes, base_path)
+    uploads = LocalUploads(filesystem, max_bytes, secrets.token_bytes, base_path)
     forwarder = PeerRequestForwarder(peer_clients.peers, config.server.file_op_timeout)
     filesystem.links.lifetime.max_seconds = int(config.limits.max_link_expiry)
     resources: list[object] = [
         files,
         UploadResource(uploads, RemoteUploads(filesystem, forwarder)),
-        InternalUploadResource(uploads, filesystem.users, instance_id),
+        InternalUploadResource(uploads, filesystem),
         ShardResource(filesystem),
         DirectoryResource(filesystem, instance_id),
         SearchResource(filesystem, instance_id),
@@ -629,6 +627,7 @@ def _resources(
         WebdavResource(
             filesystem,
             files,
+            max_bytes,
             wall_clock,
             lambda: None if disk is None else disk.watch.usage_without_history(),
             config.external_url,

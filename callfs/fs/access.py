@@ -11,15 +11,18 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 
+from msgspec.structs import replace
+
 from callfs import paths
-from callfs.errors import FileNotFound
+from callfs.errors import FileNotFound, PreconditionFailed
 from callfs.fs.context import FileContext
 from callfs.grants import subjects_of
 from callfs.metadata.decisions.namespace.grants import SHARED
+from callfs.metadata.decisions.tree.preconditions import check_inside
 from callfs.metadata.interfaces import IMetadataStore, StoredFile
 from callfs.metadata.records import SEPARATOR
-from callfs.model import Inode, Level, Principal
-from callfs.permissions import Access, as_waypoint, check_scope, is_in_scope, may_read_entry
+from callfs.model import Inode, Level, Preconditions, Principal
+from callfs.permissions import OTHERS_MAY_READ, Access, as_waypoint, check_scope, is_in_scope, may_read_entry
 
 
 async def access_to(metadata: IMetadataStore, principal: Principal, path: str) -> Access:
@@ -144,3 +147,31 @@ async def check_may_change_new(context: FileContext, principal: Principal, path:
     access = await access_to(context.metadata, principal, paths.parent(path))
     if access.may_create(path) and not access.may_change_new(path):
         raise access.refusal(Level.WRITE, path, "")
+
+
+async def access_for_write(
+    metadata: IMetadataStore, principal: Principal, path: str, preconditions: Preconditions
+) -> Access:
+    """Like :func:`access_to`, but check the key's path, and that the required directory is above the path."""
+    check_scope(principal, path)
+    access = await access_to(metadata, principal, path)
+    check_inside(access.whole_chain, path, preconditions)
+    return access
+
+
+async def confine(
+    metadata: IMetadataStore, principal: Principal, path: str, directory: str, preconditions: Preconditions
+) -> Preconditions:
+    """
+    Add the condition that ``path`` is written inside a private directory.
+
+    :raises callfs.errors.PreconditionFailed: ``directory`` is not a private directory above ``path``.
+    """
+    access = await access_for_write(metadata, principal, path, preconditions)
+    found = next((inode for inode in access.chain if inode.path == directory), None)
+    if found is None or not found.is_directory or found.mode & OTHERS_MAY_READ:
+        raise PreconditionFailed(
+            f"the private directory {directory} was moved, removed or made public; nothing was stored. "
+            "Check that the destination is private before you try again"
+        )
+    return replace(preconditions, inside=found.id)

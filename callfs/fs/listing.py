@@ -69,7 +69,11 @@ async def open_listing(
     after: str = "",
     limit: int | None = None,
 ) -> Listing:
-    """See :meth:`callfs.fs.filesystem.Filesystem.listing`."""
+    """
+    Begin a listing that is read page by page. Raises the errors of :func:`list_page`.
+
+    :param limit: the maximum total number of entries.
+    """
 
     async def read(after: str, count: int) -> Page:
         size = PAGE_ENTRIES if limit is None else min(PAGE_ENTRIES, limit - count)
@@ -88,10 +92,14 @@ async def list_page(
     limit: int,
 ) -> Page:
     """
-    See :meth:`callfs.fs.filesystem.Filesystem.list_page`.
+    Return one page of a directory listing.
 
     One extra entry is read so that a full last page does not announce another page. The directory is looked up
     again afterwards, because the page is invalid if the directory was moved or removed between the two reads.
+
+    :param after: ``Page.after`` of the previous page, or empty for the first page.
+    :raises callfs.errors.FileNotFound: the path does not exist.
+    :raises callfs.errors.NotADirectory: the path is a file.
     """
     metadata = context.metadata
     directory, access = await _open_directory(metadata, principal, path)

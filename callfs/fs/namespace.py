@@ -94,7 +94,11 @@ async def remove(
     permanent: bool = False,
     is_scratch: bool = False,
 ) -> Item | None:
-    """See :meth:`callfs.fs.filesystem.Filesystem.remove`."""
+    """
+    Remove a file or directory, and return it if it can be restored.
+
+    See :class:`callfs.metadata.commands.Remove` for the options and the errors.
+    """
     inode = await _visible(context, principal, path)
 
     def command(at: int) -> Remove:
@@ -261,6 +265,18 @@ async def _longest_path_bytes(context: FileContext, directory: Inode) -> int:
 
 
 async def move(context: FileContext, principal: Principal, request: MoveRequest) -> Inode:
+    """
+    Rename, move or relocate a file or directory, or set its attributes.
+
+    Content is relocated file by file before any path changes. Repeating a failed request resumes the
+    relocation. Raises the errors of :class:`callfs.metadata.commands.Move`, and also the following.
+
+    :raises callfs.errors.BadRequest: the backend or instance is unknown, or the content is already there and no
+        other change is requested.
+    :raises callfs.errors.PermissionDenied: another user's content would have to be relocated.
+    :raises callfs.errors.PeerUnavailable: content is unreadable, or the target is unreachable.
+    :raises callfs.errors.InsufficientStorage: the target has too little free space.
+    """
     relocated = None
     if request.backend is not None or request.instance is not None:
         relocated = await _relocate(context, principal, request)
@@ -273,7 +289,7 @@ async def move(context: FileContext, principal: Principal, request: MoveRequest)
 async def set_attributes(
     context: FileContext, principal: Principal, path: str, changes: AttributeChanges, preconditions: Preconditions
 ) -> Inode:
-    """See :meth:`callfs.fs.filesystem.Filesystem.set_attributes`."""
+    """Set attributes of a file or directory. Raises the errors of :class:`callfs.metadata.commands.Move`."""
     request = MoveRequest(source=path, destination=path, attributes=changes, preconditions=preconditions)
     return await move(context, principal, request)
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from typing import Any, TypeVar, cast
 
 from msgspec.structs import replace
@@ -10,7 +10,6 @@ from msgspec.structs import replace
 from callfs import paths
 from callfs.errors import Conflict
 from callfs.fs.context import FileContext
-from callfs.fs.types import Upload
 from callfs.fs.usage.reader import Accuracy
 from callfs.metadata.commands import Command, CreateFile, Move, PutFile, Restore
 from callfs.metadata.decisions.tree.quotas import NEEDED_ACCOUNTS, check_demands, write_demands
@@ -103,28 +102,3 @@ async def check_size(
             limits.append(size - demand.growth.bytes + max(0, demand.quota.bytes - used.bytes))
     check_demands(principal, demands, usage)
     return min(limits, default=None)
-
-
-async def within_quota(
-    context: FileContext, principal: Principal, chain: Sequence[Inode], existing: Inode | None, upload: Upload
-) -> Upload:
-    """
-    Check an upload against the quotas, and return it with a body that fails as soon as it cannot fit.
-
-    :raises callfs.errors.QuotaExceeded: the size is known and does not fit, or no further file is allowed.
-    """
-    size = len(upload.body) if isinstance(upload.body, bytes) else upload.declared_size
-    max_size = await check_size(context, principal, chain, existing, size or 0)
-    if size is not None or max_size is None:
-        return upload
-
-    async def limited(max_size: int | None) -> AsyncIterator[bytes]:
-        received = 0
-        async for chunk in upload.chunks():
-            received += len(chunk)
-            if max_size is not None and received > max_size:
-                # Files may have been deleted in the meantime.
-                max_size = await check_size(context, principal, chain, existing, received)
-            yield chunk
-
-    return replace(upload, body=limited(max_size))

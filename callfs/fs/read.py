@@ -52,7 +52,15 @@ def _check_type(inode: Inode, directory_expected: bool) -> None:
 async def open_file(
     context: FileContext, principal: Principal, path: str, directory_expected: bool = False
 ) -> OpenFile:
-    """Open a file for reading. See :meth:`callfs.fs.filesystem.Filesystem.open`."""
+    """
+    Open a file for reading. If its blob disappears before the first byte is read, look the inode up again.
+
+    :raises callfs.errors.FileNotFound: the path does not exist.
+    :raises callfs.errors.NotAFile: the path is a directory.
+    :raises callfs.errors.NotADirectory: ``directory_expected`` is true and the path is a file.
+    :raises callfs.errors.PeerUnavailable: the content is temporarily unreadable.
+    :raises callfs.errors.ContentLost: the content is permanently lost.
+    """
 
     async def find() -> StoredFile:
         found = await find_readable(context, principal, path, with_content=True)

@@ -14,7 +14,8 @@ from msgspec.structs import replace
 
 from callfs.errors import BadRequest, Conflict, PeerUnavailable, PermissionDenied
 from callfs.fs.context import FileContext
-from callfs.fs.types import Coding, MoveRequest
+from callfs.fs.types import MoveRequest
+from callfs.fs.write.spec import Coding
 from callfs.metadata.storage.layout import BUCKET
 from callfs.metadata.storage.policy import policy_of
 from callfs.metadata.storage.stored import S3, Goal, coded_form, form_of, recorded, shard_counts, stored_of

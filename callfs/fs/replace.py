@@ -18,8 +18,9 @@ from callfs import paths
 from callfs.fs import namespace
 from callfs.fs.access import access_to
 from callfs.fs.context import FileContext
-from callfs.fs.types import MoveRequest, Replacement, Upload
-from callfs.fs.write.pipeline import put_file
+from callfs.fs.types import MoveRequest, Replacement
+from callfs.fs.write.pipeline import Recheck, Write
+from callfs.fs.write.spec import Source, WriteSpec
 from callfs.metadata.commands import AttributeChanges, Written
 from callfs.metadata.features import Feature
 from callfs.model import Inode, Level, Preconditions, Principal
@@ -46,19 +47,19 @@ class Replacements:
     def __init__(self, context: FileContext) -> None:
         self._context = context
 
-    async def put(self, principal: Principal, path: str, upload: Upload) -> Written:
+    async def put(
+        self, principal: Principal, path: str, spec: WriteSpec, source: Source, recheck: Recheck | None
+    ) -> Written:
         """Write a file. If the previous file at the path has just become a backup, succeed it."""
         backup = await self._find_backup(principal, path, search_all=False)
-        if backup is None:
-            return await put_file(self._context, principal, path, upload)
-        mode = backup.mode if upload.mode is None else restricted(upload.mode, backup)
-        written = await put_file(self._context, principal, path, replace(upload, mode=mode, succeeds=backup.id))
-        if written.inode.owner == backup.owner or not owns(principal, backup.owner):
+        if backup is not None:
+            mode = backup.mode if spec.mode is None else restricted(spec.mode, backup)
+            spec = replace(spec, mode=mode, succeeds=backup.id)
+        written = await Write(self._context, principal, path, spec, recheck).store(source)
+        if backup is None or written.inode.owner == backup.owner or not owns(principal, backup.owner):
             return written
         # An administrator saved another user's file. A write cannot set the owner.
-        unchanged = Preconditions(
-            if_match=(written.inode.etag or "",), lock_tokens=upload.preconditions.lock_tokens
-        )
+        unchanged = Preconditions(if_match=(written.inode.etag or "",), lock_tokens=spec.preconditions.lock_tokens)
         changes = AttributeChanges(owner=backup.owner)
         request = MoveRequest(
             source=path, destination=path, attributes=changes, preconditions=unchanged, succeeds=backup.id

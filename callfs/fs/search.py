@@ -71,7 +71,11 @@ def _folded(text: str) -> str:
 async def search(
     context: FileContext, principal: Principal, path: str, criteria: Criteria, after: str, limit: int
 ) -> Page:
-    """See :meth:`callfs.fs.filesystem.Filesystem.search`."""
+    """
+    Return the next descendants of a directory that match. See :func:`list_page` for the paging and the errors.
+
+    The work per call is limited, so a page that is not the last can have few entries, or none.
+    """
     found: list[Inode] = []
     directories: dict[str, Access] = {}
     examined = 0

@@ -1,93 +1,18 @@
-"""The arguments and results of :class:`callfs.fs.filesystem.Filesystem`."""
+"""The arguments and results of file operations. Those of writes are in :mod:`callfs.fs.write.spec`."""
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Mapping, Sequence
+from contextlib import aclosing
 from dataclasses import dataclass
 
 import msgspec
 
-from callfs.backends.interfaces import IBlobReader
+from callfs.backends.interfaces import IBlobReader, prepare_read
 from callfs.metadata.commands import AttributeChanges
-from callfs.model import NO_PRECONDITIONS, Inode, Link, Preconditions, Principal
+from callfs.model import NO_PRECONDITIONS, ByteRange, Inode, Link, Preconditions, Principal
 from callfs.permissions import Access
-
-
-@dataclass(frozen=True)
-class ExpectedDigest:
-    """A digest declared by the client. ``algorithm`` is a ``hashlib`` name."""
-
-    algorithm: str
-    value: bytes
-
-
-@dataclass(frozen=True, kw_only=True)
-class Coding:
-    """
-    A client's erasure coding options for a new file.
-
-    :param wanted: whether to erasure-code the file.
-    :param data_shards: the number of data shards, or ``None`` for the configured default.
-    :param parity_shards: the number of parity shards, or ``None`` for the configured default.
-    :param instances: the nodes that may hold shards. If empty, any node may.
-    """
-
-    wanted: bool = True
-    data_shards: int | None = None
-    parity_shards: int | None = None
-    instances: tuple[str, ...] = ()
-
-
-NOT_CODED = Coding(wanted=False)
-
-
-class Upload(msgspec.Struct, frozen=True, kw_only=True):
-    """
-    The content of a file being written, and the client's options for it.
-
-    :param body: the content, as bytes if it is already in memory and otherwise as an iterator. Iteration starts
-        only after access and preconditions have been checked. The iterator raises the errors documented in
-        :class:`callfs.web.messages.Body`, in which case nothing is stored.
-    :param declared_size: the size in bytes, if known in advance.
-    :param max_size: the size above which the upload fails with ``PayloadTooLarge``.
-    :param headers: additional headers to store with the file.
-    :param backend: the backend for a new file, or ``None`` for the configured default.
-    :param mode: the mode of a new file, or ``None`` for the default.
-    :param mtime: the file's modification timestamp, or ``None`` for the time of the write.
-    :param succeeds: the ID of a file whose links pass to the written file. They stay during a rolling upgrade.
-    :param coding: the erasure coding options for a new file, or ``None`` to follow the configuration.
-    :param stores_checksums: whether to compute and store the checksums of :mod:`callfs.fs.write.checksums`.
-    :param final_headers: a function that returns further headers to store, once the body has been read.
-    """
-
-    body: bytes | AsyncIterator[bytes]
-    max_size: int
-    declared_size: int | None = None
-    content_type: str | None = None
-    headers: dict[str, str] | None = None
-    digests: tuple[ExpectedDigest, ...] = ()
-    preconditions: Preconditions = NO_PRECONDITIONS
-    backend: str | None = None
-    coding: Coding | None = None
-    mode: int | None = None
-    mtime: int | None = None
-    succeeds: str | None = None
-    stores_checksums: bool = False
-    final_headers: Callable[[], dict[str, str]] | None = None
-
-    @property
-    def requests_coding(self) -> bool:
-        """Whether the client requests erasure coding for a new file."""
-        return self.coding is not None and self.coding.wanted
-
-    def chunks(self) -> AsyncIterator[bytes]:
-        """Return an iterator over the body in non-empty chunks."""
-        return _single_chunk(self.body) if isinstance(self.body, bytes) else self.body
-
-
-async def _single_chunk(data: bytes) -> AsyncIterator[bytes]:
-    if data:
-        yield data
+from callfs.storage.content.copy_blob import iter_chunks
 
 
 class OpenFile(msgspec.Struct, frozen=True):
@@ -95,6 +20,14 @@ class OpenFile(msgspec.Struct, frozen=True):
 
     inode: Inode
     reader: IBlobReader
+
+    async def chunks(self, span: ByteRange | None = None) -> AsyncGenerator[bytes, None]:
+        """Yield the content, or a range of it."""
+        span = span or ByteRange(0, self.inode.size)
+        await prepare_read(self.reader, span.start, span.length)
+        async with aclosing(iter_chunks(self.reader, span)) as chunks:
+            async for chunk in chunks:
+                yield chunk
 
 
 @dataclass(frozen=True, kw_only=True)

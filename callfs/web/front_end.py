@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from callfs.auth.authenticator import ANONYMOUS
 from callfs.errors import BadRequest, CallFSError, MethodNotAllowed, NotFound
 from callfs.model import Principal
+from callfs.web import write_options
 from callfs.web.application import Match, is_served_before_ready
 from callfs.web.cors import Vocabulary
 from callfs.web.errors import error_response
@@ -32,31 +33,10 @@ VOCABULARY = Vocabulary(
     request_headers=(
         "Accept",
         "Authorization",
-        "Cache-Control",
-        "Content-Digest",
-        "Content-Disposition",
-        "Content-Encoding",
-        "Content-Language",
-        "Content-MD5",
-        "Content-Type",
-        "If",
-        "If-Match",
         "If-Modified-Since",
-        "If-None-Match",
         "If-Range",
-        "If-Unmodified-Since",
         "Range",
-        "Repr-Digest",
-        "X-CallFS-Backend",
-        "X-CallFS-Create-Mode",
-        "X-CallFS-Erasure",
-        "X-CallFS-Erasure-Data-Shards",
-        "X-CallFS-Erasure-Instances",
-        "X-CallFS-Erasure-Parity-Shards",
-        "X-CallFS-If-Private",
-        "X-CallFS-Meta-",
-        "X-CallFS-Set-MTime",
-        "X-CallFS-Tags",
+        *(option.name for option in write_options.ALL if option not in write_options.RANGE),
         *_LIBRARY_HEADERS,
     ),
     response_headers=(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from callfs.cli import erasure
-from callfs.fs.filesystem import Coding
+from callfs.fs.write.spec import Coding
 from callfs.model import Shard
 from callfs.storage.marks import mark
 from callfs.storage.settings import ErasureSettings
@@ -62,10 +62,10 @@ class TestErasure(CommandCase):
     async def test_damage_lowers_the_reported_tolerance(self) -> None:
         """The header and the manifest leave out the shards that are marked as damaged."""
         lost = await self.lose(1)
-        inode = await self.nodes[NODE].stat(ALICE, "/coded")
+        inode = await self.nodes[NODE].session(ALICE).stat("/coded")
         assert tolerance_header(inode) == {"X-CallFS-Erasure-Tolerance": "1"}
         await mark(self.context_of(), inode, [lost[0].id])
-        manifest = build_manifest(await self.nodes[NODE].stat(ALICE, "/coded"), "", NODE)
+        manifest = build_manifest(await self.nodes[NODE].session(ALICE).stat("/coded"), "", NODE)
         assert (manifest.tolerance, len(manifest.shards)) == (0, 5)
 
     async def test_a_node_is_away(self) -> None:

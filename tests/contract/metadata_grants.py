@@ -5,7 +5,6 @@ import secrets
 from twisted.internet import reactor
 
 from callfs.errors import BadRequest, PermissionDenied
-from callfs.fs.filesystem import Filesystem
 from callfs.locks.local import LocalLocks
 from callfs.metadata.commands import BeginImport, ImportRecords
 from callfs.metadata.decisions.namespace.grants import SHARED, SetAccess
@@ -14,6 +13,7 @@ from callfs.storage.settings import EngineSettings
 from callfs.telemetry.metrics import Metrics
 from tests.contract.metadata_base import StoreTests
 from tests.contract.permission_model import ADMIN, Run
+from tests.support.engine import build_filesystem
 from tests.support.memory_backend import MemoryBackend
 from tests.tiers import sized
 
@@ -70,7 +70,7 @@ class GrantContract(StoreTests):
     async def test_permissions_match_the_model(self):
         locks = LocalLocks(reactor)
         self.addCleanup(locks.close)
-        filesystem = Filesystem(
+        filesystem = build_filesystem(
             metadata=self.store,
             backends={"localfs": MemoryBackend(now=self.make.tick, name="localfs")},
             locks=locks,
@@ -79,6 +79,5 @@ class GrantContract(StoreTests):
             clock=reactor,
             token_bytes=secrets.token_bytes,
             metrics=Metrics(),
-            link_secrets=(b"a secret of the links",),
         )
         await Run(filesystem, self.store, seed=0).run(sized(100, 500))

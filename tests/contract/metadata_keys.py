@@ -9,7 +9,6 @@ from twisted.internet import reactor
 from callfs import paths
 from callfs.errors import CallFSError, PermissionDenied
 from callfs.fs.buckets.pages import KeyRange
-from callfs.fs.filesystem import Filesystem
 from callfs.locks.local import LocalLocks
 from callfs.metadata.decisions.namespace.grants import SetAccess
 from callfs.metadata.system_attributes import IMPLICIT
@@ -17,7 +16,7 @@ from callfs.model import Level, Principal
 from callfs.storage.settings import EngineSettings
 from callfs.telemetry.metrics import Metrics
 from tests.contract.metadata_base import StoreTests, failure
-from tests.support.engine import started
+from tests.support.engine import build_filesystem, started
 from tests.support.memory_backend import MemoryBackend
 from tests.tiers import sized
 
@@ -29,7 +28,7 @@ def filesystem_over(case):
     """Return a file system over the store of a contract test."""
     locks = LocalLocks(reactor)
     case.addCleanup(locks.close)
-    return Filesystem(
+    return build_filesystem(
         metadata=case.store,
         backends={"localfs": MemoryBackend(now=case.make.tick, name="localfs")},
         locks=locks,
@@ -38,7 +37,6 @@ def filesystem_over(case):
         clock=reactor,
         token_bytes=secrets.token_bytes,
         metrics=Metrics(),
-        link_secrets=(b"a secret of the links",),
     )
 
 

@@ -23,7 +23,7 @@ from callfs.metadata.history.items import FIRM_PATH, UPLOADS
 from callfs.model import NO_PRECONDITIONS, Level, Preconditions, Quota
 from tests.contract.metadata_base import StoreTests, failure
 from tests.contract.metadata_keys import ADMIN, ALICE, BOB, filesystem_over
-from tests.support.engine import read_all, started, upload
+from tests.support.engine import as_write, read_all, started, upload
 
 DAY = 86_400
 MAX_TOTAL = 1000
@@ -49,8 +49,8 @@ class MultipartContract(StoreTests):
 
     def add_part(self, begun, number, data, principal=ALICE, is_streamed=False, expiry=DAY):
         """A body in memory is checked only by the command, and a streamed one first by the file system."""
-        content = upload(data, declared_size=len(data)) if is_streamed else replace(upload(b""), body=data)
-        return self.uploads.put_part(principal, begun, number, content, MAX_TOTAL, expiry)
+        content = upload(data, declared_size=len(data)) if is_streamed else as_write(data)
+        return self.uploads.put_part(principal, begun, number, *content, MAX_TOTAL, expiry)
 
     async def complete_upload(self, begun, principal=ALICE, preconditions=NO_PRECONDITIONS, parts=None):
         parts = parts or await self.uploads.parts(begun)
@@ -68,7 +68,7 @@ class MultipartContract(StoreTests):
             await self.add_part(begun, number, data, is_streamed=True)
         assert await self.listed_paths() == ["/b"]
         written = await self.complete_upload(begun)
-        assert await read_all(await self.upload_filesystem.open(ALICE, "/b/new/k")) == b"first second third"
+        assert await read_all(await self.upload_filesystem.session(ALICE).open("/b/new/k")) == b"first second third"
         assert written.content_type == "text/plain"
         assert await self.uploads.result(ALICE, "/b/new/k", begun.id) == written
         assert await self.listed_uploads() == []

@@ -23,10 +23,11 @@ from callfs.errors import (
 from callfs.fs.changes.feed import ChangeFeed
 from callfs.fs.feed_entries import latest_cursor
 from callfs.fs.grants import change_grants
-from callfs.fs.types import MoveRequest, Upload
+from callfs.fs.types import MoveRequest
 from callfs.metadata.commands import AttributeChanges
 from callfs.metadata.system_attributes import IMPLICIT, with_attribute
 from callfs.model import Level, Principal
+from tests.support.engine import as_write
 
 NONE, READ, APPEND, WRITE, MANAGE = Level
 REFUSALS = (
@@ -223,30 +224,30 @@ class Operations:
         self.filesystem = filesystem
 
     def put(self, who, path, is_open):
-        upload = Upload(body=b"x", max_size=1, declared_size=1, mode=0o644 if is_open else 0o600)
-        return self.filesystem.put_file(who, path, upload)
+        upload = as_write(b"x", max_size=1, declared_size=1, mode=0o644 if is_open else 0o600)
+        return self.filesystem.session(who).write(path, *upload)
 
     async def mkdir(self, who, path, is_open):
-        return (await self.filesystem.create_directory(who, path, mode=0o755 if is_open else 0o700)).created
+        return (await self.filesystem.session(who).create_directory(path, mode=0o755 if is_open else 0o700)).created
 
     def touch(self, who, path):
-        return self.filesystem.set_attributes(who, path, AttributeChanges(mtime=1))
+        return self.filesystem.session(who).set_attributes(path, AttributeChanges(mtime=1))
 
     async def chmod(self, who, path, is_open):
-        inode = await self.filesystem.stat_for_removal(ADMIN, path)
+        inode = await self.filesystem.session(ADMIN).stat_for_removal(path)
         mode = (0o755 if is_open else 0o700) & (0o777 if inode.is_directory else 0o666)
-        return await self.filesystem.set_attributes(who, path, AttributeChanges(mode=mode))
+        return await self.filesystem.session(who).set_attributes(path, AttributeChanges(mode=mode))
 
     async def remove(self, who, path):
-        await self.filesystem.remove(who, path, recursive=True)
+        await self.filesystem.session(who).remove(path, recursive=True)
         return True
 
     def move(self, who, path, target):
         request = MoveRequest(source=path, destination=target, overwrite_tree=True, create_parents=True)
-        return self.filesystem.move(who, request)
+        return self.filesystem.session(who).move(request)
 
     def grant(self, who, path, subject, level):
-        return change_grants(self.filesystem._context, who, path, {subject: level})
+        return change_grants(self.filesystem.context, who, path, {subject: level})
 
     async def set_others_may_create(self, who, path, value):
         await self.filesystem.grants.set_others_may_create(who, path, value)
@@ -343,10 +344,13 @@ class Run:
         listed = model.listed(who)
         assert await self.listing(who, "/", recursive=True) == listed, who
         for path in (self.path(), self.random.choice(sorted(model.entries))):
-            assert (await filesystem.access(who, path)).level_at(path) == model.level(who, path), (who, path)
+            assert (await filesystem.session(who).access(path)).level_at(path) == model.level(who, path), (
+                who,
+                path,
+            )
             children = [each for each in listed if posixpath.dirname(each) == path]
             try:
-                inode = await filesystem.stat(who, path)
+                inode = await filesystem.session(who).stat(path)
             except (FileNotFound, PermissionDenied) as error:
                 inode = error
             if isinstance(inode, Exception):
@@ -362,11 +366,11 @@ class Run:
             if inode.is_directory:
                 assert await self.listing(who, path, recursive=False) == children, (who, path)
             else:
-                (await filesystem.open(who, path)).reader.close()
+                (await filesystem.session(who).open(path)).reader.close()
 
     async def listing(self, who, path, recursive):
         found, after, limit = [], "", self.random.choice((2, 5, 1000))
         while after is not None:
-            page = await self.filesystem.list_page(who, path, recursive, after=after, limit=limit)
+            page = await self.filesystem.session(who).list_page(path, recursive, after=after, limit=limit)
             found, after = [*found, *(each.path for each in page.entries)], page.after
         return found

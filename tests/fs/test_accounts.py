@@ -363,12 +363,12 @@ class TestNames(AccountCase):
         elsewhere = self.make_filesystem(users=[Principal(name) for name in names if name != "removed"])
         await elsewhere.accounts.keys.create("record")
         await self.accounts.add("removed")
-        await self.filesystem.remove(ADMIN, "/home/removed")
+        await self.filesystem.session(ADMIN).remove("/home/removed")
         await self.done(self.accounts.remove("removed"))
         await elsewhere.accounts.forget_configured(["dropped"])
-        await self.filesystem.create_directory(ADMIN, "/home/home")
+        await self.filesystem.session(ADMIN).create_directory("/home/home")
         await self.put("/f", principal=Principal("file"))
-        await self.filesystem.create_directory(ADMIN, "/d")
+        await self.filesystem.session(ADMIN).create_directory("/d")
         await elsewhere.grants.change(ADMIN, "/d", {"user:grant": Level.READ})
         await elsewhere.links.issue(Principal("link"), "/f", 60)
         for name in names:
@@ -404,16 +404,16 @@ class TestHomes(AccountCase):
         assert (new.home, new.warning) == ("/home/dora", None)
         await self.put("/home/dora/f", principal=await self.sign_in(new.token))
         await self.refused(FileNotFound, self.content("/home/dora/f", ALICE))
-        await self.refused(PermissionDenied, self.filesystem.create_directory(ALICE, "/home/erin"))
+        await self.refused(PermissionDenied, self.filesystem.session(ALICE).create_directory("/home/erin"))
 
     async def test_no_home_in_the_directory_of_an_ordinary_user(self):
-        await self.filesystem.create_directory(ALICE, "/home")
+        await self.filesystem.session(ALICE).create_directory("/home")
         new = await self.accounts.add("dora")
         assert (new.home, await self.store.get("/home/dora")) == (None, None)
         assert "alice, who is not an administrator" in new.warning
 
     async def test_no_home_that_belongs_to_someone_else(self):
-        await self.filesystem.create_directory(ADMIN, "/home/dora")
+        await self.filesystem.session(ADMIN).create_directory("/home/dora")
         new = await self.accounts.add("dora")
         assert "/home/dora belongs to root" in new.warning
         await self.refused(PermissionDenied, self.put("/home/dora/f", principal=await self.sign_in(new.token)))
@@ -445,7 +445,7 @@ class TestResumableUploads(AccountCase):
             await self.refused(FileNotFound, self.uploads.progress(key, upload))
             await self.refused(FileNotFound, self.uploads.receive(key, upload, 0, MemoryBody(b"abc")))
             await self.refused(FileNotFound, self.uploads.remove(key, upload))
-            await self.refused(BadRequest, self.uploads.part(key, part))
+            await self.refused(BadRequest, self.uploads.part_as_blob(key, part))
         await self.uploads.receive(await self.key(Level.WRITE, "/a"), upload, 0, MemoryBody(b"abc"))
         await self.refused(FileNotFound, self.uploads.progress(key, upload))
 

@@ -66,7 +66,7 @@ class TestWaiting(FeedCase):
         await self.put("/a/b/c")
         poll = self.poll("/a/b/c", cursor=await latest_cursor(self.counted))
         await self.idle()
-        await self.filesystem.remove(ALICE, "/a", recursive=True)
+        await self.filesystem.session(ALICE).remove("/a", recursive=True)
         await self.advance(POLL_SECONDS)
         assert [(each.kind, each.path) for each in (await poll).events] == [("rescan", "/a/b/c")]
 
@@ -124,7 +124,7 @@ class TestReading(FeedCase):
     async def test_opening_an_inner_directory_does_not_reveal_the_outer_one(self):
         async def move(source, destination, mode):
             request = MoveRequest(source=source, destination=destination, attributes=AttributeChanges(mode=mode))
-            await self.filesystem.move(ALICE, request)
+            await self.filesystem.session(ALICE).move(request)
 
         await self.put("/outer/secret-name/inner/old")
         for path in ("/outer", "/outer/secret-name/inner"):
@@ -138,16 +138,16 @@ class TestReading(FeedCase):
     async def test_an_anchor_that_moves_during_the_check(self):
         """A readable directory that takes the anchor's path must not stand in for it."""
         await self.put("/vault/old")
-        await self.filesystem.move(
-            ALICE, MoveRequest(source="/vault", destination="/vault", attributes=AttributeChanges(mode=0o700))
+        await self.filesystem.session(ALICE).move(
+            MoveRequest(source="/vault", destination="/vault", attributes=AttributeChanges(mode=0o700))
         )
         cursor = await latest_cursor(self.counted)
         await self.put("/vault/secret")
-        await self.filesystem.move(ALICE, MoveRequest(source="/vault", destination="/first"))
+        await self.filesystem.session(ALICE).move(MoveRequest(source="/vault", destination="/first"))
         gate = self.counted.hold_next_result("get_by_id")
         reading = Deferred.fromCoroutine(self.feed.read(BOB, "/", cursor))
         await self.idle()
-        await self.filesystem.move(ALICE, MoveRequest(source="/first", destination="/moved"))
+        await self.filesystem.session(ALICE).move(MoveRequest(source="/first", destination="/moved"))
         await self.put("/first/public")
         gate.callback(None)
         assert "/vault/secret" not in [each.path for each in (await reading).events]

@@ -23,8 +23,8 @@ from callfs.errors import (
     PreconditionFailed,
     ServiceUnavailable,
 )
-from callfs.fs.filesystem import NOT_CODED, Coding
-from callfs.fs.types import ExpectedDigest
+from callfs.fs.write.spec import Coding, ExpectedDigest, WriteSpec
+from callfs.jobs.redundancy.drain import drain_batch
 from callfs.model import (
     ErasurePlacement,
     InlinePlacement,
@@ -112,7 +112,7 @@ class TestCodedFiles(CodedCase):
     async def test_replaced_while_it_is_read(self) -> None:
         """A reader finishes on what it has open; when it can't, nothing is said to be lost."""
         await self.put_at(NODE, "/f", CONTENT, coding=CODED)
-        readers = [(await self.filesystem.open(ALICE, "/f")).reader for _ in range(2)]
+        readers = [(await self.filesystem.session(ALICE).open("/f")).reader for _ in range(2)]
         await readers[0].read(0, 4 * CHUNK)
         old = await self.shards_of("/f")
         await self.put_at(SECOND, "/f", CONTENT[1:])
@@ -181,9 +181,13 @@ class TestCodedFiles(CodedCase):
     async def test_copies(self) -> None:
         """From shards to a backend, and back."""
         await self.put_at(NODE, "/coded", CONTENT, coding=CODED)
-        await self.filesystem.copy_file(ALICE, "/coded", "/plain")
+        await self.filesystem.session(ALICE).copy_file("/coded", "/plain", WriteSpec(create_only=True))
         assert (await self.blob_of("/plain")).placement == self.on(NODE)
-        await self.nodes[SECOND].copy_file(ALICE, "/plain", "/again", coding=CODED)
+        await (
+            self.nodes[SECOND]
+            .session(ALICE)
+            .copy_file("/plain", "/again", WriteSpec(create_only=True, coding=CODED))
+        )
         assert len(await self.shards_of("/again")) == 6
         assert await self.read_at(THIRD, "/again") == await self.read_at(THIRD, "/plain") == CONTENT
 
@@ -256,7 +260,7 @@ class TestMoving(CodedCase):
     async def test_a_drained_node_is_never_said_to_be_empty(self) -> None:
         """As long as shards are on it: whoever takes it away then would lose them."""
         await self.put_at(NODE, "/f", CONTENT, coding=CODED)
-        progress = await self.filesystem.drain_batch(SECOND, None, "", 100)
+        progress = await drain_batch(self.filesystem.context, SECOND, None, "", 100)
         assert progress.failed or not await self.store.list_blobs(instance_id=SECOND)
 
     async def test_written_while_it_moves(self) -> None:
@@ -266,7 +270,7 @@ class TestMoving(CodedCase):
             feed = Feed()
             feed.give(CONTENT[:50])
             writing = Deferred.fromCoroutine(
-                self.nodes[SECOND].put_file(ALICE, path, upload(aiter(feed)))  # type: ignore[arg-type]
+                self.nodes[SECOND].session(ALICE).write(path, *upload(aiter(feed)))  # type: ignore[arg-type]
             )
             await self.move_at(THIRD, path, path, backend=target)
             feed.give(CONTENT[50:99])
@@ -282,7 +286,7 @@ class TestWriting(CodedCase):
     async def begun(self, feed: Feed, name: str = NODE) -> Any:
         """An upload of which the first stripes are there."""
         feed.give(bytes(1 << 20))
-        return self.nodes[name].put_file(ALICE, "/f", upload(aiter(feed), coding=CODED))  # type: ignore[arg-type]
+        return self.nodes[name].session(ALICE).write("/f", *upload(aiter(feed), coding=CODED))  # type: ignore[arg-type]
 
     async def test_a_node_is_lost_during_an_upload(self) -> None:
         """The upload succeeds all the same, with enough shards."""
@@ -360,7 +364,7 @@ class TestWhatIsCoded(CodedCase):
             ("/a", 100, {}, ErasurePlacement),
             ("/b", 99, {}, LocalPlacement),
             ("/c", 10, {}, InlinePlacement),
-            ("/d", 100, {"coding": NOT_CODED}, LocalPlacement),
+            ("/d", 100, {"coding": Coding(wanted=False)}, LocalPlacement),
             ("/e", 1, {"coding": CODED}, ErasurePlacement),
             ("/f", 0, {"coding": CODED}, ErasurePlacement),
             ("/g", 100, {"backend": "s3"}, type(await self._s3())),
@@ -379,9 +383,9 @@ class TestWhatIsCoded(CodedCase):
         """Refuses to, and goes on reading and replacing what is coded."""
         await self.put_at(NODE, "/f", CONTENT, coding=CODED)
         node = self.make_node(NODE, settings=self.settings(NODE, erasure=ErasureSettings()))
-        await self.refused(BadRequest, node.put_file(ALICE, "/g", upload(CONTENT, coding=CODED)))
-        assert await read_all(await node.open(ALICE, "/f")) == CONTENT
-        written = await node.put_file(ALICE, "/f", upload(CONTENT[1:]))
+        await self.refused(BadRequest, node.session(ALICE).write("/g", *upload(CONTENT, coding=CODED)))
+        assert await read_all(await node.session(ALICE).open("/f")) == CONTENT
+        written = await node.session(ALICE).write("/f", *upload(CONTENT[1:]))
         assert written.inode.blob.placement == ErasurePlacement(4, 2, CHUNK)
 
 
@@ -420,7 +424,7 @@ class TestInS3(CodedCase):
         feeds = [Feed() for _ in range(4)]
         writing = [
             Deferred.fromCoroutine(
-                self.filesystem.put_file(ALICE, f"/{number}", upload(aiter(feed), coding=CODED))  # type: ignore[arg-type]
+                self.filesystem.session(ALICE).write(f"/{number}", *upload(aiter(feed), coding=CODED))  # type: ignore[arg-type]
             )
             for number, feed in enumerate(feeds)
         ]

@@ -1,34 +1,35 @@
 """A write never recreates a private directory that was moved or removed while its body arrived."""
 
 from callfs.errors import Conflict
-from callfs.fs.types import MoveRequest, Replacement, Upload
+from callfs.fs.types import MoveRequest, Replacement
 from callfs.metadata.commands import AttributeChanges
 from callfs.model import NO_PRECONDITIONS
-from tests.support.engine import ALICE, EngineCase, outcome, started
+from tests.support.engine import ALICE, EngineCase, as_write, outcome, started
 
 
 class TestConfinedWrites(EngineCase):
     async def directory(self, path, mode):
-        await self.filesystem.create_directory(ALICE, path)
-        await self.filesystem.set_attributes(ALICE, path, AttributeChanges(mode=mode))
+        await self.filesystem.session(ALICE).create_directory(path)
+        await self.filesystem.session(ALICE).set_attributes(path, AttributeChanges(mode=mode))
 
     def move(self, source, destination):
-        return self.filesystem.move(ALICE, MoveRequest(source=source, destination=destination))
+        return self.filesystem.session(ALICE).move(MoveRequest(source=source, destination=destination))
 
-    def upload(self, interfere):
+    def upload(self, interfere, **options):
         async def body():
             yield b"secret"
             await interfere()
 
-        return Upload(body=body(), max_size=6)
+        return as_write(body(), max_size=6, **options)
 
     async def test_moved_or_removed(self):
-        for write, interfere in (
-            (self.filesystem.put_file, lambda: self.move("/d", "/e")),
-            (self.filesystem.create_file, lambda: self.filesystem.remove(ALICE, "/d")),
+        for create_only, interfere in (
+            (False, lambda: self.move("/d", "/e")),
+            (True, lambda: self.filesystem.session(ALICE).remove("/d")),
         ):
             await self.directory("/d", 0o700)
-            await self.refused(Conflict, write(ALICE, "/d/new/f", self.upload(interfere)))
+            write = self.upload(interfere, create_only=create_only)
+            await self.refused(Conflict, self.filesystem.session(ALICE).write("/d/new/f", *write))
             assert await self.store.get("/d") is None
 
     async def test_replaced_by_a_public_directory(self):
@@ -37,20 +38,20 @@ class TestConfinedWrites(EngineCase):
             await self.directory("/d", 0o755)
 
         await self.directory("/d", 0o700)
-        await self.refused(Conflict, self.filesystem.put_file(ALICE, "/d/f", self.upload(swap)))
+        await self.refused(Conflict, self.filesystem.session(ALICE).write("/d/f", *self.upload(swap)))
 
     async def test_public_directory_is_recreated(self):
         await self.directory("/d", 0o700)
         await self.directory("/d/public", 0o755)
         upload = self.upload(lambda: self.move("/d/public", "/e"))
-        assert (await self.filesystem.put_file(ALICE, "/d/public/f", upload)).created
+        assert (await self.filesystem.session(ALICE).write("/d/public/f", *upload)).created
 
     async def test_copy(self):
         source = (await self.put("/f", b"x" * 100_000)).inode
         await self.directory("/d", 0o700)
         self.backend.steps.hold("commit")
         storing = self.backend.steps.arrival("commit")
-        copying = started(outcome(self.filesystem.copy(ALICE, Replacement(source, "/d/f"))))
+        copying = started(outcome(self.filesystem.session(ALICE).copy(Replacement(source, "/d/f"))))
         await storing
         await self.move("/d", "/e")
         self.backend.steps.release("commit")
@@ -59,14 +60,14 @@ class TestConfinedWrites(EngineCase):
 
     async def test_moved_after_the_condition_was_checked(self):
         await self.directory("/d", 0o700)
-        conditions = await self.filesystem.confine(ALICE, "/d/new", "/d", NO_PRECONDITIONS)
+        conditions = await self.filesystem.session(ALICE).confine("/d/new", "/d", NO_PRECONDITIONS)
         await self.move("/d", "/e")
-        await self.refused(Conflict, self.filesystem.create_directory(ALICE, "/d/new", conditions))
+        await self.refused(Conflict, self.filesystem.session(ALICE).create_directory("/d/new", conditions))
 
     async def test_writes_succeed_during_a_rolling_upgrade(self):
         self.store.inner.version = 5
         await self.directory("/d", 0o700)
         upload = self.upload(lambda: self.directory("/other", 0o755))
-        assert (await self.filesystem.put_file(ALICE, "/d/f", upload)).created
-        conditions = await self.filesystem.confine(ALICE, "/d/new", "/d", NO_PRECONDITIONS)
-        assert (await self.filesystem.create_directory(ALICE, "/d/new", conditions)).created
+        assert (await self.filesystem.session(ALICE).write("/d/f", *upload)).created
+        conditions = await self.filesystem.session(ALICE).confine("/d/new", "/d", NO_PRECONDITIONS)
+        assert (await self.filesystem.session(ALICE).create_directory("/d/new", conditions)).created

@@ -15,6 +15,7 @@ from callfs.errors import (
     NotAFile,
     PreconditionFailed,
 )
+from callfs.fs.write.spec import WriteSpec
 from callfs.model import Preconditions
 from callfs.runtime.deferreds import returns_deferred
 from tests.support.engine import ALICE, BOB, NODE, SteppedBackend, started
@@ -55,7 +56,11 @@ class TestCopying(NodesCase):
 
     async def copy(self, source: str = "/f", path: str = "/g", **options: object) -> object:
         """Copy a file through the second node, to S3."""
-        return await self.nodes[SECOND].copy_file(BOB, source, path, **{"backend": "s3", **options})  # type: ignore
+        return (
+            await self.nodes[SECOND]
+            .session(BOB)
+            .copy_file(source, path, WriteSpec(create_only=True, **{"backend": "s3", **options}))
+        )  # type: ignore
 
     async def test_without_the_bytes(self) -> None:
         """A copy from S3 to S3 is made there; it is the caller's new file with the same content, tag and type."""
@@ -140,5 +145,5 @@ class TestCopying(NodesCase):
         await self.refused(CancelledError, copying)
         self.s3.steps.release("copy")
         await self.nodes[SECOND].wait_for_background_tasks()
-        assert (await self.nodes[NODE].stat(ALICE, "/g")).size == 7
+        assert (await self.nodes[NODE].session(ALICE).stat("/g")).size == 7
         await self.all_named()

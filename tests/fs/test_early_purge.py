@@ -72,7 +72,7 @@ class PurgeCase(HistoryCase):
         self.addCleanup(task.deferLater, reactor, 0)
         for number in range(10):
             await self.discard(f"/{number}")
-        self.context = replace(self.filesystem._context, clock=reactor, metrics=Metrics())
+        self.context = replace(self.filesystem.context, clock=reactor, metrics=Metrics())
         self.disk, self.space = Disk(self.backend), StoreSpace(GIB, 0, MIB, MIB)
         trimmer = FeedTrimmer(self.store, 1000, GIB, self.now, reactor, Metrics())
         tools = StoreTools(measure=self.measure_store, vacuum=lambda: succeed(None), trim_feed=trimmer.trim)
@@ -198,7 +198,7 @@ class TestDisk(PurgeCase):
         await self.advance(5)
         for _ in range(6):
             await self.put("/job", bytes(8 * FILE), BOB)
-            await self.filesystem.remove(BOB, "/job")
+            await self.filesystem.session(BOB).remove("/job")
         await self.disk.leave(MIB)
         assert await self.ask(Resource.DISK, 32 * FILE)
         assert (await held_by("alice"), await held_by("bob")) == (10, 2)
@@ -240,7 +240,7 @@ class TestCluster(NodesCase):
         await self.set_policy(**policy)
         for number in range(6):
             await self.put_at(NODE, f"/{number}", bytes(FILE), declared_size=FILE)
-            await self.filesystem.remove(ALICE, f"/{number}")
+            await self.filesystem.session(ALICE).remove(f"/{number}")
         await self.heartbeat(report=NodeReport(others_free, GIB))
         self.disk = Disk(self.backend)
         await self.disk.leave(2 * MIB - 2 * FILE)
@@ -306,7 +306,7 @@ class TestQuota(PurgeCase):
         assert await self.items() == 9
 
     async def test_expired_items_go_first(self):
-        await self.filesystem.create_directory(ALICE, "/brief")
+        await self.filesystem.session(ALICE).create_directory("/brief")
         await self.store.apply(
             SetDirectory(at=self.now(), principal=ADMIN, path="/brief", history=HistoryPolicy(1))
         )

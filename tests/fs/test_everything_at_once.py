@@ -9,6 +9,7 @@ from twisted.internet.defer import Deferred, gatherResults
 
 from callfs.errors import CallFSError, InsufficientStorage, MetadataUnavailable, PeerUnavailable
 from callfs.jobs.maintenance.janitor import Janitor
+from callfs.jobs.redundancy.drain import drain_batch
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.storage.placement.rules import lacks_replica
 from callfs.storage.settings import JanitorSettings
@@ -83,7 +84,7 @@ class TestTogether(NodesCase):
             case 3:
                 await self.move_at(node, path, path, principal=ADMIN, backend="s3")
             case 4:
-                await self.nodes[node].drain_batch(random.choice(NODES), random.choice([None, S3]), "", 10)
+                await drain_batch(self.nodes[node].context, random.choice(NODES), random.choice([None, S3]), "", 10)
             case 5:
                 await self.move_at(node, "/d", "/d", principal=ADMIN, instance=random.choice(NODES))
             case 6:
@@ -153,7 +154,7 @@ class TestTogether(NodesCase):
         # What was refused its name while its node was down couldn't be taken back: that is the sweep's.
         left = there - named
         assert len(left) <= sum(self.counts[name].of["error", "engine", "discard_failed"] for name in NODES)
-        await self.filesystem.remove(ALICE, "/d", recursive=True)
+        await self.filesystem.session(ALICE).remove("/d", recursive=True)
         await self.clear_away(left)
 
     async def all_ids(self) -> set[str]:

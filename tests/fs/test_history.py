@@ -43,15 +43,15 @@ class HistoryCase(EngineCase):
 
     async def remove(self, path, principal=ADMIN):
         await self.advance(1)
-        return await self.filesystem.remove(principal, path, recursive=True)
+        return await self.filesystem.session(principal).remove(path, recursive=True)
 
     async def move(self, source, destination):
         await self.advance(1)
         request = MoveRequest(source=source, destination=destination, overwrite_tree=True, create_parents=True)
-        await self.filesystem.move(ADMIN, request)
+        await self.filesystem.session(ADMIN).move(request)
 
     async def grant(self, path, subject, level):
-        await change_grants(self.filesystem._context, ADMIN, path, {subject: level})
+        await change_grants(self.filesystem.context, ADMIN, path, {subject: level})
 
     async def listed(self, principal=ADMIN, path="/", **options):
         found, cursor = [], None
@@ -132,9 +132,11 @@ class TestListing(HistoryCase):
 
     async def test_a_copy_leaves_no_history(self):
         await self.put("/d/f")
-        source = await self.filesystem.stat(ALICE, "/d/f")
+        source = await self.filesystem.session(ALICE).stat("/d/f")
         conditions = Preconditions(if_match=(source.etag,))
-        await self.filesystem.copy(ALICE, Replacement(source=source, destination="/g", of_source=conditions))
+        await self.filesystem.session(ALICE).copy(
+            Replacement(source=source, destination="/g", of_source=conditions)
+        )
         assert await self.content("/g") == b"content"
         assert await self.listed() == []
 
@@ -168,7 +170,7 @@ class TestVisibility(HistoryCase):
 
     async def test_a_private_directory_protects_its_history_after_it_is_gone(self):
         await self.put("/team/private/f")
-        await self.filesystem.set_attributes(ALICE, "/team/private", AttributeChanges(mode=0o700))
+        await self.filesystem.session(ALICE).set_attributes("/team/private", AttributeChanges(mode=0o700))
         await self.grant("/team", "user:bob", Level.MANAGE)
         item = await self.remove("/team/private/f")
         await self.assert_hidden(BOB, item)
@@ -185,7 +187,7 @@ class TestVisibility(HistoryCase):
         await self.refused(PermissionDenied, self.history.open(CARL, item.path, item.version))
         await self.put("/team/f", b"other")
         await self.history.restore(CARL, "/team/f", item.version, overwrite=True)
-        await self.refused(PermissionDenied, self.filesystem.open(CARL, "/team/f"))
+        await self.refused(PermissionDenied, self.filesystem.session(CARL).open("/team/f"))
         assert await self.content("/team/f") == b"content"
 
     async def test_a_deleted_directory_shows_only_entries_that_could_be_changed(self):
@@ -231,7 +233,7 @@ class TestVisibility(HistoryCase):
         await self.refused(LinkNotFound, links.find(issued.token))
         key = ADMIN.with_key("key", Level.WRITE, "/d")
         assert [each.path async for each in links.usable_links(key)] == [None]
-        assert (await self.filesystem.list_page(CARL, "/", recursive=True)).entries == []
+        assert (await self.filesystem.session(CARL).list_page("/", recursive=True)).entries == []
         await self.history.restore(ALICE, "/d")
         assert await read_all(await self.filesystem.redeem_link(issued.token)) == b"content"
         assert await self.content("/d/e/f", CARL) == b"content"
@@ -254,7 +256,7 @@ class TestVisibility(HistoryCase):
         await self.put(f"{deep}/f")
         await self.grant("/team", "user:carl", Level.WRITE)
         for path in (deep, deep[:-2]):
-            await self.filesystem.set_attributes(ALICE, path, AttributeChanges(mode=0o700))
+            await self.filesystem.session(ALICE).set_attributes(path, AttributeChanges(mode=0o700))
         await self.assert_hidden(CARL, await self.remove(f"{deep}/f"))
         await self.history.restore(ALICE, f"{deep}/f")
 

@@ -22,7 +22,7 @@ class HistoryCase(QuotaCase):
     async def setUp(self):
         await super().setUp()
         self.usage = self.filesystem.usage
-        await self.filesystem.create_directory(ALICE, "/firm")
+        await self.filesystem.session(ALICE).create_directory("/firm")
         for path, policy in [
             ("/", HistoryPolicy(3600, overwrites=True)),
             ("/firm", HistoryPolicy(3600, firm=True)),
@@ -30,7 +30,7 @@ class HistoryCase(QuotaCase):
             await self.store.apply(SetDirectory(at=self.now(), principal=ADMIN, path=path, history=policy))
 
     def remove(self, path, principal=ALICE):
-        return self.filesystem.remove(principal, path, recursive=True)
+        return self.filesystem.session(principal).remove(path, recursive=True)
 
     async def history_of(self, path, principal=ALICE):
         return (await self.usage.of_path(principal, path))[1].history

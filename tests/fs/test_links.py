@@ -20,8 +20,8 @@ from callfs.errors import (
     NotAFile,
     PeerUnavailable,
 )
-from callfs.fs.filesystem import MoveRequest, OpenFile
 from callfs.fs.links.tokens import LinkTokens, parse_token, token_hash
+from callfs.fs.types import MoveRequest, OpenFile
 from callfs.metadata.commands import AttributeChanges
 from callfs.model import Link, Principal
 from tests.support.engine import ADMIN, ALICE, BOB, START_AT, EngineCase, outcome, read_all, settled, started
@@ -206,7 +206,7 @@ class TestRedeem(LinkCase):
     async def test_follows_the_file(self) -> None:
         """A link follows a rename, and gives the content that the file has then."""
         token = await self.issue()
-        await self.filesystem.move(ALICE, MoveRequest(source="/f", destination="/g"))
+        await self.filesystem.session(ALICE).move(MoveRequest(source="/f", destination="/g"))
         await self.put("/g", b"new")
         await self.put("/f", b"another file")
         opened = await self.filesystem.redeem_link(token)
@@ -231,12 +231,12 @@ class TestRedeem(LinkCase):
     async def change(self, path: str, mode: int) -> None:
         """Alice changes who may read something."""
         attributes = AttributeChanges(mode=mode)
-        await self.filesystem.move(ALICE, MoveRequest(source=path, destination=path, attributes=attributes))
+        await self.filesystem.session(ALICE).move(MoveRequest(source=path, destination=path, attributes=attributes))
 
     async def test_dies_with_the_file(self) -> None:
         """After a delete the link is unknown, also when another file takes the path."""
         token = await self.issue()
-        await self.filesystem.remove(ALICE, "/f")
+        await self.filesystem.session(ALICE).remove("/f")
         await self.refused(LinkNotFound, self.filesystem.redeem_link(token))
         await self.put("/f", b"another")
         await self.refused(LinkNotFound, self.filesystem.redeem_link(token))
@@ -249,7 +249,7 @@ class TestRedeem(LinkCase):
         arrival = self.store.steps.arrival("ConsumeLink")
         redeeming = started(self.filesystem.redeem_link(token))
         await arrival
-        await self.filesystem.remove(ALICE, "/f")
+        await self.filesystem.session(ALICE).remove("/f")
         self.store.steps.release("ConsumeLink")
         await self.refused(LinkNotFound, redeeming)
         assert self.backend.readers == set()

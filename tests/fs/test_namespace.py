@@ -23,7 +23,8 @@ from callfs.errors import (
     PreconditionFailed,
     ResourceLocked,
 )
-from callfs.fs.filesystem import MoveRequest
+from callfs.fs.types import MoveRequest
+from callfs.fs.write.spec import WriteSpec
 from callfs.metadata.commands import AttributeChanges
 from callfs.model import Preconditions
 from callfs.storage import tree_walk
@@ -40,15 +41,15 @@ class TestCopy(EngineCase):
 
     async def test_copy(self) -> None:
         """A new file of the caller's, with content, type and entity tag of the source, and bytes of its own."""
-        written = await self.filesystem.copy_file(BOB, "/source", "/d/copy")
-        source = await self.filesystem.stat(ALICE, "/source")
+        written = await self.filesystem.session(BOB).copy_file("/source", "/d/copy", WriteSpec(create_only=True))
+        source = await self.filesystem.session(ALICE).stat("/source")
         assert written.created
         assert written.inode.owner == "bob"
         assert written.inode.content_type == "image/png"
         assert written.inode.etag == source.etag
         assert written.inode.blob.sha256 == source.blob.sha256
         assert written.inode.blob.id != source.blob.id
-        await self.filesystem.remove(ALICE, "/source")
+        await self.filesystem.session(ALICE).remove("/source")
         await self.backend.inner.delete(source.blob.id)
         assert await self.content("/d/copy") == self.data
         assert self.backend.readers == set()
@@ -57,33 +58,40 @@ class TestCopy(EngineCase):
         """Inside the same private directory, the copy needs no protection of its own."""
         await self.put("/private/inner/file")
         private = MoveRequest(source="/private", destination="/private", attributes=AttributeChanges(mode=0o750))
-        await self.filesystem.move(ALICE, private)
+        await self.filesystem.session(ALICE).move(private)
         for path, mode in (("/copy", 0o600), ("/private-not/copy", 0o600), ("/private/copy", 0o644)):
-            assert (await self.filesystem.copy_file(ALICE, "/private/inner/file", path)).inode.mode == mode
+            assert (
+                await self.filesystem.session(ALICE).copy_file(
+                    "/private/inner/file", path, WriteSpec(create_only=True)
+                )
+            ).inode.mode == mode
 
     async def test_empty(self) -> None:
         """An empty file can be copied."""
         await self.put("/empty", b"")
-        await self.filesystem.copy_file(ALICE, "/empty", "/copy")
+        await self.filesystem.session(ALICE).copy_file("/empty", "/copy", WriteSpec(create_only=True))
         assert await self.content("/copy") == b""
 
     async def test_refusals(self) -> None:
         """No source, a directory, something there already, an unknown backend, a condition that fails."""
-        copy = self.filesystem.copy_file
-        await self.refused(FileNotFound, copy(ALICE, "/x", "/copy"))
-        await self.refused(NotAFile, copy(ALICE, "/", "/copy"))
-        await self.refused(FileAlreadyExists, copy(ALICE, "/source", "/source"))
-        await self.refused(ParentNotADirectory, copy(ALICE, "/source", "/source/x"))
-        await self.refused(BadRequest, copy(ALICE, "/source", "/copy", backend="s3"))
+
+        def copy(source, path, **options):
+            return self.filesystem.session(ALICE).copy_file(source, path, WriteSpec(create_only=True, **options))
+
+        await self.refused(FileNotFound, copy("/x", "/copy"))
+        await self.refused(NotAFile, copy("/", "/copy"))
+        await self.refused(FileAlreadyExists, copy("/source", "/source"))
+        await self.refused(ParentNotADirectory, copy("/source", "/source/x"))
+        await self.refused(BadRequest, copy("/source", "/copy", backend="s3"))
         failing = Preconditions(if_match=("*",))
-        await self.refused(PreconditionFailed, copy(ALICE, "/source", "/copy", preconditions=failing))
+        await self.refused(PreconditionFailed, copy("/source", "/copy", preconditions=failing))
         await self.nothing_left()
 
     async def test_snapshot(self) -> None:
         """The copy is what the source was when it was opened, whatever is written meanwhile."""
         self.backend.steps.hold("read")
         arrival = self.backend.steps.arrival("read")
-        copy = started(self.filesystem.copy_file(ALICE, "/source", "/copy"))
+        copy = started(self.filesystem.session(ALICE).copy_file("/source", "/copy", WriteSpec(create_only=True)))
         await arrival
         await self.put("/source", b"new")
         self.backend.steps.release("read")
@@ -92,26 +100,31 @@ class TestCopy(EngineCase):
 
     async def test_rotten_source(self) -> None:
         """Bytes that aren't what was stored are not copied; the log and a metric say so."""
-        original = (await self.filesystem.stat(ALICE, "/source")).blob.id
+        original = (await self.filesystem.session(ALICE).stat("/source")).blob.id
         await self.backend.inner.delete(original)
         staged = await self.backend.inner.stage(original)
         await staged.write(b"?" * len(self.data))
         await staged.commit()
-        await self.refused(ContentLost, self.filesystem.copy_file(ALICE, "/source", "/copy"))
+        await self.refused(
+            ContentLost, self.filesystem.session(ALICE).copy_file("/source", "/copy", WriteSpec(create_only=True))
+        )
         assert self.metrics.of["error", "engine", "blob_checksum_mismatch"] == 1
         await self.nothing_left()
 
     async def test_read_fails(self) -> None:
         """A read that fails half-way leaves nothing."""
         self.backend.steps.fail("read", None, PeerUnavailable("input/output error"))
-        await self.refused(PeerUnavailable, self.filesystem.copy_file(ALICE, "/source", "/copy"))
+        await self.refused(
+            PeerUnavailable,
+            self.filesystem.session(ALICE).copy_file("/source", "/copy", WriteSpec(create_only=True)),
+        )
         await self.nothing_left()
 
     async def test_client_gone(self) -> None:
         """A client that goes during the copying leaves nothing."""
         self.backend.steps.hold("read")
         arrival = self.backend.steps.arrival("read")
-        copy = started(self.filesystem.copy_file(ALICE, "/source", "/copy"))
+        copy = started(self.filesystem.session(ALICE).copy_file("/source", "/copy", WriteSpec(create_only=True)))
         await arrival
         copy.cancel()
         await self.refused(CancelledError, copy)
@@ -121,8 +134,8 @@ class TestCopy(EngineCase):
 class TestDirectories(EngineCase):
     async def test_make(self) -> None:
         """A directory with its parents; one that is there stays."""
-        made = await self.filesystem.create_directory(ALICE, "/a/b")
-        again = await self.filesystem.create_directory(BOB, "/a/b")
+        made = await self.filesystem.session(ALICE).create_directory("/a/b")
+        again = await self.filesystem.session(BOB).create_directory("/a/b")
         assert (made.created, again.created) == (True, False)
         assert again.inode == made.inode
         assert self.metrics.of["file", "create", "metadata"] == 1
@@ -130,41 +143,41 @@ class TestDirectories(EngineCase):
     async def test_refusals(self) -> None:
         """A file is there, or above."""
         await self.put("/f")
-        await self.refused(FileAlreadyExists, self.filesystem.create_directory(ALICE, "/f"))
-        await self.refused(ParentNotADirectory, self.filesystem.create_directory(ALICE, "/f/d"))
+        await self.refused(FileAlreadyExists, self.filesystem.session(ALICE).create_directory("/f"))
+        await self.refused(ParentNotADirectory, self.filesystem.session(ALICE).create_directory("/f/d"))
         assert self.locks.held == []
 
     async def test_root(self) -> None:
         """The root is always there."""
-        assert not (await self.filesystem.create_directory(ALICE, "/")).created
+        assert not (await self.filesystem.session(ALICE).create_directory("/")).created
 
 
 class TestRemove(EngineCase):
     async def test_file(self) -> None:
         """A file goes, its blob is garbage, the janitor is told."""
         await self.put("/f")
-        await self.filesystem.remove(ALICE, "/f")
-        await self.refused(FileNotFound, self.filesystem.stat(ALICE, "/f"))
+        await self.filesystem.session(ALICE).remove("/f")
+        await self.refused(FileNotFound, self.filesystem.session(ALICE).stat("/f"))
         assert self.kicks == 1
         assert self.metrics.of["file", "delete", "localfs"] == 1
 
     async def test_tree(self) -> None:
         """A tree goes when that is said."""
         await self.put("/d/e/f")
-        await self.refused(DirectoryNotEmpty, self.filesystem.remove(ALICE, "/d"))
-        await self.filesystem.remove(ALICE, "/d", recursive=True)
-        await self.refused(FileNotFound, self.filesystem.stat(ALICE, "/d/e/f"))
+        await self.refused(DirectoryNotEmpty, self.filesystem.session(ALICE).remove("/d"))
+        await self.filesystem.session(ALICE).remove("/d", recursive=True)
+        await self.refused(FileNotFound, self.filesystem.session(ALICE).stat("/d/e/f"))
 
     async def test_refusals(self) -> None:
         """Nothing there, the root, another's, a file with a slash, a condition that fails; nothing is removed."""
         await self.put("/f")
-        remove = self.filesystem.remove
-        await self.refused(FileNotFound, remove(ALICE, "/x"))
-        await self.refused(BadRequest, remove(ADMIN, "/", recursive=True))
-        await self.refused(PermissionDenied, remove(BOB, "/f"))
-        await self.refused(NotADirectory, remove(ALICE, "/f", directory_expected=True))
+        session = self.filesystem.session
+        await self.refused(FileNotFound, session(ALICE).remove("/x"))
+        await self.refused(BadRequest, session(ADMIN).remove("/", recursive=True))
+        await self.refused(PermissionDenied, session(BOB).remove("/f"))
+        await self.refused(NotADirectory, session(ALICE).remove("/f", directory_expected=True))
         failing = Preconditions(if_match=('"x"',))
-        await self.refused(PreconditionFailed, remove(ALICE, "/f", preconditions=failing))
+        await self.refused(PreconditionFailed, session(ALICE).remove("/f", preconditions=failing))
         assert self.kicks == 0
         assert await self.content("/f") == b"content"
         assert self.locks.held == []
@@ -174,7 +187,7 @@ class TestMove(EngineCase):
     async def move(self, source: str, destination: str, principal: Any = ALICE, **options: Any) -> Any:
         """Move something."""
         request = MoveRequest(source=source, destination=destination, **options)
-        return await self.filesystem.move(principal, request)
+        return await self.filesystem.session(principal).move(request)
 
     async def test_file(self) -> None:
         """A file moves; identity, entity tag and blob stay, no byte travels."""
@@ -239,9 +252,9 @@ class TestChangesOfNames(EngineCase):
         """By command."""
         filesystem = self.filesystem
         return {
-            "CreateDirectory": lambda: filesystem.create_directory(ALICE, "/d/new"),
-            "Remove": lambda: filesystem.remove(ALICE, "/d/f"),
-            "Move": lambda: filesystem.move(ALICE, MoveRequest(source="/d/f", destination="/d/moved")),
+            "CreateDirectory": lambda: filesystem.session(ALICE).create_directory("/d/new"),
+            "Remove": lambda: filesystem.session(ALICE).remove("/d/f"),
+            "Move": lambda: filesystem.session(ALICE).move(MoveRequest(source="/d/f", destination="/d/moved")),
         }
 
     async def test_locked(self) -> None:
@@ -317,19 +330,20 @@ class TestListing(EngineCase):
         files = [make.create(f"{home}/{number}", "bob") for home in homes for number in range(40)]
         await gatherResults([self.store.apply(command) for command in files])
         await gatherResults([self.store.apply(make.change(home, "bob", mode=0o700)) for home in homes])
-        page = await self.filesystem.list_page(ALICE, "/home", recursive=True)
+        page = await self.filesystem.session(ALICE).list_page("/home", recursive=True)
         assert [inode.path for inode in page.entries] == homes
         assert self.store.walked < 600
 
     async def test_paths_that_a_move_made_too_long(self) -> None:
         """A directory that no request can name is shown, but not what is in it: a cursor couldn't say where."""
         above = "/" + "/".join(["x" * 200] * 20)
-        await self.filesystem.create_directory(ALICE, above)
+        await self.filesystem.session(ALICE).create_directory(above)
         await self.put("/long/" + "/".join(["y" * 200] * 8))
-        await self.filesystem.move(ALICE, MoveRequest(source="/long", destination=f"{above}/b"))
+        await self.filesystem.session(ALICE).move(MoveRequest(source="/long", destination=f"{above}/b"))
         for principal in (ALICE, ADMIN):
             shown = [
-                inode.path for inode in (await self.filesystem.list_page(principal, above, recursive=True)).entries
+                inode.path
+                for inode in (await self.filesystem.session(principal).list_page(above, recursive=True)).entries
             ]
             assert shown == [f"{above}/b", f"{above}/b/{'y' * 200}"]
 
@@ -343,7 +357,7 @@ class TestListing(EngineCase):
         """All pages of a listing."""
         found, after = [], ""
         while True:
-            page = await self.filesystem.list_page(BOB, path, after=after, limit=limit, **options)
+            page = await self.filesystem.session(BOB).list_page(path, after=after, limit=limit, **options)
             assert page.directory.path == path
             found.append([inode.path for inode in page.entries])
             if page.after is None:
@@ -372,38 +386,38 @@ class TestListing(EngineCase):
 
     async def test_empty(self) -> None:
         """An empty directory is one empty page."""
-        await self.filesystem.create_directory(ALICE, "/empty")
+        await self.filesystem.session(ALICE).create_directory("/empty")
         assert await self.pages("/empty", 10) == [[]]
 
     async def test_refusals(self) -> None:
         """Nothing there, or a file."""
-        await self.refused(FileNotFound, self.filesystem.list_page(ALICE, "/x"))
-        await self.refused(NotADirectory, self.filesystem.list_page(ALICE, "/b"))
+        await self.refused(FileNotFound, self.filesystem.session(ALICE).list_page("/x"))
+        await self.refused(NotADirectory, self.filesystem.session(ALICE).list_page("/b"))
 
     async def test_moved_while_it_is_read(self) -> None:
         """A directory that is moved away while its page is read isn't there: it never looks empty."""
         for step, recursive in (("list_children", False), ("walk", True)):
             self.store.steps.hold(step)
             arrival = self.store.steps.arrival(step)
-            listing = started(self.filesystem.list_page(BOB, "/a", recursive=recursive))
+            listing = started(self.filesystem.session(BOB).list_page("/a", recursive=recursive))
             await arrival
-            await self.filesystem.move(ALICE, MoveRequest(source="/a", destination="/moved"))
+            await self.filesystem.session(ALICE).move(MoveRequest(source="/a", destination="/moved"))
             self.store.steps.release(step)
             assert isinstance(await outcome(listing), FileNotFound)
-            await self.filesystem.move(ALICE, MoveRequest(source="/moved", destination="/a"))
+            await self.filesystem.session(ALICE).move(MoveRequest(source="/moved", destination="/a"))
 
     async def test_replaced_while_it_is_read(self) -> None:
         """A directory in whose place another comes while its page is read is listed as the new one."""
         self.store.steps.hold("walk")
         arrival = self.store.steps.arrival("walk")
-        listing = started(self.filesystem.list_page(BOB, "/a", recursive=True))
+        listing = started(self.filesystem.session(BOB).list_page("/a", recursive=True))
         await arrival
-        await self.filesystem.remove(ALICE, "/a", recursive=True)
+        await self.filesystem.session(ALICE).remove("/a", recursive=True)
         await self.put("/a/new")
         self.store.steps.release("walk")
         page = await listing
         assert [inode.path for inode in page.entries] == ["/a/new"]
-        assert page.directory == await self.filesystem.stat(ALICE, "/a")
+        assert page.directory == await self.filesystem.session(ALICE).stat("/a")
 
 
 class TestPrivateSubtrees(EngineCase):
@@ -413,10 +427,10 @@ class TestPrivateSubtrees(EngineCase):
             await self.put(path)
         for path in ("/a", "/b/a"):
             private = MoveRequest(source=path, destination=path, attributes=AttributeChanges(mode=0o700))
-            await self.filesystem.move(ALICE, private)
+            await self.filesystem.session(ALICE).move(private)
         visible = ["/a", "/a.txt", "/b", "/b/a", "/b/a-b", "/b/a-b/public"]
         for after in ("", *visible, "/a.", "/a/", "/a/sub", "/a/sub.", "/b/a."):
-            page = await self.filesystem.list_page(BOB, "/", recursive=True, after=after)
+            page = await self.filesystem.session(BOB).list_page("/", recursive=True, after=after)
             assert [inode.path for inode in page.entries] == [path for path in visible if path > after], after
 
 
@@ -438,5 +452,5 @@ class TestGarbageDelay(EngineCase):
         filesystem = self.make_filesystem(settings=EngineSettings(instance_id=NODE, garbage_delay_seconds=5))
         await self.put("/f")
         apply = self.store.apply = mock.Mock(wraps=self.store.apply)
-        await filesystem.remove(ALICE, "/f")
+        await filesystem.session(ALICE).remove("/f")
         assert apply.call_args.args[0].garbage_not_before_at == self.now() + 5 * SECOND

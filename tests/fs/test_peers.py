@@ -18,7 +18,9 @@ from callfs.errors import (
     PeerUnavailable,
     PreconditionFailed,
 )
-from callfs.fs.filesystem import NoPeers, OpenFile
+from callfs.fs.types import OpenFile
+from callfs.fs.write.spec import WriteSpec
+from callfs.jobs.redundancy.drain import drain_batch
 from callfs.metadata.features import Feature
 from callfs.model import Preconditions
 from tests.support.engine import (
@@ -26,6 +28,7 @@ from tests.support.engine import (
     ALICE,
     NODE,
     Feed,
+    as_write,
     chunks,
     outcome,
     read_all,
@@ -48,7 +51,7 @@ class TestReading(NodesCase):
             assert await self.read_at(name, "/s3") == b"on s3"
             for holder in NODES:
                 assert await self.read_at(name, f"/{holder}") == holder.encode() * 100_000
-                opened = await self.nodes[name].open(ALICE, f"/{holder}")
+                opened = await self.nodes[name].session(ALICE).open(f"/{holder}")
                 assert await opened.reader.read(3, 5) == b"e-" + holder[-1:].encode() + b"no"
                 opened.reader.close()
         await self.all_named()
@@ -57,8 +60,8 @@ class TestReading(NodesCase):
         """While its holder is down a file can be looked up, not read, and nothing is called lost."""
         await self.put_at(SECOND, "/f")
         self.network.down.add(SECOND)
-        assert (await self.filesystem.stat(ALICE, "/f")).size == 7
-        await self.refused(PeerUnavailable, self.filesystem.open(ALICE, "/f"))
+        assert (await self.filesystem.session(ALICE).stat("/f")).size == 7
+        await self.refused(PeerUnavailable, self.filesystem.session(ALICE).open("/f"))
         assert self.metrics.of["error", "engine", "blob_missing"] == 0
         assert await self.read_at(SECOND, "/f") == b"content"
 
@@ -66,7 +69,7 @@ class TestReading(NodesCase):
         """A node that doesn't answer is waited for no longer than file_op_timeout."""
         await self.put_at(SECOND, "/f")
         self.disks[SECOND].steps.hold("open")
-        opening = started(self.filesystem.open(ALICE, "/f"))
+        opening = started(self.filesystem.session(ALICE).open("/f"))
         await self.advance(9.9)
         assert not opening.called
         await self.advance(0.2)
@@ -77,7 +80,7 @@ class TestReading(NodesCase):
     async def test_holder_breaks_off(self) -> None:
         """Bytes that stop in mid-stream are an error, never a short file."""
         await self.put_at(SECOND, "/f", CHUNKED)
-        opened = await self.filesystem.open(ALICE, "/f")
+        opened = await self.filesystem.session(ALICE).open("/f")
         assert await opened.reader.read(0, 3) == b"con"
         self.network.down.add(SECOND)
         await self.refused(PeerUnavailable, opened.reader.read(3, 4))
@@ -89,13 +92,6 @@ class TestReading(NodesCase):
         self.nodes[SECOND] = self.make_node(SECOND, backends={"localfs": self.disks[SECOND]})
         await self.refused(PeerUnavailable, self.read_at(SECOND, "/f"))
         await self.refused(PeerUnavailable, self.put_at(SECOND, "/f", b"new"))
-
-    async def test_alone(self) -> None:
-        """A node that is alone knows nobody but itself."""
-        peers = NoPeers(NODE, "https://here")
-        assert await peers.known() == {NODE: "https://here"}
-        await self.refused(PeerUnavailable, peers.blobs(SECOND))
-        await peers.close()
 
     async def test_endpoints(self) -> None:
         """Where a node is reached is what its peers know."""
@@ -139,7 +135,7 @@ class TestCopies(NodesCase):
     async def test_replica_when_the_holder_is_silent(self) -> None:
         """A silent holder delays the read by only 300 ms."""
         self.disks[SECOND].steps.hold("open")
-        opening = started(self.filesystem.open(ALICE, "/f"))
+        opening = started(self.filesystem.session(ALICE).open("/f"))
         await self.advance(0.31)
         assert await read_all(await opening) == b"content"
         self.disks[SECOND].steps.release("open")
@@ -150,13 +146,13 @@ class TestCopies(NodesCase):
         replica_on_disk = self.settings(SECOND, replica_backend="localfs", require_replica_success=True)
         self.nodes[SECOND] = self.make_node(SECOND, settings=replica_on_disk)
         await self.put_at(SECOND, "/g", b"content", backend="s3")
-        await self.filesystem.remove(ALICE, "/f")
+        await self.filesystem.session(ALICE).remove("/f")
         self.s3.steps.fail("open", PeerUnavailable("gone"))
         self.disks[SECOND].steps.hold("open")
         arrived = self.disks[SECOND].steps.arrival("open")
-        opening = started(self.filesystem.open(ALICE, "/g"))
+        opening = started(self.filesystem.session(ALICE).open("/g"))
         await arrived
-        await self.nodes[THIRD].drain_batch(SECOND, self.on(THIRD), "", 10)
+        await drain_batch(self.nodes[THIRD].context, SECOND, self.on(THIRD), "", 10)
         assert await self.places_of("/g") == [S3, self.on(THIRD)]
         self.s3.steps.fail("open", PeerUnavailable("gone"))
         self.disks[SECOND].steps.fail("open", BlobMissing("deleted"))
@@ -167,7 +163,7 @@ class TestCopies(NodesCase):
         """With all copies silent it is file_op_timeout in all, not for each."""
         self.disks[SECOND].steps.hold("open")
         self.s3.steps.hold("open")
-        opening = started(self.filesystem.open(ALICE, "/f"))
+        opening = started(self.filesystem.session(ALICE).open("/f"))
         await self.advance(5.1)
         await self.advance(5.0)
         await self.refused(PeerUnavailable, opening)
@@ -175,7 +171,7 @@ class TestCopies(NodesCase):
     async def open_chunked(self) -> OpenFile:
         """Open a file that is too large to be read when it is opened."""
         await self.put_at(SECOND, "/large", CHUNKED)
-        return await self.filesystem.open(ALICE, "/large")
+        return await self.filesystem.session(ALICE).open("/large")
 
     async def test_before_the_first_byte_and_after(self) -> None:
         """A holder that dies before the first byte, or in mid-stream: the second copy takes over at that byte."""
@@ -239,19 +235,19 @@ class TestCopies(NodesCase):
         await self.disks[SECOND].inner.delete(first.id)
         assert await self.read_at(NODE, "/f") == b"content"
         await self.s3.inner.delete(second.id)
-        await self.refused(ContentLost, self.filesystem.open(ALICE, "/f"))
+        await self.refused(ContentLost, self.filesystem.session(ALICE).open("/f"))
         assert self.metrics.of["error", "engine", "blob_missing"] == 1
 
     async def test_deleted_while_the_holder_is_down(self) -> None:
         """While the holder is down its file can be removed; the copy on S3 becomes garbage along with the first."""
         self.network.down.add(SECOND)
-        await self.filesystem.remove(ALICE, "/f")
+        await self.filesystem.session(ALICE).remove("/f")
         assert (await self.store.statistics()).garbage == 2
 
     async def test_copied_on_the_server(self) -> None:
         """A copy is made from whichever copy can be read."""
         self.network.down.add(SECOND)
-        await self.filesystem.copy_file(ALICE, "/f", "/g")
+        await self.filesystem.session(ALICE).copy_file("/f", "/g", WriteSpec(create_only=True))
         assert await self.read_at(THIRD, "/g") == b"content"
         assert await self.places_of("/g") == [self.on(NODE), S3]
 
@@ -283,15 +279,14 @@ class TestWriting(NodesCase):
                 assert await self.places_of("/f") == places
                 for reader in NODES:
                     assert await self.read_at(reader, "/f") == content
-            await self.filesystem.remove(ALICE, "/f")
+            await self.filesystem.session(ALICE).remove("/f")
         await self.all_named()
 
     async def test_small_bodies_at_hand(self) -> None:
         """A body that is in memory already goes where the old content is, too."""
         await self.put_at(SECOND, "/f", b"old")
-        await self.filesystem.put_file(ALICE, "/f", upload(chunks(b"new")))
-        body = upload(b"")
-        await self.filesystem.put_file(ALICE, "/f", type(body)(body=b"at hand", max_size=100))
+        await self.filesystem.session(ALICE).write("/f", *upload(chunks(b"new")))
+        await self.filesystem.session(ALICE).write("/f", *as_write(b"at hand"))
         assert await self.places_of("/f") == [self.on(SECOND)]
         assert await self.read_at(THIRD, "/f") == b"at hand"
         await self.all_named()
@@ -325,7 +320,7 @@ class TestWriting(NodesCase):
         """A creation whose path another node has filled meanwhile is refused as such, and leaves nothing."""
         self.disks[NODE].steps.hold("commit")
         arrival = self.disks[NODE].steps.arrival("commit")
-        creation = started(self.filesystem.create_file(ALICE, "/n", upload(b"late")))
+        creation = started(self.filesystem.session(ALICE).write("/n", *upload(b"late", create_only=True)))
         await arrival
         await self.put_at(SECOND, "/n", b"first")
         self.disks[NODE].steps.release("commit")
@@ -335,7 +330,7 @@ class TestWriting(NodesCase):
 
     async def fails(self, error: type[Exception], body: object = b"new", **options: object) -> None:
         """A replacement through another node fails, the old content stays, nothing else remains there."""
-        await self.refused(error, self.filesystem.put_file(ALICE, "/f", upload(body, **options)))
+        await self.refused(error, self.filesystem.session(ALICE).write("/f", *upload(body, **options)))
         assert await self.read_at(THIRD, "/f") == b"content"
         await self.all_named()
 
@@ -359,7 +354,7 @@ class TestWriting(NodesCase):
         await self.put_at(SECOND, "/f")
         for written in (b"half", None):
             body = Feed()
-            write = started(self.filesystem.put_file(ALICE, "/f", upload(body)))
+            write = started(self.filesystem.session(ALICE).write("/f", *upload(body)))
             body.give(b"first")
             self.network.down.add(SECOND)
             body.give(written)
@@ -372,7 +367,7 @@ class TestWriting(NodesCase):
         """A client that goes during its body leaves nothing at the other node."""
         await self.put_at(SECOND, "/f")
         body = Feed()
-        write = started(self.filesystem.put_file(ALICE, "/f", upload(body)))
+        write = started(self.filesystem.session(ALICE).write("/f", *upload(body)))
         body.give(b"half")
         write.cancel()
         await self.refused(CancelledError, write)
@@ -391,7 +386,7 @@ class TestWriting(NodesCase):
     async def moving_write(self, target: str) -> None:
         """Replace /f through the first node, and relocate it while the body is on its way."""
         body = Feed()
-        write = started(self.filesystem.put_file(ALICE, "/f", upload(body)))
+        write = started(self.filesystem.session(ALICE).write("/f", *upload(body)))
         body.give(b"new")
         await self.move_at(SECOND, "/f", "/f", instance=target)
         body.give(None)
@@ -432,7 +427,7 @@ class TestWriting(NodesCase):
         """Simultaneous PUTs of a new file through three nodes all succeed, whichever of them makes it."""
         bodies = [Feed() for _ in NODES]
         writes = [
-            started(self.nodes[name].put_file(ALICE, "/new", upload(body)))
+            started(self.nodes[name].session(ALICE).write("/new", *upload(body)))
             for name, body in zip(NODES, bodies, strict=True)
         ]
         for name, body in zip(NODES, bodies, strict=True):
@@ -449,7 +444,7 @@ class TestWriting(NodesCase):
         only_new = Preconditions(if_none_match=("*",))
         bodies = [Feed() for _ in NODES]
         writes = [
-            started(self.nodes[name].put_file(ALICE, "/new", upload(body, preconditions=only_new)))
+            started(self.nodes[name].session(ALICE).write("/new", *upload(body, preconditions=only_new)))
             for name, body in zip(NODES, bodies, strict=True)
         ]
         for body in bodies:
@@ -464,7 +459,7 @@ class TestWriting(NodesCase):
         await self.put_at(SECOND, "/f")
         bodies = [Feed() for _ in NODES]
         writes = [
-            started(self.nodes[name].put_file(ALICE, "/f", upload(body)))
+            started(self.nodes[name].session(ALICE).write("/f", *upload(body)))
             for name, body in zip(NODES, bodies, strict=True)
         ]
         for name, body in zip(NODES, bodies, strict=True):
@@ -479,8 +474,8 @@ class TestWriting(NodesCase):
     async def test_copied_on_the_server(self) -> None:
         """copy_from: the source may be anywhere, the copy is a new file."""
         await self.put_at(SECOND, "/f")
-        await self.filesystem.copy_file(ALICE, "/f", "/g")
-        await self.nodes[THIRD].copy_file(ALICE, "/g", "/h", backend="s3")
+        await self.filesystem.session(ALICE).copy_file("/f", "/g", WriteSpec(create_only=True))
+        await self.nodes[THIRD].session(ALICE).copy_file("/g", "/h", WriteSpec(create_only=True, backend="s3"))
         assert [await self.places_of(path) for path in ("/g", "/h")] == [[self.on(NODE)], [S3]]
         assert await self.read_at(SECOND, "/h") == b"content"
 
@@ -510,5 +505,5 @@ class TestLinks(NodesCase):
         await self.move_at(NODE, "/f", "/g", backend="s3")
         assert await read_all(await self.redeem(THIRD, link.token)) == b"content"
         await self.refused(LinkUsed, self.redeem(THIRD, link.token))
-        await self.filesystem.remove(ALICE, "/g")
+        await self.filesystem.session(ALICE).remove("/g")
         await self.refused(LinkNotFound, self.redeem(THIRD, link.token))

@@ -3,9 +3,9 @@
 from callfs.errors import PermissionDenied, QuotaExceeded
 from callfs.fs.policies import Policies
 from callfs.fs.types import MoveRequest
-from callfs.fs.uploads.concatenation import Part, concatenate
-from callfs.fs.uploads.plan import UploadPlan
+from callfs.fs.uploads.plan import Part, UploadPlan
 from callfs.fs.usage import ledger
+from callfs.fs.write.spec import WriteSpec
 from callfs.metadata.commands import AttributeChanges, SetDirectory
 from callfs.metadata.storage.walks import WALKS
 from callfs.model import Level, Principal, Quota
@@ -19,7 +19,7 @@ DAVE = Principal("dave", quota=Quota(bytes=100))
 
 class QuotaCase(EngineCase):
     async def limit(self, path, principal=ADMIN, **quota):
-        await self.filesystem.create_directory(ALICE, path)
+        await self.filesystem.session(ALICE).create_directory(path)
         await self.store.apply(SetDirectory(at=self.now(), principal=principal, path=path, quota=quota))
 
     def write(self, path, size, principal=ALICE):
@@ -29,7 +29,7 @@ class QuotaCase(EngineCase):
 
 class TestQuotas(QuotaCase):
     def move(self, source, destination, **options):
-        return self.filesystem.move(ALICE, MoveRequest(source=source, destination=destination, **options))
+        return self.filesystem.session(ALICE).move(MoveRequest(source=source, destination=destination, **options))
 
     async def test_the_second_write_is_refused_until_a_delete(self):
         await self.limit("/q", bytes=100)
@@ -37,7 +37,7 @@ class TestQuotas(QuotaCase):
         error = await self.refused(QuotaExceeded, self.write("/q/b", 60))
         assert "directory /q would be exceeded: 60 of 100 bytes are in use" in error.message
         await self.write("/q/b", 40)
-        await self.filesystem.remove(ALICE, "/q/deep", recursive=True)
+        await self.filesystem.session(ALICE).remove("/q/deep", recursive=True)
         await self.write("/q/c", 60)
         await self.nothing_left()
 
@@ -65,7 +65,9 @@ class TestQuotas(QuotaCase):
             await self.write(path, 60)
         await self.refused(QuotaExceeded, self.move("/tree", "/q/tree"))
         await self.refused(QuotaExceeded, self.move("/file", "/q/file"))
-        await self.refused(QuotaExceeded, self.filesystem.copy_file(ALICE, "/file", "/q/file"))
+        await self.refused(
+            QuotaExceeded, self.filesystem.session(ALICE).copy_file("/file", "/q/file", WriteSpec(create_only=True))
+        )
         await self.move("/tree", "/q/old", overwrite_tree=True)
         await self.move("/q/old", "/out")
         await self.move("/file", "/q/file")
@@ -75,7 +77,7 @@ class TestQuotas(QuotaCase):
         assert "the user dave" in (await self.refused(QuotaExceeded, self.write("/two/b", 60, DAVE))).message
         await self.write("/two/b", 60, BOB)
         await self.write("/one/deep/a", 100, DAVE)
-        await self.filesystem.remove(DAVE, "/one", recursive=True)
+        await self.filesystem.session(DAVE).remove("/one", recursive=True)
         await self.write("/two/c", 100, DAVE)
 
     async def test_replacing_the_content_of_another_user_counts_in_full(self):
@@ -87,14 +89,14 @@ class TestQuotas(QuotaCase):
         await self.limit("/q", bytes=100)
         unread = AssertionError("the body was read")
         for body in (upload(chunks(unread), declared_size=101), upload(chunks(bytes(60), bytes(60), unread))):
-            await self.refused(QuotaExceeded, self.filesystem.put_file(ALICE, "/q/f", body))
+            await self.refused(QuotaExceeded, self.filesystem.session(ALICE).write("/q/f", *body))
         await self.nothing_left()
 
     async def test_the_figures_of_an_unreadable_directory_are_hidden(self):
         await self.limit("/q", bytes=100)
-        await self.filesystem.create_directory(ALICE, "/q/inbox")
+        await self.filesystem.session(ALICE).create_directory("/q/inbox")
         await self.filesystem.grants.change(ALICE, "/q/inbox", {"user:bob": Level.WRITE})
-        await self.filesystem.set_attributes(ALICE, "/q", AttributeChanges(mode=0o700))
+        await self.filesystem.session(ALICE).set_attributes("/q", AttributeChanges(mode=0o700))
         error = await self.refused(QuotaExceeded, self.write("/q/inbox/f", 101, BOB))
         assert "/q " in error.message
         assert not any(character.isdigit() for character in error.message)
@@ -145,7 +147,7 @@ class TestResumableUploads(QuotaCase):
         await self.refused(QuotaExceeded, self.begin("", 60, DAVE))
         await uploads.receive(DAVE, part.id, 0, MemoryBody(bytes(60)))
         plan = UploadPlan(user="dave", length=60, path="/f", content_id="c" * 22, concat=f"final;{part.id}")
-        await concatenate(uploads, DAVE, plan, [Part(part.id, 60)])
+        await uploads.concatenate(DAVE, plan, [Part(part.id, 60)])
 
     async def test_a_deferred_length(self):
         uploads, begun = self.filesystem.uploads, await self.begin("/f", 1000, DAVE, deferred=True)
@@ -159,5 +161,5 @@ class TestResumableUploads(QuotaCase):
         uploads, begun = self.filesystem.uploads, await self.begin("/f", 60, DAVE)
         await self.write("/other", 60, DAVE)
         await self.refused(QuotaExceeded, uploads.receive(DAVE, begun.id, 0, MemoryBody(bytes(60))))
-        await self.filesystem.remove(DAVE, "/other")
+        await self.filesystem.session(DAVE).remove("/other")
         assert (await uploads.progress(DAVE, begun.id)).etag

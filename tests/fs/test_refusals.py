@@ -67,7 +67,7 @@ class TestPermissions(EngineCase):
     async def test_a_key_learns_nothing_outside_its_path(self):
         key = ALICE.with_key(None, scope="/top/inner")
         await self.refused(PermissionDenied, self.filesystem.buckets.check_missing(key, "/top/new", Level.READ))
-        await self.refused(PermissionDenied, self.filesystem.check_may_change_new(key, "/top/new"))
+        await self.refused(PermissionDenied, self.filesystem.session(key).check_may_change_new("/top/new"))
 
     async def test_a_reader_cannot_delete_a_missing_object(self):
         await self.filesystem.grants.set_others_may_create(ALICE, "/top", False)
@@ -78,11 +78,11 @@ class TestPermissions(EngineCase):
 
     async def test_an_owner_cannot_delete_the_entries_of_others(self):
         await self.put("/top/inner/foreign", principal=BOB)
-        await self.refused(PermissionDenied, self.filesystem.remove(ALICE, "/top", recursive=True))
+        await self.refused(PermissionDenied, self.filesystem.session(ALICE).remove("/top", recursive=True))
 
     async def test_a_closed_file_of_another_user_cannot_be_inspected_for_removal(self):
         await self.put("/top/closed", mode=0o600)
-        await self.refused(PermissionDenied, self.filesystem.stat_for_removal(BOB, "/top/closed"))
+        await self.refused(PermissionDenied, self.filesystem.session(BOB).stat_for_removal("/top/closed"))
 
     async def test_a_refusal_names_its_cause(self):
         await self.put("/top/foreign", principal=BOB)
@@ -122,7 +122,7 @@ class TestRestore(HistoryCase):
 
     async def test_a_locked_file_is_not_rewritten(self):
         version = await self.overwritten_version()
-        await self.filesystem.lock(ADMIN, "/q/file", 60)
+        await self.filesystem.session(ADMIN).lock("/q/file", 60)
         with pytest.raises(ResourceLocked):
             await self.filesystem.history.restore(ALICE, "/q/file", version, overwrite=True)
 
@@ -136,7 +136,7 @@ class TestRestore(HistoryCase):
     async def test_nothing_is_restored_into_a_locked_directory(self):
         await self.write("/q/file", 1)
         await self.remove("/q/file")
-        await self.filesystem.lock(ADMIN, "/q", 60)
+        await self.filesystem.session(ADMIN).lock("/q", 60)
         with pytest.raises(ResourceLocked):
             await self.filesystem.history.restore(ALICE, "/q/file")
 

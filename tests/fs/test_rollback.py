@@ -90,7 +90,7 @@ class TestRollback(HistoryCase):
         for path in ("/d/changed", "/d/changed-and-deleted"):
             await self.put(path, b"encrypted", mtime=1)
         await self.remove("/d/changed-and-deleted")
-        await self.filesystem.set_attributes(ALICE, "/d/same", AttributeChanges(mode=0o600))
+        await self.filesystem.session(ALICE).set_attributes("/d/same", AttributeChanges(mode=0o600))
         restored, problems, *_ = await self.roll_back("/d", to)
         assert (restored, sorted(problems)) == ([], ["/d/changed", "/d/changed-and-deleted"])
 

@@ -19,8 +19,11 @@ from callfs.errors import (
     PeerUnavailable,
     PermissionDenied,
 )
-from callfs.fs.filesystem import Filesystem, MoveRequest
+from callfs.fs.filesystem import Filesystem
+from callfs.fs.types import MoveRequest
+from callfs.fs.write.spec import WriteSpec
 from callfs.jobs.maintenance.fsck import ConsistencyCheck, Finding, FindingKind
+from callfs.jobs.redundancy.scans import scan_replicas
 from callfs.model import INLINE, Inode, LocalPlacement, S3Placement
 from callfs.storage.settings import EngineSettings
 from tests.fs import test_write_in_memory
@@ -64,7 +67,7 @@ class SmallContentCase(EngineCase):
 
     async def file(self, path: str) -> Inode:
         """What is at a path."""
-        return await self.filesystem.stat(ALICE, path)
+        return await self.filesystem.session(ALICE).stat(path)
 
     async def place(self, path: str) -> object:
         """Where the bytes of a file are."""
@@ -82,14 +85,16 @@ class TestPlaces(SmallContentCase):
     async def test_new_files(self) -> None:
         """Content up to the limit makes no blob and takes no lock, whether its length is known or not."""
         for number, data in enumerate((b"", b"x", SMALL)):
-            for create in (self.filesystem.create_file, self.filesystem.put_file):
-                for name, body in (
+            for create_only in (True, False):
+                for name, (_, source) in (
                     ("known", upload(data, declared_size=len(data))),
                     ("unknown", upload(data)),
                     ("at-hand", at_hand(data)),
                 ):
-                    path = f"/{create.__name__}/{name}-{number}"
-                    written = await create(ALICE, path, body)
+                    path = f"/{create_only}/{name}-{number}"
+                    written = await self.filesystem.session(ALICE).write(
+                        path, WriteSpec(create_only=create_only), source
+                    )
                     assert written.inode.blob.placement == INLINE
                     assert await self.content(path) == data
         assert self.locks.steps.passed["acquire"] == 0
@@ -107,7 +112,7 @@ class TestPlaces(SmallContentCase):
             "/at-hand": at_hand(LARGE),
         }
         for path, body in bodies.items():
-            await self.filesystem.put_file(ALICE, path, body)
+            await self.filesystem.session(ALICE).write(path, *body)
             assert await self.place(path) == HERE
         assert await self.content("/late") == SMALL + b"x" + b"y" * 100
         assert await self.content("/unknown") == LARGE
@@ -117,9 +122,9 @@ class TestPlaces(SmallContentCase):
         """It becomes a blob on the default backend when it outgrows the limit, and stays one from then on."""
         for write in (upload, at_hand):
             path = f"/{write.__name__}"
-            first = await self.filesystem.put_file(ALICE, path, write(SMALL))
+            first = await self.filesystem.session(ALICE).write(path, *write(SMALL))
             for data, place in ((b"small", INLINE), (LARGE, HERE), (b"small", HERE), (b"", HERE)):
-                written = await self.filesystem.put_file(ALICE, path, write(data))
+                written = await self.filesystem.session(ALICE).write(path, *write(data))
                 assert (written.created, written.inode.id) == (False, first.inode.id)
                 assert written.inode.blob.placement == place
                 assert await self.content(path) == data
@@ -128,23 +133,23 @@ class TestPlaces(SmallContentCase):
         """Where new files go to S3, what outgrows the limit goes there."""
         self.filesystem = self.make_filesystem(settings={"default_backend": "s3"})
         for write in (upload, at_hand):
-            await self.filesystem.put_file(ALICE, "/f", write(SMALL))
+            await self.filesystem.session(ALICE).write("/f", *write(SMALL))
             assert await self.place("/f") == INLINE
-            await self.filesystem.put_file(ALICE, "/f", write(LARGE))
+            await self.filesystem.session(ALICE).write("/f", *write(LARGE))
             assert await self.place("/f") == S3Placement()
-            await self.filesystem.remove(ALICE, "/f")
+            await self.filesystem.session(ALICE).remove("/f")
 
     async def test_backend_of_the_request(self) -> None:
         """It is obeyed, for a new file and for one that was in the store."""
         for backend, place in (("localfs", HERE), ("s3", S3Placement())):
             for write in (upload, at_hand):
-                await self.filesystem.put_file(ALICE, "/old", write(b"x"))
+                await self.filesystem.session(ALICE).write("/old", *write(b"x"))
                 assert await self.place("/old") == INLINE
                 for path in ("/old", "/new"):
-                    await self.filesystem.put_file(ALICE, path, write(b"y", backend=backend))
+                    await self.filesystem.session(ALICE).write(path, *write(b"y", backend=backend))
                     assert await self.place(path) == place
                     assert await self.content(path) == b"y"
-                    await self.filesystem.remove(ALICE, path)
+                    await self.filesystem.session(ALICE).remove(path)
 
     async def test_no_room(self) -> None:
         """While the disk of the metadata is nearly full small files are blobs, also those that weren't."""
@@ -160,8 +165,8 @@ class TestPlaces(SmallContentCase):
         settings = {"replica_backend": "s3", "require_replica_success": True}
         self.filesystem = self.make_filesystem(settings=settings)
         await self.put("/f", SMALL)
-        await self.filesystem.put_file(ALICE, "/g", at_hand(SMALL))
-        scan = await self.filesystem.scan_replicas(queue=True)
+        await self.filesystem.session(ALICE).write("/g", *at_hand(SMALL))
+        scan = await scan_replicas(self.filesystem.context, queue=True)
         assert (scan.files, scan.lacking, scan.queued) == (2, 0, 0)
         await self.no_blobs()
         await self.put("/f", LARGE)
@@ -181,13 +186,13 @@ class TestRefusals(test_write_in_memory.TestRefusals):
         """A full disk of the metadata is said to be full, unless there is a better reason; nothing is changed."""
         for error, principal in ((PermissionDenied, BOB), (InsufficientStorage, ALICE)):
             self.store.steps.fail("PutFile", InsufficientStorage("full"))
-            await self.refused(error, self.filesystem.put_file(principal, "/f", at_hand(b"new")))
+            await self.refused(error, self.filesystem.session(principal).write("/f", *at_hand(b"new")))
         assert await self.content("/f") == b"old"
 
     async def test_locked(self) -> None:
         """A lock that somebody else has is nothing to wait for."""
         (lease,) = await self.locks.inner.acquire(("/f",), 0)
-        await self.filesystem.put_file(ALICE, "/f", at_hand(b"new"))
+        await self.filesystem.session(ALICE).write("/f", *at_hand(b"new"))
         assert await self.content("/f") == b"new"
         await lease.release()
 
@@ -204,12 +209,12 @@ class TestWriting(SmallContentCase):
     async def test_client_gone(self) -> None:
         """One that goes before the end of the body interrupts the write, later it doesn't."""
         feed = Feed()
-        write = started(self.filesystem.put_file(ALICE, "/early", upload(feed)))
+        write = started(self.filesystem.session(ALICE).write("/early", *upload(feed)))
         feed.give(b"x")
         await self.idle()
         write.cancel()
         await self.refused(CancelledError, write)
-        await self.refused(FileNotFound, self.filesystem.stat(ALICE, "/early"))
+        await self.refused(FileNotFound, self.filesystem.session(ALICE).stat("/early"))
         self.store.steps.hold("PutFile")
         write = started(self.put("/late", b"content"))
         await self.idle()
@@ -223,7 +228,7 @@ class TestWriting(SmallContentCase):
     async def test_outcome_unknown(self) -> None:
         """A command that may have happened isn't repeated."""
         self.store.steps.fail("PutFile", OutcomeUnknown("lost"))
-        await self.refused(OutcomeUnknown, self.filesystem.put_file(ALICE, "/f", at_hand(b"new")))
+        await self.refused(OutcomeUnknown, self.filesystem.session(ALICE).write("/f", *at_hand(b"new")))
         assert self.store.steps.passed["PutFile"] == 1
 
     async def test_became_a_blob_meanwhile(self) -> None:
@@ -232,22 +237,22 @@ class TestWriting(SmallContentCase):
             await self.put("/f", b"old")
             self.store.steps.hold("PutFile")
             arrival = self.store.steps.arrival("PutFile")
-            writing = started(self.filesystem.put_file(ALICE, "/f", write(b"new")))
+            writing = started(self.filesystem.session(ALICE).write("/f", *write(b"new")))
             await arrival
-            await self.make_filesystem(metadata=self.store.inner).put_file(ALICE, "/f", upload(LARGE))
+            await self.make_filesystem(metadata=self.store.inner).session(ALICE).write("/f", *upload(LARGE))
             self.store.steps.release("PutFile")
             await writing
             assert await self.place("/f") == HERE
             assert await self.content("/f") == b"new"
-            await self.filesystem.remove(ALICE, "/f")
+            await self.filesystem.session(ALICE).remove("/f")
 
     async def test_was_removed_meanwhile(self) -> None:
         """What a blob's file said when the command came needn't be true any more."""
         for write in (upload, at_hand):
             self.store.steps.fail("PutFile", ContentMoved("it was a blob"))
-            await self.filesystem.put_file(ALICE, "/f", write(b"new"))
+            await self.filesystem.session(ALICE).write("/f", *write(b"new"))
             assert await self.content("/f") == b"new"
-            await self.filesystem.remove(ALICE, "/f")
+            await self.filesystem.session(ALICE).remove("/f")
 
 
 class TestReading(SmallContentCase):
@@ -257,7 +262,7 @@ class TestReading(SmallContentCase):
 
     async def test_keeps_what_it_opened(self) -> None:
         """A reader ends on the content that it began with."""
-        opened = await self.filesystem.open(BOB, "/f")
+        opened = await self.filesystem.session(BOB).open("/f")
         await self.put("/f", b"new")
         assert opened.reader.size == 3
         assert opened.reader.fileno() is None
@@ -282,7 +287,7 @@ class TestReading(SmallContentCase):
         with closing(sqlite3.connect(self.folder / "metadata.sqlite3")) as database, database:
             database.execute("DELETE FROM contents WHERE data = ?", (b"old",))
             database.execute("UPDATE contents SET data = ?", (b"OTHER",))
-        await self.refused(ContentLost, self.filesystem.open(ALICE, "/f"))
+        await self.refused(ContentLost, self.filesystem.session(ALICE).open("/f"))
         assert self.metrics.of["error", "engine", "blob_missing"] == 1
         check = ConsistencyCheck(metadata=self.store, backends={}, instance_id=NODE, now=self.now)
         findings = {each.path: each.kind async for each in check.check_files() if isinstance(each, Finding)}
@@ -302,13 +307,15 @@ class TestCopies(SmallContentCase):
         await self.put("/large", LARGE)
         for source in ("/inline", "/blob"):
             for backend, place in ((None, INLINE), ("localfs", HERE), ("s3", S3Placement())):
-                copy = await self.filesystem.copy_file(ALICE, source, "/copy", backend=backend)
+                copy = await self.filesystem.session(ALICE).copy_file(
+                    source, "/copy", WriteSpec(create_only=True, backend=backend)
+                )
                 assert copy.inode.blob.placement == place
                 assert await self.content("/copy") == b"small"
-                await self.filesystem.remove(ALICE, "/copy")
-        await self.filesystem.copy_file(ALICE, "/large", "/inline", replace=True)
+                await self.filesystem.session(ALICE).remove("/copy")
+        await self.filesystem.session(ALICE).copy_file("/large", "/inline", WriteSpec())
         assert (await self.place("/inline"), await self.content("/inline")) == (HERE, LARGE)
-        await self.filesystem.copy_file(ALICE, "/blob", "/large", replace=True)
+        await self.filesystem.session(ALICE).copy_file("/blob", "/large", WriteSpec())
         assert (await self.place("/large"), await self.content("/large")) == (HERE, b"small")
 
     async def test_relocated(self) -> None:
@@ -317,7 +324,7 @@ class TestCopies(SmallContentCase):
             await self.put(f"/d/{number}", b"x%d" % number)
         before = await self.file("/d/0")
         for backend, place in (("localfs", HERE), ("s3", S3Placement())):
-            await self.filesystem.move(ALICE, MoveRequest(source="/d", destination="/d", backend=backend))
+            await self.filesystem.session(ALICE).move(MoveRequest(source="/d", destination="/d", backend=backend))
             for number in range(3):
                 assert await self.place(f"/d/{number}") == place
                 assert await self.content(f"/d/{number}") == b"x%d" % number
@@ -326,9 +333,9 @@ class TestCopies(SmallContentCase):
     async def test_moved_and_removed(self) -> None:
         """Names change without the bytes; they go with their names."""
         await self.put("/d/f", b"bytes")
-        await self.filesystem.move(ALICE, MoveRequest(source="/d", destination="/e"))
+        await self.filesystem.session(ALICE).move(MoveRequest(source="/d", destination="/e"))
         assert await self.content("/e/f") == b"bytes"
-        await self.filesystem.remove(ALICE, "/e", recursive=True)
+        await self.filesystem.session(ALICE).remove("/e", recursive=True)
         with pytest.raises(FileNotFound):
             await self.content("/e/f")
         await self.no_blobs()

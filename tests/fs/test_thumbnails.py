@@ -16,11 +16,11 @@ from callfs.errors import ServiceUnavailable, UnsupportedMediaType
 from callfs.fs.thumbnails import decoder, generator
 from callfs.fs.thumbnails.cache import FILE_NAME, MAX_MEMORY_BYTES, Cache
 from callfs.fs.thumbnails.service import Thumbnails, order_for
-from callfs.fs.types import OpenFile, Upload
+from callfs.fs.types import OpenFile
 from callfs.model import Principal
 from callfs.runtime.deferreds import shielded
 from callfs.runtime.threads import SynchronousRunner, ThreadRunner
-from tests.support.engine import EngineCase
+from tests.support.engine import EngineCase, as_write
 from tests.support.images import photo, plain
 
 USER = Principal("alice")
@@ -60,8 +60,8 @@ class TestGenerator(EngineCase):
         return OpenFile(opened.inode, reader)
 
     async def image(self, path, content=None):
-        upload = Upload(body=content or plain(), max_size=1 << 30)
-        return (await self.filesystem.put_file(USER, path, upload)).inode
+        upload = as_write(content or plain(), max_size=1 << 30)
+        return (await self.filesystem.session(USER).write(path, *upload)).inode
 
     def request(self, inode, size=320, client="alice"):
         return Deferred.fromCoroutine(self.thumbnails.get(order_for(inode, size, client)))

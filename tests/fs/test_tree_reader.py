@@ -21,7 +21,7 @@ class TestTreeReader(EngineCase):
 
     async def read(self, after=None, change=None):
         """Return the paths that are read if ``change`` runs right after the entry ``after``."""
-        self.tree, paths = self.filesystem.read_tree(ALICE, "/t"), []
+        self.tree, paths = self.filesystem.session(ALICE).read_tree("/t"), []
         async for entry in self.tree:
             if isinstance(entry, OpenFile):
                 entry.reader.close()
@@ -31,7 +31,7 @@ class TestTreeReader(EngineCase):
         return paths
 
     def move(self, source, destination):
-        return lambda: self.filesystem.move(ALICE, MoveRequest(source=source, destination=destination))
+        return lambda: self.filesystem.session(ALICE).move(MoveRequest(source=source, destination=destination))
 
     async def test_complete_across_pages(self):
         assert await self.read() == TREE
@@ -64,7 +64,7 @@ class TestTreeReader(EngineCase):
             await self.advance(1)
             await self.put("/t/b")
             await self.put("/t/m/2", b"new content")
-            await self.filesystem.remove(ALICE, "/t/m/1")
+            await self.filesystem.session(ALICE).remove("/t/m/1")
             await self.move("/t/a", "/t/A")()
 
         assert await self.read("/t/a", change) == [path for path in TREE if path != "/t/m/1"]
@@ -73,7 +73,7 @@ class TestTreeReader(EngineCase):
         await self.put("/t/zz", principal=BOB, mode=0o600)
         await self.put("/t/zzz/file", principal=BOB)
         private = MoveRequest(source="/t/zzz", destination="/t/zzz", attributes=AttributeChanges(mode=0o700))
-        await self.filesystem.move(BOB, private)
+        await self.filesystem.session(BOB).move(private)
         assert await self.read() == [*TREE, "/t/zzz"]
         assert self.tree.unreadable == 2
 

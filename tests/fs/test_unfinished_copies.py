@@ -6,7 +6,8 @@ from twisted.internet.defer import Deferred
 
 from callfs.errors import FileNotFound, MetadataUnavailable, ServiceUnavailable
 from callfs.fs.copies.unfinished import LEASE_SECONDS, RENEWAL_INTERVAL_SECONDS, UnfinishedCopies
-from callfs.fs.filesystem import MoveRequest
+from callfs.fs.types import MoveRequest
+from callfs.fs.write.spec import WriteSpec
 from callfs.jobs.maintenance.janitor import copy_leases, remove_abandoned
 from callfs.model import NO_PRECONDITIONS
 from tests.support.engine import ALICE, BOB, EngineCase, started
@@ -21,18 +22,20 @@ class TestUnfinishedCopies(EngineCase):
 
     async def copy(self, destination: str = "/d/copy") -> None:
         """A copy that is under way until ``end``."""
-        async with UnfinishedCopies(self.filesystem._context).temporary_directory(
+        async with UnfinishedCopies(self.filesystem.context).temporary_directory(
             ALICE, "/d", NO_PRECONDITIONS
         ) as folder:
             self.path = folder.path
-            await self.filesystem.copy_file(ALICE, "/d/source", f"{folder.path}/f")
+            await self.filesystem.session(ALICE).copy_file(
+                "/d/source", f"{folder.path}/f", WriteSpec(create_only=True)
+            )
             await self.end
             await folder.check()
-            await self.filesystem.move(ALICE, MoveRequest(source=folder.path, destination=destination))
+            await self.filesystem.session(ALICE).move(MoveRequest(source=folder.path, destination=destination))
 
     async def names(self) -> list[str]:
         """What is in the folder where the copy is made."""
-        page = await self.filesystem.list_page(ALICE, "/d")
+        page = await self.filesystem.session(ALICE).list_page("/d")
         return [inode.path for inode in page.entries]
 
     async def clean(self) -> int:
@@ -53,14 +56,14 @@ class TestUnfinishedCopies(EngineCase):
 
     async def until_copied(self) -> None:
         """Wait until the copy has come to its ``end``."""
-        while not self.path or len((await self.filesystem.list_page(ALICE, self.path)).entries) < 1:
+        while not self.path or len((await self.filesystem.session(ALICE).list_page(self.path)).entries) < 1:
             await self.idle()
 
     async def test_under_way(self) -> None:
         """However long a copy takes, no node takes its folder away, and nobody else looks into it."""
         copy = started(self.copy())
         await self.until_copied()
-        await self.refused(FileNotFound, self.filesystem.stat(BOB, f"{self.path}/f"))
+        await self.refused(FileNotFound, self.filesystem.session(BOB).stat(f"{self.path}/f"))
         for _ in range(int(3 * LEASE_SECONDS / RENEWAL_INTERVAL_SECONDS)):
             await self.advance(RENEWAL_INTERVAL_SECONDS)
             assert await self.clean() == 0
@@ -84,7 +87,7 @@ class TestUnfinishedCopies(EngineCase):
         """A folder with such a name, and one that its user has renamed, are nobody's to take away."""
         await self.put("/d/.copy-0123456789abcdef/mine")
         await self.killed()
-        await self.filesystem.move(ALICE, MoveRequest(source=self.path, destination="/d/kept"))
+        await self.filesystem.session(ALICE).move(MoveRequest(source=self.path, destination="/d/kept"))
         await self.put(f"{self.path}/mine")
         await self.advance(LEASE_SECONDS)
         assert await self.clean() == 0

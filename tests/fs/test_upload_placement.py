@@ -5,8 +5,7 @@ import os
 from msgspec.structs import replace
 
 from callfs.backends.localfs.partial_uploads import LocalPartialUpload
-from callfs.fs.uploads.concatenation import Part, concatenate
-from callfs.fs.uploads.plan import UploadPlan
+from callfs.fs.uploads.plan import Part, UploadPlan
 from callfs.model import ErasurePlacement, InlinePlacement, LocalPlacement
 from callfs.storage.settings import EngineSettings, ErasureSettings
 from callfs.telemetry.metrics import Metrics
@@ -44,7 +43,7 @@ class TestUploadPlacement(EngineCase):
         await send(plan(paths[0]), data)
         await send(replace(plan(paths[1]), length=10 * LARGE, deferred=True), data, size)
         parts = [await send(replace(plan(""), length=len(part)), part) for part in (data[:3], data[3:])]
-        await concatenate(uploads, ALICE, plan(paths[2]), parts)
+        await uploads.concatenate(ALICE, plan(paths[2]), parts)
         for path in paths:
             assert await self.content(path) == data
         return {type((await self.store.get(path)).blob.placement) for path in paths}

@@ -20,11 +20,11 @@ from callfs.errors import (
     PreconditionFailed,
     RateLimited,
 )
-from callfs.fs.types import ExpectedDigest, MoveRequest
+from callfs.fs.types import MoveRequest
 from callfs.fs.uploads import unfinished
-from callfs.fs.uploads.concatenation import Part, concatenate
-from callfs.fs.uploads.plan import Progress, UploadPlan
+from callfs.fs.uploads.plan import Part, Progress, UploadPlan
 from callfs.fs.uploads.unfinished import IDLE_SECONDS, UnfinishedUploads
+from callfs.fs.write.spec import ExpectedDigest
 from callfs.ids import new_blob_id
 from callfs.metadata.commands import AttributeChanges
 from callfs.model import Preconditions
@@ -61,7 +61,7 @@ class TestUploads(EngineCase):
         uploads = self.make_uploads()
         part = await uploads.create(ALICE, plan(0))
         assert (part.offset, part.etag) == (0, None)
-        joined = await concatenate(uploads, ALICE, plan(0, "/f"), [Part(part.id, 0)])
+        joined = await uploads.concatenate(ALICE, plan(0, "/f"), [Part(part.id, 0)])
         assert joined.etag is not None
         assert await self.content("/f") == b""
         assert self.unfinished() == set()
@@ -151,7 +151,7 @@ class TestUploads(EngineCase):
         """When the joined file can't be stored, its parts are left, and no second copy of their bytes."""
         uploads = self.make_uploads()
         part = await uploads.create(ALICE, plan(3))
-        await uploads.write(part.id, b"abc")
+        await uploads.receive(ALICE, part.id, 0, MemoryBody(b"abc"))
         await uploads.progress(ALICE, part.id)
 
         def fail(point: str) -> None:
@@ -161,7 +161,7 @@ class TestUploads(EngineCase):
 
         self.at_point = fail
         with pytest.raises(InternalError):
-            await concatenate(uploads, ALICE, plan(3, "/f"), [Part(part.id, 3)])
+            await uploads.concatenate(ALICE, plan(3, "/f"), [Part(part.id, 3)])
         assert self.unfinished() == {part.id}
 
     async def test_not_understood(self) -> None:
@@ -178,10 +178,10 @@ class TestUploads(EngineCase):
 
     async def test_private_directory_moved_during_the_upload(self):
         uploads = self.make_uploads()
-        await self.filesystem.create_directory(ALICE, "/d")
-        await self.filesystem.set_attributes(ALICE, "/d", AttributeChanges(mode=0o700))
+        await self.filesystem.session(ALICE).create_directory("/d")
+        await self.filesystem.session(ALICE).set_attributes("/d", AttributeChanges(mode=0o700))
         upload = await uploads.create(ALICE, plan(3, "/d/new/f"))
-        await self.filesystem.move(ALICE, MoveRequest(source="/d", destination="/e"))
+        await self.filesystem.session(ALICE).move(MoveRequest(source="/d", destination="/e"))
         await self.refused(PreconditionFailed, uploads.receive(ALICE, upload.id, 0, MemoryBody(b"abc")))
         assert await self.store.get("/d") is None
 
@@ -189,7 +189,6 @@ class TestUploads(EngineCase):
         """A finished upload whose answer was lost isn't stored again over what came after it."""
         uploads = self.make_uploads()
         begun = await uploads.create(ALICE, plan(3, "/f"))
-        await uploads.write(begun.id, b"old")
 
         def fail(point: str) -> None:
             """The process is interrupted behind the command."""
@@ -198,7 +197,7 @@ class TestUploads(EngineCase):
 
         self.at_point = fail
         with pytest.raises(InternalError):
-            await uploads.complete(ALICE, begun.id)
+            await uploads.receive(ALICE, begun.id, 0, MemoryBody(b"old"))
         self.at_point = lambda point: None
         assert await self.content("/f") == b"old"
         await self.put("/f", b"new")
@@ -227,11 +226,11 @@ class TestUploads(EngineCase):
         part = await uploads.create(ALICE, plan(3))
         await uploads.receive(ALICE, part.id, 0, MemoryBody(b"abc"))
         with pytest.raises(BadRequest):
-            await uploads.part(BOB, part.id)
+            await uploads.part_as_blob(BOB, part.id)
 
     async def test_lock_token_of_another_user_is_refused_before_any_data(self):
         uploads = self.make_uploads()
         await self.put("/d/f")
-        lock = (await self.filesystem.lock(ALICE, "/d", 60, deep=True)).lock
+        lock = (await self.filesystem.session(ALICE).lock("/d", 60, deep=True)).lock
         bobs = replace(plan(3, "/d/new"), user=BOB.user, preconditions=Preconditions(lock_tokens=(lock.token,)))
         await self.refused(PreconditionFailed, uploads.create(BOB, bobs))

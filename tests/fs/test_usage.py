@@ -5,6 +5,7 @@ from callfs.fs.types import Replacement
 from callfs.fs.usage import ledger, pages, reader
 from callfs.fs.usage.reader import Accuracy
 from callfs.fs.usage.records import DIRECTORIES, STATE_NAME, STATES, DirectoryUsage
+from callfs.fs.write.spec import WriteSpec
 from callfs.jobs import usage as job
 from callfs.jobs.usage import INTERVAL_SECONDS, UsageJob
 from callfs.metadata.commands import AttributeChanges, BeginImport, FinishImport, ImportRecords, WriteRecords
@@ -128,16 +129,16 @@ class TestUsage(EngineCase):
         await self.put("/f", b"123")
         await self.put("/f", b"12345", principal=ADMIN)
         assert (await self.charged("alice"), await self.charged("root")) == (Totals(0, 0), Totals(1, 5))
-        await self.filesystem.copy_file(ALICE, "/f", "/copy")
+        await self.filesystem.session(ALICE).copy_file("/f", "/copy", WriteSpec(create_only=True))
         assert await self.charged("alice") == Totals(1, 5)
-        await self.filesystem.set_attributes(ADMIN, "/f", AttributeChanges(owner="bob"))
+        await self.filesystem.session(ADMIN).set_attributes("/f", AttributeChanges(owner="bob"))
         assert (await self.charged("bob"), await self.charged("root")) == (Totals(1, 5), Totals(0, 0))
 
     async def test_an_administrators_save_is_not_charged_to_the_owner(self):
         file = (await self.put("/f", b"123")).inode
         draft = (await self.put("/f.tmp", b"12345", principal=ADMIN)).inode
-        await self.filesystem.replacements.move(
-            ADMIN, Replacement(draft, "/f", file, NO_PRECONDITIONS, NO_PRECONDITIONS)
+        await self.filesystem.session(ADMIN).replace(
+            Replacement(draft, "/f", file, NO_PRECONDITIONS, NO_PRECONDITIONS)
         )
         assert (await self.store.get("/f")).owner == "alice"
         assert (await self.charged("alice"), await self.charged("root")) == (Totals(0, 0), Totals(1, 5))
@@ -150,7 +151,7 @@ class TestUsage(EngineCase):
         states, commands = [None], self.count_commands()
         for has_removed in (False, True):
             if has_removed:
-                await self.filesystem.remove(ALICE, "/tree", recursive=True)
+                await self.filesystem.session(ALICE).remove("/tree", recursive=True)
             while not await job.take_step(self.store, self.now(), states[-1]):
                 states.append(await STATES.read(self.store, STATE_NAME))
                 assert states[-1] != states[-2]
@@ -159,7 +160,7 @@ class TestUsage(EngineCase):
 
     async def test_usage_requires_read(self):
         await self.put("/shared/private/f")
-        await self.filesystem.set_attributes(ALICE, "/shared/private", AttributeChanges(mode=0o700))
+        await self.filesystem.session(ALICE).set_attributes("/shared/private", AttributeChanges(mode=0o700))
         assert (await self.report("/shared", BOB)).totals.files == 1
         await self.refused(PermissionDenied, self.report("/shared/private", BOB))
         await self.refused(PermissionDenied, self.report("/", Principal("alice", scope="/shared")))

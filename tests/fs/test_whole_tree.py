@@ -6,6 +6,8 @@ from typing import Any
 
 import pytest
 
+from callfs.jobs.redundancy.drain import drain_batch
+from callfs.jobs.redundancy.scans import scan_replicas, scan_shards
 from callfs.model import Placement
 from tests.fs.test_coded_content import CODED, CodedCase
 from tests.support.nodes import NODE, S3, SECOND, NodesCase
@@ -40,14 +42,14 @@ class TestDeepTree(NodesCase):
 
     async def test_drained(self) -> None:
         """A node is emptied of files that no request can name, too."""
-        done = await self.filesystem.drain_batch(SECOND, S3, "", 10)
+        done = await drain_batch(self.filesystem.context, SECOND, S3, "", 10)
         assert (done.moved, done.failed) == (3, ())
         assert await self.places() == {S3}
 
     async def test_missing_second_copies(self) -> None:
         """They are found and queued for all files."""
         self.options = {"replica_backend": "s3"}
-        scan = await self.make_node(NODE).scan_replicas("", 10_000, queue=True)
+        scan = await scan_replicas(self.make_node(NODE).context, "", 10_000, queue=True)
         assert (scan.files, scan.lacking, scan.queued, scan.after) == (3, 3, 3, None)
 
 
@@ -57,5 +59,5 @@ class TestDeepShards(CodedCase):
         await make_deep(self, coding=CODED)
         for blob, _ in await self.store.list_blobs(instance_id=SECOND):
             await self.disks[SECOND].inner.delete(blob.id)
-        scan = await self.make_node(NODE).scan_shards("", 10_000, queue=True)
+        scan = await scan_shards(self.make_node(NODE).context, "", 10_000, queue=True)
         assert (scan.files, scan.coded, scan.damaged, scan.queued, scan.after) == (3, 3, 3, 3, None)

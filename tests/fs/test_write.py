@@ -24,7 +24,7 @@ from callfs.errors import (
     PreconditionFailed,
     ResourceLocked,
 )
-from callfs.fs.filesystem import ExpectedDigest
+from callfs.fs.write.spec import ExpectedDigest
 from callfs.metadata.features import Feature
 from callfs.model import LocalPlacement, Preconditions
 from callfs.storage.settings import EngineSettings
@@ -59,7 +59,7 @@ class TestWhatIsStored(EngineCase):
         assert inode.blob.sha256 == hashlib.sha256(b"hello world").digest()
         assert inode.blob.placement == LocalPlacement(NODE)
         assert await self.content("/a/b") == b"hello world"
-        parent = await self.filesystem.stat(ALICE, "/a")
+        parent = await self.filesystem.session(ALICE).stat("/a")
         assert parent.is_directory
         assert parent.owner == "alice"
         await self.nothing_left()
@@ -111,8 +111,8 @@ class TestDecidedBeforeTheBody(EngineCase):
         """The refusal comes although nobody sends a byte, and leaves nothing."""
         body = Feed()
         principal = options.pop("principal", ALICE)
-        write = self.filesystem.create_file if new else self.filesystem.put_file
-        refusal = await self.refused(error, write(principal, path, upload(body, **options)))
+        write = self.filesystem.session(principal).write(path, *upload(body, create_only=new, **options))
+        refusal = await self.refused(error, write)
         assert body.asked == 0
         assert self.backend.steps.passed["commit"] == 0
         await self.nothing_left()
@@ -120,7 +120,7 @@ class TestDecidedBeforeTheBody(EngineCase):
 
     async def test_create_over_a_file(self) -> None:
         """POST on a file is refused, and says what is there."""
-        await self.filesystem.create_directory(ALICE, "/d")
+        await self.filesystem.session(ALICE).create_directory("/d")
         refusal = await self.check(FileAlreadyExists, "/d", new=True)
         assert refusal.details["existing_path"] == "/d"
 
@@ -130,7 +130,7 @@ class TestDecidedBeforeTheBody(EngineCase):
 
     async def test_put_on_a_directory(self) -> None:
         """PUT on a directory is refused."""
-        await self.filesystem.create_directory(ALICE, "/d")
+        await self.filesystem.session(ALICE).create_directory("/d")
         await self.check(NotAFile, "/d")
         await self.check(NotAFile, "/")
 
@@ -165,7 +165,7 @@ class TestDecidedBeforeTheBodyOfAReplacement(EngineCase):
         """The refusal comes although nobody sends a byte, and the old content stays."""
         body = Feed()
         principal = options.pop("principal", ALICE)
-        await self.refused(error, self.filesystem.put_file(principal, path, upload(body, **options)))
+        await self.refused(error, self.filesystem.session(principal).write(path, *upload(body, **options)))
         assert body.asked == 0
         assert await self.content("/f") == b"old"
         await self.nothing_left()
@@ -174,7 +174,9 @@ class TestDecidedBeforeTheBodyOfAReplacement(EngineCase):
         """Nothing can be below a file."""
         await self.check(ParentNotADirectory, "/f/x")
         await self.check(ParentNotADirectory, "/f/x/y/z")
-        await self.refused(ParentNotADirectory, self.filesystem.create_file(ALICE, "/f/x", upload(Feed())))
+        await self.refused(
+            ParentNotADirectory, self.filesystem.session(ALICE).write("/f/x", *upload(Feed(), create_only=True))
+        )
 
     async def test_of_another(self) -> None:
         """Only owner and administrators write."""
@@ -193,12 +195,12 @@ class TestDecidedBeforeTheBodyOfAReplacement(EngineCase):
         self.store.inner.version = Feature.FORMAT_2
         self.filesystem = self.make_filesystem(settings=EngineSettings(instance_id="node-2"))
         body = Feed()
-        await self.refused(PeerUnavailable, self.filesystem.put_file(ALICE, "/f", upload(body)))
+        await self.refused(PeerUnavailable, self.filesystem.session(ALICE).write("/f", *upload(body)))
         assert body.asked == 0
 
     async def test_the_right_tag(self) -> None:
         """If-Match with the current tag lets the write happen."""
-        etag = (await self.filesystem.stat(ALICE, "/f")).etag
+        etag = (await self.filesystem.session(ALICE).stat("/f")).etag
         await self.put("/f", b"new", preconditions=Preconditions(if_match=(etag,)))
         assert await self.content("/f") == b"new"
 
@@ -210,7 +212,7 @@ class TestBodies(EngineCase):
 
     async def check(self, error: type[Exception], body: object, **options: object) -> None:
         """The upload fails, the old content stays, nothing else remains."""
-        await self.refused(error, self.filesystem.put_file(ALICE, "/f", upload(body, **options)))
+        await self.refused(error, self.filesystem.session(ALICE).write("/f", *upload(body, **options)))
         assert await self.content("/f") == b"old"
         await self.nothing_left()
 
@@ -258,7 +260,7 @@ class TestBodies(EngineCase):
         """No further piece is asked for before the one before it has been taken."""
         body = Feed()
         self.backend.steps.hold("write")
-        write = started(self.filesystem.put_file(ALICE, "/f", upload(body)))
+        write = started(self.filesystem.session(ALICE).write("/f", *upload(body)))
         body.give(b"1")
         body.give(b"2")
         assert body.asked == 1
@@ -303,9 +305,9 @@ class TestTheCommand(EngineCase):
     async def test_decided_again(self) -> None:
         """What changed during a long body counts: here the file has become another's."""
         body = Feed()
-        write = started(self.filesystem.put_file(ALICE, "/f", upload(body)))
+        write = started(self.filesystem.session(ALICE).write("/f", *upload(body)))
         body.give(b"new")
-        await self.filesystem.remove(ADMIN, "/f")
+        await self.filesystem.session(ADMIN).remove("/f")
         await self.put("/f", b"another's", principal=BOB)
         body.give(None)
         await self.refused(PermissionDenied, write)
@@ -315,7 +317,7 @@ class TestTheCommand(EngineCase):
         """Of two uploads that are to be the first, one is."""
         bodies = [Feed(), Feed()]
         writes = [
-            started(self.filesystem.put_file(ALICE, "/new", upload(body, preconditions=ONLY_NEW)))
+            started(self.filesystem.session(ALICE).write("/new", *upload(body, preconditions=ONLY_NEW)))
             for body in bodies
         ]
         for number, body in enumerate(bodies):
@@ -347,7 +349,7 @@ class TestTheCommand(EngineCase):
     async def test_locked_for_the_command_alone(self) -> None:
         """A long body holds no lock."""
         body = Feed()
-        write = started(self.filesystem.put_file(ALICE, "/f", upload(body)))
+        write = started(self.filesystem.session(ALICE).write("/f", *upload(body)))
         body.give(b"new")
         assert self.locks.held == []
         body.give(None)
@@ -427,7 +429,7 @@ class TestCancelled(EngineCase):
     async def test_while_the_body_comes(self) -> None:
         """A client that goes during its body leaves nothing."""
         body = Feed()
-        write = started(self.filesystem.put_file(ALICE, "/f", upload(body)))
+        write = started(self.filesystem.session(ALICE).write("/f", *upload(body)))
         body.give(b"half")
         write.cancel()
         await self.refused(CancelledError, write)
@@ -447,7 +449,7 @@ class TestCancelled(EngineCase):
     async def test_twice_while_aborting(self) -> None:
         """A second cancellation doesn't interrupt the clearing up."""
         self.backend.steps.hold("abort")
-        write = started(self.filesystem.put_file(ALICE, "/f", upload(Feed())))
+        write = started(self.filesystem.session(ALICE).write("/f", *upload(Feed())))
         write.cancel()
         write.cancel()
         await self.refused(CancelledError, write)
@@ -463,7 +465,7 @@ class TestCancelled(EngineCase):
         await arrival
         write.cancel()
         await self.refused(CancelledError, write)
-        assert await outcome(self.filesystem.stat(ALICE, "/f")) is not None
+        assert await outcome(self.filesystem.session(ALICE).stat("/f")) is not None
         steps.release(step)
         await settled(lambda: self.reached[-1] == "write.after_command")
         assert await self.content(new) == b"new"
@@ -555,7 +557,7 @@ class TestSideBySide(EngineCase):
         """Two PUTs at once: one content whole, and two generations more."""
         await self.put("/f", b"old")
         bodies = [Feed(), Feed()]
-        writes = [started(self.filesystem.put_file(ALICE, "/f", upload(body))) for body in bodies]
+        writes = [started(self.filesystem.session(ALICE).write("/f", *upload(body))) for body in bodies]
         for _ in range(5):
             for letter, body in zip((b"a", b"b"), bodies, strict=True):
                 body.give(letter * 1000)
@@ -563,7 +565,7 @@ class TestSideBySide(EngineCase):
             body.give(None)
         await gatherResults(writes)
         assert await self.content("/f") in (b"a" * 5000, b"b" * 5000)
-        assert (await self.filesystem.stat(ALICE, "/f")).generation == 3
+        assert (await self.filesystem.session(ALICE).stat("/f")).generation == 3
 
     async def test_hundreds(self) -> None:
         """Hundreds of uploads at once, to hundreds of paths and to one."""
@@ -572,7 +574,7 @@ class TestSideBySide(EngineCase):
         await gatherResults(writes)
         for number in range(300):
             assert await self.content(f"/d/{number}") == b"%d" % number
-        assert (await self.filesystem.stat(ALICE, "/one")).generation == 100
+        assert (await self.filesystem.session(ALICE).stat("/one")).generation == 100
         assert self.locks.held == []
         assert self.backend.stages == set()
 

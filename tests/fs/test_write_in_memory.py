@@ -25,16 +25,16 @@ from callfs.errors import (
     PreconditionFailed,
     ResourceLocked,
 )
-from callfs.fs.filesystem import ExpectedDigest, Upload
+from callfs.fs.write.spec import ExpectedDigest
 from callfs.model import Preconditions, S3Placement
 from callfs.storage.settings import EngineSettings
 from tests.support.engine import (
     ALICE,
     BOB,
-    MAX_SIZE,
     NODE,
     EngineCase,
     SteppedBackend,
+    as_write,
     chunks,
     outcome,
     started,
@@ -45,16 +45,17 @@ WRONG_DIGEST = (ExpectedDigest("sha256", hashlib.sha256(b"other").digest()),)
 UNKNOWN_DIGEST = (ExpectedDigest("crc32", b"1234"),)
 
 
-def at_hand(data: bytes, **options: Any) -> Upload:
+def at_hand(data: bytes, **options: Any):
     """An upload of bytes that are there."""
-    return Upload(**{"body": data, "max_size": MAX_SIZE, **options})
+    return as_write(data, **options)
 
 
 class TestWithoutAsking(EngineCase):
     async def test_created(self) -> None:
         """A new file is stored with one command and no question."""
-        for write, path in ((self.filesystem.create_file, "/a/b"), (self.filesystem.put_file, "/a/c")):
-            written = await write(ALICE, path, at_hand(b"content", declared_size=7, content_type="text/plain"))
+        for create_only, path in ((True, "/a/b"), (False, "/a/c")):
+            write = at_hand(b"content", declared_size=7, content_type="text/plain", create_only=create_only)
+            written = await self.filesystem.session(ALICE).write(path, *write)
             assert (written.created, written.inode.content_type) == (True, "text/plain")
             assert self.store.steps.passed["get_chain"] == 0
             assert await self.content(path) == b"content"
@@ -64,20 +65,20 @@ class TestWithoutAsking(EngineCase):
         """New content is stored with one command and no question."""
         await self.put("/f", b"old")
         asked = self.store.steps.passed["get_chain"]
-        assert not (await self.filesystem.put_file(ALICE, "/f", at_hand(b"new"))).created
+        assert not (await self.filesystem.session(ALICE).write("/f", *at_hand(b"new"))).created
         assert self.store.steps.passed["get_chain"] == asked
         assert await self.content("/f") == b"new"
         await self.nothing_left()
 
     async def test_empty(self) -> None:
         """No byte at all is content, too."""
-        assert (await self.filesystem.put_file(ALICE, "/f", at_hand(b"", declared_size=0))).inode.size == 0
+        assert (await self.filesystem.session(ALICE).write("/f", *at_hand(b"", declared_size=0))).inode.size == 0
         assert await self.content("/f") == b""
 
     async def test_digests(self) -> None:
         """What was announced is verified."""
         right = tuple(ExpectedDigest(name, hashlib.new(name, b"new").digest()) for name in ("sha256", "md5"))
-        await self.filesystem.put_file(ALICE, "/f", at_hand(b"new", digests=right))
+        await self.filesystem.session(ALICE).write("/f", *at_hand(b"new", digests=right))
         assert await self.content("/f") == b"new"
 
     async def test_preconditions_are_decided_first(self) -> None:
@@ -86,10 +87,10 @@ class TestWithoutAsking(EngineCase):
         for failing in (Preconditions(if_none_match=("*",)), Preconditions(if_match=('"other"',))):
             stages = self.backend.steps.passed["stage"]
             upload = at_hand(b"new", preconditions=failing)
-            await self.refused(PreconditionFailed, self.filesystem.put_file(ALICE, "/f", upload))
+            await self.refused(PreconditionFailed, self.filesystem.session(ALICE).write("/f", *upload))
             assert self.backend.steps.passed["stage"] == stages
         upload = at_hand(b"new", preconditions=Preconditions(if_match=("*",)))
-        await self.filesystem.put_file(ALICE, "/f", upload)
+        await self.filesystem.session(ALICE).write("/f", *upload)
         assert await self.content("/f") == b"new"
 
 
@@ -99,16 +100,16 @@ class TestRefusals(EngineCase):
     async def setUp(self) -> None:
         await super().setUp()
         await self.put("/f", b"old")
-        await self.filesystem.create_directory(ALICE, "/d")
+        await self.filesystem.session(ALICE).create_directory("/d")
 
     async def same(self, error: type[CallFSError], path: str, *, new: bool = False, **options: Any) -> None:
         """Bytes that are there and bytes on their way are refused with the same words, and leave nothing."""
         principal = options.pop("principal", ALICE)
         data = options.pop("data", b"new")
-        write = self.filesystem.create_file if new else self.filesystem.put_file
-        on_its_way = Upload(**{"body": chunks(data), "max_size": MAX_SIZE, **options})
-        expected = await self.refused(error, write(principal, path, on_its_way))
-        refusal = await self.refused(error, write(principal, path, at_hand(data, **options)))
+        write, options["create_only"] = self.filesystem.session(principal).write, new
+        on_its_way = as_write(chunks(data), **options)
+        expected = await self.refused(error, write(path, *on_its_way))
+        refusal = await self.refused(error, write(path, *at_hand(data, **options)))
         assert (refusal.message, refusal.details) == (expected.message, expected.details)
         assert await self.content("/f") == b"old"
         await self.nothing_left()
@@ -158,7 +159,7 @@ class TestRefusals(EngineCase):
         for step in ("stage", "write", "commit"):
             for error, path, principal in ((PermissionDenied, "/f", BOB), (InsufficientStorage, "/f", ALICE)):
                 self.backend.steps.fail(step, InsufficientStorage("full"))
-                await self.refused(error, self.filesystem.put_file(principal, path, at_hand(b"new")))
+                await self.refused(error, self.filesystem.session(principal).write(path, *at_hand(b"new")))
                 await self.nothing_left()
         assert await self.content("/f") == b"old"
 
@@ -166,7 +167,7 @@ class TestRefusals(EngineCase):
         """A lock that isn't got in time refuses the write, unless there is a better reason."""
         (lease,) = await self.locks.inner.acquire(("/f",), 0)
         for error, principal in ((ResourceLocked, ALICE), (PermissionDenied, BOB)):
-            write = started(self.filesystem.put_file(principal, "/f", at_hand(b"new")))
+            write = started(self.filesystem.session(principal).write("/f", *at_hand(b"new")))
             await self.advance(10.1)
             await self.refused(error, write)
             await self.nothing_left()
@@ -176,7 +177,7 @@ class TestRefusals(EngineCase):
 class TestFaults(EngineCase):
     async def check(self, error: type[Exception], blobs: int = 0) -> None:
         """The write fails with this, after one command and no question; so many blobs are left to the sweep."""
-        await self.refused(error, self.filesystem.put_file(ALICE, "/f", at_hand(b"new")))
+        await self.refused(error, self.filesystem.session(ALICE).write("/f", *at_hand(b"new")))
         assert self.store.steps.passed["PutFile"] == 1
         assert self.store.steps.passed["get_chain"] == 0
         assert len(await self.blob_ids()) == blobs
@@ -205,27 +206,27 @@ class TestFaults(EngineCase):
     async def test_condemned(self) -> None:
         """A refusal that the decision beforehand doesn't know stands when it comes again."""
         self.store.steps.fail("PutFile", Conflict("condemned"), Conflict("condemned"))
-        await self.refused(Conflict, self.filesystem.put_file(ALICE, "/f", at_hand(b"new")))
+        await self.refused(Conflict, self.filesystem.session(ALICE).write("/f", *at_hand(b"new")))
         assert self.store.steps.passed["PutFile"] == 2
         await self.nothing_left()
 
     async def test_came_back_meanwhile(self) -> None:
         """A file that was elsewhere when the command came, and is here by now, is replaced all the same."""
         self.store.steps.fail("PutFile", ContentMoved("it is elsewhere"))
-        await self.filesystem.put_file(ALICE, "/f", at_hand(b"new"))
+        await self.filesystem.session(ALICE).write("/f", *at_hand(b"new"))
         assert await self.content("/f") == b"new"
         await self.nothing_left()
 
     async def test_disk_fails(self) -> None:
         """An error of the backend is passed on as it is."""
         self.backend.steps.fail("commit", OSError(5, "input/output error"))
-        await self.refused(OSError, self.filesystem.put_file(ALICE, "/f", at_hand(b"new")))
+        await self.refused(OSError, self.filesystem.session(ALICE).write("/f", *at_hand(b"new")))
         await self.nothing_left()
 
     async def test_client_gone(self) -> None:
         """A client that goes once its whole body is there doesn't interrupt the write, as with a streamed body."""
         self.backend.steps.hold("stage")
-        write = started(self.filesystem.put_file(ALICE, "/f", at_hand(b"new")))
+        write = started(self.filesystem.session(ALICE).write("/f", *at_hand(b"new")))
         write.cancel()
         await self.refused(CancelledError, write)
         self.backend.steps.release("stage")
@@ -245,7 +246,7 @@ class TestBytesElsewhere(EngineCase):
     async def test_the_bytes_go_where_the_file_is(self) -> None:
         """A file on another backend than new ones is replaced there, and no blob is left behind here."""
         for backend in (None, "localfs", "s3"):
-            written = await self.filesystem.put_file(ALICE, "/f", at_hand(b"new", backend=backend))
+            written = await self.filesystem.session(ALICE).write("/f", *at_hand(b"new", backend=backend))
             assert (written.created, written.inode.blob.placement) == (False, S3Placement())
             assert await self.content("/f") == b"new"
             assert await self.blob_ids() == []
@@ -260,40 +261,42 @@ class TestBytesElsewhere(EngineCase):
         await self.put("/local", b"old", backend="localfs")
         stages = self.s3.steps.passed["stage"]
         self.s3.steps.fail("stage", InternalError("denied"), InternalError("denied"))
-        await self.filesystem.put_file(ALICE, "/local", at_hand(b"new"))
+        await self.filesystem.session(ALICE).write("/local", *at_hand(b"new"))
         assert await self.content("/local") == b"new"
-        await self.refused(PermissionDenied, self.filesystem.put_file(BOB, "/f", at_hand(b"new")))
-        await self.refused(FileAlreadyExists, self.filesystem.create_file(ALICE, "/f", at_hand(b"new")))
+        await self.refused(PermissionDenied, self.filesystem.session(BOB).write("/f", *at_hand(b"new")))
+        await self.refused(
+            FileAlreadyExists, self.filesystem.session(ALICE).write("/f", *at_hand(b"new", create_only=True))
+        )
         assert self.s3.steps.passed["stage"] == stages
 
     async def test_fault_where_new_files_go(self) -> None:
         """A fault of the disk doesn't matter to a file that is elsewhere, nor to a write that is refused anyway."""
         for step in ("stage", "write", "commit"):
             self.backend.steps.fail(step, InternalError("fault"))
-            await self.filesystem.put_file(ALICE, "/f", at_hand(b"new"))
+            await self.filesystem.session(ALICE).write("/f", *at_hand(b"new"))
             self.backend.steps.fail(step, InternalError("fault"))
-            await self.refused(PermissionDenied, self.filesystem.put_file(BOB, "/f", at_hand(b"newer")))
+            await self.refused(PermissionDenied, self.filesystem.session(BOB).write("/f", *at_hand(b"newer")))
             assert await self.content("/f") == b"new"
             assert await self.blob_ids() == []
 
     async def test_guessed_right(self) -> None:
         """A client that names the backend has its bytes stored once."""
         commits = self.s3.steps.passed["commit"]
-        await self.filesystem.put_file(ALICE, "/f", at_hand(b"new", backend="s3"))
+        await self.filesystem.session(ALICE).write("/f", *at_hand(b"new", backend="s3"))
         assert (self.s3.steps.passed["commit"], self.backend.steps.passed["commit"]) == (commits + 1, 0)
         assert self.store.steps.passed["PutFile"] == 2
 
     async def test_no_room_where_new_files_go(self) -> None:
         """What is full doesn't matter to a file that is elsewhere."""
         self.backend.steps.fail("stage", InsufficientStorage("full"))
-        await self.filesystem.put_file(ALICE, "/f", at_hand(b"new"))
+        await self.filesystem.session(ALICE).write("/f", *at_hand(b"new"))
         assert await self.content("/f") == b"new"
 
     async def test_moved_on_meanwhile(self) -> None:
         """A file that was somewhere else again at the second try is written at the third."""
         moved = ContentMoved("moved elsewhere meanwhile")
         self.store.steps.fail("PutFile", moved, moved)
-        await self.filesystem.put_file(ALICE, "/f", at_hand(b"new"))
+        await self.filesystem.session(ALICE).write("/f", *at_hand(b"new"))
         assert await self.content("/f") == b"new"
         assert await self.blob_ids() == []
 
@@ -307,14 +310,14 @@ class TestBytesElsewhere(EngineCase):
 
         for conflict in (Conflict("condemned"), AnotherKind("of another kind")):
             self.store.steps.fail("PutFile", conflict, conflict)
-            assert await outcome(self.filesystem.put_file(ALICE, "/local", at_hand(b"new"))) is conflict
+            assert await outcome(self.filesystem.session(ALICE).write("/local", *at_hand(b"new"))) is conflict
             assert await self.blob_ids() == []
 
     async def test_out_of_reach(self) -> None:
         """A file on an unreachable node is replaced on this one."""
         await self.put("/local", b"old")
         other = self.make_filesystem(settings=EngineSettings(instance_id="node-2"))
-        written = await other.put_file(ALICE, "/local", at_hand(b"new"))
+        written = await other.session(ALICE).write("/local", *at_hand(b"new"))
         assert written.inode.blob.placement.instance_id == "node-2"
         await self.nothing_left()
 
@@ -330,7 +333,7 @@ class OneWriter(EngineCase):
 class TestWithoutLock(OneWriter, TestWithoutAsking):
     async def test_many_at_once(self) -> None:
         """No write of a path waits for a lock; one creates the file, and it has the content of the last."""
-        writes = [started(self.filesystem.put_file(ALICE, "/f", at_hand(b"%d" % each))) for each in range(20)]
+        writes = [started(self.filesystem.session(ALICE).write("/f", *at_hand(b"%d" % each))) for each in range(20)]
         written = [await write for write in writes]
         assert self.locks.steps.passed["acquire"] == 0
         assert sum(each.created for each in written) == 1
@@ -340,8 +343,10 @@ class TestWithoutLock(OneWriter, TestWithoutAsking):
     async def test_refused(self) -> None:
         """What the command refuses takes its blob along."""
         await self.put("/f", b"old")
-        await self.refused(PermissionDenied, self.filesystem.put_file(BOB, "/f", at_hand(b"new")))
-        await self.refused(FileAlreadyExists, self.filesystem.create_file(ALICE, "/f", at_hand(b"new")))
+        await self.refused(PermissionDenied, self.filesystem.session(BOB).write("/f", *at_hand(b"new")))
+        await self.refused(
+            FileAlreadyExists, self.filesystem.session(ALICE).write("/f", *at_hand(b"new", create_only=True))
+        )
         assert await self.content("/f") == b"old"
         await self.nothing_left()
 

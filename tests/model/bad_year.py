@@ -58,10 +58,10 @@ class BadYear:
     async def _start_periods(self, node):
         """Issue a link, and delete an entry under firm retention."""
         run, filesystem, now = self._clients.run, node.server.filesystem, node.server.context.now
-        await run(filesystem.create_directory(ADMIN, "/firm/entry"))
+        await run(filesystem.session(ADMIN).create_directory("/firm/entry"))
         policy = SetDirectory(at=now(), principal=ADMIN, path="/firm", history=HistoryPolicy(_KEEP, firm=True))
         directory = await self._properties.apply(policy)
-        await run(filesystem.remove(ADMIN, "/firm/entry"))
+        await run(filesystem.session(ADMIN).remove("/firm/entry"))
         self._links.append(self._random.randbytes(32))
         link = {
             "token_hash": self._links[-1],

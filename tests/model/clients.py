@@ -12,8 +12,10 @@ from contextlib import suppress
 from twisted.internet.defer import Deferred
 
 from callfs.errors import CallFSError
-from callfs.fs.types import NOT_CODED, Coding, MoveRequest, Replacement, Upload
+from callfs.fs.types import MoveRequest, Replacement
 from callfs.fs.uploads.plan import UploadPlan
+from callfs.fs.write.spec import Coding, WriteSpec
+from callfs.jobs.redundancy.drain import drain_batch, forget_instance, mark_draining
 from callfs.metadata.commands import SetDirectory
 from callfs.metadata.storage.policy import StoragePolicy
 from callfs.model import Preconditions
@@ -26,7 +28,7 @@ from tests.model.cluster import PROFILES, THRESHOLD, Process
 from tests.model.oracle import UNREADABLE, holder_of, is_coded, pieces_of
 from tests.model.properties import describe, digests_of, goal_of
 from tests.model.scheduler import State
-from tests.support.engine import ADMIN, MAX_SIZE, chunks, outcome, read_all
+from tests.support.engine import ADMIN, MAX_SIZE, as_write, chunks, outcome, read_all
 from tests.support.routes import MemoryBody
 
 DIRECTORIES = ("/a", "/a/m", "/a/z", "/b", "/b/m", "/z")
@@ -144,8 +146,9 @@ class Clients:
             ]
             body = data if way == "in memory" else chunks(*filter(None, parts))
             size = None if way == "without a length" else len(data)
-            upload = Upload(body=body, max_size=MAX_SIZE, declared_size=size, **options)
-            work = (filesystem.replacements.put if way == "WebDAV" else filesystem.put_file)(ADMIN, path, upload)
+            upload = as_write(body, max_size=MAX_SIZE, declared_size=size, **options)
+            session = filesystem.session(ADMIN)
+            work = (session.save if way == "WebDAV" else session.write)(path, *upload)
         cluster, properties = self._cluster, self._properties
         properties.client_chooses_form = bool({"coding", "backend"} & options.keys())
         is_plain = not properties.client_chooses_form and await self._is_unpinned(path)
@@ -178,7 +181,7 @@ class Clients:
         choices = [
             {"coding": Coding(data_shards=data_shards, parity_shards=parity_shards)},
             {"coding": Coding(instances=tuple(random.sample(sorted(self._cluster.nodes), 2)))},
-            {"coding": NOT_CODED},
+            {"coding": Coding(wanted=False)},
             *({"backend": name} for name in self._cluster.backends_of(self._node())),
         ]
         await self.write(**random.choice(choices))
@@ -195,11 +198,11 @@ class Clients:
         node, path = self._node(), self._path()
         if (path not in self.contents and not await self._put(node, path, b"", "in memory")) or not node.is_up:
             return
-        locked = await self._cluster.finish(_start(node.server.filesystem.lock(ADMIN, path, 3600)))
+        locked = await self._cluster.finish(_start(node.server.filesystem.session(ADMIN).lock(path, 3600)))
         token = locked.lock.token
         await self._put(node, path, self._data(), "WebDAV", preconditions=Preconditions(lock_tokens=(token,)))
         self._faults.disarm_failpoints()
-        assert await self._result(_start(self._node().server.filesystem.unlock(ADMIN, path, token))) is None
+        assert await self._result(_start(self._node().server.filesystem.session(ADMIN).unlock(path, token))) is None
 
     async def save(self):
         """Save as editors do, by moving a temporary file over the original."""
@@ -209,14 +212,14 @@ class Clients:
             node, store = self._node(), self._cluster.store
             self._cluster.log(f"move {temporary} over {path}")
             request = Replacement(await store.get(temporary), path, await store.get(path))
-            work = node.server.filesystem.replacements.move(ADMIN, request)
+            work = node.server.filesystem.session(ADMIN).replace(request)
             await self._change(node, work, {temporary: None, path: data})
 
     async def copy(self):
         node, source, path = self._node(), self._path(), self._path()
         if source in self.contents and source != path:
             self._cluster.log(f"copy {source} to {path} through {node.id}")
-            work = node.server.filesystem.copy_file(ADMIN, source, path, replace=True)
+            work = node.server.filesystem.session(ADMIN).copy_file(source, path, WriteSpec())
             await self._change(node, work, {path: self.contents[source]})
 
     def _below(self, path):
@@ -232,7 +235,7 @@ class Clients:
             source=source, destination=destination, overwrite=True, overwrite_tree=True, create_parents=True
         )
         node = self._node()
-        await self._change(node, node.server.filesystem.move(ADMIN, request), changes)
+        await self._change(node, node.server.filesystem.session(ADMIN).move(request), changes)
 
     async def move_file(self):
         await self._move(self._path(), self._path())
@@ -256,7 +259,7 @@ class Clients:
         node, path = self._node(), self._path() if self._random.random() < 0.8 else self._random.choice(DIRECTORIES)
         if self._below(path):
             self._cluster.log(f"remove {path}")
-            work = node.server.filesystem.remove(ADMIN, path, recursive=True)
+            work = node.server.filesystem.session(ADMIN).remove(path, recursive=True)
             await self._change(node, work, dict.fromkeys(self._below(path)))
 
     async def pin(self):
@@ -266,7 +269,7 @@ class Clients:
         if self._below(path):
             self._cluster.log(f"pin {path} to {target} through {node.id}")
             request = MoveRequest(source=path, destination=path, **target)
-            await self._change(node, node.server.filesystem.move(ADMIN, request), {})
+            await self._change(node, node.server.filesystem.session(ADMIN).move(request), {})
 
     async def set_policy(self, path=None):
         random, cluster = self._random, self._cluster
@@ -309,7 +312,7 @@ class Clients:
             )
 
     async def _read(self, node, path):
-        opened = await node.server.filesystem.open(ADMIN, path)
+        opened = await node.server.filesystem.session(ADMIN).open(path)
         data = await read_all(opened)
         assert hashlib.sha256(data).digest() == opened.inode.blob.sha256, f"a read of {path} returned wrong bytes"
         return data
@@ -331,7 +334,7 @@ class Clients:
         for _ in range(2):
             after = ""
             while after is not None:
-                after = (await filesystem.drain_batch(drained, None, after, 3, force)).after
+                after = (await drain_batch(filesystem.context, drained, None, after, 3, force)).after
 
     async def end_drain(self):
         """Forget the drained node if that is possible, and otherwise let it receive content again."""
@@ -348,11 +351,13 @@ class Clients:
                         f"{describe(inode)} stays"
                     )
                 cluster.nodes[drained].server.crash()
-                if not isinstance(await self._result(_start(filesystem.forget_instance(drained, True))), Exception):
+                if not isinstance(
+                    await self._result(_start(forget_instance(filesystem.context, drained, True))), Exception
+                ):
                     del cluster.nodes[drained]
                     continue
                 await self._faults.heal(cluster.nodes[drained])
-            await self._result(_start(filesystem.undrain(drained)))
+            await self._result(_start(mark_draining(filesystem.context, drained, False)))
         self.draining = set()
 
     async def back_up(self):

@@ -11,7 +11,6 @@ from twisted.internet.task import deferLater
 from zope.interface import directlyProvides, implementer, providedBy
 
 from callfs.backends.interfaces import IBlobReader, IPartialUpload, IPeers, IStagedBlob
-from callfs.fs.filesystem import Filesystem
 from callfs.jobs.clock import ClockWatch
 from callfs.jobs.heartbeat import Heartbeat
 from callfs.jobs.maintenance.janitor import Janitor
@@ -25,7 +24,7 @@ from callfs.storage.context import StorageContext
 from callfs.storage.settings import EngineSettings, ErasureSettings, JanitorSettings
 from tests.model.disks import Disk, PartialUploads
 from tests.model.scheduler import Scheduler, State
-from tests.support.engine import START_AT, USERS
+from tests.support.engine import START_AT, USERS, build_filesystem
 from tests.support.nodes import FAST_SCRUB
 
 THRESHOLD = 8192
@@ -198,9 +197,8 @@ class Daemon(Process):
             link_purge_interval_seconds=30.0,
         )
         self.janitor = Janitor(backends=context.backends, settings=settings, earliest=clock.earliest, **common)
-        self.filesystem = Filesystem(
+        self.filesystem = build_filesystem(
             locks=cluster.locks,
-            link_secrets=(b"a secret of the links",),
             users=USERS,
             on_garbage_queued=self.janitor.kick,
             upload_store=self.scheduled(PartialUploads(node.disk)),

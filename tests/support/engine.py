@@ -5,14 +5,14 @@ from __future__ import annotations
 import os
 import secrets
 from collections import Counter, defaultdict
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Mapping, Sequence
 from pathlib import Path
 from tempfile import mkdtemp
 from typing import Any, TypeVar
 
 import pytest
 from twisted.internet import reactor, task
-from twisted.internet.defer import Deferred, succeed
+from twisted.internet.defer import Deferred, fail, succeed
 from twisted.python.threadpool import ThreadPool
 from twisted.trial.unittest import TestCase
 from zope.interface import implementer
@@ -23,10 +23,16 @@ from callfs.backends.interfaces import (
     Hasher,
     IBlobBackend,
     IBlobReader,
+    IPeers,
     ISidecarBackend,
     IStagedBlob,
 )
-from callfs.fs.filesystem import Filesystem, OpenFile, Upload
+from callfs.errors import PeerUnavailable
+from callfs.fs.context import FileContext
+from callfs.fs.filesystem import Filesystem
+from callfs.fs.types import OpenFile
+from callfs.fs.users import Users
+from callfs.fs.write.spec import Source, WriteSpec
 from callfs.locks.interfaces import ILease, ILockService
 from callfs.locks.local import LocalLocks
 from callfs.metadata.commands import Command
@@ -54,6 +60,51 @@ MAX_SIZE = 1 << 30
 
 FAST_FOLDER = "/dev/shm" if os.path.isdir("/dev/shm") else None
 """In memory where there is such a place: these tests are about order, not about disks."""
+
+
+@implementer(IPeers)
+class NoPeers:
+    """
+    The peer set of a standalone node.
+
+    :param instance_id: this node's ID.
+    :param api_endpoint: the base URL of this node's REST API.
+    """
+
+    def __init__(self, instance_id: str, api_endpoint: str = "") -> None:
+        self._known = {instance_id: api_endpoint}
+
+    def blobs(self, instance_id: str) -> Deferred[IBlobBackend]:
+        """Fail, because there are no peers. See :meth:`IPeers.blobs`."""
+        return fail(PeerUnavailable(f"unknown instance {instance_id}"))
+
+    def inline_content(self, instance_id: str, blob_id: str) -> Deferred[bytes]:
+        """Fail, because there are no peers. See :meth:`IPeers.inline_content`."""
+        return fail(PeerUnavailable(f"unknown instance {instance_id}"))
+
+    def known(self) -> Deferred[Mapping[str, str]]:
+        """Return only this node. See :meth:`IPeers.known`."""
+        return succeed(self._known)
+
+    def probe(self, instance_id: str) -> Deferred[bool]:
+        """Return false, because there are no peers. See :meth:`IPeers.probe`."""
+        return succeed(False)
+
+    def suspect(self, instance_id: str) -> None:
+        """Do nothing, because there are no peers. See :meth:`IPeers.suspect`."""
+
+    def is_suspected(self, instance_id: str) -> bool:
+        return False
+
+    def close(self) -> Deferred[None]:
+        return succeed(None)
+
+
+def build_filesystem(*, link_secrets=(b"a secret of the links",), users=(), upload_store=None, **parts):
+    """Return a file system over the parts of a context, by default without peers."""
+    defaults = {"peers": NoPeers(parts["settings"].instance_id), "on_garbage_queued": lambda: None}
+    users = Users(users, parts["metadata"], parts["now"], parts["clock"].seconds)
+    return Filesystem(FileContext(users=users, **defaults | parts), link_secrets, upload_store)
 
 
 class Steps:
@@ -542,12 +593,11 @@ class EngineCase(TestCase):
             "clock": self.clock,
             "token_bytes": secrets.token_bytes,
             "metrics": self.metrics,
-            "link_secrets": (b"a secret of the links",),
             "users": USERS,
             "on_garbage_queued": self._kicked,
             "failpoint": self._reached,
         }
-        return Filesystem(**{**arguments, **changes})
+        return build_filesystem(**{**arguments, **changes})
 
     def _kicked(self) -> None:
         self.kicks += 1
@@ -558,17 +608,17 @@ class EngineCase(TestCase):
 
     async def put(self, path: str, data: bytes = b"content", principal: Principal = ALICE, **options: Any) -> Any:
         """PUT a file."""
-        return await self.filesystem.put_file(principal, path, upload(data, **options))
+        return await self.filesystem.session(principal).write(path, *upload(data, **options))
 
     async def create(
         self, path: str, data: bytes = b"content", principal: Principal = ALICE, **options: Any
     ) -> Any:
         """POST a file."""
-        return await self.filesystem.create_file(principal, path, upload(data, **options))
+        return await self.filesystem.session(principal).write(path, *upload(data, **options, create_only=True))
 
     async def content(self, path: str, principal: Principal = ALICE) -> bytes:
         """What a reader gets."""
-        return await read_all(await self.filesystem.open(principal, path))
+        return await read_all(await self.filesystem.session(principal).open(path))
 
     async def blob_ids(self) -> list[str]:
         """All committed blobs."""
@@ -639,10 +689,15 @@ class Feed:
         return piece
 
 
-def upload(data: bytes | AsyncIterator[bytes], **options: Any) -> Upload:
-    """An upload of ``data``, in two pieces, or of a body."""
+def as_write(body, max_size=MAX_SIZE, declared_size=None, **options):
+    """Return the specification and the source of a write."""
+    return WriteSpec(**options), Source(body, max_size, declared_size)
+
+
+def upload(data: bytes | AsyncIterator[bytes], **options: Any) -> tuple[WriteSpec, Source]:
+    """A write of ``data``, in two pieces, or of a body."""
     body = chunks(*[piece for piece in (data[:3], data[3:]) if piece]) if isinstance(data, bytes) else data
-    return Upload(**{"body": body, "max_size": MAX_SIZE, **options})
+    return as_write(body, **options)
 
 
 async def read_all(opened: OpenFile) -> bytes:

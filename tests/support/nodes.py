@@ -20,7 +20,8 @@ from callfs.backends.interfaces import (
 )
 from callfs.backends.whole_blobs import store_in_steps
 from callfs.errors import PeerUnavailable
-from callfs.fs.filesystem import Filesystem, MoveRequest
+from callfs.fs.filesystem import Filesystem
+from callfs.fs.types import MoveRequest
 from callfs.jobs.redundancy.reconciler import INTERVAL_SECONDS, Reconciler
 from callfs.jobs.redundancy.scrubber import Scrubber, ScrubSettings
 from callfs.metadata.commands import RegisterInstance, SetDirectory
@@ -32,7 +33,17 @@ from callfs.runtime.deferreds import returns_deferred
 from callfs.storage.content.executor import layout_of
 from callfs.storage.context import StorageContext
 from callfs.storage.settings import EngineSettings
-from tests.support.engine import ALICE, NODE, USERS, Counts, EngineCase, SteppedBackend, read_all, upload
+from tests.support.engine import (
+    ALICE,
+    NODE,
+    USERS,
+    Counts,
+    EngineCase,
+    SteppedBackend,
+    build_filesystem,
+    read_all,
+    upload,
+)
 from tests.support.memory_backend import MemoryBackend
 
 SECOND = "node-2"
@@ -244,12 +255,11 @@ class NodesCase(EngineCase):
         arguments = self.parts_of(name) | {
             "metrics": self.counts[name],
             "locks": self.locks,
-            "link_secrets": (b"a secret of the links",),
             "users": USERS,
             "on_garbage_queued": self._kicked,
             "on_replication_queued": self._ordered,
         }
-        return Filesystem(**{**arguments, **changes})
+        return build_filesystem(**{**arguments, **changes})
 
     def context_of(self, name: str = NODE, **changes: Any) -> StorageContext:
         """The context of a node's background jobs."""
@@ -339,19 +349,21 @@ class NodesCase(EngineCase):
         self, name: str, path: str, data: bytes = b"content", principal: Principal = ALICE, **options: Any
     ) -> Inode:
         """PUT a file through a node; the file."""
-        written = await self.nodes[name].put_file(principal, path, upload(data, **options))
+        written = await self.nodes[name].session(principal).write(path, *upload(data, **options))
         return written.inode
 
     async def read_at(self, name: str, path: str) -> bytes:
         """What a reader gets through a node."""
-        return await read_all(await self.nodes[name].open(ALICE, path))
+        return await read_all(await self.nodes[name].session(ALICE).open(path))
 
     async def move_at(
         self, name: str, source: str, destination: str, principal: Principal = ALICE, **options: Any
     ) -> Inode:
         """PATCH through a node."""
-        return await self.nodes[name].move(
-            principal, MoveRequest(source=source, destination=destination, **options)
+        return (
+            await self.nodes[name]
+            .session(principal)
+            .move(MoveRequest(source=source, destination=destination, **options))
         )
 
     async def blob_of(self, path: str) -> BlobRef:

@@ -22,14 +22,13 @@ from callfs.runtime.tcp import unacked_bytes, underlying_transport
 from callfs.telemetry.metrics import Metrics
 from callfs.web.credentials import RequestAuthenticator
 from callfs.web.front_end import RestFrontEnd
-from callfs.web.rest.files.placement_options import PlacementValidator
 from callfs.web.rest.files.resource import FileResource
 from callfs.web.server.http.context import SiteSettings
 from callfs.web.server.site import CallFSSite
 from callfs.web.websocket.connection import ConnectionLimits, TransferConnection
 from callfs.web.websocket.front_end import WebSocketFrontEnd
 from callfs.web.websocket.transfers import WebSocketTransfers
-from tests.support.engine import NODE, EngineCase, settled
+from tests.support.engine import EngineCase, settled
 from tests.support.websocket import BINARY, CLOSE, PING, TEXT, Frame, frame, websocket_target
 
 ALICE_KEY = "alice-has-this-key-1"
@@ -151,9 +150,8 @@ class WebSocketCase(EngineCase):
             metrics=self.counted,
             max_transfers=lambda: MOST_OPEN,
         )
-        placements = PlacementValidator(instance_id=NODE, backends=("localfs",))
         self.site = CallFSSite(
-            [FileResource(self.filesystem, placements, MAX_UPLOAD_BYTES)],
+            [FileResource(self.filesystem, MAX_UPLOAD_BYTES)],
             settings=SiteSettings(),
             authenticate=RequestAuthenticator(Authenticator(keys)).authenticate,
             metrics=self.counted,

@@ -25,7 +25,6 @@ from callfs.web.links.upload import LinkUploadResource
 from callfs.web.messages import BlobBody, Request, Response
 from callfs.web.query import query_parameters
 from callfs.web.rest.files.directories import DirectoryResource
-from callfs.web.rest.files.placement_options import PlacementValidator
 from callfs.web.rest.files.resource import FileResource
 from callfs.web.rest.files.search import SearchResource
 from callfs.web.rest.files.shards import ShardResource
@@ -118,14 +117,10 @@ class RouteCase(EngineCase):
 
     ``parts`` is what readiness finds.
 
-    :cvar backend_names: what clients may ask for.
     :cvar base_path: of the URL at which clients see the API.
-    :cvar shard_backend: where shards go; ``None``: no file is coded.
     """
 
-    backend_names: tuple[str, ...] = ("localfs",)
     base_path = ""
-    shard_backend: str | None = None
 
     async def setUp(self) -> None:  # type: ignore[override]
         await super().setUp()
@@ -138,7 +133,6 @@ class RouteCase(EngineCase):
             [
                 FileResource(
                     self.filesystem,
-                    PlacementValidator(NODE, self.backend_names, self.shard_backend),
                     MAX_UPLOAD_BYTES,
                     "https://files.example" + self.base_path,
                 ),

@@ -11,10 +11,11 @@ the upload ID, so a repeated request finds its result.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import AsyncGenerator, Callable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Sequence
 from contextlib import aclosing, closing, suppress
 from dataclasses import dataclass
 from functools import partial
+from typing import Any
 from weakref import WeakValueDictionary
 
 from msgspec.structs import asdict, replace
@@ -29,9 +30,8 @@ from callfs.fs.buckets.pages import KeyPage, KeyRange, read_page, storable_start
 from callfs.fs.context import FileContext
 from callfs.fs.quotas import check_size
 from callfs.fs.read import open_with_retry
-from callfs.fs.types import Upload
-from callfs.fs.write.checks import CheckedWrite, check_put, check_upload
-from callfs.fs.write.pipeline import put_command_factory, write_content
+from callfs.fs.write.pipeline import Admission, Write
+from callfs.fs.write.spec import Source, WriteSpec
 from callfs.metadata.buckets.multipart import (
     MAX_PARTS,
     AbortUpload,
@@ -53,7 +53,7 @@ from callfs.metadata.decisions.buckets.multipart import check_total
 from callfs.metadata.history.items import ITEM_DEPTH, UPLOADS, retained_of, upload_name
 from callfs.metadata.interfaces import StoredFile
 from callfs.metadata.records import SEPARATOR, prefix_range, truncated
-from callfs.model import BlobRef, Inode, Preconditions, Principal
+from callfs.model import Inode, Preconditions, Principal
 from callfs.permissions import Access, check_scope
 from callfs.storage.content.copy_blob import read_source
 from callfs.storage.content.read import AllCopiesMissing, Unreadable, require_blob
@@ -84,6 +84,49 @@ class MultipartUpload:
     def state(self) -> UploadState:
         """The options and progress."""
         return state_of(self.item)
+
+
+class _PartWrite(Write):
+    """The write of a part, which is admitted by its upload instead of by the permissions of its hidden path."""
+
+    upload: MultipartUpload
+    max_total: int
+    expiry_seconds: float
+
+    async def admit(self) -> Admission:
+        context, upload, size = self.context, self.upload, self.size or 0
+        self.check_options()
+        hidden = await context.metadata.get_chain(self.path)
+        chain = await context.metadata.get_chain(upload.path)
+        item = find_upload(hidden, upload.id, chain, upload.path)
+        total = state_of(item).parts.bytes + size - hidden[-1].size
+        check_total(total, self.max_total)
+        # The parts are charged to their user. They must also fit into the object's directory.
+        await check_size(context, _without_file_limit(self.principal), (), None, size - hidden[-1].size)
+        existing = chain[-1] if chain[-1].path == upload.path else None
+        await check_size(context, replace(self.principal, quota=None), chain, existing, total)
+        return Admission(hidden[: ITEM_DEPTH + 1], None)
+
+    def command(self, **fields: Any) -> PutPart:
+        return PutPart(
+            **asdict(super().command(**fields)),
+            object_path=self.upload.path,
+            max_total=self.max_total,
+            expires_at=self.context.now() + microseconds(self.expiry_seconds),
+        )
+
+
+class _Completion(Write):
+    """The write that joins the parts into the object, and removes the upload."""
+
+    upload: MultipartUpload
+
+    def check_quotas(self, chain: Sequence[Inode], existing: Inode | None, size: int) -> Awaitable[int | None]:
+        # The parts are already charged to the user, so the user's total does not grow.
+        return check_size(self.context, replace(self.principal, quota=None), chain, existing, size)
+
+    def command(self, **fields: Any) -> CompleteUpload:
+        return CompleteUpload(**asdict(super().command(**fields)), upload_id=self.upload.id)
 
 
 class MultipartUploads:
@@ -148,39 +191,16 @@ class MultipartUploads:
         principal: Principal,
         upload: MultipartUpload,
         number: int,
-        content: Upload,
+        spec: WriteSpec,
+        source: Source,
         max_total: int,
         expiry_seconds: float,
     ) -> Inode:
         """Add or replace a part. See :class:`PutPart`."""
-
-        async def check(context: FileContext, principal: Principal, path: str, content: Upload) -> CheckedWrite:
-            check_upload(context, content)
-            hidden = await context.metadata.get_chain(path)
-            chain = await context.metadata.get_chain(upload.path)
-            item = find_upload(hidden, upload.id, chain, upload.path)
-            size = len(content.body) if isinstance(content.body, bytes) else content.declared_size or 0
-            total = state_of(item).parts.bytes + size - hidden[-1].size
-            check_total(total, max_total)
-            # The parts are charged to their user. They must also fit into the object's directory.
-            await check_size(context, _without_file_limit(principal), (), None, size - hidden[-1].size)
-            existing = chain[-1] if chain[-1].path == upload.path else None
-            await check_size(context, replace(principal, quota=None), chain, existing, total)
-            return CheckedWrite(content, hidden[: ITEM_DEPTH + 1], None)
-
-        def factory(
-            context: FileContext, principal: Principal, path: str, content: Upload, content_id: str | None
-        ) -> Callable[[BlobRef], PutPart]:
-            put = put_command_factory(context, principal, path, content, content_id)
-            return lambda blob: PutPart(
-                **asdict(put(blob)),
-                object_path=upload.path,
-                max_total=max_total,
-                expires_at=context.now() + microseconds(expiry_seconds),
-            )
-
         path = paths.join(upload.item.path, part_name(number))
-        return (await write_content(self._context, principal, path, content, check, factory, None)).inode
+        write = _PartWrite(self._context, principal, path, spec)
+        write.upload, write.max_total, write.expiry_seconds = upload, max_total, expiry_seconds
+        return (await write.store(source)).inode
 
     async def complete(
         self,
@@ -197,29 +217,17 @@ class MultipartUploads:
         :raises callfs.errors.BadRequest: a part has been replaced or lost.
         :raises callfs.errors.PeerUnavailable: a part is on a node that is unavailable.
         """
-
-        async def check(context: FileContext, principal: Principal, path: str, content: Upload) -> CheckedWrite:
-            # The parts are already charged to the user, so the user's total does not grow.
-            return await check_put(context, replace(principal, quota=None), path, content)
-
-        def factory(
-            context: FileContext, principal: Principal, path: str, content: Upload, content_id: str | None
-        ) -> Callable[[BlobRef], CompleteUpload]:
-            put = put_command_factory(context, principal, path, content, content_id)
-            return lambda blob: CompleteUpload(**asdict(put(blob)), upload_id=upload.id)
-
         context, state, size = self._context, upload.state, sum(part.size for part in parts)
+        spec = WriteSpec(
+            preconditions=preconditions,
+            content_type=state.content_type,
+            headers=state.headers | headers,
+            content_id=_content_id(upload.id),
+        )
+        write = _Completion(context, principal, upload.path, spec)
+        write.upload = upload
         async with self._joins.setdefault(upload.id, DeferredLock()), aclosing(self._joined(parts)) as body:
-            content = Upload(
-                body=body,
-                max_size=size,
-                declared_size=size,
-                content_type=state.content_type,
-                headers=state.headers | headers,
-                preconditions=preconditions,
-            )
-            content_id = _content_id(upload.id)
-            written = await write_content(context, principal, upload.path, content, check, factory, content_id)
+            written = await write.store(Source(body, size, size))
         context.on_garbage_queued()
         return written.inode
 

@@ -2,30 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator
-from contextlib import aclosing
+from collections.abc import Collection
+from contextlib import aclosing, closing
+from functools import partial
 
-from callfs.backends.interfaces import BlobMissing, ContentReader, ICopyingBackend, prepare_read
-from callfs.errors import ChecksumMismatch, ContentMoved, PeerUnavailable
+from msgspec.structs import replace
+
+from callfs.backends.interfaces import BlobMissing, ICopyingBackend
+from callfs.errors import ChecksumMismatch, PeerUnavailable
 from callfs.fs.context import FileContext
 from callfs.fs.read import open_file, stat
-from callfs.fs.types import Coding, ExpectedDigest, OpenFile, Upload
-from callfs.fs.write.checks import check_create, check_put
-from callfs.fs.write.commit import publish_content
-from callfs.fs.write.pipeline import create_command_factory, create_file, put_command_factory, put_file, with_goal
+from callfs.fs.write.pipeline import Write
+from callfs.fs.write.spec import ExpectedDigest, Source, WriteSpec
 from callfs.ids import new_blob_id
 from callfs.metadata.commands import Written
 from callfs.metadata.storage.layout import location_of
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.metadata.system_attributes import of_content
-from callfs.model import FILE_MODE, BlobRef, Inode, Preconditions, Principal
+from callfs.model import FILE_MODE, BlobRef, Inode, Principal
 from callfs.paths import is_within
 from callfs.permissions import OTHERS_MAY_READ
-from callfs.runtime.deferreds import returns_deferred
-from callfs.storage.content.copy_blob import NewContent, iter_chunks
-from callfs.storage.content.new_content import CopiesPlan, may_be_inline, plan_blob
 from callfs.storage.content.read import require_blob
-from callfs.storage.content.writers import CopyWriter
 from callfs.storage.discard import discard
 from callfs.storage.marks import log_corrupt
 from callfs.storage.placement.rules import backend_type
@@ -33,104 +30,64 @@ from callfs.storage.placement.rules import backend_type
 _PRIVATE_MODE = 0o600
 
 
-async def copy_file(
-    context: FileContext,
-    principal: Principal,
-    source: str,
-    path: str,
-    preconditions: Preconditions,
-    backend: str | None,
-    coding: Coding | None,
-    replace: bool,
-) -> Written:
+async def copy_file(context: FileContext, principal: Principal, source: str, path: str, spec: WriteSpec) -> Written:
     """
-    See :meth:`callfs.fs.filesystem.Filesystem.copy_file`.
+    Copy a file's content and its stored headers.
 
-    The copy has the content that the source had at one point in time, and must match the source's digest.
+    The copy has the content that the source had at one point in time, and must match the source's digest. If other
+    users cannot read the source, because of its mode or an ancestor's, they cannot read a new copy.
+
+    :param spec: the options of the write. Those that describe the content are taken from the source.
     """
-    copied = await _copy_natively(context, principal, source, path, preconditions, backend, coding, replace)
-    if copied is not None:
-        return copied
-    opened = await open_file(context, principal, source)
-    try:
-        return await _copy_by_streaming(context, principal, opened, path, preconditions, backend, coding, replace)
-    finally:
-        opened.reader.close()
-
-
-async def _copy_natively(
-    context: FileContext,
-    principal: Principal,
-    source: str,
-    path: str,
-    preconditions: Preconditions,
-    backend: str | None,
-    coding: Coding | None,
-    replace: bool,
-) -> Written | None:
-    """Copy natively if source and destination share a backend that supports it. Otherwise return ``None``."""
     inode = await stat(context, principal, source)
+    # A native copy is unverified, so it could inherit damage that another copy does not have.
+    if (blob := require_blob(inode)).stored_blobs() and not blob.replicas:
+        write = Write(context, principal, path, await _spec_of_copy(context, inode, path, spec))
+        if (written := await write.adopt(partial(_copy_natively, context, inode))) is not None:
+            context.metrics.file_operation("read", backend_type(inode))
+            return written
+    opened = await open_file(context, principal, source)
+    inode = opened.inode
+    with closing(opened.reader):
+        write = Write(context, principal, path, await _spec_of_copy(context, inode, path, spec))
+        try:
+            async with aclosing(opened.chunks()) as body:
+                return await write.store(Source(body, inode.size))
+        except ChecksumMismatch:
+            log_corrupt(context.metrics, inode.path, require_blob(inode))
+            raise PeerUnavailable(f"the content of {inode.path} is corrupt") from None
+
+
+async def _copy_natively(context: FileContext, inode: Inode, locations: Collection[str]) -> BlobRef | None:
+    """Let the source's backend copy its blob, if it can and if the new file belongs there."""
     blob = require_blob(inode)
-    if blob.replicas:
-        return None  # a native copy is unverified, so it could inherit damage that another copy does not have
-    mode = await _mode_of_copy(context, inode, path)
-    upload = _make_upload(inode, iter_chunks(ContentReader(b"")), mode, preconditions, backend, coding)
-    upload, chain, existing = await (check_put if replace else check_create)(context, principal, path, upload)
-    plan = None if may_be_inline(context, upload, existing) else await plan_blob(context, path, chain, upload)
-    if not isinstance(plan, CopiesPlan):
+    if blob.shards or location_of(blob) not in locations or blob.id in damaged_ids(inode):
         return None
-    writer = CopyWriter(context, path, plan)
-    locations, marked = writer.next_locations(), damaged_ids(inode)
-    for source_copy in blob.copies() if blob.stored_blobs() else ():
-        own = context.own_backend(source_copy.placement) if location_of(source_copy) in locations else None
-        if own is not None and source_copy.id not in marked and (copying := ICopyingBackend(own, None)) is not None:
-            break
-    else:
+    backend = context.own_backend(blob.placement)
+    if backend is None or not ICopyingBackend.providedBy(backend):
         return None
-    factory = put_command_factory if replace else create_command_factory
-    command = with_goal(context, factory(context, principal, path, upload, inode.content_id), plan.goal)
-    copy = BlobRef(new_blob_id(context.now(), context.token_bytes), blob.size, blob.sha256, source_copy.placement)
-
-    @returns_deferred
-    async def finish() -> Written | None:
-        try:
-            result = await copying.copy(source_copy.id, copy.id)
-        except BlobMissing:
-            return None
-        if result.size != copy.size:
-            await discard(context, copy)
-            return None
-        try:
-            return await publish_content(context, path, NewContent(await writer.complete(copy)), command)
-        except (ContentMoved, PeerUnavailable):
-            return None  # streaming can use the source's other copies, and reports what remains wrong
-
-    written = await context.background.shield(finish())
-    if written is not None:
-        context.metrics.file_operation("read", backend_type(inode))
-    return written
-
-
-async def _copy_by_streaming(
-    context: FileContext,
-    principal: Principal,
-    opened: OpenFile,
-    path: str,
-    preconditions: Preconditions,
-    backend: str | None,
-    coding: Coding | None,
-    replace: bool,
-) -> Written:
-    inode, write = opened.inode, put_file if replace else create_file
-    mode = await _mode_of_copy(context, inode, path)
-    await prepare_read(opened.reader, 0, inode.size)
+    copy = BlobRef(new_blob_id(context.now(), context.token_bytes), blob.size, blob.sha256, blob.placement)
     try:
-        async with aclosing(iter_chunks(opened.reader)) as body:
-            upload = _make_upload(inode, body, mode, preconditions, backend, coding)
-            return await write(context, principal, path, upload, inode.content_id)
-    except ChecksumMismatch:
-        log_corrupt(context.metrics, inode.path, require_blob(inode))
-        raise PeerUnavailable(f"the content of {inode.path} is corrupt") from None
+        result = await ICopyingBackend(backend).copy(blob.id, copy.id)
+    except BlobMissing:
+        return None
+    if result.size == copy.size:
+        return copy
+    await discard(context, copy)
+    return None
+
+
+async def _spec_of_copy(context: FileContext, source: Inode, path: str, spec: WriteSpec) -> WriteSpec:
+    mode = await _mode_of_copy(context, source, path)
+    return replace(
+        spec,
+        size=source.size,
+        digests=(ExpectedDigest("sha256", require_blob(source).sha256),),
+        content_type=source.content_type,
+        headers=of_content(source.headers),
+        mode=None if mode == FILE_MODE else mode,
+        content_id=source.content_id,
+    )
 
 
 async def loses_protection(context: FileContext, source: Inode, path: str) -> bool:
@@ -148,26 +105,3 @@ async def loses_protection(context: FileContext, source: Inode, path: str) -> bo
 async def _mode_of_copy(context: FileContext, source: Inode, path: str) -> int:
     """Return a mode that denies the copy at ``path`` to the users who cannot read the source."""
     return source.mode & (_PRIVATE_MODE if await loses_protection(context, source, path) else FILE_MODE)
-
-
-def _make_upload(
-    inode: Inode,
-    body: AsyncGenerator[bytes, None] | bytes,
-    mode: int,
-    preconditions: Preconditions,
-    backend: str | None,
-    coding: Coding | None,
-) -> Upload:
-    blob = require_blob(inode)
-    return Upload(
-        body=body,
-        max_size=blob.size,
-        declared_size=blob.size,
-        content_type=inode.content_type,
-        headers=of_content(inode.headers),
-        digests=(ExpectedDigest("sha256", blob.sha256),),
-        preconditions=preconditions,
-        backend=backend,
-        coding=coding,
-        mode=None if mode == FILE_MODE else mode,
-    )

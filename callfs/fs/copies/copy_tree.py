@@ -16,6 +16,7 @@ from callfs.fs.copies.unfinished import CopyDirectory, UnfinishedCopies
 from callfs.fs.replace import OWNER_BITS, inherited, move_request, restricted
 from callfs.fs.tree_reader import TreeReader
 from callfs.fs.types import OpenFile, Replacement
+from callfs.fs.write.spec import WriteSpec
 from callfs.metadata.commands import AttributeChanges
 from callfs.metadata.decisions.history.protection import check_not_versioned
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
@@ -32,7 +33,7 @@ async def mode_of_copy(context: FileContext, source: Inode, path: str) -> int:
 
 class Copy:
     """
-    One copy; see :meth:`callfs.fs.filesystem.Filesystem.copy`.
+    One copy; see :meth:`callfs.fs.session.Session.copy`.
 
     A directory is copied under a temporary name next to the destination, and is renamed into place atomically once
     complete. A partial copy is therefore never visible, and an existing destination is removed only at that point.
@@ -67,7 +68,7 @@ class Copy:
                 raise PermissionDenied(f"{target.path} belongs to another user, so it can't get private content")
             await self._set(target.path, AttributeChanges(mode=target.mode & OWNER_BITS), of_target.if_match)
         written = await copy_file(
-            self._context, self._principal, source.path, target.path, of_target, None, None, True
+            self._context, self._principal, source.path, target.path, WriteSpec(preconditions=of_target)
         )
         # A write keeps the properties that the source lacks.
         stale = (_properties(written.inode) or {}).keys() - (source.headers or {}).keys()
@@ -138,7 +139,8 @@ class Copy:
             raise Conflict(f"{source.path} was moved or deleted during the copy; try again") from None
 
     async def _copy_file(self, source: Inode, path: str, mode: int, conditions: Preconditions) -> Inode:
-        written = await copy_file(self._context, self._principal, source.path, path, conditions, None, None, False)
+        spec = WriteSpec(create_only=True, preconditions=conditions)
+        written = await copy_file(self._context, self._principal, source.path, path, spec)
         if written.inode.mode != mode and source.etag is not None:
             # The mode belongs to the content that the source had when it was looked up. With only ``append``, the
             # copy keeps its initial mode, which is at least as private.

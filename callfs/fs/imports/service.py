@@ -28,12 +28,11 @@ from callfs.fs.imports.operations import (
     origin_mark,
 )
 from callfs.fs.replace import OWNER_BITS
-from callfs.fs.types import ExpectedDigest, MoveRequest, Upload
-from callfs.fs.uploads.plan import UploadPlan
-from callfs.fs.uploads.publish import publish_upload
+from callfs.fs.types import MoveRequest
+from callfs.fs.uploads.publish import publish_staged
 from callfs.fs.users import Users
-from callfs.fs.write import pipeline as write
-from callfs.ids import new_content_id
+from callfs.fs.write.pipeline import Write
+from callfs.fs.write.spec import ExpectedDigest, Source, WriteSpec
 from callfs.metadata.commands import AttributeChanges
 from callfs.metadata.features import Feature, require
 from callfs.metadata.system_attributes import IMPORTED, of_content
@@ -168,41 +167,25 @@ class Imports:
             old = await read.stat(context, _ADMINISTRATOR, path, False)
             if old.mode & OTHERS_MAY_READ:
                 await self._update(Update(path, replaces, mode=old.mode & OWNER_BITS))
-        is_streamed = not isinstance(body, bytes)
-        upload = Upload(
-            body=body,
-            max_size=operation.size,
-            declared_size=operation.size,
+        spec = WriteSpec(
+            create_only=not replaces,
+            preconditions=Preconditions(if_match=(replaces,) if replaces else None, inside=operation.inside),
+            size=operation.size,
+            digests=(ExpectedDigest("sha256", cast(bytes, sha256)),),  # it is compared after the body has ended
             content_type=operation.content_type,
             headers=(of_content(operation.headers) or {}) | mark(),
-            final_headers=mark if is_streamed else None,
-            digests=(ExpectedDigest("sha256", cast(bytes, sha256)),),  # it is compared after the body has ended
-            preconditions=Preconditions(if_match=(replaces,) if replaces else None, inside=operation.inside),
             mode=operation.mode,
             mtime=operation.mtime,
         )
         if operation.clone is not None:
-            return await context.background.run(self._publish_clone(principal, path, upload, operation.clone))
-        writing = write.put_file if replaces else write.create_file
-        return (await writing(context, principal, path, upload)).inode
+            return await context.background.run(self._publish_clone(principal, path, spec, operation.clone))
+        source = Source(body, operation.size, final_headers=None if isinstance(body, bytes) else mark)
+        return (await Write(context, principal, path, spec).store(source)).inode
 
-    async def _publish_clone(self, principal: Principal, path: str, upload: Upload, blob_id: str) -> Inode:
-        preconditions = upload.preconditions
-        plan = UploadPlan(
-            user=principal.user,
-            length=upload.max_size,
-            path=path,
-            content_id=new_content_id(self._context.token_bytes),
-            mtime=upload.mtime,
-            content_type=upload.content_type,
-            headers=upload.headers,
-            digests=upload.digests,
-            preconditions=preconditions if preconditions.if_match else replace(preconditions, if_none_match=("*",)),
-            mode=upload.mode,
-        )
+    async def _publish_clone(self, principal: Principal, path: str, spec: WriteSpec, blob_id: str) -> Inode:
         content = await self._disk().adopt(blob_id)
         try:
-            return (await publish_upload(self._context, principal, plan, content)).inode
+            return (await publish_staged(self._context, principal, path, spec, content)).inode
         finally:
             await content.remove()
 

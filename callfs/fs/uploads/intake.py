@@ -8,8 +8,8 @@ from typing import Protocol, runtime_checkable
 
 from callfs.backends.interfaces import IPartialUpload
 from callfs.errors import ChecksumMismatch
-from callfs.fs.types import ExpectedDigest
 from callfs.fs.uploads.errors import length_exceeded
+from callfs.fs.write.spec import ExpectedDigest
 
 CHECKPOINT_BYTES = 64 * 1024 * 1024
 """Number of bytes between checkpoints, and thus the most that a client must resend after a crash."""

@@ -5,16 +5,16 @@ from __future__ import annotations
 import msgspec
 
 from callfs.errors import BadRequest, PayloadTooLarge
-from callfs.fs.types import Coding, ExpectedDigest
-from callfs.model import NO_PRECONDITIONS, Level, Preconditions, Principal
+from callfs.fs.write.spec import WriteSpec
+from callfs.model import Level, Principal
 from callfs.paths import ROOT, is_within
 
 PARTIAL = "partial"
 
 
-class UploadPlan(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+class UploadPlan(WriteSpec, frozen=True, kw_only=True, omit_defaults=True):
     """
-    The parameters that a client specified when it created an upload.
+    The parameters that a client specified when it created an upload, including the options of its write.
 
     :param user: the user who created the upload. No other user can append to it.
     :param account: the :meth:`~callfs.fs.users.Users.account_id` of that user, if it is a stored user.
@@ -24,13 +24,11 @@ class UploadPlan(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     :param path: the path of the new file, or empty for a part that will be concatenated with others.
     :param content_id: the entity tag of the new content. It shows whether the publishing command was already
         applied.
-    :param mtime: the file's modification timestamp, or ``None`` to use the time of publication.
     :param said: the upload metadata, exactly as the client sent it.
     :param concat: :data:`PARTIAL` for a part, the list of parts for a concatenation, or empty for an ordinary
         upload.
     :param found: the entity tag at the path before the first attempt to publish, empty if there was no file, or
         ``None`` before that attempt.
-    :param backend: as in :class:`callfs.fs.types.Upload`, like the remaining fields.
     """
 
     user: str
@@ -40,17 +38,9 @@ class UploadPlan(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     account: str | None = None
     key_id: str | None = None
     deferred: bool = False
-    mtime: int | None = None
     said: str = ""
     concat: str = ""
     found: str | None = None
-    content_type: str | None = None
-    headers: dict[str, str] | None = None
-    digests: tuple[ExpectedDigest, ...] = ()
-    preconditions: Preconditions = NO_PRECONDITIONS
-    backend: str | None = None
-    coding: Coding | None = None
-    mode: int | None = None
 
     @property
     def is_part(self) -> bool:
@@ -115,3 +105,18 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
     offset: int
     expires_at: int
     etag: str | None = None
+
+
+class Part(msgspec.Struct, frozen=True):
+    """
+    A finished part.
+
+    :param id: the ID of the part's upload.
+    :param blob_id: the ID of the part's blob, if the part is on another node.
+    :param instance_id: the node that holds that blob.
+    """
+
+    id: str
+    size: int
+    blob_id: str = ""
+    instance_id: str = ""

@@ -8,9 +8,9 @@ from callfs.backends.interfaces import IPartialUpload
 from callfs.errors import MetadataUnavailable, PayloadTooLarge, QuotaExceeded
 from callfs.fs.context import FileContext
 from callfs.fs.quotas import check_size
-from callfs.fs.types import ExpectedDigest
 from callfs.fs.uploads.intake import Source, append_body
 from callfs.fs.uploads.plan import UploadPlan
+from callfs.fs.write.spec import ExpectedDigest
 from callfs.model import Principal
 
 

@@ -9,6 +9,7 @@ unknown, the next request for the upload's offset resolves it. An upload that is
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
 
 import msgspec
@@ -34,7 +35,6 @@ from callfs.errors import (
     RetryableError,
 )
 from callfs.fs.context import FileContext
-from callfs.fs.types import ExpectedDigest
 from callfs.fs.uploads.errors import (
     length_exceeded,
     not_yet_published,
@@ -43,14 +43,16 @@ from callfs.fs.uploads.errors import (
     upload_not_found,
 )
 from callfs.fs.uploads.intake import Source, append_body
-from callfs.fs.uploads.plan import Progress, StoredFile, UploadPlan, with_length
-from callfs.fs.uploads.publish import check_upload, publish_upload
+from callfs.fs.uploads.plan import Part, Progress, StoredFile, UploadPlan, with_length
+from callfs.fs.uploads.publish import check_upload, publish_staged
 from callfs.fs.uploads.reservations import Reservation
 from callfs.fs.uploads.takeover_lock import TAKEOVER_TIMEOUT_SECONDS, TakeoverLock
+from callfs.fs.write.spec import ExpectedDigest
 from callfs.ids import new_blob_id
 from callfs.model import Level, Principal
 from callfs.runtime.deferreds import Signal, returns_deferred, with_timeout
 from callfs.runtime.periodic_job import PeriodicJob
+from callfs.storage.content.copy_blob import iter_chunks
 from callfs.storage.context import microseconds
 
 MAX_OPEN_UPLOADS = 1000
@@ -172,7 +174,7 @@ class UnfinishedUploads:
         :raises callfs.errors.RateLimited: the user has too many unfinished uploads.
         :raises callfs.errors.InsufficientStorage: there is not enough free space for the upload.
         :raises callfs.errors.QuotaExceeded: the upload and the user's other ones do not fit within a quota.
-        :raises callfs.errors.CallFSError: as for :meth:`callfs.fs.filesystem.Filesystem.put_file`.
+        :raises callfs.errors.CallFSError: as for :meth:`callfs.fs.session.Session.write`.
         """
         if self._contents is None:
             raise FileNotFound("this node has no disk for resumable uploads; PUT the whole file instead")
@@ -318,9 +320,59 @@ class UnfinishedUploads:
 
         await upload.lock.run(end)
 
-    # Methods used for concatenation.
+    # Concatenation of parts from any nodes. Only this copies data between uploads.
 
-    async def part(self, principal: Principal, upload_id: str) -> IPartialUpload:
+    async def concatenate(self, principal: Principal, plan: UploadPlan, parts: Sequence[Part]) -> Progress:
+        """
+        Concatenate parts into a file, then delete them. This runs to completion even if the client disconnects.
+
+        :param plan: the plan of the file, whose length is the total length of the parts.
+        :raises callfs.errors.PeerUnavailable: a part is temporarily unreadable. All parts are kept.
+        :raises callfs.errors.CallFSError: the file was rejected for another reason.
+        """
+        return await self.context.background.shield(self._concatenate(principal, plan, parts))
+
+    @returns_deferred
+    async def _concatenate(self, principal: Principal, plan: UploadPlan, parts: Sequence[Part]) -> Progress:
+        progress = await self.create(principal, plan)
+        if plan.length:
+            try:
+                upload = self._open[progress.id]
+                for part in parts:
+                    async for chunk in self._read_part(principal, part):
+                        await upload.content.write(chunk)
+                await upload.content.checkpoint()
+                progress = await self._publish_and_wait(principal, upload)
+            except Exception:
+                # The client does not know this upload and still has its parts. A rejected upload is already gone.
+                with suppress(CallFSError):
+                    await self.remove(principal, progress.id)
+                raise
+        for part in parts:
+            with suppress(CallFSError):
+                await self._remove_part(principal, part)
+        return progress
+
+    async def _read_part(self, principal: Principal, part: Part) -> AsyncIterator[bytes]:
+        if not part.blob_id:
+            async for chunk in iter_chunks(await self._part(principal, part.id)):
+                yield chunk
+            return
+        reader = await (await self.context.peers.blobs(part.instance_id)).open(part.blob_id)
+        try:
+            async for chunk in iter_chunks(reader):
+                yield chunk
+        finally:
+            reader.close()
+
+    async def _remove_part(self, principal: Principal, part: Part) -> None:
+        """Remove a part. For a part on another node, the blob is deleted now and the upload is left to expire."""
+        if part.blob_id:
+            await (await self.context.peers.blobs(part.instance_id)).delete(part.blob_id)
+        else:
+            await self.remove(principal, part.id)
+
+    async def _part(self, principal: Principal, upload_id: str) -> IPartialUpload:
         """
         Return the content of a finished part.
 
@@ -341,21 +393,10 @@ class UnfinishedUploads:
         :raises callfs.errors.PeerUnavailable: this node's disk does not support that.
         """
         blob_id = new_blob_id(self.context.now(), self.context.token_bytes)
-        committed = await (await self.part(principal, upload_id)).as_blob(blob_id)
+        committed = await (await self._part(principal, upload_id)).as_blob(blob_id)
         if committed is None:
             raise PeerUnavailable("a part cannot be transferred to another node")
         return blob_id, committed.size
-
-    async def write(self, upload_id: str, chunk: bytes) -> None:
-        """Append to an upload that no client writes to."""
-        content = self._open[upload_id].content
-        await content.write(chunk)
-
-    async def complete(self, principal: Principal, upload_id: str) -> Progress:
-        """Publish an upload whose content has been fully written."""
-        upload = self._open[upload_id]
-        await upload.content.checkpoint()
-        return await self._publish_and_wait(principal, upload)
 
     @returns_deferred
     async def _create(self, upload_id: str, plan: UploadPlan) -> _Upload:
@@ -434,7 +475,8 @@ class UnfinishedUploads:
         try:
             principal = await self.context.users.current(principal)
             if not await self._was_replaced(upload):
-                await publish_upload(self.context, principal, upload.plan, upload.content)
+                spec = msgspec.structs.replace(upload.plan, size=upload.plan.length)
+                await publish_staged(self.context, principal, spec.path, spec, upload.content)
             stored = StoredFile(plan=upload.plan, etag=f'"{upload.plan.content_id}"')
             await self._store_result(upload, stored)
             upload.stored = stored

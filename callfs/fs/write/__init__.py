@@ -1,1 +1,6 @@
-"""Package."""
+"""
+Writing of files. Every front end, copy and import stores content through this package.
+
+- ``spec``: the options of a write, and the source of its content
+- ``pipeline``: the steps of a write, from admission to publication
+"""

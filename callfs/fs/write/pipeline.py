@@ -1,303 +1,309 @@
 """
-File writes: validate the request from its headers, store the body as a blob, and publish it with one command.
+The write pipeline, which stores new content and makes a file reference it.
 
-The command repeats all checks against the state at the time the body has arrived. A body that arrives together with
-its headers takes a fast path, with one backend job and no checks other than the command's. Small content needs no
-blob, because the command stores it inline.
+1. *Admit*: check the options, access, preconditions and quotas before any content is read.
+2. *Place*: choose between inline content, whole copies and shards, and select their nodes.
+3. *Store*: receive the content, hash it and make it durable. Its sender is checked again when it has arrived.
+4. *Verify*: compare its size and digests with the declared ones.
+5. *Publish*: apply one command, which repeats the checks of steps 1 and 2 against the current state.
+
+A write cannot be interrupted once its content is complete. Content that is certain not to be published is deleted.
+
+Content that is already in memory skips steps 1 and 2 if its placement is easy to guess, which saves a query.
 """
 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+import sys
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
 from contextlib import closing
+from typing import Any, NamedTuple
 
-import msgspec
 from msgspec.structs import replace
 from twisted.internet.defer import CancelledError
+from twisted.logger import Logger
 
-from callfs.backends.interfaces import Hasher
+from callfs.backends.interfaces import ContentReader, Hasher
 from callfs.errors import (
     BadRequest,
+    CallFSError,
     ChecksumMismatch,
     Conflict,
     ContentMoved,
     InsufficientStorage,
     InternalError,
     MetadataUnavailable,
+    NotAFile,
     OutcomeUnknown,
+    ParentNotADirectory,
+    PayloadTooLarge,
     PeerUnavailable,
     ServiceUnavailable,
 )
-from callfs.fs.context import FileContext
-from callfs.fs.types import ExpectedDigest, Upload
-from callfs.fs.write import checksums
-from callfs.fs.write.checks import CheckedWrite, check_create, check_put, check_upload, too_large
-from callfs.fs.write.commit import PublishCommand, publish_content, publish_unlocked
-from callfs.fs.write.mtime import with_mtime
+from callfs.fs.access import access_for_write
+from callfs.fs.context import FileContext, locked
+from callfs.fs.namespace import set_attributes
+from callfs.fs.quotas import apply_with_usage, check_size
+from callfs.fs.write.spec import CHECKSUMS_HEADER, ExpectedDigest, Source, WriteSpec
 from callfs.ids import new_blob_id, new_content_id, new_small_blob_id
-from callfs.metadata.commands import CreateFile, PutFile, Written
-from callfs.metadata.features import Feature, require_for_headers
-from callfs.metadata.storage.stored import Goal
+from callfs.metadata.commands import AttributeChanges, CreateFile, PutFile, Written
+from callfs.metadata.decisions.tree.lookup import already_exists_error
+from callfs.metadata.decisions.tree.preconditions import check_preconditions
+from callfs.metadata.rolling_upgrade import require_attributes
+from callfs.metadata.storage.stored import Goal, form_of, recorded
 from callfs.model import (
     IN_BUCKET,
     INLINE,
     NO_PRECONDITIONS,
     BlobRef,
     Inode,
+    Level,
     LocalPlacement,
     Preconditions,
     Principal,
 )
+from callfs.permissions import OTHERS_MAY_READ
 from callfs.runtime.written_file import set_written_path
 from callfs.storage.cluster_state import recent_root
-from callfs.storage.content.copy_blob import NewContent, read_source
+from callfs.storage.content.copy_blob import NewContent, iter_chunks, read_source
 from callfs.storage.content.new_content import (
     BlobPlan,
     CopiesPlan,
+    PlacementRequest,
     ShardsPlan,
+    check_placement,
     fits_inline,
-    may_be_inline,
     may_guess,
     plan_blob,
 )
+from callfs.storage.content.publishing import CommandOutcomeUnknown, apply_publishing
 from callfs.storage.content.read import Unreadable, open_blob
 from callfs.storage.content.writers import CopyWriter, ShardWriter
 from callfs.storage.discard import discard_all
-from callfs.storage.placement.rules import LOCAL_BACKEND, legacy_task
+from callfs.storage.placement.rules import LOCAL_BACKEND, backend_type, lacks_replica
 from callfs.storage.shards.content import open_coded
+from callfs.storage.shards.labels import label_shards_soon
 
+Recheck = Callable[[], Awaitable[None]]
+"""A function that raises an error if content that has arrived may no longer be published."""
+
+MakeCopy = Callable[[Collection[str]], Awaitable[BlobRef | None]]
+"""A function that commits the content as a new blob in one of the given locations, or returns ``None``."""
+
+_DIGEST_ALGORITHMS = frozenset({"md5", "sha1", "sha256", "sha512"})
+_CHECKSUM_ALGORITHMS = ("sha1", "md5")  # rclone sends a file's SHA-1, but compares MD5
 _UNCONDITIONAL = (NO_PRECONDITIONS, IN_BUCKET)
-
-
-def create_file(
-    context: FileContext, principal: Principal, path: str, upload: Upload, content_id: str | None = None
-) -> Awaitable[Written]:
-    """
-    Create a file. See :meth:`callfs.fs.filesystem.Filesystem.create_file`.
-
-    :param content_id: the entity tag, or ``None`` to generate one for new content.
-    """
-    writing = write_content(context, principal, path, upload, check_create, create_command_factory, content_id)
-    return writing if upload.mtime is None else with_mtime(context, principal, upload, writing)
-
-
-def create_command_factory(
-    context: FileContext, principal: Principal, path: str, upload: Upload, content_id: str | None
-) -> Callable[[BlobRef], CreateFile]:
-    """Return a function that builds the command to create a file from a blob."""
-    upload = _supported(context, upload)
-
-    def command(blob: BlobRef) -> CreateFile:
-        ids = context.new_ids(path)
-        return CreateFile(
-            at=context.now(),
-            principal=principal,
-            path=path,
-            inode_id=ids[0],
-            content_id=content_id or new_content_id(context.token_bytes),
-            blob=blob,
-            content_type=upload.content_type,
-            headers=upload.headers
-            if upload.headers is not None and context.metadata.supports(Feature.FORMAT_2)
-            else None,
-            parent_ids=ids[1:],
-            preconditions=upload.preconditions,
-            mtime=upload.mtime,
-            succeeds=upload.succeeds,
-            mode=upload.mode if upload.mode is not None and context.metadata.supports(Feature.FORMAT_2) else None,
-        )
-
-    return command
-
-
-def _supported(context: FileContext, upload: Upload) -> Upload:
-    """Return the upload without the options that some nodes of the cluster cannot apply yet."""
-    if upload.mtime is None and upload.succeeds is None and upload.preconditions.inside is None:
-        return upload
-    if context.metadata.supports(Feature.FORMAT_3):
-        return upload
-    return replace(upload, mtime=None, succeeds=None, preconditions=replace(upload.preconditions, inside=None))
-
-
-def with_goal(
-    context: FileContext, command: Callable[[BlobRef], PublishCommand], goal: Goal, is_guess: bool = False
-) -> Callable[[BlobRef], PublishCommand]:
-    """Return a command factory that adds the goal, or during a rolling upgrade format 2's replication task."""
-
-    def complete(blob: BlobRef) -> PublishCommand:
-        if context.metadata.supports(Feature.FORMAT_3):
-            return replace(command(blob), goal=goal, is_guess=is_guess)
-        task = legacy_task(blob, context.settings.replica_backend, context.settings.instance_id)
-        return replace(command(blob), replicate=task)
-
-    return complete
-
-
-def put_file(
-    context: FileContext, principal: Principal, path: str, upload: Upload, content_id: str | None = None
-) -> Awaitable[Written]:
-    """
-    Create or replace a file. See :meth:`callfs.fs.filesystem.Filesystem.put_file`.
-
-    :param content_id: as for :func:`create_file`.
-    """
-    writing = write_content(context, principal, path, upload, check_put, put_command_factory, content_id)
-    return writing if upload.mtime is None else with_mtime(context, principal, upload, writing)
-
-
-def put_command_factory(
-    context: FileContext, principal: Principal, path: str, upload: Upload, content_id: str | None
-) -> Callable[[BlobRef], PutFile]:
-    """Return a function that builds the command to make a blob the content of a new or existing file."""
-    upload = _supported(context, upload)
-
-    def command(blob: BlobRef) -> PutFile:
-        at = context.now()
-        ids = context.new_ids(path)
-        return PutFile(
-            at=at,
-            principal=principal,
-            path=path,
-            inode_id=ids[0],
-            content_id=content_id or new_content_id(context.token_bytes),
-            blob=blob,
-            content_type=upload.content_type,
-            headers=upload.headers
-            if upload.headers is not None and context.metadata.supports(Feature.FORMAT_2)
-            else None,
-            parent_ids=ids[1:],
-            garbage_not_before_at=context.garbage_not_before(at),
-            preconditions=upload.preconditions,
-            mtime=upload.mtime,
-            succeeds=upload.succeeds,
-            mode=upload.mode if upload.mode is not None and context.metadata.supports(Feature.FORMAT_2) else None,
-        )
-
-    return command
-
-
-async def write_content(
-    context: FileContext,
-    principal: Principal,
-    path: str,
-    upload: Upload,
-    check: Callable[[FileContext, Principal, str, Upload], Awaitable[CheckedWrite]],
-    factory: Callable[[FileContext, Principal, str, Upload, str | None], Callable[[BlobRef], PublishCommand]],
-    content_id: str | None,
-) -> Written:
-    """
-    Validate a write and store its content.
-
-    If the body is already in memory and needs only one location, the placement is guessed and only the command
-    validates the write, which saves a query to the store. If that attempt fails, the write is validated again in
-    the usual order, for two reasons: request errors take precedence over storage errors, and the content may belong
-    in other locations.
-
-    :param check: the check that precedes the body.
-    """
-    if upload.headers is not None:
-        require_for_headers(context.metadata, upload.headers)
-    failed: Exception | None = None
-    body = upload.body
-    is_inline = fits_inline(context, upload) and context.has_inline_space()
-    # Writes with preconditions are checked first, because they are often rejected and each would waste a blob.
-    if isinstance(body, bytes) and (
-        is_inline
-        or (_is_unconditional(upload.preconditions) and may_guess(context, upload, await recent_root(context)))
-    ):
-        command, command_built = factory(context, principal, path, upload, content_id), False
-
-        def guess(blob: BlobRef) -> PublishCommand:
-            nonlocal command_built
-            command_built = True
-            return command(blob)
-
-        try:
-            check_upload(context, upload)
-            write = _Write(context, path, upload, guess)
-            return await context.background.run(write.put_inline(body) if is_inline else write.put_guess(body))
-        except (CancelledError, OutcomeUnknown, MetadataUnavailable):
-            raise
-        except Exception as error:
-            if command_built and isinstance(error, InternalError):
-                raise
-            failed = error
-    upload, chain, existing = await check(context, principal, path, upload)
-    command = factory(context, principal, path, upload, content_id)
-    if not isinstance(upload.body, bytes):
-        upload, command = _reauthorized(context, principal, upload, command)
-    write = _Write(context, path, upload, command)
-    # A conflict is never final, because the file may since have been relocated to the guessed location.
-    is_final = failed is not None and not isinstance(failed, Conflict)
-    if is_inline and may_be_inline(context, upload, existing):
-        if failed is not None and is_final:
-            raise failed
-        return await write.buffer_and_store(chain)
-    plan = await plan_blob(context, path, chain, upload)
-    if not is_inline and _is_only_here(context, plan):
-        lacks_space = isinstance(failed, InsufficientStorage | ServiceUnavailable)
-        if context.free_inline_space and fits_inline(context, upload, existing) and (failed is None or lacks_space):
-            return await write.buffer_and_store(chain, context.free_inline_space)
-        if failed is not None and is_final:
-            raise failed
-    return await write.store(plan)
-
-
-def _is_unconditional(preconditions: Preconditions) -> bool:
-    """Return whether a write has no preconditions other than those on its directory, which are rarely violated."""
-    return preconditions in _UNCONDITIONAL or preconditions == Preconditions(inside=preconditions.inside)
-
-
-def _reauthorized(
-    context: FileContext, principal: Principal, upload: Upload, command: Callable[[BlobRef], PublishCommand]
-) -> tuple[Upload, Callable[[BlobRef], PublishCommand]]:
-    """Return an upload and its command factory, which use the principal as it is when the body has arrived."""
-
-    async def body() -> AsyncIterator[bytes]:
-        nonlocal principal
-        async for chunk in upload.chunks():
-            yield chunk
-        principal = await context.users.current(principal)
-
-    return replace(upload, body=body()), lambda blob: replace(command(blob), principal=principal)
-
-
-def _is_only_here(context: FileContext, plan: BlobPlan) -> bool:
-    """Return whether a plan has no location other than this node's disk."""
-    return isinstance(plan, CopiesPlan) and not plan.needs_bucket and plan.nodes == [context.settings.instance_id]
-
-
 _MAX_REWRITES = 4
 """Maximum number of times that the policy or the cluster may change while the same content is being stored."""
 
+_log = Logger()
 
-class _Write(msgspec.Struct, frozen=True):
+
+class Admission(NamedTuple):
     """
-    One write, which stores a body and publishes it. It cannot be interrupted once the body is complete.
+    The state in which a write was admitted.
 
-    :param command: a function that builds the publishing command for a blob.
-    :param rewrites: the number of times that the content has already been stored and rejected.
+    :param chain: the existing inodes along the path.
+    :param existing: the file that would be replaced.
+    :param quota_bytes: the largest size that fits within all quotas, or ``None`` if any does.
     """
 
-    context: FileContext
-    path: str
-    upload: Upload
-    command: Callable[[BlobRef], PublishCommand]
-    rewrites: int = 0
+    chain: Sequence[Inode]
+    existing: Inode | None
+    quota_bytes: int | None = None
 
-    def store(self, plan: BlobPlan) -> Awaitable[Written]:
-        """Store the content as one or more blobs."""
-        context, body = self.context, self.upload.body
-        set_written_path(None if isinstance(plan, ShardsPlan) else self.path)
-        if isinstance(plan, ShardsPlan):
-            return self._stream(ShardWriter(context, plan), plan.goal)
-        writer = CopyWriter(context, self.path, plan)
+
+class Write:
+    """
+    One write of a file. Call one of :meth:`store`, :meth:`adopt` and :meth:`check`, once.
+
+    They raise the errors of the source, and those of :class:`callfs.metadata.commands.PutFile` or
+    :class:`callfs.metadata.commands.CreateFile`. A subclass can replace :meth:`admit` and :meth:`command`.
+
+    :ivar principal: the writer. It is updated when content that took time has arrived.
+    :ivar size: the declared size of the content, if any.
+    """
+
+    _source = Source(iter_chunks(ContentReader(b"")), sys.maxsize)  # not bytes, whose length would be the size
+    _rewrites = 0
+    _has_command = False
+
+    def __init__(
+        self, context: FileContext, principal: Principal, path: str, spec: WriteSpec, recheck: Recheck | None = None
+    ) -> None:
+        self.context = context
+        self.principal = principal
+        self.path = path
+        self.spec = spec
+        self.size = spec.size
+        self._recheck = recheck
+        self._hashers: dict[str, Hasher] = {}
+
+    async def store(self, source: Source) -> Written:
+        """Write the content of a source."""
+        context, spec = self.context, self.spec
+        size = len(source.body) if source.size is None and isinstance(source.body, bytes) else source.size
+        if spec.size is None:
+            self.size = size
+        elif size not in (None, spec.size):
+            raise BadRequest(
+                f"the body has {size} bytes, but {spec.size} were declared; "
+                "check that your proxy forwards chunked uploads"
+            )
+        self._source = source if self._recheck is None else replace(source, body=source.chunks())
+        body, request, failed = self._source.body, self._placement_request(), None
+        is_inline = fits_inline(context, request) and context.has_inline_space()
+        # Writes with preconditions are admitted first, because they are often rejected and each would waste a blob.
+        if isinstance(body, bytes) and (
+            is_inline
+            or (_is_unconditional(spec.preconditions) and may_guess(context, request, await recent_root(context)))
+        ):
+            try:
+                self.check_options()
+                written = await context.background.run(
+                    self._store_inline(body) if is_inline else self._store_guess(body)
+                )
+            except (CancelledError, OutcomeUnknown, MetadataUnavailable):
+                raise
+            except Exception as error:
+                if self._has_command and isinstance(error, InternalError):
+                    raise
+                failed = error
+            else:
+                return written if spec.mtime is None else await self.ensure_mtime(written)
+        return await self.ensure_mtime(await self._admit_and_store(is_inline, failed))
+
+    async def adopt(self, make_copy: MakeCopy) -> Written | None:
+        """
+        Write content that a backend can link or copy without streaming it. The specification must have its size.
+
+        :return: ``None`` if nothing was written, and the content must be streamed instead.
+        """
+        plan = await self.check()
+        if not isinstance(plan, CopiesPlan) or self._start_hashing():
+            return None
+        written = await self.context.background.run(self._store_adopted(plan, make_copy))
+        return None if written is None else await self.ensure_mtime(written)
+
+    async def check(self) -> BlobPlan | None:
+        """Admit and place the write without content. Return its plan, or ``None`` if it would be stored inline."""
+        chain, existing, _ = await self.admit()
+        request = self._placement_request()
+        if fits_inline(self.context, request, existing) and self.context.has_inline_space():
+            return None
+        return await plan_blob(self.context, self.path, chain, request)
+
+    # Step 1: admit.
+
+    async def admit(self) -> Admission:
+        """Check that the command would be accepted in the current state."""
+        principal, path, spec = self.principal, self.path, self.spec
+        access = await access_for_write(self.context.metadata, principal, path, spec.preconditions)
+        existing = access.inode if access.inode.path == path else None
+        if existing is None:
+            if not access.inode.is_directory:
+                raise ParentNotADirectory(f"{access.inode.path} is a file, not a directory")
+            if not access.may_create(path):
+                default = f"{principal.user} is not allowed to create entries in {access.inode.path}"
+                raise access.refusal(Level.APPEND, path, default)
+        elif spec.create_only:
+            raise already_exists_error(existing)
+        elif existing.is_directory:
+            raise NotAFile(f"{path} is a directory")
+        elif access.level < Level.WRITE:
+            raise access.refusal(Level.WRITE, path, f"{principal.user} is not allowed to write {path}")
+        check_preconditions(existing, spec.preconditions)
+        self.check_options()
+        chain = access.whole_chain
+        quota_bytes = await self.check_quotas(chain, existing, self.size or 0)
+        self._confine(chain)
+        return Admission(chain, existing, quota_bytes)
+
+    def check_options(self) -> None:
+        """Check that the cluster can honor the options, and that the declared size is within the source's limit."""
+        spec = self.spec
+        if spec.headers is not None or spec.mode is not None:
+            require_attributes(self.context.metadata, spec.headers, spec.mode)
+        if spec.backend is not None or spec.coding is not None:
+            check_placement(self.context, spec.backend, spec.coding)
+        self._check_limit(self.size or 0)
+        for digest in spec.digests:
+            if digest.algorithm not in _DIGEST_ALGORITHMS:
+                raise BadRequest(f"unsupported digest algorithm {digest.algorithm!r}")
+
+    def check_quotas(self, chain: Sequence[Inode], existing: Inode | None, size: int) -> Awaitable[int | None]:
+        """See :func:`callfs.fs.quotas.check_size`."""
+        return check_size(self.context, self.principal, chain, existing, size)
+
+    def _confine(self, chain: Sequence[Inode]) -> None:
+        """
+        Add the condition that the nearest private directory is still above the file.
+
+        Otherwise, if that directory were moved while the body arrives, the write would recreate it as a public one.
+        """
+        conditions = self.spec.preconditions
+        for inode in reversed(chain):
+            if inode.id == conditions.inside:
+                break
+            if inode.is_directory and not inode.mode & OTHERS_MAY_READ:
+                self.spec = replace(self.spec, preconditions=replace(conditions, inside=inode.id))
+                break
+
+    # Step 2: place.
+
+    def _placement_request(self) -> PlacementRequest:
+        spec, body = self.spec, self._source.body
         if isinstance(body, bytes):
-            return context.background.run(self._put_small(writer, plan.goal, body))
-        return self._stream(writer, plan.goal)
+            return PlacementRequest(spec.backend, spec.coding, len(body), is_buffered=True)
+        return PlacementRequest(spec.backend, spec.coding, self.size)
 
-    async def buffer_and_store(
+    async def _admit_and_store(self, is_inline: bool, failed: Exception | None) -> Written:
+        """
+        Take all steps in order.
+
+        :param failed: the error of an attempt that skipped admission and placement. It is reported only after both,
+            because the errors of the request take precedence, and the content may belong in other locations.
+        """
+        context = self.context
+        admission = chain, existing, _ = await self.admit()
+        if not isinstance(self._source.body, bytes):
+            self._source = replace(self._source, body=self._receive(self._source.body, admission))
+        request = self._placement_request()
+        # A conflict is never final, because the file may since have been relocated to the guessed location.
+        final_error = None if isinstance(failed, Conflict) else failed
+        if is_inline and fits_inline(context, request, existing) and context.has_inline_space():
+            if final_error is not None:
+                raise final_error
+            return await self._buffer_and_store(chain)
+        plan = await plan_blob(context, self.path, chain, request)
+        if not is_inline and _is_only_here(context, plan):
+            may_purge = failed is None or isinstance(failed, InsufficientStorage | ServiceUnavailable)
+            if context.free_inline_space and fits_inline(context, request, existing) and may_purge:
+                return await self._buffer_and_store(chain, context.free_inline_space)
+            if final_error is not None:
+                raise final_error
+        return await self._store_as(plan)
+
+    # Step 3: store.
+
+    async def _receive(self, chunks: AsyncIterator[bytes], admission: Admission) -> AsyncIterator[bytes]:
+        """Yield the body while it fits within the quotas. Then check its sender, because a body can take hours."""
+        received, quota_bytes = 0, admission.quota_bytes if self.size is None else None
+        async for chunk in chunks:
+            received += len(chunk)
+            if quota_bytes is not None and received > quota_bytes:
+                # Files may have been deleted in the meantime.
+                quota_bytes = await self.check_quotas(admission.chain, admission.existing, received)
+            yield chunk
+        await self._check_sender()
+
+    async def _check_sender(self) -> None:
+        if self._recheck is not None:
+            await self._recheck()
+        self.principal = await self.context.users.current(self.principal)
+
+    async def _buffer_and_store(
         self, chain: Sequence[Inode], free_space: Callable[[], Awaitable[bool]] | None = None
     ) -> Written:
         """
@@ -305,86 +311,81 @@ class _Write(msgspec.Struct, frozen=True):
 
         :param free_space: if the store lacks space, a function that frees some and returns whether it has.
         """
-        context, upload = self.context, self.upload
-        chunks = upload.chunks()
-        prefix = await self._read_prefix(chunks, context.settings.inline_max_size)
-        if len(prefix) <= context.settings.inline_max_size and (free_space is None or await free_space()):
-            return await context.background.run(self._put_inline_or_blob(prefix))
-        plan = await plan_blob(context, self.path, chain, upload)
-        return await self._with_body(_prepend(prefix, chunks)).store(plan)
-
-    async def _read_prefix(self, chunks: AsyncIterator[bytes], limit_bytes: int) -> bytes:
-        """Read until the body ends or exceeds the limit, and return what was read."""
-        collected = bytearray()
-        self.context.metrics.upload_started()
+        context, chunks, prefix = self.context, self._source.chunks(), bytearray()
+        context.metrics.upload_started()
         try:
             async for chunk in chunks:
-                collected += chunk
-                if len(collected) > limit_bytes:
+                prefix += chunk
+                if len(prefix) > context.settings.inline_max_size:
                     break
         finally:
-            self.context.metrics.upload_ended()
-        return bytes(collected)
+            context.metrics.upload_ended()
+        if len(prefix) <= context.settings.inline_max_size and (free_space is None or await free_space()):
+            return await context.background.run(self._store_inline_or_again(bytes(prefix)))
+        plan = await plan_blob(context, self.path, chain, self._placement_request())
+        self._source = replace(self._source, body=_prepend(bytes(prefix), chunks))
+        return await self._store_as(plan)
 
-    def _with_body(self, body: bytes | AsyncIterator[bytes]) -> _Write:
-        return replace(self, upload=replace(self.upload, body=body))
-
-    async def put_inline(self, data: bytes) -> Written:
-        """Store content inline, as part of the command that publishes it."""
+    async def _store_inline(self, data: bytes) -> Written:
+        """Store content as part of the command that publishes it."""
         context = self.context
-        hashers = self._hash_body(data)
-        blob_id = new_blob_id(context.now(), context.token_bytes)
-        blob = BlobRef(blob_id, len(data), hashlib.sha256(data).digest(), INLINE)
-        self._verify(blob, len(data), hashers)
-        return await publish_unlocked(context, replace(self._command(hashers)(blob), content=data))
+        self._hash(data)
+        blob = BlobRef(
+            new_blob_id(context.now(), context.token_bytes), len(data), hashlib.sha256(data).digest(), INLINE
+        )
+        self._verify(blob, len(data))
+        return await self._publish(blob, data, needs_lock=False)
 
-    async def _put_inline_or_blob(self, data: bytes) -> Written:
+    async def _store_inline_or_again(self, data: bytes) -> Written:
         try:
-            return await self.put_inline(data)
+            return await self._store_inline(data)
         except ContentMoved:
             # The file has become a blob in the meantime, and must remain one.
             return await self._store_again(data)
 
-    async def put_guess(self, data: bytes) -> Written:
+    async def _store_guess(self, data: bytes) -> Written:
         """Store an in-memory body on this node's disk, with one backend job and one command."""
         context, settings = self.context, self.context.settings
-        hashers = self._hash_body(data)
+        self._hash(data)
         set_written_path(self.path)
         blob_id = new_small_blob_id(context.now(), context.token_bytes)
         stored = await context.backends[LOCAL_BACKEND].store(blob_id, data)
         blob = BlobRef(blob_id, stored.size, stored.sha256, LocalPlacement(settings.instance_id))
-        await self._verify_or_discard(blob, len(data), hashers)
-        command = with_goal(context, self._command(hashers), Goal(replica=settings.replica_backend), is_guess=True)
-        if settings.has_one_writer:
-            return await publish_unlocked(context, command(blob))
-        return await publish_content(context, self.path, NewContent(blob), command)
+        await self._verify_or_discard(blob, len(data))
+        goal = Goal(replica=settings.replica_backend)
+        return await self._publish(blob, goal=goal, is_guess=True, needs_lock=not settings.has_one_writer)
 
-    async def _put_small(self, writer: CopyWriter, goal: Goal, data: bytes) -> Written:
+    def _store_as(self, plan: BlobPlan) -> Awaitable[Written]:
+        """Store the content as one or more blobs."""
+        context, body = self.context, self._source.body
+        set_written_path(None if isinstance(plan, ShardsPlan) else self.path)
+        if isinstance(plan, ShardsPlan):
+            return self._stream(ShardWriter(context, plan), plan.goal)
+        writer = CopyWriter(context, self.path, plan)
+        if isinstance(body, bytes):
+            return context.background.run(self._store_buffered(writer, plan.goal, body))
+        return self._stream(writer, plan.goal)
+
+    async def _store_buffered(self, writer: CopyWriter, goal: Goal, data: bytes) -> Written:
         """Store an in-memory body with one request per copy."""
-        context = self.context
-        hashers = self._hash_body(data)
+        self._hash(data)
         blob = await writer.store(data)
-        await self._verify_or_discard(blob, len(data), hashers)
-        command = with_goal(context, self._command(hashers), goal)
+        await self._verify_or_discard(blob, len(data))
+        needs_lock = not (self.context.settings.has_one_writer and blob.replicas)
         try:
-            if context.settings.has_one_writer and blob.replicas:
-                return await publish_unlocked(context, command(blob))
-            return await publish_content(context, self.path, NewContent(blob), command)
+            return await self._publish(blob, goal=goal, needs_lock=needs_lock)
         except ContentMoved:
             return await self._store_again(data)
 
     async def _stream(self, writer: CopyWriter | ShardWriter, goal: Goal) -> Written:
         """Stream the body into a staged blob in each location."""
-        context, upload = self.context, self.upload
-        hashers = self._hashers()
+        context, size = self.context, 0
         context.metrics.upload_started()
         try:
-            await writer.stage(upload.declared_size, tuple(hashers.values()))
-            size = 0
-            async for chunk in upload.chunks():
+            await writer.stage(self.size, self._start_hashing())
+            async for chunk in self._source.chunks():
                 size += len(chunk)
-                if size > upload.max_size:
-                    raise too_large(upload)
+                self._check_limit(size)
                 await writer.write(chunk)
             self._check_size(size)
         except Exception:
@@ -392,20 +393,34 @@ class _Write(msgspec.Struct, frozen=True):
             raise
         finally:
             context.metrics.upload_ended()
-        return await context.background.run(self._commit(writer, goal, size, hashers))
+        return await context.background.run(self._commit(writer, goal, size))
 
-    async def _commit(
-        self, writer: CopyWriter | ShardWriter, goal: Goal, size: int, hashers: Mapping[str, Hasher]
-    ) -> Written:
+    async def _commit(self, writer: CopyWriter | ShardWriter, goal: Goal, size: int) -> Written:
         try:
             self.context.failpoint("write.body_complete")
             content = await writer.commit()
         except Exception:
             await writer.abort()
             raise
-        await self._verify_or_discard(content.blob, size, hashers)
-        command = with_goal(self.context, self._command(hashers), goal)
-        return await publish_content(self.context, self.path, content, command, self._rewrite)
+        await self._verify_or_discard(content.blob, size)
+        return await self._publish(content.blob, content.checksums, goal, may_rewrite=True)
+
+    async def _store_adopted(self, plan: CopiesPlan, make_copy: MakeCopy) -> Written | None:
+        set_written_path(self.path)
+        writer = CopyWriter(self.context, self.path, plan)
+        if (blob := await make_copy(writer.next_locations())) is None:
+            return None
+        try:
+            self._verify(blob, blob.size)
+            self._check_size(blob.size)
+            await self._check_sender()
+        except Exception:
+            await discard_all(self.context, [blob])
+            raise
+        try:
+            return await self._publish(await writer.complete(blob), goal=plan.goal)
+        except (ContentMoved, PeerUnavailable):
+            return None  # streaming can use other locations, and reports what remains wrong
 
     async def _rewrite(self, content: NewContent) -> Written:
         """Store committed content again, because a node dropped out, or the policy or the file has changed."""
@@ -415,73 +430,186 @@ class _Write(msgspec.Struct, frozen=True):
             if blob.shards
             else open_blob(context, self.path, blob, is_whole=True)
         )
+        self.size = blob.size
+        self.spec = replace(self.spec, digests=(*self.spec.digests, ExpectedDigest("sha256", blob.sha256)))
         try:
             with closing(await opening) as reader:
-                digests = (*self.upload.digests, ExpectedDigest("sha256", blob.sha256))
-                upload = replace(self.upload, declared_size=blob.size, digests=digests)
-                return await replace(self, upload=upload)._store_again(
-                    read_source(reader), may_code=not blob.shards
-                )
+                return await self._store_again(read_source(reader), may_code=not blob.shards)
         except (Unreadable, ChecksumMismatch):
             raise PeerUnavailable(f"the new content of {self.path} cannot be read back at the moment") from None
 
     async def _store_again(self, body: bytes | AsyncIterator[bytes], may_code: bool = True) -> Written:
-        if self.rewrites == _MAX_REWRITES:
+        if self._rewrites == _MAX_REWRITES:
             raise Conflict(f"{self.path} is being relocated too frequently to be written; retry later")
-        write = replace(self._with_body(body), rewrites=self.rewrites + 1)
+        self._rewrites += 1
+        self._source = replace(self._source, body=body)
         chain = await self.context.metadata.get_chain(self.path)
-        return await write.store(await plan_blob(self.context, self.path, chain, write.upload, may_code))
+        plan = await plan_blob(self.context, self.path, chain, self._placement_request(), may_code)
+        return await self._store_as(plan)
 
-    def _command(self, hashers: Mapping[str, Hasher]) -> Callable[[BlobRef], PublishCommand]:
-        """Return the command factory for a body that has been hashed."""
-        upload = self.upload
-        if upload.final_headers is not None:
-            headers = (upload.headers or {}) | upload.final_headers()
-        elif upload.stores_checksums and self.context.metadata.supports(Feature.FORMAT_2):
-            headers = (upload.headers or {}) | checksums.as_header(hashers)
-        else:
-            return self.command
-        return lambda blob: replace(self.command(blob), headers=headers)
+    # Step 4: verify.
 
-    async def _verify_or_discard(self, blob: BlobRef, size: int, hashers: Mapping[str, Hasher]) -> None:
-        """Verify that a committed blob matches what was sent, and delete it if it does not."""
+    def _start_hashing(self) -> tuple[Hasher, ...]:
+        """Return new hashers for the digests to verify or store, except SHA-256, which every backend computes."""
+        names = [digest.algorithm for digest in self.spec.digests if digest.algorithm != "sha256"]
+        if self.spec.stores_checksums:
+            names += _CHECKSUM_ALGORITHMS
+        self._hashers = {name: hashlib.new(name, usedforsecurity=False) for name in names}
+        return tuple(self._hashers.values())
+
+    def _hash(self, data: bytes) -> None:
+        """Check the size of a complete body, and compute its digests."""
+        self._check_size(len(data))
+        if self.spec.digests or self.spec.stores_checksums:
+            for hasher in self._start_hashing():
+                hasher.update(data)
+        self.context.failpoint("write.body_complete")
+
+    def _check_limit(self, size: int) -> None:
+        if size > self._source.max_size:
+            raise PayloadTooLarge(f"the body exceeds the limit of {self._source.max_size} bytes")
+
+    def _check_size(self, size: int) -> None:
+        self._check_limit(size)
+        if self.size not in (None, size):
+            raise BadRequest(f"the body has {size} bytes, but {self.size} were declared")
+
+    def _verify(self, blob: BlobRef, size: int) -> None:
+        if blob.size != size:
+            raise InternalError(f"{size} bytes were received, but {blob.size} were stored")
+        for digest in self.spec.digests:
+            hasher = self._hashers.get(digest.algorithm)
+            if digest.value != (blob.sha256 if hasher is None else hasher.digest()):
+                raise ChecksumMismatch(f"the body's {digest.algorithm} digest does not match the declared digest")
+
+    async def _verify_or_discard(self, blob: BlobRef, size: int) -> None:
         try:
             self.context.failpoint("write.committed")
-            self._verify(blob, size, hashers)
+            self._verify(blob, size)
         except Exception:
             await discard_all(self.context, [blob])
             raise
 
-    def _hash_body(self, data: bytes) -> dict[str, Hasher]:
-        """Check the length of a complete body and compute the declared digests."""
-        self._check_size(len(data))
-        hashers = self._hashers() if self.upload.digests or self.upload.stores_checksums else {}
-        for hasher in hashers.values():
-            hasher.update(data)
-        self.context.failpoint("write.body_complete")
-        return hashers
+    # Step 5: publish.
 
-    def _hashers(self) -> dict[str, Hasher]:
-        """Return hashers for the digests to verify or store, except for SHA-256, which every backend computes."""
-        names = [digest.algorithm for digest in self.upload.digests if digest.algorithm != "sha256"]
-        if self.upload.stores_checksums:
-            names += checksums.ALGORITHMS
-        return {name: hashlib.new(name, usedforsecurity=False) for name in names}
+    async def _publish(
+        self,
+        blob: BlobRef,
+        content: bytes = b"",
+        goal: Goal | None = None,
+        *,
+        is_guess: bool = False,
+        needs_lock: bool = True,
+        may_rewrite: bool = False,
+    ) -> Written:
+        """
+        Publish committed content, and delete it if the command is rejected. This must not be cancelled.
 
-    def _check_size(self, size: int) -> None:
-        if size > self.upload.max_size:
-            raise too_large(self.upload)
-        declared = self.upload.declared_size
-        if declared is not None and size != declared:
-            raise BadRequest(f"the body has {size} bytes, but {declared} were declared")
+        :param content: the inline content, or the checksums of the shards.
+        :param needs_lock: whether to take the path's lock, which only avoids conflicts in the store.
+        :param may_rewrite: whether to store the content again instead of raising ``ContentMoved``.
+        """
+        context = self.context
+        try:
+            if needs_lock:
+                async with locked(context, self.path):
+                    written = await self._apply(blob, content, goal, is_guess)
+            else:
+                written = await self._apply(blob, content, goal, is_guess)
+        except CommandOutcomeUnknown as unknown:
+            raise unknown.error from unknown.__cause__
+        except Exception as error:
+            # Not "finally": if the coroutine is closed without an error, the outcome of the command is unknown.
+            try:
+                if not (may_rewrite and isinstance(error, ContentMoved)):
+                    raise
+                written = await self._rewrite(NewContent(blob, content))
+            except Exception:
+                await discard_all(context, [blob])
+                raise
+            await discard_all(context, [blob])
+            return written
+        _report_published(context, blob, written)
+        return written
 
-    def _verify(self, blob: BlobRef, size: int, hashers: Mapping[str, Hasher]) -> None:
-        if blob.size != size:
-            raise InternalError(f"{size} bytes were received, but {blob.size} were stored")
-        for digest in self.upload.digests:
-            hasher = hashers.get(digest.algorithm)
-            if digest.value != (blob.sha256 if hasher is None else hasher.digest()):
-                raise ChecksumMismatch(f"the body's {digest.algorithm} digest does not match the declared digest")
+    def _apply(self, blob: BlobRef, content: bytes, goal: Goal | None, is_guess: bool) -> Awaitable[Written]:
+        context, spec, headers = self.context, self.spec, self.spec.headers
+        if self._source.final_headers is not None:
+            headers = (headers or {}) | self._source.final_headers()
+        if spec.stores_checksums:
+            checksums = (f"{name.upper()}:{self._hashers[name].digest().hex()}" for name in _CHECKSUM_ALGORITHMS)
+            headers = (headers or {}) | {CHECKSUMS_HEADER: " ".join(checksums)}
+        context.failpoint("write.before_command")
+        ids, self._has_command = context.new_ids(self.path), True
+        command = self.command(
+            at=context.now(),
+            principal=self.principal,
+            path=self.path,
+            inode_id=ids[0],
+            parent_ids=ids[1:],
+            content_id=spec.content_id or new_content_id(context.token_bytes),
+            blob=blob,
+            content=content,
+            goal=goal,
+            is_guess=is_guess,
+            preconditions=spec.preconditions,
+            content_type=spec.content_type,
+            headers=headers,
+            mode=spec.mode,
+            mtime=spec.mtime,
+            succeeds=spec.succeeds,
+        )
+        return apply_publishing(context, self.path, (blob,), apply_with_usage(context, command))
+
+    def command(self, **fields: Any) -> CreateFile | PutFile:
+        """Return the command that publishes the content."""
+        if self.spec.create_only:
+            return CreateFile(**fields)
+        return PutFile(garbage_not_before_at=self.context.garbage_not_before(fields["at"]), **fields)
+
+    async def ensure_mtime(self, written: Written) -> Written:
+        """Set the mtime if older nodes kept the command from doing so. A failure is only logged."""
+        inode, mtime = written.inode, self.spec.mtime
+        if mtime in (None, inode.mtime) or inode.etag is None:
+            return written
+        unchanged = Preconditions(if_match=(inode.etag,), lock_tokens=self.spec.preconditions.lock_tokens)
+        try:
+            inode = await set_attributes(
+                self.context, self.principal, inode.path, AttributeChanges(mtime=mtime), unchanged
+            )
+        except CallFSError as error:
+            _log.warn(
+                "could not set the modification time of {path}, so it keeps its upload time: {reason}",
+                event="upload_time_lost",
+                path=inode.path,
+                reason=error.message,
+            )
+        return Written(inode, written.created)
+
+
+def _report_published(context: FileContext, blob: BlobRef, written: Written) -> None:
+    """Count the write and trigger follow-up work. The content is published, even if something fails here."""
+    context.failpoint("write.after_command")
+    context.metrics.file_operation("create" if written.created else "update", backend_type(written.inode))
+    if blob.placement == INLINE:
+        return
+    if not written.created:
+        context.on_garbage_queued()
+    if (stored := recorded(written.inode)) is not None:
+        goal = stored.goal
+        if goal.form != form_of(blob) or (goal.replica is not None and lacks_replica(blob, goal.replica)):
+            context.on_replication_queued()  # other shortfalls wait for a node, and for the next periodic round
+    label_shards_soon(context, written.inode)
+
+
+def _is_unconditional(preconditions: Preconditions) -> bool:
+    """Return whether a write has no preconditions other than those on its directory, which are rarely violated."""
+    return preconditions in _UNCONDITIONAL or preconditions == Preconditions(inside=preconditions.inside)
+
+
+def _is_only_here(context: FileContext, plan: BlobPlan) -> bool:
+    """Return whether a plan has no location other than this node's disk."""
+    return isinstance(plan, CopiesPlan) and not plan.needs_bucket and plan.nodes == [context.settings.instance_id]
 
 
 async def _prepend(prefix: bytes, chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:

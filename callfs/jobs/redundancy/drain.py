@@ -70,9 +70,27 @@ async def mark_draining(context: StorageContext, instance_id: str, draining: boo
 
 
 async def drain_batch(
-    context: FileContext, instance_id: str, target: BlobPlacement | None, after: str, limit: int, force: bool
+    context: FileContext,
+    instance_id: str,
+    target: BlobPlacement | None,
+    after: str = "",
+    limit: int = 64,
+    force: bool = False,
 ) -> DrainProgress:
-    """See :meth:`callfs.fs.filesystem.Filesystem.drain_batch`."""
+    """
+    Relocate one batch of the primary copies and replicas on a node's disk. For administrators only.
+
+    To drain a node, call this until ``after`` is ``None``. Then repeat from the start until a pass finds
+    nothing, because new files may have arrived in the meantime. The next call redoes any interrupted work.
+
+    :param instance_id: the node to drain. It may be down if its content is readable elsewhere.
+    :param target: the destination, or ``None`` to spread the content evenly over all other known nodes.
+    :param after: the cursor returned by the previous batch.
+    :param force: whether to move a file even if its tolerance falls below its target.
+    :raises callfs.errors.BadRequest: the target is neither another known node nor a backend of this node, or
+        the node to drain is unknown and holds nothing.
+    :raises callfs.errors.MetadataUnavailable: the metadata store is unavailable.
+    """
     cluster = await probe_cluster(context, skip_suspected=bool(after))
     receivers = _receivers(context, cluster, instance_id, target)
     if target is not None:
@@ -102,7 +120,15 @@ async def drain_batch(
 
 
 async def forget_instance(context: FileContext, instance_id: str, force: bool = False) -> int:
-    """See :meth:`callfs.fs.filesystem.Filesystem.forget_instance`."""
+    """
+    Remove the registration of a decommissioned node.
+
+    :param force: whether to proceed even if a recent heartbeat suggests that the node is running.
+    :return: the number of blobs on the node's disk that were still queued for deletion.
+    :raises callfs.errors.BadRequest: the node is this node.
+    :raises callfs.errors.Conflict: the node still holds copies of files or has queued replicas, or it appears
+        to be running and would register again.
+    """
     if instance_id == context.settings.instance_id:
         raise BadRequest("a node can't forget itself; send the request to another node")
     if not force:

@@ -38,8 +38,16 @@ class ReplicaScan:
     after: str | None
 
 
-async def scan_replicas(context: StorageContext, after: str, limit: int, queue: bool) -> ReplicaScan:
-    """See :meth:`callfs.fs.filesystem.Filesystem.scan_replicas`."""
+async def scan_replicas(
+    context: StorageContext, after: str = "", limit: int = 1000, queue: bool = False
+) -> ReplicaScan:
+    """
+    Scan one page of all files for missing replicas. For administrators only.
+
+    :param after: the cursor returned by the previous page.
+    :param queue: whether to add the replica to the goals of the files that lack it.
+    :raises callfs.errors.MetadataUnavailable: the metadata store is unavailable.
+    """
     if queue:
         require(context.metadata, Feature.FORMAT_3, "queueing replicas")
     inodes, end = await _read_page(context, after, limit)
@@ -94,8 +102,14 @@ class ShardScan:
     after: str | None
 
 
-async def scan_shards(context: StorageContext, after: str, limit: int, queue: bool) -> ShardScan:
-    """See :meth:`callfs.fs.filesystem.Filesystem.scan_shards`."""
+async def scan_shards(context: StorageContext, after: str = "", limit: int = 200, queue: bool = False) -> ShardScan:
+    """
+    Scan one page of all files and check their shards on the nodes that hold them. For administrators only.
+
+    :param after: the cursor returned by the previous page.
+    :param queue: whether to queue repairs of the missing shards.
+    :raises callfs.errors.MetadataUnavailable: the metadata store is unavailable.
+    """
     if queue:
         require(context.metadata, Feature.FORMAT_3, "repairing shards")
     inodes, end = await _read_page(context, after, limit)

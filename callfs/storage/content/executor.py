@@ -337,7 +337,7 @@ class _Execution:
         )
         try:
             relocated = await apply_publishing(
-                context, self._inode.path, [each.id for each in self._new], context.metadata.apply(command)
+                context, self._inode.path, self._new, context.metadata.apply(command)
             )
         except CommandOutcomeUnknown as unknown:
             raise unknown.error from unknown.__cause__

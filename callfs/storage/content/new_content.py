@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
+from dataclasses import dataclass
 
 import msgspec
 from msgspec.structs import replace
 
 from callfs.backends.blob_batch import MAX_BATCHED_BYTES
 from callfs.errors import BadRequest, PeerUnavailable, ServiceUnavailable
-from callfs.fs.context import FileContext
-from callfs.fs.types import Coding, Upload
 from callfs.metadata.decisions.instances import draining_in
 from callfs.metadata.features import Feature
 from callfs.metadata.storage.layout import BUCKET, Layout, location_of
@@ -20,12 +19,44 @@ from callfs.metadata.storage.stored import COPIES, S3, Goal, coded_form, form_of
 from callfs.metadata.storage.topology import topology_of
 from callfs.model import INLINE, MAX_SHARDS, BlobRef, ErasurePlacement, Inode
 from callfs.storage.cluster_state import recent_cluster
-from callfs.storage.context import microseconds
+from callfs.storage.context import StorageContext, microseconds
 from callfs.storage.placement.cluster import Cluster, ShardTargets, slot_of
 from callfs.storage.placement.rules import LOCAL_BACKEND, S3_BACKEND
 
 _SMALL_WRITE_PERIOD = microseconds(0.25)
 """Small writes within this period choose the same nodes, so that they share requests and syncs."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Coding:
+    """
+    A client's erasure coding options for a new file.
+
+    :param wanted: whether to erasure-code the file.
+    :param data_shards: the number of data shards, or ``None`` for the configured default.
+    :param parity_shards: the number of parity shards, or ``None`` for the configured default.
+    :param instances: the nodes that may hold shards. If empty, any node may.
+    """
+
+    wanted: bool = True
+    data_shards: int | None = None
+    parity_shards: int | None = None
+    instances: tuple[str, ...] = ()
+
+
+class PlacementRequest(msgspec.Struct, frozen=True):
+    """
+    The facts about new content that decide its placement.
+
+    :param backend: the backend that the client chose for a new file, if any.
+    :param size: the size in bytes, if it is known.
+    :param is_buffered: whether the content is in memory.
+    """
+
+    backend: str | None = None
+    coding: Coding | None = None
+    size: int | None = None
+    is_buffered: bool = False
 
 
 class CopiesPlan(msgspec.Struct, frozen=True, kw_only=True):
@@ -61,37 +92,41 @@ class ShardsPlan(msgspec.Struct, frozen=True, kw_only=True):
 BlobPlan = CopiesPlan | ShardsPlan
 
 
-def may_be_inline(context: FileContext, upload: Upload, existing: Inode | None = None) -> bool:
+def check_placement(context: StorageContext, backend: str | None, coding: Coding | None) -> None:
+    """Raise :class:`callfs.errors.BadRequest` unless this node offers the backend and the erasure coding."""
+    if backend is not None:
+        context.require_backend(backend)
+    if coding is not None and coding.wanted:
+        coded_placement(context, coding)
+        if backend not in (None, context.settings.erasure.shard_backend):
+            raise BadRequest(f"this server does not store shards on the {backend} backend: omit the backend option")
+
+
+def fits_inline(context: StorageContext, request: PlacementRequest, existing: Inode | None = None) -> bool:
     """
-    Return whether content may be stored inline, provided that it turns out to be small enough.
+    Return whether new content may be stored inline, if it turns out to be small and the store has space for it.
 
     :param existing: the file that would be replaced. A blob is never replaced by inline content.
     """
-    return fits_inline(context, upload, existing) and context.has_inline_space()
-
-
-def fits_inline(context: FileContext, upload: Upload, existing: Inode | None = None) -> bool:
-    """Return whether new content may be stored inline if the metadata store has space for it."""
     limit_bytes = context.settings.inline_max_size
-    if not limit_bytes or upload.backend is not None or upload.requests_coding or _blob_of(existing) is not None:
+    if not limit_bytes or request.backend is not None or _blob_of(existing) is not None:
         return False
-    size = _known_size(upload)
-    return size is None or size <= limit_bytes
+    return (request.coding is None or not request.coding.wanted) and (request.size or 0) <= limit_bytes
 
 
-def may_guess(context: FileContext, upload: Upload, root: Inode) -> bool:
+def may_guess(context: StorageContext, request: PlacementRequest, root: Inode) -> bool:
     """Return whether a new file most likely needs only one copy, on this node's disk."""
     settings = context.settings
-    if (settings.require_replica_success and settings.replica_backend) or upload.backend or upload.coding:
+    if (settings.require_replica_success and settings.replica_backend) or request.backend or request.coding:
         return False
-    if settings.default_backend != LOCAL_BACKEND or _automatic_form(context, upload) is not None:
+    if settings.default_backend != LOCAL_BACKEND or _automatic_form(context, request) is not None:
         return False
     return not topology_of(root).target(own_policy(root).survive or 0) and settings.instance_id not in draining_in(
         root
     )
 
 
-def coded_placement(context: FileContext, coding: Coding) -> ErasurePlacement:
+def coded_placement(context: StorageContext, coding: Coding) -> ErasurePlacement:
     """
     Return the shard layout for content that is erasure-coded on request or by the configuration.
 
@@ -111,7 +146,7 @@ def coded_placement(context: FileContext, coding: Coding) -> ErasurePlacement:
 
 
 async def plan_blob(
-    context: FileContext, path: str, chain: Sequence[Inode], upload: Upload, may_code: bool = True
+    context: StorageContext, path: str, chain: Sequence[Inode], request: PlacementRequest, may_code: bool = True
 ) -> BlobPlan:
     """
     Return the plan for content that is not stored inline.
@@ -122,8 +157,8 @@ async def plan_blob(
     :raises callfs.errors.PeerUnavailable: this node cannot reach the storage to which the file is pinned.
     """
     existing = chain[-1] if chain[-1].path == path else None
-    old, policy, size = _blob_of(existing), policy_of(chain), _known_size(upload)
-    requested = _requested_goal(context, upload, old)
+    old, policy, size = _blob_of(existing), policy_of(chain), request.size
+    requested = _requested_goal(context, request, old)
     # Content of unknown length is stored whole under a policy. The command knows its size, and sets the goal.
     goal = policy.goal_of_write(requested, stored_of(existing).goal if existing and old else None, size or 0)
     if old is not None and not context.metadata.supports(Feature.FORMAT_3):
@@ -131,12 +166,12 @@ async def plan_blob(
     counts = shard_counts(goal.form)
     cluster = await recent_cluster(context, chain[0], needs_others=counts is not None)
     first = (*goal.nodes, *([] if old is None else map(location_of, old.copies())), context.settings.instance_id)
-    is_small = isinstance(upload.body, bytes) and len(upload.body) <= MAX_BATCHED_BYTES
+    is_small = request.is_buffered and (size or 0) <= MAX_BATCHED_BYTES
     key = str(context.now() // _SMALL_WRITE_PERIOD) if is_small else path
     nodes, healthy = _ordered_nodes(cluster, key, first, (size or 0) // (counts or (1,))[0], goal.nodes)
     if counts is not None:
         placement = _shard_layout(context, counts, old, size)
-        targets = _shard_targets(cluster, goal, upload, nodes[:healthy] or nodes)
+        targets = _shard_targets(cluster, goal, request, nodes[:healthy] or nodes)
         if goal.is_pinned or (may_code and _are_shards_enough(cluster, goal, targets, nodes[:healthy])):
             return ShardsPlan(goal=requested, placement=placement, targets=targets)
     if old is not None and not context.metadata.supports(Feature.FORMAT_3):
@@ -151,7 +186,7 @@ async def plan_blob(
 
 
 def _copies_plan(
-    context: FileContext, path: str, policy: StoragePolicy, goal: Goal, plan: CopiesPlan
+    context: StorageContext, path: str, policy: StoragePolicy, goal: Goal, plan: CopiesPlan
 ) -> CopiesPlan:
     settings, topology = context.settings, plan.cluster.topology
     waits_for = settings.replica_backend if settings.require_replica_success else None
@@ -169,29 +204,25 @@ def _blob_of(existing: Inode | None) -> BlobRef | None:
     return None if existing is None or existing.blob is None or existing.blob.placement == INLINE else existing.blob
 
 
-def _known_size(upload: Upload) -> int | None:
-    return len(upload.body) if isinstance(upload.body, bytes) else upload.declared_size
-
-
-def _requested_goal(context: FileContext, upload: Upload, old: BlobRef | None) -> Goal:
+def _requested_goal(context: StorageContext, request: PlacementRequest, old: BlobRef | None) -> Goal:
     """Return the client's pins and what the settings select. Only shards can be requested for an existing file."""
     replica = context.settings.replica_backend
-    if upload.coding is not None and upload.coding.wanted:
-        placement = coded_placement(context, upload.coding)
-        if old is not None and isinstance(old.placement, ErasurePlacement) and upload.coding == Coding():
+    if request.coding is not None and request.coding.wanted:
+        placement = coded_placement(context, request.coding)
+        if old is not None and isinstance(old.placement, ErasurePlacement) and request.coding == Coding():
             return Goal(replica=replica)  # the file is already what the client asks for
         form = coded_form(placement.data_shards, placement.parity_shards)
-        return Goal(form=form, is_pinned=True, nodes=tuple(sorted(set(upload.coding.instances))))
-    if (form_by_settings := _automatic_form(context, upload)) is not None:
+        return Goal(form=form, is_pinned=True, nodes=tuple(sorted(set(request.coding.instances))))
+    if (form_by_settings := _automatic_form(context, request)) is not None:
         return Goal(form=form_by_settings, replica=replica)
     if old is not None:
         return Goal(replica=replica)
-    backend = context.require_backend(upload.backend or context.settings.default_backend)
-    is_pinned = backend == S3_BACKEND or upload.backend is not None or upload.coding is not None
+    backend = context.require_backend(request.backend or context.settings.default_backend)
+    is_pinned = backend == S3_BACKEND or request.backend is not None or request.coding is not None
     return Goal(form=backend, replica=None if replica == backend == S3_BACKEND else replica, is_pinned=is_pinned)
 
 
-def _automatic_form(context: FileContext, upload: Upload) -> str | None:
+def _automatic_form(context: StorageContext, request: PlacementRequest) -> str | None:
     """
     Return the shard counts that ``erasure.automatic`` selects, if any.
 
@@ -200,15 +231,15 @@ def _automatic_form(context: FileContext, upload: Upload) -> str | None:
     settings = context.settings.erasure
     if not settings.enabled or not settings.automatic or not context.metadata.supports(Feature.FORMAT_2):
         return None
-    if upload.backend is not None or upload.coding is not None:
+    if request.backend is not None or request.coding is not None:
         return None
-    size = _known_size(upload)
+    size = request.size
     is_coded = size is None or settings.min_file_size <= size <= coded_placement(context, Coding()).max_size
     return coded_form(settings.data_shards, settings.parity_shards) if is_coded else None
 
 
 def _shard_layout(
-    context: FileContext, counts: tuple[int, int], old: BlobRef | None, size: int | None
+    context: StorageContext, counts: tuple[int, int], old: BlobRef | None, size: int | None
 ) -> ErasurePlacement:
     if old is not None and isinstance(old.placement, ErasurePlacement) and form_of(old) == coded_form(*counts):
         return old.placement
@@ -236,8 +267,8 @@ def _ordered_nodes(
     )
 
 
-def _shard_targets(cluster: Cluster, goal: Goal, upload: Upload, nodes: list[str]) -> ShardTargets:
-    named = upload.coding.instances if upload.coding is not None else ()
+def _shard_targets(cluster: Cluster, goal: Goal, request: PlacementRequest, nodes: list[str]) -> ShardTargets:
+    named = request.coding.instances if request.coding is not None else ()
     if cluster.has_shards_in_bucket:
         if named:
             raise BadRequest("this server stores shards in S3, not on nodes; omit the instances")

@@ -8,6 +8,7 @@ from typing import TypeVar
 from twisted.logger import Logger
 
 from callfs.errors import CallFSError, InternalError, OutcomeUnknown
+from callfs.model import BlobRef
 from callfs.storage.context import StorageContext
 
 _log = Logger()
@@ -27,7 +28,7 @@ class CommandOutcomeUnknown(Exception):
 
 
 async def apply_publishing(
-    context: StorageContext, path: str, blob_ids: Sequence[str], applying: Awaitable[R]
+    context: StorageContext, path: str, blobs: Sequence[BlobRef], applying: Awaitable[R]
 ) -> R:
     """
     Wait for a command that publishes new blobs.
@@ -35,7 +36,7 @@ async def apply_publishing(
     Only an explicit rejection proves that nothing changed. After any other error the blobs may be referenced.
 
     :param path: the file's path, for logging.
-    :param blob_ids: the new blobs, for logging.
+    :param blobs: the new content, for logging.
     :raises CommandOutcomeUnknown: the command may or may not have been applied.
     :raises callfs.errors.CallFSError: the command was rejected.
     """
@@ -53,7 +54,7 @@ async def apply_publishing(
         "among {blob_ids}: {reason!r}",
         event="outcome_unknown",
         path=path,
-        blob_ids=list(blob_ids),
+        blob_ids=[stored.id for blob in blobs for stored in blob.stored_blobs()],
         reason=error,
     )
     if isinstance(error, CallFSError):

@@ -12,10 +12,13 @@ from klein import Klein
 from callfs.errors import BadRequest, NotFound, ServiceUnavailable
 from callfs.fs.filesystem import Filesystem
 from callfs.jobs.backup_lease import BACKUP_LEASES, release_lease, renew_lease
+from callfs.jobs.redundancy import drain, scans
 from callfs.jobs.redundancy.description import describe_disk
+from callfs.metadata.decisions.instances import draining_in
 from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import BlobPlacement, LocalPlacement, S3Placement
+from callfs.storage.cluster_state import read_root
 from callfs.storage.placement.cluster import Cluster
 from callfs.web.bodies import JsonBody
 from callfs.web.messages import Request, Response
@@ -92,7 +95,7 @@ class NodeResource:
     @route(router, "/v1/internal/nodes", access=Access.INTERNAL)
     async def nodes(self, request: Request) -> Response:
         """List the registered nodes with their peer URL, last heartbeat, drain state, zone and space."""
-        draining, cluster = await self._filesystem.draining_nodes(), await self._read_cluster()
+        draining, cluster = draining_in(await read_root(self._filesystem.context)), await self._read_cluster()
         nodes = [
             {
                 "instance_id": node.id,
@@ -134,7 +137,9 @@ class NodeResource:
         """
         target = _target(body)
         await self._check_known(body.instance_id)
-        progress = await self._filesystem.drain_batch(body.instance_id, target, body.after, body.limit, body.force)
+        progress = await drain.drain_batch(
+            self._filesystem.context, body.instance_id, target, body.after, body.limit, body.force
+        )
         failed = [{"path": path, "reason": reason} for path, reason in progress.failed]
         result = {"moved": progress.moved, "bytes": progress.bytes, "skipped": progress.skipped}
         return json_response(
@@ -145,13 +150,15 @@ class NodeResource:
     async def undrain(self, request: Request, body: _UndrainBody) -> Response:
         """Allow a drained node to receive new files again."""
         await self._check_known(body.instance_id)
-        return json_response(request, {"was_draining": await self._filesystem.undrain(body.instance_id)})
+        return json_response(
+            request, {"was_draining": await drain.mark_draining(self._filesystem.context, body.instance_id, False)}
+        )
 
     @route(router, "/v1/internal/nodes/forget", methods=("POST",), access=Access.INTERNAL)
     async def forget(self, request: Request, body: _ForgetBody) -> Response:
         """Forget a retired node that stores no content. With ``force``, do so even if it appears to be running."""
         await self._check_known(body.instance_id)
-        garbage = await self._filesystem.forget_instance(body.instance_id, body.force)
+        garbage = await drain.forget_instance(self._filesystem.context, body.instance_id, body.force)
         return json_response(request, {"status": "forgotten", "garbage": garbage})
 
     @route(router, "/v1/internal/backup-lease", methods=("POST",), access=Access.INTERNAL)
@@ -174,7 +181,7 @@ class NodeResource:
     @route(router, "/v1/internal/replication/scan", methods=("POST",), access=Access.INTERNAL)
     async def scan(self, request: Request, body: _ScanBody) -> Response:
         """Scan one page of files for missing replicas, and optionally queue their replication."""
-        found = await self._filesystem.scan_replicas(body.after, body.limit, body.queue)
+        found = await scans.scan_replicas(self._filesystem.context, body.after, body.limit, body.queue)
         if found.queued:
             self._retry_repairs()
         result = {"files": found.files, "lacking": found.lacking, "queued": found.queued, "after": found.after}
@@ -183,7 +190,7 @@ class NodeResource:
     @route(router, "/v1/internal/erasure/scan", methods=("POST",), access=Access.INTERNAL)
     async def scan_shards(self, request: Request, body: _ScanBody) -> Response:
         """Scan one page of files for missing shards, and optionally queue their repair."""
-        found = await self._filesystem.scan_shards(body.after, body.limit, body.queue)
+        found = await scans.scan_shards(self._filesystem.context, body.after, body.limit, body.queue)
         if found.queued:
             self._retry_repairs()
         return json_response(request, asdict(found))

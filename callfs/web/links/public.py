@@ -64,7 +64,7 @@ class PublicResource:
     async def read(self, request: Request) -> Response:
         """Download or list what is granted to anyone, without credentials."""
         try:
-            access = await self._filesystem.access(VISITOR, request.path)
+            access = await self._filesystem.session(VISITOR).access(request.path)
             if not access.level_at(request.path):
                 raise FileNotFound(request.path)
             if request.directory_expected and not access.inode.is_directory:
@@ -100,7 +100,7 @@ class PublicResource:
         elif (unchanged := download.not_modified_response(request, inode)) is not None:
             response = unchanged
         else:
-            opened = await self._filesystem.open(VISITOR, request.path)
+            opened = await self._filesystem.session(VISITOR).open(request.path)
             response = download.get_response(request, opened, "", as_attachment=as_attachment)
         headers = {name: value for name, value in response.headers.items() if not name.startswith("X-CallFS-")}
         return replace(response, headers=headers)
@@ -108,7 +108,7 @@ class PublicResource:
     async def _list(self, request: Request, chain: Sequence[Inode]) -> Response:
         async def readable_entries(after: str, limit: int) -> list[Inode]:
             found: list[Inode] = []
-            listing = await self._filesystem.listing(VISITOR, request.path, after=after)
+            listing = await self._filesystem.session(VISITOR).listing(request.path, after=after)
             async with aclosing(listing.pages()) as pages:
                 async for page in pages:
                     found += [entry for entry in page.entries if may_read_entry(VISITOR, entry)]

@@ -156,7 +156,9 @@ class LinkResource:
         uses = default_uses if options.max_uses is None else options.max_uses
         if options.kind is None:
             return LinkTerms(max_uses=uses)
-        inode = await self._filesystem.stat(request.principal, path, paths.indicates_directory(options.path))
+        inode = await self._filesystem.session(request.principal).stat(
+            path, paths.indicates_directory(options.path)
+        )
         if options.kind == "upload":
             return LinkTerms(kind=LinkKind.UPLOAD, max_uses=uses)
         if not inode.is_directory:

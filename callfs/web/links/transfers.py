@@ -9,10 +9,10 @@ from msgspec.structs import replace
 
 from callfs import paths
 from callfs.errors import BadRequest, LinkExpired, LinkNotFound, LinkUsed, NotAFile, ServiceUnavailable
-from callfs.fs.filesystem import Filesystem, OpenFile
+from callfs.fs.filesystem import Filesystem
 from callfs.fs.links.use import LinkUse
 from callfs.fs.thumbnails.service import Thumbnails
-from callfs.fs.types import FoundLink
+from callfs.fs.types import FoundLink, OpenFile
 from callfs.model import UNLIMITED_USES, ByteRange, Delivery, Inode, LinkKind
 from callfs.telemetry.metrics import Metrics
 from callfs.web.links.gate import FAILURE_STATUS, NO_STORE, is_embedded

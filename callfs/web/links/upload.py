@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from functools import partial
 
 from klein import Klein
+from msgspec.structs import replace
 
 from callfs import paths
 from callfs.errors import (
@@ -13,15 +14,13 @@ from callfs.errors import (
     FileAlreadyExists,
     FileNotFound,
     ParentNotADirectory,
-    PayloadTooLarge,
     PermissionDenied,
     ResourceLocked,
 )
-from callfs.fs.filesystem import ExpectedDigest, Filesystem, Upload
-from callfs.fs.types import FoundLink
-from callfs.model import LinkKind, Preconditions, Principal
+from callfs.fs.filesystem import Filesystem
+from callfs.model import LinkKind, Principal
 from callfs.telemetry.metrics import Metrics
-from callfs.web.bodies import reject_form
+from callfs.web import write_options
 from callfs.web.links.gate import link_cookie
 from callfs.web.links.guard import LinkLimits, masked_errors
 from callfs.web.messages import Request, Response
@@ -29,8 +28,6 @@ from callfs.web.openapi.schemas import boolean
 from callfs.web.parameters import parse_boolean
 from callfs.web.query import Parameter
 from callfs.web.routing import Access, route
-from callfs.web.semantics import digests
-from callfs.web.semantics.representation import content_type_to_store
 
 _MAX_NAME_SUFFIX = 1000
 
@@ -86,14 +83,17 @@ class LinkUploadResource:
             )
         if request.directory_expected:
             raise BadRequest("append a slash and the file name to the link's URL")
-        upload = self._upload(request, found)
+        spec = write_options.LINK.parse(request.headers)
+        spec = replace(spec, create_only=True, preconditions=replace(spec.preconditions, inside=found.inode.id))
+        source = write_options.source_of(request, self._max_upload_bytes)
+        session = self._filesystem.session(found.creator, partial(self._links.check_creator, found))
         use = await self._links.begin_use(found)
         stored = False
         try:
             path = paths.canonical(directory + request.path)
             if parse_boolean("rename", request.query("rename")):
                 path = request.audit.path = await self._unused_path(found.creator, path)
-            await self._filesystem.create_file(found.creator, path, upload)
+            await session.write(path, spec, source)
             stored = True
         except FileAlreadyExists:
             # Omit the details that authenticated users get, so that the file's location is not revealed.
@@ -118,28 +118,8 @@ class LinkUploadResource:
             stem, dot, extension = name, "", ""
         for number in range(2, _MAX_NAME_SUFFIX):
             try:
-                await self._filesystem.stat(creator, path)
+                await self._filesystem.session(creator).stat(path)
             except FileNotFound:
                 break
             path = f"{parent}/{stem} ({number}){dot}{extension}"
         return path
-
-    async def _body(self, request: Request, found: FoundLink) -> AsyncIterator[bytes]:
-        """Yield the body. Then check again that the creator may add files, because an upload can take hours."""
-        async for chunk in request.body:
-            yield chunk
-        await self._links.check_creator(found)
-
-    def _upload(self, request: Request, found: FoundLink) -> Upload:
-        reject_form(request)
-        declared = request.body.declared_length
-        if declared is not None and declared > self._max_upload_bytes:
-            raise PayloadTooLarge(f"the body exceeds the limit of {self._max_upload_bytes} bytes")
-        return Upload(
-            body=self._body(request, found),
-            max_size=self._max_upload_bytes,
-            declared_size=declared,
-            preconditions=Preconditions(inside=found.inode.id),
-            content_type=content_type_to_store(request.header("content-type")),
-            digests=tuple(ExpectedDigest(*digest) for digest in digests.expected_digests(request.headers)),
-        )

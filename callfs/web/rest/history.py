@@ -15,8 +15,9 @@ from msgspec.structs import asdict, replace
 
 from callfs import paths
 from callfs.errors import BadRequest
-from callfs.fs.filesystem import Filesystem, OpenFile
+from callfs.fs.filesystem import Filesystem
 from callfs.fs.history_items import Item
+from callfs.fs.types import OpenFile
 from callfs.metadata.history.items import HISTORY_KINDS, Kind, is_version
 from callfs.model import Inode
 from callfs.web.bodies import JsonBody, reject_body

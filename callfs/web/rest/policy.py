@@ -207,7 +207,7 @@ class PolicyResource:
     @Operation("readPolicy", "directories", errors=(400, 403, 404))
     async def read(self, request: Request) -> Policy:
         """Read the policy of a directory."""
-        await self._filesystem.require_level(request.principal, request.path, Level.READ)
+        await self._filesystem.session(request.principal).require_level(request.path, Level.READ)
         return _describe(request.path, await self._policies.read(request.principal, request.path))
 
     @route(router, "/v1/policy/{path}", methods=("PATCH",), parameters=(_DRY_RUN, CURSOR), headers={})

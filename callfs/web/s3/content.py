@@ -6,11 +6,11 @@ import base64
 from collections.abc import AsyncIterator, Mapping
 from typing import Any
 
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
-from callfs.fs.types import ExpectedDigest, Upload
+from callfs.fs.write.spec import ExpectedDigest, Source, WriteSpec
 from callfs.metadata.system_attributes import CHECKSUM, ETAG
-from callfs.model import IN_BUCKET, Preconditions
 from callfs.runtime.threads import JobRunner
 from callfs.web.s3 import checksums, xml
 from callfs.web.s3.checksums import FULL_OBJECT, HASHERS, Checksum
@@ -159,14 +159,8 @@ async def read_xml(
     return xml.parse(await read_body(request, max_bytes, has_checksum), root_name, max_elements)
 
 
-async def receive(
-    request: S3Request,
-    digests: DeclaredDigests,
-    content_type: str | None = None,
-    headers: dict[str, str] | None = None,
-    preconditions: Preconditions = IN_BUCKET,
-) -> Upload:
-    """Return the body as an upload that is published only if all digests match, and that stores them."""
+async def receive(request: S3Request, digests: DeclaredDigests, spec: WriteSpec) -> tuple[WriteSpec, Source]:
+    """Return the body as a write that is published only if all digests match, and that stores them."""
     payload, services = request.payload, request.services
     size = payload.declared_length
     if size == 0 and "content-length" not in request.headers and "transfer-encoding" not in request.headers:
@@ -178,14 +172,6 @@ async def receive(
         digests.verify()
     else:
         body = digests.hashed(payload, services.jobs)
-    return Upload(
-        body=body,
-        max_size=min(services.settings.max_upload_bytes, MAX_PUT_BYTES),
-        declared_size=size,
-        content_type=content_type,
-        headers=headers,
-        # Every backend computes the SHA-256 anyway.
-        digests=() if payload.sha256 is None else (ExpectedDigest("sha256", payload.sha256),),
-        preconditions=preconditions,
-        final_headers=digests.attributes,
-    )
+    if payload.sha256 is not None:  # every backend computes the SHA-256 anyway
+        spec = replace(spec, digests=(*spec.digests, ExpectedDigest("sha256", payload.sha256)))
+    return spec, Source(body, min(services.settings.max_upload_bytes, MAX_PUT_BYTES), size, digests.attributes)

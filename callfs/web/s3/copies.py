@@ -6,16 +6,16 @@ from contextlib import aclosing, closing
 
 from msgspec.structs import replace
 
-from callfs.backends.interfaces import prepare_read
 from callfs.errors import ChecksumMismatch, PeerUnavailable, PreconditionFailed
-from callfs.fs.types import ExpectedDigest, OpenFile, Upload
+from callfs.fs.types import OpenFile
+from callfs.fs.write.spec import ExpectedDigest, Source, WriteSpec
 from callfs.metadata import user_attributes
 from callfs.metadata.buckets.objects import etag_of
 from callfs.metadata.commands import AttributeChanges
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.metadata.system_attributes import RETENTION
 from callfs.model import DEFAULT_CONTENT_TYPE, IN_BUCKET, Inode
-from callfs.storage.content.copy_blob import iter_chunks
+from callfs.web import write_options
 from callfs.web.messages import Response
 from callfs.web.s3 import acl, attributes, checksums, keys, lifecycle, versioning
 from callfs.web.s3.attributes import ObjectAttributes
@@ -71,6 +71,7 @@ async def copy_object(request: S3Request) -> Response:
     """Copy an object. As in Amazon S3, the copy has the permissions of its destination, and a new entity tag."""
     if _SOURCE + "-range" in request.headers:
         raise S3Error("InvalidRequest", "only UploadPartCopy can copy a range")
+    write_options.S3_WITHOUT_BODY.parse(request.headers)
     return await respond_when_done(request, _copy(request, keys.path_for_writing(request.bucket, request.key)))
 
 
@@ -139,7 +140,7 @@ async def _replace_attributes(request: S3Request, inode: Inode, new: ObjectAttri
     )
     unchanged = replace(IN_BUCKET, if_match=(inode.etag or "",))
     try:
-        return await request.fs.set_attributes(request.principal, inode.path, changes, unchanged)
+        return await request.session.set_attributes(inode.path, changes, unchanged)
     except PreconditionFailed:
         raise S3Error("ConditionalRequestConflict", "the object was replaced during the copy; retry") from None
 
@@ -149,19 +150,18 @@ async def _copy_content(
 ) -> Inode:
     source, checksum = opened.inode, checksums.checksum_of(opened.inode)
     digests = Digests(algorithm or (None if checksum is None else checksum.algorithm))
-    await prepare_read(opened.reader, 0, source.size)
-    async with aclosing(iter_chunks(opened.reader)) as chunks:
-        upload = Upload(
-            body=digests.hashed(chunks, request.services.jobs),
-            max_size=request.services.settings.max_upload_bytes,
-            declared_size=source.size,
-            content_type=new.content_type,
-            headers=new.headers,
-            digests=() if source.blob is None else (ExpectedDigest("sha256", source.blob.sha256),),
-            preconditions=attributes.write_conditions(request.headers),
-            final_headers=digests.attributes,
-        )
+    spec = WriteSpec(
+        preconditions=attributes.write_conditions(request.headers),
+        digests=() if source.blob is None else (ExpectedDigest("sha256", source.blob.sha256),),
+        content_type=new.content_type,
+        headers=new.headers,
+    )
+    async with aclosing(opened.chunks()) as chunks:
+        body, max_size = digests.hashed(chunks, request.services.jobs), request.services.settings.max_upload_bytes
         try:
-            return (await request.fs.put_file(request.principal, path, upload)).inode
+            written = await request.session.write(
+                path, spec, Source(body, max_size, source.size, digests.attributes)
+            )
+            return written.inode
         except ChecksumMismatch:
             raise PeerUnavailable("the content of the source is corrupt") from None

@@ -38,7 +38,7 @@ async def find_object(request: S3Request, name: ObjectName | None = None) -> Ino
                 return marker
         elif path is not None and name.version_id is not None:
             return await versioning.find_version(request, path, name.version_id)
-        elif path is not None and not (inode := await request.fs.stat(request.principal, path)).is_directory:
+        elif path is not None and not (inode := await request.session.stat(path)).is_directory:
             return inode
     except FileNotFound:
         pass
@@ -54,7 +54,7 @@ async def open_object(request: S3Request, name: ObjectName | None = None) -> Ope
     try:
         if name.version_id is not None:
             return await versioning.open_version(request, path, name.version_id)
-        return await request.fs.open(request.principal, path)
+        return await request.session.open(path)
     except (FileNotFound, NotAFile):
         raise await _missing(request, name, path) from None
 
@@ -67,10 +67,10 @@ def _path(request: S3Request, name: ObjectName) -> str | None:
 
 async def _find_marker(request: S3Request, path: str) -> Inode | None:
     """Return a directory if it is a key, as in listings: if it is explicit or empty."""
-    inode = await request.fs.stat(request.principal, path)
+    inode = await request.session.stat(path)
     if not inode.is_directory or not may_read_entry(request.principal, inode):
         return None
-    if is_implicit(inode) and (await request.fs.list_page(request.principal, path, limit=1)).entries:
+    if is_implicit(inode) and (await request.session.list_page(path, limit=1)).entries:
         return None
     return inode
 

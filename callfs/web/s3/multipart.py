@@ -7,14 +7,13 @@ from collections.abc import Sequence
 from contextlib import aclosing, closing
 from urllib.parse import quote
 
-from callfs.backends.interfaces import prepare_read
 from callfs.errors import CallFSError
 from callfs.fs.buckets.multipart import MultipartUpload
-from callfs.fs.types import Upload
+from callfs.fs.write.spec import Source, WriteSpec
 from callfs.metadata.buckets.multipart import MAX_PARTS, UploadState, no_such_upload, part_number
 from callfs.metadata.buckets.objects import etag_of
-from callfs.model import ByteRange, Inode
-from callfs.storage.content.copy_blob import iter_chunks
+from callfs.model import IN_BUCKET, ByteRange, Inode
+from callfs.web import write_options
 from callfs.web.messages import Response
 from callfs.web.s3 import checksums, completion, copies, keys, lifecycle, listing, versioning
 from callfs.web.s3.acl import owner_element
@@ -52,6 +51,7 @@ async def create_multipart_upload(request: S3Request) -> Response:
     path = keys.path_for_writing(request.bucket, request.key)
     if request.key.endswith("/"):
         raise S3Error("InvalidArgument", "a key that ends with a slash is a directory, and cannot have content")
+    write_options.S3_WITHOUT_BODY.parse(request.headers)
     refuse_conditions(request.headers, "if-match", "if-none-match", "if-unmodified-since")
     algorithm, kind = completion.checksum_options(request.headers)
     content_type, headers = await attributes_from(request, path, request.headers)
@@ -75,10 +75,12 @@ def _part_number(request: S3Request) -> int:
     return request.number("partNumber", 1, 1, MAX_PARTS)
 
 
-async def _put_part(request: S3Request, upload: MultipartUpload, number: int, content: Upload) -> Inode:
+async def _put_part(
+    request: S3Request, upload: MultipartUpload, number: int, spec: WriteSpec, source: Source
+) -> Inode:
     settings = request.services.settings
     return await request.fs.buckets.multipart.put_part(
-        request.principal, upload, number, content, settings.max_upload_bytes, settings.upload_expiry_seconds
+        request.principal, upload, number, spec, source, settings.max_upload_bytes, settings.upload_expiry_seconds
     )
 
 
@@ -92,7 +94,9 @@ async def upload_part(request: S3Request) -> Response:
         raise S3Error(
             "InvalidRequest", f"the upload needs {algorithm} checksums, but the part has {digests.declared}"
         )
-    part = await _put_part(request, upload, number, await receive(request, digests))
+    part = await _put_part(
+        request, upload, number, *await receive(request, digests, WriteSpec(preconditions=IN_BUCKET))
+    )
     headers = {"ETag": etag_of(part)}
     if (checksum := checksum_of(part)) is not None:
         headers[checksums.header_name(checksum.algorithm)] = checksum.value
@@ -108,17 +112,13 @@ async def upload_part_copy(request: S3Request) -> Response:
 
 async def _copy_part(request: S3Request, upload: MultipartUpload, number: int) -> Response:
     name, source = await copies.open_source(request)
-    with closing(source.reader) as reader:
+    with closing(source.reader):
         span, digests = _copy_range(request, source.inode.size), Digests(upload.state.checksum_algorithm)
-        await prepare_read(reader, span.start, span.length)
-        async with aclosing(iter_chunks(reader, span)) as chunks:
-            content = Upload(
-                body=digests.hashed(chunks, request.services.jobs),
-                max_size=MAX_PUT_BYTES,
-                declared_size=span.length,
-                final_headers=digests.attributes,
+        async with aclosing(source.chunks(span)) as chunks:
+            content = Source(
+                digests.hashed(chunks, request.services.jobs), MAX_PUT_BYTES, span.length, digests.attributes
             )
-            part = await _put_part(request, upload, number, content)
+            part = await _put_part(request, upload, number, WriteSpec(), content)
     return xml_response("CopyPartResult", _part_elements(part), headers=copies.source_headers(name, source.inode))
 
 

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from msgspec.structs import replace
+
 from callfs.backends.interfaces import ContentReader
 from callfs.errors import RangeNotSatisfiable
 from callfs.metadata.buckets.objects import etag_of
 from callfs.metadata.buckets.parts import part_sizes
 from callfs.metadata.system_attributes import RETENTION
 from callfs.model import ByteRange, Inode
+from callfs.web import write_options
 from callfs.web.messages import BlobBody, Policy, Response
 from callfs.web.s3 import attributes, content, keys, lifecycle, versioning
 from callfs.web.s3.checksums import checksum_of
@@ -34,16 +37,18 @@ _MAX_PARTS_PER_PAGE = 1000
 async def put_object(request: S3Request) -> Response:
     """Store an object, or create a directory if the key ends with a slash."""
     path = keys.path_for_writing(request.bucket, request.key)
+    spec = write_options.S3_OBJECT.parse(request.headers)
     content_type, headers = await attributes.attributes_from(request, path, request.headers)
     conditions = attributes.write_conditions(request.headers)
+    spec = replace(spec, preconditions=conditions, content_type=content_type, headers=headers)
     digests = content.DeclaredDigests(request.headers, request.payload)
-    upload = await content.receive(request, digests, content_type, headers, conditions)
+    spec, source = await content.receive(request, digests, spec)
     if request.key.endswith("/"):
-        async for _ in upload.chunks():
+        async for _ in source.chunks():
             raise S3Error("InvalidRequest", "a key that ends with '/' is a directory, and cannot have content")
         inode = await put_directory(request, path, attributes.ObjectAttributes(content_type, headers))
     else:
-        inode = (await request.fs.put_file(request.principal, path, upload)).inode
+        inode = (await request.session.write(path, spec, source)).inode
     checksum = digests.checksum
     described = {"ETag": etag_of(inode), **versioning.version_headers(inode)}
     described |= await lifecycle.expiration_headers(request, inode)

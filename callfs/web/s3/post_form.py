@@ -9,6 +9,7 @@ from urllib.parse import quote, urlencode
 
 from msgspec.structs import replace
 
+from callfs.web import write_options
 from callfs.web.messages import Response
 from callfs.web.s3.attributes import check_supported
 from callfs.web.s3.errors import S3Error
@@ -60,6 +61,7 @@ class _FilePayload:
 @OPERATIONS.add("PostObject", "POST", BUCKET, anonymous=True)
 async def post_object(request: S3Request) -> Response:
     """Verify a form, and store its file as PutObject would."""
+    write_options.S3_FORM.parse(request.headers)
     form = FormReader(request.headers.get("content-type", ""), request.payload)
     if request.authenticate_form is None or request.payload.sha256 is not None:
         raise S3Error("InvalidArgument", "Only one auth mechanism allowed; a form is signed in its fields")

@@ -11,6 +11,7 @@ import msgspec
 from twisted.internet.interfaces import IReactorTime
 
 from callfs.fs.filesystem import Filesystem
+from callfs.fs.session import Session
 from callfs.model import Principal
 from callfs.runtime.threads import JobRunner
 from callfs.telemetry.audit import AuditDetails
@@ -121,6 +122,11 @@ class S3Request(msgspec.Struct, frozen=True, kw_only=True):
     def fs(self) -> Filesystem:
         """The file system."""
         return self.services.filesystem
+
+    @property
+    def session(self) -> Session:
+        """The file operations of the principal."""
+        return self.services.filesystem.session(self.principal)
 
     @property
     def is_anonymous(self) -> bool:

@@ -68,9 +68,7 @@ async def _replace_tags(request: S3Request, tags: dict[str, str]) -> dict[str, s
         headers = user_attributes.with_changes(of_content(inode.headers), changes) or {}
         inode = await request.fs.buckets.put_marker(request.principal, path, headers, IN_BUCKET)
     elif version_id is None:
-        inode = await request.fs.set_attributes(
-            request.principal, path, AttributeChanges(headers=changes), IN_BUCKET
-        )
+        inode = await request.session.set_attributes(path, AttributeChanges(headers=changes), IN_BUCKET)
     else:
         inode = await versioning.change_version(request, path, version_id, changes)
     return versioning.version_headers(inode)

@@ -8,7 +8,6 @@ HTTP semantics (RFC 9110) and related formats, implemented as pure functions.
 ``dates.py``               RFC 3339 and HTTP dates
 ``representation.py``      The headers and listing entry of a file or directory
 ``user_headers.py``        The headers for tags and user metadata
-``initial_attributes.py``  The headers that set a mode or mtime during a write
 ``tus.py``                 The headers of the tus resumable upload protocol
 ``zip_stream.py``          A streaming ZIP archive writer
 =========================  ==========================================================

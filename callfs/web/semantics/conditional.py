@@ -15,12 +15,12 @@ from __future__ import annotations
 
 import enum
 import re
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Mapping
 
 from msgspec.structs import replace
 
 from callfs import paths
-from callfs.errors import BadRequest, FileNotFound, PermissionDenied, PreconditionFailed
+from callfs.errors import BadRequest, PreconditionFailed
 from callfs.ids import blob_created_at
 from callfs.model import NO_PRECONDITIONS, Inode, Preconditions
 from callfs.web.semantics.dates import parse_http_date, whole_seconds
@@ -96,35 +96,18 @@ def write_preconditions(headers: Mapping[str, str]) -> Preconditions:
     )
 
 
-def private_directory(headers: Mapping[str, str], path: str) -> str | None:
+def private_directory(headers: Mapping[str, str], path: str) -> str:
     """
-    Return the directory that must still be private for ``path`` to be written, if the request names one.
+    Return the directory that ``X-CallFS-If-Private`` requires to be private for ``path`` to be written.
 
     :raises BadRequest: it is not an ancestor of ``path``.
     """
-    if (value := headers.get("x-callfs-if-private")) is None:
-        return None
+    value = headers["x-callfs-if-private"]
     if value.isascii() and value.startswith("/"):
         directory, _ = paths.from_url(value.encode())
         if directory in paths.ancestors(path):
             return directory
     raise BadRequest("X-CallFS-If-Private must be the percent-encoded path of a directory above the written entry")
-
-
-async def commit_preconditions(headers: Mapping[str, str], stat: Callable[[], Awaitable[Inode]]) -> Preconditions:
-    """
-    Parse the preconditions of a mutating request into the form that its command must check.
-
-    :param stat: returns the inode at the request path. It is called only for ``If-Unmodified-Since``.
-    :raises BadRequest: see :func:`write_preconditions`.
-    """
-    given = write_preconditions(headers)
-    if given.if_unmodified_since is None:
-        return given
-    try:
-        return resolve_date(given, await stat())
-    except (FileNotFound, PermissionDenied):
-        return given
 
 
 def resolve_date(given: Preconditions, inode: Inode | None) -> Preconditions:

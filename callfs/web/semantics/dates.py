@@ -101,3 +101,12 @@ def parse_http_date(text: str) -> int | None:
 def whole_seconds(timestamp: int) -> int:
     """Truncate a timestamp to the one-second resolution of an HTTP date."""
     return timestamp - timestamp % SECOND
+
+
+def parse_unix_time(text: str | None) -> int | None:
+    """Parse possibly fractional seconds since 1970 into a timestamp. Return ``None`` if invalid or out of range."""
+    try:
+        timestamp = int(float(text or "") * SECOND)
+    except (ValueError, OverflowError):
+        return None
+    return timestamp if is_representable(timestamp) else None

@@ -162,7 +162,6 @@ def content_type_to_store(text: str | None) -> str | None:
 
 STORED_HEADERS = ("Content-Encoding", "Content-Language", "Content-Disposition", "Cache-Control")
 """The upload headers, other than ``Content-Type``, that are stored with a file and sent with every download."""
-_STORED_HEADER_NAMES = frozenset(name.lower() for name in STORED_HEADERS)
 MAX_STORED_HEADER_CHARACTERS = 1024
 
 
@@ -172,11 +171,12 @@ def stored_headers(request: Mapping[str, str]) -> dict[str, str] | None:
 
     :raises BadRequest: see :func:`storable_header`.
     """
-    of_user = user_headers.from_request(request)
-    if _STORED_HEADER_NAMES.isdisjoint(request):
-        return of_user or None
-    found = {name.lower(): storable_header(name, request.get(name.lower(), "")) for name in STORED_HEADERS}
-    return {name: value for name, value in found.items() if value} | of_user or None
+    found = {
+        name.lower(): storable_header(name, request[name.lower()])
+        for name in STORED_HEADERS
+        if name.lower() in request
+    }
+    return {name: value for name, value in found.items() if value} | user_headers.from_request(request) or None
 
 
 def storable_header(name: str, text: str) -> str:

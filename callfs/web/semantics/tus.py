@@ -9,7 +9,7 @@ from collections.abc import Mapping
 
 from callfs import paths
 from callfs.errors import BadRequest
-from callfs.fs.types import ExpectedDigest
+from callfs.fs.write.spec import ExpectedDigest
 from callfs.web.semantics.dates import is_representable, parse_rfc3339
 
 VERSION = "1.0.0"

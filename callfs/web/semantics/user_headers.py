@@ -21,8 +21,6 @@ def from_request(request: Mapping[str, str]) -> dict[str, str]:
     :param request: the request headers, by lowercase name.
     :raises BadRequest: a key or value is invalid, or a limit is exceeded.
     """
-    if "x-callfs-" not in "".join(request):  # the common case, and much faster than a loop
-        return {}
     start = len(_METADATA_PREFIX)
     metadata = {name[start:]: value for name, value in request.items() if name.startswith(_METADATA_PREFIX)}
     return user_attributes.to_headers(_parse_tags(request.get(_TAGS, "")), metadata)

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from functools import partial
 from typing import Protocol
 from urllib.parse import quote, urlsplit
+
+from msgspec.structs import asdict, replace
 
 from callfs.errors import (
     BadRequest,
@@ -15,19 +16,15 @@ from callfs.errors import (
     PermissionDenied,
     UnsupportedMediaType,
 )
-from callfs.fs.read import stat
-from callfs.fs.types import ExpectedDigest
-from callfs.fs.uploads.concatenation import Part, concatenate
-from callfs.fs.uploads.plan import PARTIAL, Progress, UploadPlan
-from callfs.fs.uploads.unfinished import UnfinishedUploads
-from callfs.fs.write.checks import confine
+from callfs.fs.filesystem import Filesystem
+from callfs.fs.uploads.plan import PARTIAL, Part, Progress, UploadPlan
 from callfs.ids import TokenBytes, new_content_id
 from callfs.model import Preconditions, Principal
+from callfs.web import write_options
 from callfs.web.bodies import has_empty_body
 from callfs.web.messages import Request, Response
 from callfs.web.parameters import parse_boolean
-from callfs.web.rest.files.placement_options import PlacementValidator
-from callfs.web.semantics import conditional, digests, initial_attributes, tus, user_headers
+from callfs.web.semantics import conditional, tus
 from callfs.web.semantics.dates import http_date, rfc3339
 from callfs.web.semantics.representation import content_type_to_store
 
@@ -49,34 +46,32 @@ class LocalUploads:
     """
     The tus protocol for uploads that are stored on this node.
 
-    :param placements: validates the backend and nodes that a client requests.
     :param max_upload_bytes: the maximum upload size. Larger uploads are rejected with 413.
     :param base_path: the path of ``server.external_url``, such as ``/store``, which prefixes every URL.
     """
 
     def __init__(
         self,
-        uploads: UnfinishedUploads,
-        placements: PlacementValidator,
+        filesystem: Filesystem,
         max_upload_bytes: int,
         token_bytes: TokenBytes,
         base_path: str = "",
     ) -> None:
-        self._uploads = uploads
-        self._placements = placements
+        self._filesystem = filesystem
+        self._uploads = filesystem.uploads
         self._max_upload_bytes = max_upload_bytes
         self._token_bytes = token_bytes
         self._base_path = base_path.rstrip("/")
 
     def is_local(self, upload: str) -> bool:
         """Return whether the last segment of an upload's URL names this node."""
-        return upload.partition(".")[2] == self._placements.instance_id
+        return upload.partition(".")[2] == self._filesystem.instance_id
 
     async def describe(self, principal: Principal, of_everyone: bool) -> list[dict[str, object]]:
         """Return the JSON entries of the unfinished uploads."""
         return [
             {
-                "id": f"{progress.id}.{self._placements.instance_id}",
+                "id": f"{progress.id}.{self._filesystem.instance_id}",
                 "path": progress.plan.path or None,
                 "user": progress.plan.user,
                 "offset": progress.offset,
@@ -98,7 +93,7 @@ class LocalUploads:
                 await self._resolve_part(request, url, remote) for url in concat.removeprefix("final;").split()
             ]
             plan = await self._plan(request, sum(part.size for part in parts), concat)
-            progress = await concatenate(self._uploads, request.principal, plan, parts)
+            progress = await self._uploads.concatenate(request.principal, plan, parts)
             for part in parts:
                 if part.instance_id:
                     with suppress(CallFSError):  # on failure the part is left to expire
@@ -151,7 +146,7 @@ class LocalUploads:
         return Part(progress.id, progress.offset)
 
     def _created_response(self, progress: Progress) -> Response:
-        location = f"{self._base_path}{COLLECTION}/{progress.id}.{self._placements.instance_id}"
+        location = f"{self._base_path}{COLLECTION}/{progress.id}.{self._filesystem.instance_id}"
         headers = {"Location": location, **_headers(progress)}
         return Response(status=201, headers=headers)
 
@@ -172,31 +167,26 @@ class LocalUploads:
         request.audit.path = path or None
         if length is not None and length > self._max_upload_bytes:
             raise PayloadTooLarge(f"the upload exceeds the limit of {self._max_upload_bytes} bytes")
-        backend, coding = self._placements.for_creation(request)
-        given = await conditional.commit_preconditions(
-            request.headers, partial(stat, self._uploads.context, request.principal, path or "/")
+        if path:
+            spec = await write_options.TUS.read(request, self._filesystem.session(request.principal), path)
+        else:
+            # Clients send the final upload's options with each part too. They take effect only on the final one.
+            spec = write_options.TUS.parse(request.headers, request.parameters)
+        spec = replace(
+            spec,
+            preconditions=_preconditions(spec.preconditions, metadata),
+            content_type=content_type_to_store(metadata.get("filetype") or metadata.get("type")),
+            mtime=tus.parse_mtime(metadata.get("mtime")) if spec.mtime is None else spec.mtime,
+            content_id=new_content_id(self._token_bytes),
         )
-        directory = conditional.private_directory(request.headers, path) if path else None
-        conditions = await confine(
-            self._uploads.context, request.principal, path, directory, _preconditions(given, metadata)
-        )
-        mtime = initial_attributes.mtime_of(request.headers)
         return UploadPlan(
+            **asdict(spec),
             user=request.principal.user,
             length=self._max_upload_bytes if length is None else length,
             deferred=length is None,
             path=path,
-            content_id=new_content_id(self._token_bytes),
-            mtime=tus.parse_mtime(metadata.get("mtime")) if mtime is None else mtime,
-            mode=initial_attributes.mode_of(request.headers),
             said=raw_metadata,
             concat=concat,
-            content_type=content_type_to_store(metadata.get("filetype") or metadata.get("type")),
-            headers=user_headers.from_request(request.headers) or None,
-            digests=tuple(ExpectedDigest(*digest) for digest in digests.expected_digests(request.headers)),
-            preconditions=conditions,
-            backend=backend,
-            coding=coding,
         )
 
     async def _append(self, request: Request, upload_id: str) -> Response:
@@ -230,9 +220,9 @@ def _wrong_content_type() -> UnsupportedMediaType:
 def _preconditions(given: Preconditions, metadata: dict[str, str]) -> Preconditions:
     """Return the request's preconditions. With none, and without ``overwrite``, the file must not exist yet."""
     overwrite = parse_boolean("overwrite in Upload-Metadata", metadata.get("overwrite"))
-    if overwrite or given != Preconditions(lock_tokens=given.lock_tokens):
+    if overwrite or given != Preconditions(lock_tokens=given.lock_tokens, inside=given.inside):
         return given
-    return Preconditions(if_none_match=conditional.ANY, lock_tokens=given.lock_tokens)
+    return replace(given, if_none_match=conditional.ANY)
 
 
 def _headers(progress: Progress, full: bool = False) -> dict[str, str]:

@@ -8,7 +8,7 @@ from urllib.parse import unquote
 from callfs.backends.interfaces import ForwardedResponse, IRequestForwarder
 from callfs.errors import BadRequest, FileNotFound, ServiceUnavailable
 from callfs.fs.filesystem import Filesystem
-from callfs.fs.uploads.concatenation import Part
+from callfs.fs.uploads.plan import Part
 from callfs.ids import is_blob_id
 from callfs.web.messages import Request, Response
 from callfs.web.tus.local import BLOB_HEADER

@@ -16,7 +16,7 @@ from callfs.errors import (
     PermissionDenied,
     PreconditionFailed,
 )
-from callfs.fs.users import Users
+from callfs.fs.filesystem import Filesystem
 from callfs.model import Principal
 from callfs.telemetry import tracing
 from callfs.web.errors import error_response
@@ -26,12 +26,12 @@ from callfs.web.openapi.schemas import boolean
 from callfs.web.parameters import parse_boolean
 from callfs.web.query import Parameter
 from callfs.web.responses import json_response
-from callfs.web.rest.files.placement_options import PARAMETERS
 from callfs.web.routing import Access, route
 from callfs.web.semantics import tus
 from callfs.web.tus.front_end import to_tus_error
 from callfs.web.tus.local import COLLECTION, LocalUploads
 from callfs.web.tus.remote import ADMIN_HEADER, KEY_HEADER, RemoteUploads
+from callfs.web.write_options import PLACEMENT_PARAMETERS
 
 CHECKSUM_MISMATCH = 460
 
@@ -52,7 +52,7 @@ class UploadResource:
         self._local = local
         self._remote = remote
 
-    @route(router, COLLECTION, methods=("POST",), parameters=PARAMETERS)
+    @route(router, COLLECTION, methods=("POST",), parameters=PLACEMENT_PARAMETERS)
     async def create(self, request: Request) -> Response:
         """Create a resumable upload (tus 1.0)."""
         return await tus_response(request, self._local.create(request, self._remote))
@@ -83,18 +83,14 @@ class UploadResource:
 
 
 class InternalUploadResource:
-    """
-    The route through which other nodes access this node's uploads.
-
-    :param instance_id: the ID of this node.
-    """
+    """The route through which other nodes access this node's uploads."""
 
     router = Klein()
 
-    def __init__(self, local: LocalUploads, users: Users, instance_id: str) -> None:
+    def __init__(self, local: LocalUploads, filesystem: Filesystem) -> None:
         self._local = local
-        self._users = users
-        self._instance_id = instance_id
+        self._users = filesystem.users
+        self._instance_id = filesystem.instance_id
 
     @route(router, "/v1/internal/uploads/{id}", methods=(*_METHODS, "POST"), access=Access.INTERNAL)
     async def handle(self, request: Request) -> Response:

@@ -37,12 +37,9 @@ class WebdavFrontEnd(RestFrontEnd):
             "Depth",
             "Destination",
             "Lock-Token",
-            "OC-Checksum",
             "Overwrite",
             "Prefer",
             "Timeout",
-            "X-Expected-Entity-Length",
-            "X-OC-Mtime",
         ),
         response_headers=(
             "DAV",

@@ -94,7 +94,7 @@ async def propfind(
     if depth == "0" or not inode.is_directory:
         return multistatus(target_response)
     if depth == "1":
-        listing = await filesystem.listing(request.principal, inode.path)
+        listing = await filesystem.session(request.principal).listing(inode.path)
         if listing.first.after is None:
             await space.load(selection, listing.first.entries)
             chunks = _entries(selection, listing.first.entries)
@@ -114,7 +114,7 @@ async def _whole_tree(
     target_response: bytes,
 ) -> Response:
     parts, count, size = [target_response], 0, 0
-    listing = await filesystem.listing(request.principal, inode.path, recursive=True)
+    listing = await filesystem.session(request.principal).listing(inode.path, recursive=True)
     async for page in listing.pages():
         count += len(page.entries)
         await space.load(selection, page.entries)

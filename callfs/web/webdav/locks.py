@@ -10,7 +10,8 @@ from urllib.parse import quote, urlsplit
 from klein import Klein
 
 from callfs.errors import BadRequest, CallFSError, PreconditionFailed
-from callfs.fs.filesystem import Filesystem, Upload
+from callfs.fs.filesystem import Filesystem
+from callfs.fs.write.spec import Source, WriteSpec
 from callfs.metadata.commands import Locked, WriteLock
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.metadata.decisions.tree.write_locks import locks_on
@@ -66,15 +67,15 @@ class LockResource:
                     "to refresh a lock, send its token in the If header; to create one, send a lockinfo body"
                 )
             return self._lock_response(
-                await self._filesystem.refresh_lock(request.principal, path, tokens, seconds)
+                await self._filesystem.session(request.principal).refresh_lock(path, tokens, seconds)
             )
         exclusive, owner = _lock_info(body)
         deep = headers.depth(request, headers.INFINITY, "0") == headers.INFINITY
         check_preconditions(inode, (await self._resolver.check_conditions(request, inode)).target)
         target = await self._create_empty_file(request) if inode is None else inode
         try:
-            locked = await self._filesystem.lock(
-                request.principal, target.path, seconds, exclusive=exclusive, deep=deep, owner=owner
+            locked = await self._filesystem.session(request.principal).lock(
+                target.path, seconds, exclusive=exclusive, deep=deep, owner=owner
             )
         except BaseException:
             if inode is None:
@@ -84,19 +85,21 @@ class LockResource:
 
     async def _create_empty_file(self, request: Request) -> Inode:
         path = await self._resolver.new_path(request, request.path)
-        await self._filesystem.check_may_change_new(request.principal, path)
+        await self._filesystem.session(request.principal).check_may_change_new(path)
         only_new = Preconditions(
             if_none_match=conditional.ANY, lock_tokens=conditional.lock_tokens(request.headers)
         )
-        upload = Upload(body=b"", max_size=0, declared_size=0, preconditions=only_new)
-        return (await self._filesystem.replacements.put(request.principal, path, upload)).inode
+        session = self._filesystem.session(request.principal)
+        return (await session.save(path, WriteSpec(preconditions=only_new), Source(b"", 0))).inode
 
     async def _remove(self, request: Request, created: Inode) -> None:
         """Remove the empty file created for a failed LOCK, unless someone else has written to it or locked it."""
         assert created.etag is not None
         unchanged = Preconditions(if_match=(created.etag,), lock_tokens=conditional.lock_tokens(request.headers))
         with suppress(CallFSError):
-            await self._filesystem.remove(request.principal, created.path, preconditions=unchanged, is_scratch=True)
+            await self._filesystem.session(request.principal).remove(
+                created.path, preconditions=unchanged, is_scratch=True
+            )
 
     @route(router, PATTERN, methods=("UNLOCK",))
     async def unlock(self, request: Request) -> Response:
@@ -105,7 +108,7 @@ class LockResource:
         if match is None:
             raise BadRequest("the Lock-Token header must contain the lock token, as <urn:uuid:…>")
         inode = await self._resolver.require(request)
-        await self._filesystem.unlock(request.principal, inode.path, match[1])
+        await self._filesystem.session(request.principal).unlock(inode.path, match[1])
         return Response(status=204)
 
     def _lock_response(self, locked: Locked, status: int = 200) -> Response:

@@ -11,8 +11,8 @@ from collections.abc import Awaitable, Callable, Iterator
 
 from callfs import paths
 from callfs.errors import FileNotFound, PermissionDenied
-from callfs.fs.filesystem import Filesystem
-from callfs.model import Inode, Principal
+from callfs.fs.session import Session
+from callfs.model import Inode
 
 _Stat = Callable[[str], Awaitable[Inode]]
 
@@ -29,16 +29,16 @@ def normalization_variants(path: str) -> Iterator[str]:
         yield decomposed
 
 
-async def find(filesystem: Filesystem, principal: Principal, path: str, for_removal: bool = False) -> Inode | None:
+async def find(session: Session, path: str, for_removal: bool = False) -> Inode | None:
     """
     Return the inode at a path, or ``None`` if there is none. Each segment may be in any normalization form.
 
     :param for_removal: whether the entry is to be moved, replaced or deleted, which may not need read permission.
     """
-    look_up = filesystem.stat_for_removal if for_removal else filesystem.stat
+    look_up = session.stat_for_removal if for_removal else session.stat
 
     def stat(variant: str) -> Awaitable[Inode]:
-        return look_up(principal, _spelled_as(principal.scope, variant))
+        return look_up(_spelled_as(session.principal.scope, variant))
 
     inode = await _stat(stat, path)
     if inode is not None or path.isascii():

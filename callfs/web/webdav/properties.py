@@ -19,7 +19,7 @@ from xml.sax.saxutils import escape, quoteattr  # nosec B406
 from msgspec.structs import replace
 
 from callfs import paths
-from callfs.fs.write.checksums import checksums_of
+from callfs.fs.write.spec import CHECKSUMS_HEADER
 from callfs.metadata.decisions.tree.properties import property_names
 from callfs.model import DEFAULT_CONTENT_TYPE, Inode, InodeType, Principal
 from callfs.permissions import may_read_entry
@@ -247,3 +247,8 @@ def is_protected(name: str) -> bool:
 def stored_size(properties: Mapping[str, str], names: Iterable[str]) -> int:
     """Return the total size of the named properties in bytes."""
     return sum(len(name.encode()) + len(properties[name].encode()) for name in names)
+
+
+def checksums_of(inode: Inode) -> str | None:
+    """Return a file's checksums as ``SHA1:hex MD5:hex``, or ``None`` if its writer did not request them."""
+    return inode.headers.get(CHECKSUMS_HEADER) if inode.headers else None

@@ -5,11 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from callfs.errors import BadRequest
-from callfs.fs.write.checksums import checksums_of
 from callfs.metadata.commands import AttributeChanges
 from callfs.metadata.decisions.tree.properties import property_names
 from callfs.model import Inode
-from callfs.web.semantics.dates import SECOND, is_representable, parse_http_date
+from callfs.web.semantics.dates import parse_http_date, parse_unix_time
 from callfs.web.webdav.properties import (
     CHECKSUMS,
     FAILED_DEPENDENCY,
@@ -19,6 +18,7 @@ from callfs.web.webdav.properties import (
     MAX_DEAD_PROPERTY_BYTES,
     OK,
     WINDOWS_LAST_MODIFIED,
+    checksums_of,
     is_protected,
     property_name,
     stored_size,
@@ -57,15 +57,6 @@ def evaluate(body: bytes, inode: Inode) -> tuple[AttributeChanges, Mapping[str, 
     if rejected:
         return AttributeChanges(), {name: rejected.get(name, FAILED_DEPENDENCY) for name in updates}
     return AttributeChanges(mtime=mtime, headers=dead or None), dict.fromkeys(updates, OK)
-
-
-def parse_unix_time(text: str | None) -> int | None:
-    """Parse possibly fractional seconds since 1970 into a timestamp. Return ``None`` if invalid or out of range."""
-    try:
-        timestamp = int(float(text or "") * SECOND)
-    except (ValueError, OverflowError):
-        return None
-    return timestamp if is_representable(timestamp) else None
 
 
 def _updates(root: Element) -> dict[str, Element | None]:

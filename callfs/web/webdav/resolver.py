@@ -50,7 +50,7 @@ class RequestResolver:
     async def find(self, request: Request) -> Inode | None:
         """Return the inode at any normalization form of the request path, or ``None`` if there is none."""
         for_removal = request.method in ("DELETE", "MOVE")
-        return await names.find(self._filesystem, request.principal, request.path, for_removal)
+        return await names.find(self._filesystem.session(request.principal), request.path, for_removal)
 
     async def require(self, request: Request) -> Inode:
         """
@@ -69,7 +69,7 @@ class RequestResolver:
 
         :raises Conflict: the parent directory does not exist. It is never created implicitly.
         """
-        parent = await names.find(self._filesystem, request.principal, paths.parent(path))
+        parent = await names.find(self._filesystem.session(request.principal), paths.parent(path))
         if parent is None or not parent.is_directory:
             raise Conflict(f"the parent directory {paths.parent(path)} does not exist")
         return names.new_name(parent, path)
@@ -98,7 +98,7 @@ class RequestResolver:
         path, _ = headers.destination(request, self._external_url)
         if paths.ROOT in (path, source.path):
             raise PermissionDenied("the root can't be moved, copied or replaced")
-        existing_target = await names.find(self._filesystem, request.principal, path, for_removal=True)
+        existing_target = await names.find(self._filesystem.session(request.principal), path, for_removal=True)
         if existing_target is None:
             # The final path is known only after resolving the parent, which may use another normalization form.
             new = path if paths.is_within(path, source.path) else await self.new_path(request, path)
@@ -168,7 +168,7 @@ class RequestResolver:
 
     async def _find_readable(self, request: Request, path: str) -> Inode | None:
         try:
-            return await names.find(self._filesystem, request.principal, path)
+            return await names.find(self._filesystem.session(request.principal), path)
         except PermissionDenied:
             return None
 

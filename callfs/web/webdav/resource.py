@@ -8,8 +8,9 @@ trailing slash.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from urllib.parse import urlsplit
 
 from klein import Klein
@@ -23,26 +24,30 @@ from callfs.errors import (
     PermissionDenied,
     UnsupportedMediaType,
 )
-from callfs.fs.filesystem import Filesystem, Replacement, Upload
+from callfs.fs.filesystem import Filesystem
+from callfs.fs.types import Replacement
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
+from callfs.web import write_options
 from callfs.web.bodies import has_empty_body
 from callfs.web.messages import Request, Response
 from callfs.web.rest.files.resource import FileResource
 from callfs.web.routing import route
-from callfs.web.semantics import conditional, initial_attributes
+from callfs.web.semantics import conditional
+from callfs.web.semantics.dates import parse_unix_time
 from callfs.web.semantics.representation import retention_headers, tolerance_header, validators
 from callfs.web.webdav import headers, listing, proppatch
 from callfs.web.webdav.headers import PATTERN
 from callfs.web.webdav.properties import proppatch_response
 from callfs.web.webdav.request_xml import MAX_XML_BYTES
-from callfs.web.webdav.resolver import Conditions, RequestResolver
+from callfs.web.webdav.resolver import RequestResolver
 
 
 class WebdavResource:
     """
     The resource that implements the WebDAV methods, apart from locking.
 
-    :param files: the REST resource used to read and write files.
+    :param files: the REST resource used to read files.
+    :param max_upload_bytes: the maximum size of a file's body.
     :param now: returns the current wall-clock timestamp.
     :param disk_space: returns the free and used bytes on this node's disk, if known.
     :param external_url: the public base URL, or empty.
@@ -56,12 +61,14 @@ class WebdavResource:
         self,
         filesystem: Filesystem,
         files: FileResource,
+        max_upload_bytes: int,
         now: Callable[[], int],
         disk_space: Callable[[], tuple[int, int] | None],
         external_url: str = "",
     ) -> None:
         self._filesystem = filesystem
         self._files = files
+        self._max_upload_bytes = max_upload_bytes
         self._now = now
         self._disk_space = disk_space
         self._resolver = RequestResolver(filesystem, external_url)
@@ -97,26 +104,20 @@ class WebdavResource:
     async def put(self, request: Request) -> Response:
         """Create a file in an existing directory, or replace its content."""
         path, conditions = await self._resolver.put_target(request)
-        mtime = proppatch.parse_unix_time(request.header("x-oc-mtime"))
-        upload = self._files.upload(request, conditions.target)
-        upload = upload if mtime is None else replace(upload, mtime=mtime)
-        if conditions.others:
-            upload = replace(upload, body=self._rechecking(request, upload, conditions))
+        recheck = partial(self._resolver.recheck, request, conditions) if conditions.others else None
+        session = self._filesystem.session(request.principal, recheck)
+        spec = await write_options.WEBDAV_FILE.read(request, session, path, conditions.target)
         try:
-            written = await self._filesystem.replacements.put(request.principal, path, upload)
+            written = await session.save(path, spec, write_options.source_of(request, self._max_upload_bytes))
         except NotAFile:
             raise MethodNotAllowed("the path is a directory", ("PROPFIND", "DELETE", "MOVE", "COPY")) from None
         inode = written.inode
-        accepted = {"X-OC-Mtime": "accepted"} if inode.mtime == mtime else {}
+        accepted = (
+            {"X-OC-Mtime": "accepted"} if inode.mtime == parse_unix_time(request.header("x-oc-mtime")) else {}
+        )
         return Response(
             status=201 if written.created else 204, headers=validators(inode) | tolerance_header(inode) | accepted
         )
-
-    async def _rechecking(self, request: Request, upload: Upload, conditions: Conditions) -> AsyncIterator[bytes]:
-        """Yield the body, then check the conditions on other paths, which fails the write if they have changed."""
-        async for chunk in upload.chunks():
-            yield chunk
-        await self._resolver.recheck(request, conditions)
 
     @route(router, PATTERN, methods=("DELETE",))
     async def delete(self, request: Request) -> Response:
@@ -124,8 +125,8 @@ class WebdavResource:
         inode = await self._resolver.require(request)
         headers.depth(request, headers.INFINITY, *(() if inode.is_directory else ("0",)))
         conditions = await self._resolver.check_conditions(request, inode)
-        item = await self._filesystem.remove(
-            request.principal, inode.path, recursive=True, preconditions=conditions.target
+        item = await self._filesystem.session(request.principal).remove(
+            inode.path, recursive=True, preconditions=conditions.target
         )
         return Response(status=204, headers=retention_headers(item))
 
@@ -138,8 +139,9 @@ class WebdavResource:
         conditions = await self._resolver.check_conditions(request, existing)
         if existing is None:
             path = await self._resolver.new_path(request, request.path)
-            mode = initial_attributes.mode_of(request.headers)
-            if (await self._filesystem.create_directory(request.principal, path, conditions.target, mode)).created:
+            session = self._filesystem.session(request.principal)
+            spec = await write_options.WEBDAV_DIRECTORY.read(request, session, path, conditions.target)
+            if (await session.create_directory(path, spec.preconditions, spec.mode)).created:
                 return Response(status=201)
         raise MethodNotAllowed("the path already exists", ("PROPFIND", "DELETE", "MOVE", "COPY"))
 
@@ -166,9 +168,10 @@ class WebdavResource:
         conditions = await self._resolver.check_conditions(request, source, replaced)
         replacement = Replacement(source, destination, replaced, conditions.target, conditions.destination)
         if is_move:
-            await self._filesystem.replacements.move(request.principal, replacement)
+            await self._filesystem.session(request.principal).replace(replacement)
         else:
-            await self._filesystem.copy(request.principal, replacement, shallow=depth == "0")
+            write_options.WEBDAV_COPY.parse(request.headers)
+            await self._filesystem.session(request.principal).copy(replacement, shallow=depth == "0")
         return Response(status=201 if replaced is None else 204)
 
     @route(router, PATTERN, methods=("PROPPATCH",))
@@ -179,7 +182,7 @@ class WebdavResource:
         conditions = await self._resolver.check_conditions(request, inode)
         changes, outcomes = proppatch.evaluate(body, inode)
         if changes.any():
-            await self._filesystem.set_attributes(request.principal, inode.path, changes, conditions.target)
+            await self._filesystem.session(request.principal).set_attributes(inode.path, changes, conditions.target)
         else:
             check_preconditions(inode, conditions.target)
         url = self._base_path + headers.PREFIX + listing.href(inode)

@@ -10,8 +10,7 @@ from twisted.python.failure import Failure
 
 from callfs.backends.interfaces import IBlobReader, prepare_read
 from callfs.errors import CallFSError, InternalError, RangeNotSatisfiable, ServiceUnavailable
-from callfs.fs.filesystem import Filesystem
-from callfs.model import Principal
+from callfs.fs.session import Session
 from callfs.web.errors import internal_error
 from callfs.web.websocket.close_codes import NORMAL_CLOSURE, close_code, close_reason
 from callfs.web.websocket.connection import TransferConnection
@@ -30,7 +29,6 @@ class DownloadSource:
     :param offset: the offset of the first byte to send.
     """
 
-    principal: Principal
     path: str
     offset: int
     request_id: str
@@ -39,11 +37,11 @@ class DownloadSource:
 class DownloadTransfer:
     """A download that sends as fast as the client reads. Messages from the client are ignored, except Close."""
 
-    def __init__(self, filesystem: Filesystem, source: DownloadSource) -> None:
+    def __init__(self, session: Session, source: DownloadSource) -> None:
         self.done: Deferred[None] = Deferred()
         """Fires when the file has been released."""
 
-        self._filesystem = filesystem
+        self._session = session
         self._source = source
         self._connection: TransferConnection | None = None
         self._work: Deferred[None] | None = None
@@ -112,7 +110,7 @@ class DownloadTransfer:
 
     async def _transfer(self, connection: TransferConnection) -> None:
         source = self._source
-        opened = await self._filesystem.open(source.principal, source.path)
+        opened = await self._session.open(source.path)
         try:
             size = opened.inode.size
             if source.offset > size:

@@ -14,6 +14,7 @@ from twisted.logger import Logger
 from callfs.errors import ServiceUnavailable
 from callfs.fs.filesystem import Filesystem
 from callfs.telemetry.metrics import Metrics
+from callfs.web import write_options
 from callfs.web.cors import CorsPolicy
 from callfs.web.messages import Policy, Request, Sender
 from callfs.web.server.http.front_end import Upgraded
@@ -92,11 +93,11 @@ class WebSocketTransfers:
         handshake = parse_handshake(
             request.headers, request.parameters, request.host, request.directory_expected, self._cross_origin
         )
+        transfer = await self._build_transfer(request, sender, handshake)
         if self._stopped is not None:
             raise ServiceUnavailable("the server is stopping")
         if len(self._open) >= self._max_transfers():
             raise ServiceUnavailable("there are too many WebSockets; try again soon", retry_after_seconds=5)
-        transfer = self._build_transfer(request, sender, handshake)
         connection = TransferConnection(handshake, self._headers(request), transfer, self._limits, self._clock)
         connection.factory = self._factory
         connection.opened.addCallback(
@@ -104,22 +105,23 @@ class WebSocketTransfers:
         )
         return Upgraded(protocol=connection, traffic=connection.traffic)
 
-    def _build_transfer(
+    async def _build_transfer(
         self, request: Request, sender: Sender, handshake: Handshake
     ) -> UploadTransfer | DownloadTransfer:
-        principal, path, request_id = request.principal, request.path, request.request_id
+        session, path, request_id = self._filesystem.session(request.principal), request.path, request.request_id
         if handshake.mode is Mode.DOWNLOAD:
-            source = DownloadSource(principal=principal, path=path, offset=handshake.offset, request_id=request_id)
-            return DownloadTransfer(self._filesystem, source)
+            source = DownloadSource(path=path, offset=handshake.offset, request_id=request_id)
+            return DownloadTransfer(session, source)
         target = UploadTarget(
             sender=sender,
             path=path,
+            spec=await write_options.WEBSOCKET.read(request, session, path),
             size=handshake.size,
             max_size=self._max_upload_bytes,
             request_id=request_id,
             audit=request.audit,
         )
-        return UploadTransfer(self._filesystem, target)
+        return UploadTransfer(session, target)
 
     def _headers(self, request: Request) -> dict[str, str]:
         """Return the headers that every response carries, including the 101."""

@@ -9,7 +9,8 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from callfs.errors import BadRequest, CallFSError, PayloadTooLarge, RequestTimeout, ServiceUnavailable
-from callfs.fs.filesystem import Filesystem, Upload
+from callfs.fs.session import Session
+from callfs.fs.write.spec import Source, WriteSpec
 from callfs.telemetry.audit import AuditDetails
 from callfs.web.errors import internal_error
 from callfs.web.messages import Sender
@@ -31,6 +32,7 @@ class UploadTarget:
 
     sender: Sender
     path: str
+    spec: WriteSpec
     size: int | None
     max_size: int
     request_id: str
@@ -46,11 +48,11 @@ class UploadTransfer:
     if the connection then fails.
     """
 
-    def __init__(self, filesystem: Filesystem, target: UploadTarget) -> None:
+    def __init__(self, session: Session, target: UploadTarget) -> None:
         self.done: Deferred[None] = Deferred()
         """Fires when the file system has finished with the upload."""
 
-        self._filesystem = filesystem
+        self._session = session
         self._target = target
         self._body = BodyStream(target.size, self)
         self._body.sender = target.sender
@@ -131,10 +133,8 @@ class UploadTransfer:
     async def _store(self, connection: TransferConnection) -> None:
         target = self._target
         try:
-            written = await self._filesystem.put_file(
-                target.sender.principal,
-                target.path,
-                Upload(body=aiter(self._body), max_size=target.max_size, declared_size=target.size),
+            written = await self._session.write(
+                target.path, target.spec, Source(aiter(self._body), target.max_size, target.size)
             )
         except CallFSError as error:
             self._finish(connection, close_code(error), close_reason(error))

@@ -171,7 +171,7 @@ class BackupTests(ClusterCase):
         arrival = self.disks[SECOND].steps.arrival("open")
         running = started(self.back_up())
         await arrival
-        await self.filesystem.remove(ADMIN, "/replicated")
+        await self.filesystem.session(ADMIN).remove("/replicated")
         collectors = [self.collector(node) for node in (SECOND, THIRD)]
         await self.advance(2 * HOUR_SECONDS)
         for collector in collectors:
@@ -182,7 +182,7 @@ class BackupTests(ClusterCase):
         assert self.replicated.id not in await self.ids_at(self.disks[SECOND])
 
     async def test_the_lease_of_a_killed_backup_expires(self):
-        await self.filesystem.remove(ADMIN, "/replicated")
+        await self.filesystem.session(ADMIN).remove("/replicated")
         await self.advance(2 * HOUR_SECONDS)
         collector = self.collector(SECOND)
         for _ in range(3):

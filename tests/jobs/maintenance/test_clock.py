@@ -26,7 +26,7 @@ class TestClock(EngineCase):
     async def start(self):
         self.node_clock = NodeClock(lambda: self.time(self.error), lambda: self.seconds * SECOND)
         self.alarms = Alarms()
-        self.watch = ClockWatch(replace(self.filesystem._context, alarms=self.alarms), self.node_clock)
+        self.watch = ClockWatch(replace(self.filesystem.context, alarms=self.alarms), self.node_clock)
         return await self.after(0)
 
     async def after(self, seconds=5):

@@ -8,7 +8,7 @@ import pytest
 
 from callfs.backends.interfaces import IBlobBackend
 from callfs.errors import BadRequest, FileNotFound, OutcomeUnknown, PeerUnavailable
-from callfs.fs.filesystem import MoveRequest
+from callfs.fs.types import MoveRequest
 from callfs.jobs.maintenance import fsck
 from callfs.jobs.maintenance.fsck import ConsistencyCheck, Finding, FindingKind, Progress
 from callfs.jobs.maintenance.fsck_repair import Removed, Repair, TooManyOrphans
@@ -58,7 +58,7 @@ class FsckCase(EngineCase):
 
     async def blob_id(self, path: str) -> str:
         """The blob of a file."""
-        inode = await self.filesystem.stat(ALICE, path)
+        inode = await self.filesystem.session(ALICE).stat(path)
         assert inode.blob is not None
         return inode.blob.id
 
@@ -171,10 +171,10 @@ class TestBesideADaemon(FsckCase):
     async def test_under_way(self) -> None:
         """Staged files, queued garbage and condemned blobs are no findings."""
         body = Feed()
-        put = started(self.filesystem.put_file(ALICE, "/slow", upload(body)))
+        put = started(self.filesystem.session(ALICE).write("/slow", *upload(body)))
         body.give(b"half")
         await self.put("/a", b"new")
-        await self.filesystem.remove(ALICE, "/b")
+        await self.filesystem.session(ALICE).remove("/b")
         await self.abandoned()
         await self.advance(2 * HOUR_SECONDS)
         unnamed = await self.only_finding()
@@ -196,7 +196,7 @@ class TestBesideADaemon(FsckCase):
         checking = started(_collected(report))
         await arrival
         await self.put("/a", b"new")
-        await self.filesystem.move(ALICE, MoveRequest(source="/b", destination="/renamed"))
+        await self.filesystem.session(ALICE).move(MoveRequest(source="/b", destination="/renamed"))
         await self.backend.inner.delete(old)
         await self.backend.inner.delete(lost)
         self.backend.steps.release("open")
@@ -212,7 +212,7 @@ class TestBesideADaemon(FsckCase):
         arrival = self.store.steps.arrival("named_blobs")
         checking = started(_collected(self.check().check_orphans()))
         await arrival
-        await self.filesystem.remove(ALICE, "/a")
+        await self.filesystem.session(ALICE).remove("/a")
         row = (await self.store.garbage(self.now(), "localfs", NODE))[0]
         await self.backend.delete(removed)
         await self.store.apply(DropGarbage(at=self.now(), ids=(row.id,)))
@@ -278,22 +278,22 @@ class TestRepair(FsckCase):
         await self.backend.inner.delete(await self.blob_id("/a"))
         finding = await self.only_finding()
         assert await self.repair().remove_file(finding)
-        await self.refused(FileNotFound, self.filesystem.stat(ALICE, "/a"))
+        await self.refused(FileNotFound, self.filesystem.session(ALICE).stat("/a"))
         assert not await self.repair().remove_file(finding)
 
     async def test_a_lost_file_that_no_request_can_name(self) -> None:
         """It has to come further up before it can be removed."""
         above = ("/" + "x" * 250) * 16
-        await self.filesystem.create_directory(ALICE, above)
+        await self.filesystem.session(ALICE).create_directory(above)
         await self.put("/d/" + "y" * 200)
         blob_id = await self.blob_id("/d/" + "y" * 200)
-        await self.filesystem.move(ALICE, MoveRequest(source="/d", destination=f"{above}/d"))
+        await self.filesystem.session(ALICE).move(MoveRequest(source="/d", destination=f"{above}/d"))
         await self.backend.inner.delete(blob_id)
         finding = await self.only_finding()
         assert finding.path is not None
         assert finding.path.startswith(".../")
         await self.refused(BadRequest, self.repair().remove_file(finding))
-        await self.filesystem.move(ALICE, MoveRequest(source=f"{above}/d", destination="/d"))
+        await self.filesystem.session(ALICE).move(MoveRequest(source=f"{above}/d", destination="/d"))
         assert await self.repair().remove_file(finding)
 
     async def test_looking_again(self) -> None:
@@ -392,8 +392,8 @@ class TestSeveralBackends(NodesCase):
         arrival = self.s3.steps.arrival("list_blobs")
         checking = started(_collected(self.check(NODE).check_files()))
         await arrival
-        await self.filesystem.remove(ADMIN, "/removed")
-        await self.filesystem.move(ADMIN, MoveRequest(source="/lost", destination="/renamed"))
+        await self.filesystem.session(ADMIN).remove("/removed")
+        await self.filesystem.session(ADMIN).move(MoveRequest(source="/lost", destination="/renamed"))
         await self.s3.inner.delete(removed)
         await self.s3.inner.delete(lost)
         self.s3.steps.release("list_blobs")

@@ -35,7 +35,7 @@ class JanitorCase(EngineCase):
         """Make so many blobs garbage."""
         for number in range(count):
             await self.put(f"/g/{number}", b"%d" % number)
-            await self.filesystem.remove(ALICE, f"/g/{number}")
+            await self.filesystem.session(ALICE).remove(f"/g/{number}")
 
     async def queued(self) -> int:
         """Rows in the garbage queue."""

@@ -73,7 +73,7 @@ class TestGarbage(SharedCase):
             await self.put_at(name, f"/{name}/local")
             await self.put_at(name, f"/{name}/s3", backend="s3")
             for kind in ("local", "s3"):
-                await self.filesystem.remove(ALICE, f"/{name}/{kind}")
+                await self.filesystem.session(ALICE).remove(f"/{name}/{kind}")
         self.janitors[SECOND].startService()
         await settled(lambda: self.counts[SECOND].of["garbage_deleted", "localfs"] == 1)
         assert len(await self.ids_at(self.s3)) == 3
@@ -86,7 +86,7 @@ class TestGarbage(SharedCase):
         """Janitors that delete the same garbage at once don't stand in each other's way."""
         for number in range(BATCH_SIZE + 1):
             await self.put_at(NODE, f"/d/{number}", backend="s3")
-            await self.filesystem.remove(ALICE, f"/d/{number}")
+            await self.filesystem.session(ALICE).remove(f"/d/{number}")
         await self.advance(3601)
         for janitor in self.janitors.values():
             janitor.startService()
@@ -97,7 +97,7 @@ class TestGarbage(SharedCase):
     async def test_what_others_have_deleted_is_forgotten(self) -> None:
         """A node that couldn't delete something doesn't go on looking past it when another node has deleted it."""
         await self.put_at(NODE, "/f", backend="s3")
-        await self.filesystem.remove(ALICE, "/f")
+        await self.filesystem.session(ALICE).remove("/f")
         await self.advance(3601)
         store = LookedAt(self.store)
         self.janitors[NODE] = self.make_janitor(NODE, metadata=store)

@@ -161,7 +161,7 @@ class TestTwoSteps(SweepCase):
         body = Feed()
         self.store.steps.hold("CreateFile")
         arrival = self.store.steps.arrival("CreateFile")
-        create = started(self.filesystem.create_file(ALICE, "/slow", upload(body)))
+        create = started(self.filesystem.session(ALICE).write("/slow", *upload(body, create_only=True)))
         body.give(b"slow")
         body.give(None)
         await arrival

@@ -8,7 +8,9 @@ from twisted.internet.defer import CancelledError
 from twisted.logger import capturedLogs
 
 from callfs.errors import BadRequest, Conflict, InsufficientStorage, MetadataUnavailable
-from callfs.fs.filesystem import DrainProgress, MoveRequest
+from callfs.fs.filesystem import DrainProgress
+from callfs.fs.types import MoveRequest
+from callfs.jobs.redundancy.drain import drain_batch, forget_instance
 from callfs.metadata.commands import RegisterInstance
 from callfs.model import Placement
 from callfs.storage.cluster_state import ALIVE_SECONDS
@@ -40,7 +42,7 @@ class DrainCase(NodesCase):
         batches: list[DrainProgress] = []
         after: str | None = ""
         while after is not None:
-            batches.append(await self.nodes[by].drain_batch(node, target, after, limit))
+            batches.append(await drain_batch(self.nodes[by].context, node, target, after, limit))
             after = batches[-1].after
         return DrainProgress(
             moved=sum(batch.moved for batch in batches),
@@ -63,7 +65,7 @@ class DrainCase(NodesCase):
 class TestDrain(DrainCase):
     async def test_to_s3(self) -> None:
         """All that is on the node goes to S3, nothing else anywhere; in batches that count what they do."""
-        first = await self.filesystem.drain_batch(SECOND, S3, "", 4)
+        first = await drain_batch(self.filesystem.context, SECOND, S3, "", 4)
         assert (first.moved, first.bytes, first.skipped, first.failed) == (4, 36, 0, ())
         assert first.after is not None
         rest = await self.drain(S3)
@@ -101,31 +103,31 @@ class TestDrain(DrainCase):
     async def test_of_all_users_and_names(self) -> None:
         """Whoever owns a file, and whatever it is called by now."""
         page = await self.store.list_blobs("", 1000, SECOND)
-        await self.filesystem.move(ADMIN, _rename(page[0][1], "/renamed"))
+        await self.filesystem.session(ADMIN).move(_rename(page[0][1], "/renamed"))
         assert (await self.drain(S3)).moved == self.files
         assert await self.places_of("/renamed") == [S3]
 
     async def test_a_removed_tree(self) -> None:
         """What waits to be taken apart isn't moved, and is no failure."""
-        await self.filesystem.remove(ADMIN, "/d", recursive=True)
+        await self.filesystem.session(ADMIN).remove("/d", recursive=True)
         done = await self.drain(S3)
         assert (done.moved, done.skipped, done.failed) == (0, self.files, ())
 
     async def test_wrong_targets(self) -> None:
         """The node itself, nodes that nobody knows, S3 where there is none: refused."""
         for target in (self.on(SECOND), self.on("node-9")):
-            await self.refused(BadRequest, self.filesystem.drain_batch(SECOND, target))
+            await self.refused(BadRequest, drain_batch(self.filesystem.context, SECOND, target))
         without = self.make_node(THIRD, backends={"localfs": self.disks[THIRD]})
-        await self.refused(BadRequest, without.drain_batch(SECOND, S3))
+        await self.refused(BadRequest, drain_batch(without.context, SECOND, S3))
         await self.drain(S3, node=THIRD)
-        await self.filesystem.forget_instance(THIRD, force=True)
+        await forget_instance(self.filesystem.context, THIRD, force=True)
         await self.drain(S3)
-        await self.filesystem.forget_instance(SECOND, force=True)
-        await self.refused(BadRequest, self.filesystem.drain_batch(NODE, None))
+        await forget_instance(self.filesystem.context, SECOND, force=True)
+        await self.refused(BadRequest, drain_batch(self.filesystem.context, NODE, None))
 
     async def test_unknown_node(self) -> None:
         """A node that nobody knows is a mistake, unless files have copies there; with nothing on it, it is done."""
-        await self.refused(BadRequest, self.filesystem.drain_batch("node-9", S3))
+        await self.refused(BadRequest, drain_batch(self.filesystem.context, "node-9", S3))
         del self.network.disks[SECOND]
         assert len((await self.drain(S3)).failed) == self.files
         assert (await self.drain(S3, node=NODE, by=THIRD)).moved == 0
@@ -183,13 +185,13 @@ class TestFaults(DrainCase):
         """New content avoids the node, a removed file is skipped, and a renamed one is found."""
         self.s3.steps.hold("commit")
         arrival = self.s3.steps.arrival("commit")
-        draining = started(self.filesystem.drain_batch(SECOND, S3, "", 100))
+        draining = started(drain_batch(self.filesystem.context, SECOND, S3, "", 100))
         await arrival
         page = await self.store.list_blobs("", 1000, SECOND)
         replaced, removed, renamed = (page[index][1] for index in (0, 1, 9))
         await self.put_at(NODE, replaced, b"newer")
-        await self.filesystem.remove(ADMIN, removed)
-        await self.filesystem.move(ADMIN, _rename(renamed, "/renamed"))
+        await self.filesystem.session(ADMIN).remove(removed)
+        await self.filesystem.session(ADMIN).move(_rename(renamed, "/renamed"))
         self.s3.steps.release("commit")
         done = await draining
         assert (done.moved, done.skipped, done.failed) == (self.files - 2, 2, ())
@@ -201,7 +203,7 @@ class TestFaults(DrainCase):
         """Whoever drains and goes away leaves nothing half done, and nothing more is begun."""
         self.s3.steps.hold("write")
         arrival, stages = self.s3.steps.arrival("write"), self.s3.steps.passed["stage"]
-        draining = started(self.filesystem.drain_batch(SECOND, S3, "", 100))
+        draining = started(drain_batch(self.filesystem.context, SECOND, S3, "", 100))
         await arrival
         await self.idle()  # the arrival comes from within the work that is to be cancelled
         begun = self.s3.steps.passed["stage"]
@@ -244,7 +246,7 @@ class TestCopies(DrainCase):
     async def test_node_is_down(self) -> None:
         """What has a second copy elsewhere is drained though the node is down: to another node, or to that copy."""
         self.network.down.add(SECOND)
-        first = await self.filesystem.drain_batch(SECOND, self.on(THIRD), "", 4)
+        first = await drain_batch(self.filesystem.context, SECOND, self.on(THIRD), "", 4)
         assert (first.moved, first.bytes) == (4, 36)
         rest = await self.drain(S3)
         assert (rest.moved, rest.bytes) == (self.files - 4, 0)
@@ -291,7 +293,7 @@ class TestTolerance(DrainCase):
         refused = await self.drain(self.on(NODE))
         assert (refused.moved, len(refused.failed)) == (0, self.files + 1)
         assert "from 1 to 0" in refused.failed[0][1]
-        forced = await self.filesystem.drain_batch(SECOND, self.on(NODE), force=True)
+        forced = await drain_batch(self.filesystem.context, SECOND, self.on(NODE), force=True)
         assert (forced.moved, forced.bytes, forced.failed) == (self.files + 1, 0, ())
         await self.empty()
 
@@ -299,7 +301,7 @@ class TestTolerance(DrainCase):
         await self.drain(None, node=THIRD)
         last = copy_at(await self.blob_of("/d/1"), self.on(NODE))
         await self.damage(self.disks[NODE], last.id, b"CONTENT 1")
-        assert (await self.filesystem.drain_batch(SECOND, self.on(NODE), force=True)).failed == ()
+        assert (await drain_batch(self.filesystem.context, SECOND, self.on(NODE), force=True)).failed == ()
         await self.empty()
 
     async def test_a_dead_node_is_drained_from_the_other_copies(self):
@@ -318,11 +320,11 @@ class TestForget(DrainCase):
 
     async def test_after_the_drain(self) -> None:
         """A node can be forgotten when no file has a copy there; what was to be deleted there is forgotten, too."""
-        await self.refused(Conflict, self.filesystem.forget_instance(SECOND))
+        await self.refused(Conflict, forget_instance(self.filesystem.context, SECOND))
         await self.drain(S3)
-        assert await self.filesystem.forget_instance(SECOND) == self.files
+        assert await forget_instance(self.filesystem.context, SECOND) == self.files
         assert {each.id for each in await self.store.instances()} == {NODE, THIRD}
-        assert await self.filesystem.forget_instance(SECOND) == 0
+        assert await forget_instance(self.filesystem.context, SECOND) == 0
         assert await self.read_at(THIRD, "/d/1") == b"content 1"
 
     async def test_a_node_that_runs(self) -> None:
@@ -335,19 +337,19 @@ class TestForget(DrainCase):
                 RegisterInstance(at=at, instance_id=name, root_id=None, api_endpoint=f"https://{name}.example")
             )
         await self.advance(7)
-        refusal = await self.refused(Conflict, self.filesystem.forget_instance(SECOND))
+        refusal = await self.refused(Conflict, forget_instance(self.filesystem.context, SECOND))
         assert "node-2 sent a heartbeat 7 s ago" in refusal.message
-        await self.refused(Conflict, self.filesystem.forget_instance(THIRD))
+        await self.refused(Conflict, forget_instance(self.filesystem.context, THIRD))
         assert {each.id for each in await self.store.instances()} == set(NODES)
         await self.advance(ALIVE_SECONDS - 7)
-        assert await self.filesystem.forget_instance(SECOND) == self.files
-        await self.refused(Conflict, self.filesystem.forget_instance(THIRD))
-        await self.filesystem.forget_instance(THIRD, force=True)
+        assert await forget_instance(self.filesystem.context, SECOND) == self.files
+        await self.refused(Conflict, forget_instance(self.filesystem.context, THIRD))
+        await forget_instance(self.filesystem.context, THIRD, force=True)
         assert [each.id for each in await self.store.instances()] == [NODE]
 
     async def test_itself(self) -> None:
         """A node doesn't forget itself: it would be back with its next heartbeat."""
-        await self.refused(BadRequest, self.filesystem.forget_instance(NODE))
+        await self.refused(BadRequest, forget_instance(self.filesystem.context, NODE))
 
 
 def _rename(source: str, destination: str) -> MoveRequest:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 
 from callfs.errors import BadRequest, Conflict
+from callfs.jobs.redundancy.drain import drain_batch, mark_draining
+from callfs.metadata.decisions.instances import draining_in
 from callfs.model import LocalPlacement
 from callfs.storage.cluster_state import ALIVE_SECONDS, CACHE_SECONDS
 from tests.fs.test_coded_content import CODED, CONTENT, CodedCase
@@ -24,7 +26,7 @@ class ClosedCase(CodedCase):
     async def setUp(self) -> None:
         await super().setUp()
         await self.put_at(SECOND, "/before")
-        done = await self.filesystem.drain_batch(SECOND, None)
+        done = await drain_batch(self.filesystem.context, SECOND, None)
         assert (done.moved, done.closing) == (1, True)
         await self.advance(CACHE_SECONDS)
 
@@ -38,7 +40,7 @@ class TestClosed(ClosedCase):
         """Whole ones, in memory or as they come, and those in shards; also through the node itself."""
         for name in (NODE, SECOND):
             await self.put_at(name, f"/{name}/whole")
-            await self.nodes[name].put_file(ALICE, f"/{name}/streamed", upload(in_pieces(b"content")))
+            await self.nodes[name].session(ALICE).write(f"/{name}/streamed", *upload(in_pieces(b"content")))
             await self.put_at(name, f"/{name}/coded", CONTENT, coding=CODED)
             assert await self.read_at(SECOND, f"/{name}/streamed") == b"content"
             assert await self.read_at(THIRD, f"/{name}/coded") == CONTENT
@@ -57,7 +59,7 @@ class TestClosed(ClosedCase):
         """Of the files that come within a second only the first one costs the store a further question."""
         before = self.store.steps.passed["instances"]
         for number in range(5):
-            await self.nodes[SECOND].put_file(ALICE, f"/{number}", upload(in_pieces(b"content")))
+            await self.nodes[SECOND].session(ALICE).write(f"/{number}", *upload(in_pieces(b"content")))
         assert self.store.steps.passed["instances"] == before + 1
         assert await self.is_empty()
 
@@ -70,7 +72,7 @@ class TestClosed(ClosedCase):
         assert await self.places_of("/f") == [self.on(SECOND)]
         assert {shard.placement for shard in await self.shards_of("/coded")} == {LocalPlacement(SECOND)}
         await self.heartbeat(NODE, THIRD)
-        done = await self.filesystem.drain_batch(SECOND, None)
+        done = await drain_batch(self.filesystem.context, SECOND, None)
         assert (done.failed, done.closing) == ((), False)
         assert await self.is_empty()
 
@@ -78,9 +80,9 @@ class TestClosed(ClosedCase):
         """Nobody moves a file there, and no other node is drained to it."""
         await self.put_at(NODE, "/f")
         await self.refused(Conflict, self.move_at(NODE, "/f", "/f", principal=ADMIN, instance=SECOND))
-        await self.refused(BadRequest, self.filesystem.drain_batch(THIRD, self.on(SECOND)))
+        await self.refused(BadRequest, drain_batch(self.filesystem.context, THIRD, self.on(SECOND)))
         held = len(await self.store.list_blobs("", 1000, NODE))
-        assert (await self.filesystem.drain_batch(NODE, None)).moved == held
+        assert (await drain_batch(self.filesystem.context, NODE, None)).moved == held
         assert await self.places_of("/f") == [self.on(THIRD)]
 
     async def test_a_file_from_s3(self) -> None:
@@ -92,8 +94,11 @@ class TestClosed(ClosedCase):
 
     async def test_opened_again(self) -> None:
         """It is a place as before."""
-        assert await self.filesystem.draining_nodes() == {SECOND}
-        assert [await self.filesystem.undrain(SECOND), await self.filesystem.undrain(SECOND)] == [True, False]
+        assert draining_in(await self.store.get("/")) == {SECOND}
+        assert [
+            await mark_draining(self.filesystem.context, SECOND, False),
+            await mark_draining(self.filesystem.context, SECOND, False),
+        ] == [True, False]
         await self.advance(CACHE_SECONDS)
         await self.put_at(SECOND, "/f")
         assert await self.places_of("/f") == [self.on(SECOND)]
@@ -114,6 +119,6 @@ class TestOlderMembers(CodedCase):
         """As long as a member of the cluster doesn't know of it no node is closed; draining works as before."""
         self.store.inner.version = 1
         await self.put_at(SECOND, "/f")
-        done = await self.filesystem.drain_batch(SECOND, None)
+        done = await drain_batch(self.filesystem.context, SECOND, None)
         assert (done.moved, done.closing) == (1, False)
-        assert await self.filesystem.draining_nodes() == frozenset()
+        assert draining_in(await self.store.get("/")) == frozenset()

@@ -5,6 +5,7 @@ from __future__ import annotations
 from twisted.internet.defer import Deferred
 
 from callfs.jobs.redundancy import walker
+from callfs.jobs.redundancy.drain import drain_batch
 from callfs.jobs.redundancy.walker import Walker
 from callfs.metadata.storage.stored import stored_of, written_at
 from callfs.metadata.storage.topology import NodeReport
@@ -41,7 +42,7 @@ class TestPolicies(CodedCase):
         assert await self.read_at(NODE, "/f") == b"content"
 
     async def test_moves_follow_the_policy_of_the_destination(self):
-        await self.filesystem.create_directory(ALICE, "/safe")
+        await self.filesystem.session(ALICE).create_directory("/safe")
         await self.set_policy("/safe", survive=1)
         await self.reconcile()
         for path in ("/f", "/d/e/f"):
@@ -92,7 +93,7 @@ class TestPolicies(CodedCase):
         await self.put_at(NODE, "/pinned", backend="localfs")
         await self.advance(2 * DAY_SECONDS)
         await self.heartbeat()
-        await self.filesystem.drain_batch(NODE, None)
+        await drain_batch(self.filesystem.context, NODE, None)
         assert written_at(await self.store.get("/old")) == written_at(old)
         await self.put_at(SECOND, "/young")
         assert await self.reconcile() == 0

@@ -73,7 +73,7 @@ class TestFile(NodesCase):
     async def test_in_a_locked_folder(self) -> None:
         """Whoever has the lock of the folder changes a file in it; others are told before any bytes travel."""
         await self.put_at(NODE, "/d/f", b"content")
-        locked = await self.filesystem.lock(ALICE, "/d", 60.0, deep=True)
+        locked = await self.filesystem.session(ALICE).lock("/d", 60.0, deep=True)
         change: dict[str, Any] = {"backend": "s3", "attributes": AttributeChanges(mode=0o600)}
         refused = await outcome(self.move_at(NODE, "/d/f", "/d/f", **change))
         assert type(refused) is ResourceLocked
@@ -128,7 +128,7 @@ class TestRefusedBeforeBytesTravel(NodesCase):
         await self.put_at(NODE, "/mine", b"mine")
         await self.put_at(NODE, "/bobs", b"bob's", principal=BOB)
         await self.put_at(NODE, "/full/x", b"x")
-        await self.filesystem.create_directory(BOB, "/bobs-empty")
+        await self.filesystem.session(BOB).create_directory("/bobs-empty")
 
     async def check(self, error: type[Exception], source: str, destination: str, **options: object) -> None:
         """Refused, and not one byte was read."""
@@ -271,7 +271,7 @@ class TestTree(NodesCase):
         arrival = self.s3.steps.arrival("commit")
         moving = started(self.move_at(NODE, "/d", "/e", backend="s3"))
         await arrival
-        await self.filesystem.remove(ADMIN, self.paths[0])
+        await self.filesystem.session(ADMIN).remove(self.paths[0])
         self.s3.steps.release("commit")
         await moving
         assert await self.store.get("/e/0/a") is None
@@ -285,14 +285,14 @@ class TestTree(NodesCase):
         arrival = self.s3.steps.arrival("commit")
         moving = started(self.move_at(NODE, "/d", "/d", backend="s3"))
         await arrival
-        await self.filesystem.remove(ADMIN, "/d", recursive=True)
+        await self.filesystem.session(ADMIN).remove("/d", recursive=True)
         self.s3.steps.release("commit")
         await self.refused(FileNotFound, moving)
         assert await self.ids_at(self.s3) == []
 
     async def test_directories_alone(self) -> None:
         """A tree without files is moved, whatever place is asked for."""
-        await self.filesystem.create_directory(ALICE, "/x/y")
+        await self.filesystem.session(ALICE).create_directory("/x/y")
         await self.move_at(NODE, "/x", "/z", instance=THIRD)
         assert await self.store.get("/z/y") is not None
 

@@ -8,6 +8,7 @@ from typing import Any
 from twisted.internet.defer import succeed
 
 from callfs.errors import ContentLost
+from callfs.jobs.redundancy.drain import drain_batch, mark_draining
 from callfs.jobs.redundancy.scans import scan_shards
 from callfs.metadata.storage.stored import stored_of
 from callfs.model import Inode, LocalPlacement, Shard
@@ -190,30 +191,30 @@ class TestRepair(CodedCase):
             path = f"/drained/{number}"
             await self.put_at(NODE, path, CONTENT, coding=CODED)
             self.network.down = set() if is_up else {THIRD}
-            progress = await self.filesystem.drain_batch(THIRD, None, force=True)
+            progress = await drain_batch(self.filesystem.context, THIRD, None, force=True)
             assert (progress.moved > 0, progress.failed) == (True, ())
-            assert await self.filesystem.undrain(THIRD)
+            assert await mark_draining(self.filesystem.context, THIRD, False)
             assert await self.store.list_blobs(instance_id=THIRD) == []
             assert await self.read_at(NODE, path) == await self.read_at(NODE, "/f") == CONTENT
 
     async def test_a_drain_to_two_nodes_needs_force(self):
-        progress = await self.filesystem.drain_batch(THIRD, None)
+        progress = await drain_batch(self.filesystem.context, THIRD, None)
         assert [path for path, _ in progress.failed] == ["/f"]
         assert await self.shards_of("/f") == self.before
 
     async def test_each_shard_is_made_once(self) -> None:
         """Though a node is drained of several at a time, those of one file are made together."""
         committed = [disk.steps.passed["commit"] for disk in self.disks.values()]
-        assert (await self.filesystem.drain_batch(THIRD, None, force=True)).moved == 2
+        assert (await drain_batch(self.filesystem.context, THIRD, None, force=True)).moved == 2
         assert sum(disk.steps.passed["commit"] for disk in self.disks.values()) == sum(committed) + 2
 
     async def test_moved_while_it_is_read(self) -> None:
         """A reader finds the shards wherever they have come to be, under whatever name."""
-        opened = await self.filesystem.open(ALICE, "/f")
+        opened = await self.filesystem.session(ALICE).open("/f")
         begun = await opened.reader.read(0, 1)
         await self.move_at(SECOND, "/f", "/renamed")
         for name in (SECOND, THIRD):
-            assert (await self.filesystem.drain_batch(name, None, force=True)).failed == ()
+            assert (await drain_batch(self.filesystem.context, name, None, force=True)).failed == ()
         await self.lose(*(shard for shard in self.before if shard.placement != LocalPlacement(NODE)))
         assert begun + await opened.reader.read(1, len(CONTENT)) == CONTENT
         opened.reader.close()
@@ -221,4 +222,4 @@ class TestRepair(CodedCase):
     async def test_scan_finds_a_shard_of_the_wrong_size(self):
         shard = self.before[0]
         await self.damage(self.disks[shard.placement.instance_id], shard.id, b"truncated")
-        assert (await self.nodes[NODE].scan_shards()).damaged == 1
+        assert (await scan_shards(self.nodes[NODE].context)).damaged == 1

@@ -5,17 +5,16 @@ from __future__ import annotations
 import hashlib
 
 import pytest
-from msgspec.structs import replace
 
 from callfs.errors import ChecksumMismatch, Conflict, InsufficientStorage, InternalError, PeerUnavailable
-from callfs.fs.types import Coding, ExpectedDigest
+from callfs.fs.write.spec import Coding, ExpectedDigest, WriteSpec
 from callfs.jobs.redundancy import reconciler
 from callfs.metadata.storage.topology import NodeReport
-from callfs.storage.content.new_content import plan_blob
+from callfs.storage.content.new_content import PlacementRequest, plan_blob
 from callfs.storage.content.writers import CopyWriter
 from callfs.storage.stalls import PATIENCE_SECONDS
 from tests.fs.test_coded_content import CODED, CONTENT, CodedCase
-from tests.support.engine import ALICE, NODE, Feed, settled, started, upload
+from tests.support.engine import ALICE, NODE, Feed, as_write, settled, started, upload
 from tests.support.nodes import NODES, S3, SECOND, THIRD
 
 
@@ -23,13 +22,13 @@ class ReplicatedCase(CodedCase):
     is_new_store = True
 
     def put_in_memory(self, name, path, data=b"content"):
-        return self.nodes[name].put_file(ALICE, path, replace(upload(b""), body=data))
+        return self.nodes[name].session(ALICE).write(path, *as_write(data))
 
     async def replica_node(self, path, write=None):
         """The node that receives the second copy of a new file that the first node writes."""
         await (write or self.put_at)(NODE, path)
         (node,) = (await self.layout_of(path)).keys() - {NODE}
-        await self.filesystem.remove(ALICE, path)
+        await self.filesystem.session(ALICE).remove(path)
         return node
 
 
@@ -51,8 +50,8 @@ class TestCopies(ReplicatedCase):
         assert await self.layout_of("/f") == {SECOND: 1, THIRD: 1}
 
     async def test_a_wrong_digest_leaves_no_copy(self):
-        wrong = replace(upload(b"", digests=(ExpectedDigest("sha256", bytes(32)),)), body=b"content")
-        await self.refused(ChecksumMismatch, self.filesystem.put_file(ALICE, "/f", wrong))
+        wrong = as_write(b"content", digests=(ExpectedDigest("sha256", bytes(32)),))
+        await self.refused(ChecksumMismatch, self.filesystem.session(ALICE).write("/f", *wrong))
         assert await self.stored_blobs() == 0
 
     async def test_a_failure_at_any_step_moves_the_copy_to_the_spare(self):
@@ -122,7 +121,7 @@ class TestCopies(ReplicatedCase):
     async def test_a_policy_that_changes_during_the_upload_applies(self):
         await self.set_policy(survive=0)
         body = Feed()
-        writing = started(self.filesystem.put_file(ALICE, "/f", upload(body)))
+        writing = started(self.filesystem.session(ALICE).write("/f", *upload(body)))
         body.give(CONTENT)
         await settled(lambda: body.asked == 2)
         await self.set_policy(survive=1)
@@ -134,7 +133,7 @@ class TestCopies(ReplicatedCase):
 
     async def test_a_guess_is_refused_under_the_policy_of_a_subdirectory(self):
         await self.set_policy(survive=0)
-        await self.filesystem.create_directory(ALICE, "/safe")
+        await self.filesystem.session(ALICE).create_directory("/safe")
         await self.set_policy("/safe", survive=2)
         await self.put_in_memory(NODE, "/safe/f")
         await self.put_in_memory(NODE, "/f")
@@ -143,7 +142,7 @@ class TestCopies(ReplicatedCase):
 
     async def test_a_server_side_copy_is_replicated(self):
         await self.put_at(NODE, "/f", CONTENT)
-        await self.filesystem.copy_file(ALICE, "/f", "/g")
+        await self.filesystem.session(ALICE).copy_file("/f", "/g", WriteSpec(create_only=True))
         assert len(await self.layout_of("/g")) == 2
 
     async def test_inline_content_is_not_relocated_to_a_single_copy(self):
@@ -200,7 +199,7 @@ class TestZones(ReplicatedCase):
         assert self.disks[THIRD].steps.passed["open"] == 0
 
     async def test_content_that_cannot_be_read_back_is_not_acknowledged(self):
-        plan = await plan_blob(self.filesystem._context, "/f", await self.store.get_chain("/f"), upload(b""))
+        plan = await plan_blob(self.filesystem.context, "/f", await self.store.get_chain("/f"), PlacementRequest())
         blob = (await self.put_at(NODE, "/g")).blob.stored_blobs()[0]
         await self.damage(self.disks[NODE], blob.id, b"CONTENT")
         with pytest.raises(InternalError, match="damaged on disk"):

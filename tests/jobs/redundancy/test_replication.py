@@ -18,10 +18,11 @@ from callfs.errors import (
     OutcomeUnknown,
     PeerUnavailable,
 )
-from callfs.fs.filesystem import ExpectedDigest
+from callfs.fs.write.spec import ExpectedDigest
 from callfs.jobs.maintenance.janitor import Janitor
 from callfs.jobs.redundancy.backoff import INITIAL_SECONDS
 from callfs.jobs.redundancy.reconciler import INTERVAL_SECONDS, Reconciler
+from callfs.jobs.redundancy.scans import scan_replicas
 from callfs.metadata.features import Feature
 from callfs.metadata.rolling_upgrade import LocalNode
 from callfs.metadata.storage.stored import with_stored
@@ -57,7 +58,7 @@ class TestRequired(NodesCase):
         await self.put_at(THIRD, "/f", b"two")
         assert await self.places_of("/f") == [self.on(NODE), S3]
         assert (await self.store.statistics()).garbage == 2
-        await self.filesystem.remove(ALICE, "/f")
+        await self.filesystem.session(ALICE).remove("/f")
         assert (await self.store.statistics()).garbage == 4
 
     async def test_same_backend(self) -> None:
@@ -76,7 +77,7 @@ class TestRequired(NodesCase):
     async def fails(self, error: type[Exception], **options: Any) -> None:
         """The write fails whole: the old content stays, nothing else is anywhere."""
         body = options.pop("body", chunks(b"new ", b"content"))
-        await self.refused(error, self.filesystem.put_file(ALICE, "/f", upload(body, **options)))
+        await self.refused(error, self.filesystem.session(ALICE).write("/f", *upload(body, **options)))
         assert await self.read_at(SECOND, "/f") == b"old"
         await self.all_named()
 
@@ -112,7 +113,7 @@ class TestRequired(NodesCase):
         """No further piece is asked for before both places have taken the one before it."""
         body = Feed()
         self.s3.steps.hold("write")
-        write = started(self.filesystem.put_file(ALICE, "/f", upload(body)))
+        write = started(self.filesystem.session(ALICE).write("/f", *upload(body)))
         body.give(b"1")
         body.give(b"2")
         assert body.asked == 1
@@ -132,7 +133,7 @@ class TestRequired(NodesCase):
         """New content follows a file that moves during the body; the copy that is right already stays."""
         await self.put_at(NODE, "/f", b"old")
         body = Feed()
-        write = started(self.filesystem.put_file(ALICE, "/f", upload(body)))
+        write = started(self.filesystem.session(ALICE).write("/f", *upload(body)))
         body.give(b"new")
         await self.move_at(SECOND, "/f", "/f", instance=THIRD)
         before = self.s3.steps.passed["stage"]
@@ -148,7 +149,7 @@ class TestRequired(NodesCase):
         """When the file has moved to where the second copy is that one is the first, and no other is wanted."""
         await self.put_at(NODE, "/f", b"old")
         body = Feed()
-        write = started(self.filesystem.put_file(ALICE, "/f", upload(body)))
+        write = started(self.filesystem.session(ALICE).write("/f", *upload(body)))
         body.give(b"new")
         await self.move_at(SECOND, "/f", "/f", backend="s3")
         body.give(None)
@@ -318,7 +319,7 @@ class TestBackground(BackgroundCase):
         arrival = self.s3.steps.arrival("commit")
         self.reconciler.startService()
         await arrival
-        await self.filesystem.remove(ALICE, "/f")
+        await self.filesystem.session(ALICE).remove("/f")
         self.s3.steps.release("commit")
         await self.idle()
         assert await self.ids_at(self.s3) == []
@@ -330,7 +331,7 @@ class TestBackground(BackgroundCase):
         self.reconciler.startService()
         await self.copied("/f")
         await self.put_at(SECOND, "/f", b"new")
-        await self.filesystem.remove(ALICE, "/f")
+        await self.filesystem.session(ALICE).remove("/f")
         janitor = Janitor(
             metadata=self.store,
             backends={"localfs": self.disks[THIRD], "s3": self.s3},
@@ -527,7 +528,7 @@ class TestMissing(NodesCase):
         """All pages: files, lacking, queued."""
         pages, after = [], ""
         while True:
-            page = await self.nodes[NODE].scan_replicas(after, 3, **options)
+            page = await scan_replicas(self.nodes[NODE].context, after, 3, **options)
             pages.append((page.files, page.lacking, page.queued))
             if page.after is None:
                 return pages

@@ -8,7 +8,9 @@ from twisted.logger import formatEvent
 from callfs.jobs.maintenance.fsck import ConsistencyCheck, Finding
 from callfs.jobs.maintenance.fsck_repair import Removed, Repair
 from callfs.jobs.maintenance.orphans import find_orphans
+from callfs.jobs.redundancy.drain import drain_batch
 from callfs.jobs.redundancy.safe_stop import groups_needing
+from callfs.jobs.redundancy.scans import scan_replicas, scan_shards
 from callfs.jobs.redundancy.status import list_files, take_survey
 from callfs.metadata.commands import SetDirectory
 from callfs.metadata.history.policy import HistoryPolicy
@@ -33,7 +35,7 @@ class RetainedCase(ScrubCase):
     async def setUp(self):
         await super().setUp()
         self.log = Log(self)
-        await self.filesystem.create_directory(ALICE, "/d")
+        await self.filesystem.session(ALICE).create_directory("/d")
         await self.set_policy("/d", survive=1)
         await self.keep("/", overwrites=True)
         self.blobs = {}
@@ -42,7 +44,7 @@ class RetainedCase(ScrubCase):
             self.blobs[path] = (await self.put_at(NODE, path, data, **options)).blob
         await self.put_at(NODE, "/d/old", b"new version")
         for path in ("/d/deleted", "/d/coded", "/d/tree"):
-            await self.filesystem.remove(ALICE, path, recursive=True)
+            await self.filesystem.session(ALICE).remove(path, recursive=True)
         self.ids = {path: (await self.store.get_by_blob(self.piece(path).id)).id for path in FILES}
 
     async def keep(self, path, **fields):
@@ -113,12 +115,12 @@ class TestRedundancy(RetainedCase):
             disk.stage = partial(stage, disk.stage)
         await self.advance(1000)
         await self.heartbeat()
-        await self.nodes[SECOND].drain_batch(NODE, None, "", 100, force=True)
+        await drain_batch(self.nodes[SECOND].context, NODE, None, "", 100, force=True)
         (new,) = set((await self.store.get_by_id(old.id)).blob.ids()) - set(old.blob.ids())
         assert (labels[new].path, labels[new].written_at) == ("/d/old", written_at(old))
 
     async def test_a_drain_moves_them(self):
-        assert (await self.nodes[SECOND].drain_batch(NODE, None, "", 100, force=True)).failed == ()
+        assert (await drain_batch(self.nodes[SECOND].context, NODE, None, "", 100, force=True)).failed == ()
         assert await self.store.list_blobs(instance_id=NODE) == []
         for blob_id in await self.ids_at(self.disks[NODE]):
             await self.disks[NODE].delete(blob_id)
@@ -127,7 +129,7 @@ class TestRedundancy(RetainedCase):
     async def test_failures_name_the_former_path(self):
         for piece in self.blobs["/d/tree/sub/f"].stored_blobs():
             await self.disks[piece.placement.instance_id].delete(piece.id)
-        progress = await self.nodes[SECOND].drain_batch(NODE, None, "", 100, force=True)
+        progress = await drain_batch(self.nodes[SECOND].context, NODE, None, "", 100, force=True)
         assert former(path for path, _ in progress.failed) == {"/d/tree/sub/f"}
         assert "\x01" not in progress.failed[0][1]
 
@@ -139,32 +141,32 @@ class TestRedundancy(RetainedCase):
 
     async def test_a_node_with_the_only_copy_is_needed(self):
         await self.put_at(THIRD, "/single")
-        await self.filesystem.remove(ALICE, "/single")
+        await self.filesystem.session(ALICE).remove("/single")
         assert groups_needing(await take_survey(self.context_of()), THIRD)
 
     async def test_the_scans_include_them(self):
         for shard in self.blobs["/d/coded"].shards[:3]:
             await self.disk_of(shard).delete(shard.id)
-        pages = [await self.filesystem.scan_shards("", 2)]
+        pages = [await scan_shards(self.filesystem.context, "", 2)]
         while pages[-1].after is not None:
-            pages.append(await self.filesystem.scan_shards(pages[-1].after, 2))
+            pages.append(await scan_shards(self.filesystem.context, pages[-1].after, 2))
         assert sum(page.files for page in pages) == len(FILES) + 1
         assert former(path for page in pages for path in page.lost) == {"/d/coded"}
         self.options = {**self.options, "replica_backend": "s3"}
-        scan = await self.make_node(NODE).scan_replicas(queue=True)
+        scan = await scan_replicas(self.make_node(NODE).context, queue=True)
         assert (scan.files, scan.queued) == (len(FILES) + 1, len(FILES))
 
 
 class TestLostFiles(RetainedCase):
     async def test_lost_files_do_not_stay_in_the_history(self):
-        await self.filesystem.create_directory(ALICE, "/firm")
+        await self.filesystem.session(ALICE).create_directory("/firm")
         await self.keep("/firm", firm=True)
         for path in ("/live", "/deleted", "/tree/lost", "/firm/live", "/firm/deleted"):
             await self.disks[NODE].delete((await self.put_at(NODE, path)).blob.id)
         await self.put_at(NODE, "/tree/intact")
         items = len(await self.store.list_children(HISTORY_ID))
         for path in ("/deleted", "/tree", "/firm/deleted"):
-            await self.filesystem.remove(ALICE, path, recursive=True)
+            await self.filesystem.session(ALICE).remove(path, recursive=True)
         parts = {"metadata": self.store, "backends": {"localfs": self.disks[NODE]}, "now": self.now}
         check, repair = ConsistencyCheck(instance_id=NODE, **parts), Repair(metrics=self.metrics, **parts)
         findings = [each async for each in check.check_files() if isinstance(each, Finding)]

@@ -111,7 +111,7 @@ class TestDisk(ScrubCase):
 
     async def test_a_read_error_that_passes_leaves_no_mark(self):
         for path in PATHS[1:]:
-            await self.filesystem.remove(ALICE, path)
+            await self.filesystem.session(ALICE).remove(path)
         self.disks[NODE].steps.fail("read", PeerUnavailable("input/output error"))
         await self.scrub(seconds=int(RECHECK_SECONDS) + 2)
         assert self.store.steps.passed["MarkDamaged"] == 2

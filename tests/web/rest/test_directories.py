@@ -146,7 +146,7 @@ class TestPages(RouteCase):
     async def test_a_page_larger_than_the_steps_it_is_gathered_in(self) -> None:
         """A limit beyond the engine's page is met exactly."""
         for number in range(PAGE_ENTRIES + 5):
-            await self.filesystem.create_directory(ALICE, f"/many/{number:05d}")
+            await self.filesystem.session(ALICE).create_directory(f"/many/{number:05d}")
         page = await self.send("GET", f"/v1/directories/many?limit={PAGE_ENTRIES + 2}")
         assert page.json()["count"] == len(page.json()["items"]) == PAGE_ENTRIES + 2
         rest = await self.send("GET", f"/v1/directories/many?cursor={page.json()['next_cursor']}")
@@ -161,7 +161,7 @@ class TestLines(RouteCase):
         """Without limit, in order, each line an entry; the same entries as in the JSON page."""
         count = PAGE_ENTRIES + 3
         for number in range(count):
-            await self.filesystem.create_directory(ALICE, f"/d/{number:05d}")
+            await self.filesystem.session(ALICE).create_directory(f"/d/{number:05d}")
         answer = await self.send("GET", "/v1/directories/d", headers=NDJSON)
         assert answer.headers["Content-Type"] == "application/x-ndjson"
         assert answer.headers["X-CallFS-Type"] == "directory"

@@ -276,7 +276,7 @@ class TestDirectories(RouteCase):
         """More entries than a page has are all there, and no piece holds them all."""
         count = PAGE_ENTRIES * 2 + 1
         for number in range(count):
-            await self.filesystem.create_directory(ALICE, f"/dir/{number:05d}")
+            await self.filesystem.session(ALICE).create_directory(f"/dir/{number:05d}")
         answer = await self.get("/dir")
         assert [entry["name"] for entry in answer.json()] == [f"{number:05d}" for number in range(count)]
         match = match_of(self.application, "GET", "/v1/files/dir")
@@ -299,6 +299,6 @@ class TestDirectories(RouteCase):
         """Any legal name survives JSON."""
         names = ["a b", "+", "%", "%41", '"', "\U0001f600", "\uff0f", "..."]
         for name in names:
-            await self.filesystem.create_directory(ALICE, f"/{name}")
+            await self.filesystem.session(ALICE).create_directory(f"/{name}")
         answer = await self.get("/")
         assert sorted(entry["name"] for entry in json.loads(answer.body)) == sorted(names)

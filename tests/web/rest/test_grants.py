@@ -4,6 +4,7 @@ from msgspec.structs import replace
 
 from callfs.fs.changes.feed import ChangeFeed
 from callfs.fs.feed_entries import latest_cursor
+from callfs.fs.session import Session
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.decisions.namespace.grants import SHARED
 from callfs.model import Level, Principal
@@ -77,8 +78,8 @@ class TestGrants(GrantCase):
         assert {(each.status, each.body) for each in answers} == {(403, answers[0].body)}
 
     async def test_an_owner_cannot_take_over_another_users_file(self):
-        await self.filesystem.create_directory(ALICE, "/a")
-        await self.filesystem.create_directory(ALICE, "/shared")
+        await self.filesystem.session(ALICE).create_directory("/a")
+        await self.filesystem.session(ALICE).create_directory("/shared")
         await self.put("/a/deep/file", principal=BOB)
         assert b"entries of other users" in (await self.grant("/a", "user:alice", "write")).body
         assert (await self.grant("/shared", TEAM, "read")).status == 200
@@ -86,7 +87,7 @@ class TestGrants(GrantCase):
         assert (await self.send("PATCH", "/v1/files/a", {"destination": "/b"})).status == 200
 
     async def test_a_subject_has_a_limited_number_of_grants(self):
-        await self.filesystem.create_directory(ALICE, "/a")
+        await self.filesystem.session(ALICE).create_directory("/a")
         writes = tuple(SHARED.create(f"user:bob\x01{number:032}", True) for number in range(1000))
         await self.store.apply(WriteRecords(at=0, lock="test", writes=writes))
         assert b"already has grants on 1000" in (await self.grant("/a", "user:bob", "read")).body
@@ -115,19 +116,19 @@ class TestFeed(GrantCase):
     async def test_a_key_cannot_watch_outside_its_path(self):
         await self.put("/other/file")
         start = await latest_cursor(self.store)
-        await self.filesystem.remove(ALICE, "/other", recursive=True)
+        await self.filesystem.session(ALICE).remove("/other", recursive=True)
         assert await self.events(start, ALICE.with_key(None, scope="/own"), "/other/file") == []
 
     async def test_a_reused_path_reveals_nothing(self):
         start = await latest_cursor(self.store)
         for directory in ("/open/d", "/closed/d"):
-            await self.filesystem.create_directory(ALICE, directory)
+            await self.filesystem.session(ALICE).create_directory(directory)
             if "closed" in directory:
                 await self.chmod("/closed", "0700")
                 await self.grant(directory, "user:bob", "read")
             await self.put(f"{directory}/secret")
-            await self.filesystem.remove(ALICE, directory, recursive=True)
-            await self.filesystem.create_directory(ALICE, directory)
+            await self.filesystem.session(ALICE).remove(directory, recursive=True)
+            await self.filesystem.session(ALICE).create_directory(directory)
             await self.grant(directory, TEAM, "read")
         assert await self.events(start) == [("rescan", "/open/d"), ("rescan", "/closed/d")]
         unrestricted = Principal("dora", groups=RITA.groups)
@@ -183,15 +184,17 @@ class TestInitialAttributes(GrantCase):
         mode, mtime = {"x-callfs-create-mode": "0600"}, {"x-callfs-set-mtime": "1970-01-01T00:00:01Z"}
         assert (await self.send("PUT", "/v1/files/file", b"x", mode | mtime, key)).status == 201
         assert (await self.send("POST", "/v1/files/directory/", b"", mode, key)).status == 201
-        file, directory = [await self.filesystem.stat(ALICE, path) for path in ("/file", "/directory")]
+        file, directory = [await self.filesystem.session(ALICE).stat(path) for path in ("/file", "/directory")]
         assert (file.mode, file.mtime, directory.mode) == (0o600, 1_000_000, 0o600)
 
     async def test_the_response_confirms_only_an_mtime_that_was_set(self):
         mtime = {"x-callfs-set-mtime": "1970-01-01T00:00:01Z"}
         response = await self.send("PUT", "/v1/files/set", b"x", mtime)
         assert response.headers["X-CallFS-MTime"] == "1970-01-01T00:00:01.000000Z"
-        put_file = self.filesystem.put_file
-        self.filesystem.put_file = lambda user, path, upload: put_file(user, path, replace(upload, mtime=None))
+        write = Session.write
+        self.patch(
+            Session, "write", lambda self, path, spec, source: write(self, path, replace(spec, mtime=None), source)
+        )
         assert "X-CallFS-MTime" not in (await self.send("PUT", "/v1/files/lost", b"x", mtime)).headers
 
     async def test_they_are_refused_where_they_cannot_apply(self):

@@ -228,7 +228,7 @@ class TestBrowsing(LinkCase):
 
     async def test_another_directory_at_the_same_path(self):
         found = await self.filesystem.links.find(self.link)
-        await self.filesystem.move(ADMIN, MoveRequest(source="/d", destination="/moved"))
+        await self.filesystem.session(ADMIN).move(MoveRequest(source="/d", destination="/moved"))
         await self.upload("/d/new")
         await self.refused(FileNotFound, self.filesystem.links.locate(found, "/new"))
 

@@ -316,7 +316,7 @@ class TestUploads(TransferCase):
         """Strangers aren't told where the folder is, nor who works in it."""
         token = await self.token("/d", kind="upload")
         taken = await self.send("PUT", f"/download/{token}/a%20%3Cb%3E.txt/below", b"")
-        await self.filesystem.lock(ALICE, "/d", 60.0)
+        await self.filesystem.session(ALICE).lock("/d", 60.0)
         locked = await self.send("PUT", f"/download/{token}/new", b"")
         assert (taken.status, locked.status) == (403, 423)
         for answer in (taken, locked):
@@ -434,7 +434,7 @@ class TestCreatorPermissions(TransferCase):
         class Body(MemoryBody):
             async def __anext__(self):
                 if not self.taken:
-                    await filesystem.move(ALICE, MoveRequest(source="/d", destination="/e"))
+                    await filesystem.session(ALICE).move(MoveRequest(source="/d", destination="/e"))
                 return await super().__anext__()
 
         assert (await self.send("PUT", f"/download/{token}/new", Body(b"private"))).status == 409

@@ -26,7 +26,6 @@ from callfs.web.links.download import DownloadResource
 from callfs.web.links.guard import LinkLimits
 from callfs.web.links.resource import LinkResource
 from callfs.web.rest.files.directories import DirectoryResource
-from callfs.web.rest.files.placement_options import PlacementValidator
 from callfs.web.rest.files.resource import FileResource
 from callfs.web.rest.system import HealthResource, MetricsResource, OpenAPIResource, PublicMetricsResource
 from callfs.web.routing import route_table
@@ -90,7 +89,7 @@ class HttpCase(EngineCase):
         keys = ApiKeys(b"p" * 32, {"alice": [KEY], "carol": [ADMIN_KEY]}, (), ["carol"], [SECRET])
         limits = LinkLimits(RateLimiter(100, 1), RateLimiter(10, 5), RateLimiter, self.clock.seconds, self.counted)
         resources: list[object] = [
-            FileResource(self.filesystem, PlacementValidator(NODE, ["localfs"]), 1 << 24),
+            FileResource(self.filesystem, 1 << 24),
             DirectoryResource(self.filesystem, NODE),
             LinkResource(
                 self.filesystem,
@@ -211,7 +210,7 @@ class TestFiles(HttpCase):
     async def test_listings(self) -> None:
         """The array, the page, and the lines show the same entries, over more than one piece."""
         for number in range(1100):
-            await self.filesystem.create_directory(ALICE, f"/d/{number:04d}")
+            await self.filesystem.session(ALICE).create_directory(f"/d/{number:04d}")
         array = await self.ask("GET", "/v1/files/d/")
         page = await self.ask("GET", "/v1/directories/d")
         lines = await self.ask("GET", "/v1/directories/d", headers={"Accept": "application/x-ndjson"})

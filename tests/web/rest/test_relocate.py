@@ -8,8 +8,6 @@ from tests.support.routes import Answer, RouteCase
 
 
 class RelocatingCase(RouteCase, NodesCase):
-    backend_names = ("localfs", "s3")
-
     async def patch(self, path: str, change: dict[str, object], **options: object) -> Answer:
         """PATCH a file or directory."""
         return await self.send("PATCH", f"/v1/files{path}", change, **options)  # type: ignore[arg-type]
@@ -91,8 +89,6 @@ class TestRelocating(RelocatingCase):
 
 
 class TestWithoutADisk(RelocatingCase):
-    backend_names = ("s3",)
-
     async def test_another_s_disk(self) -> None:
         """A node that has no disk of its own can't take bytes there, but can bring them to another's."""
         await self.put_at(SECOND, "/a")

@@ -17,8 +17,6 @@ CONTENT = hashlib.shake_256(b"content").digest(2 * 8192 + 5)
 
 
 class TestShards(RouteCase):
-    shard_backend = "localfs"
-
     async def setUp(self) -> None:
         await super().setUp()
         self.written = await self.send("PUT", "/v1/files/a%20b/f?data_shards=2&parity_shards=1", CONTENT)

@@ -254,7 +254,7 @@ class TestPut(RouteCase):
     async def test_a_reader_finishes_on_what_it_started_on(self) -> None:
         """The old bytes, although the new ones are there."""
         await self.upload("/a", b"old")
-        opened = await self.filesystem.open(ALICE, "/a")
+        opened = await self.filesystem.session(ALICE).open("/a")
         await self.upload("/a", b"new")
         assert await opened.reader.read(0, 3) == b"old"
         opened.reader.close()

@@ -56,7 +56,7 @@ class TestOthers(EngineCase):
                 made_request("DELETE", principal=principal), "DELETE", upload
             )
             headers = {name.lower(): value for name, value in forwarder.forward.call_args.args[3].items()}
-            await InternalUploadResource(far, self.filesystem.users, "far").handle(
+            await InternalUploadResource(far, self.filesystem).handle(
                 made_request("DELETE", headers=headers, captured={"id": upload})
             )
             assert far.handle.call_args.args[0].principal.is_admin == principal.is_admin

@@ -6,9 +6,8 @@ import os
 from typing import Any
 
 from callfs.errors import BadRequest
-from callfs.web.rest.files.placement_options import PlacementValidator
 from callfs.web.tus.local import LocalUploads
-from tests.support.engine import NODE, EngineCase, outcome
+from tests.support.engine import EngineCase, outcome
 from tests.support.routes import made_request
 
 
@@ -16,6 +15,6 @@ class TestJoining(EngineCase):
     async def test_a_part_that_is_no_url(self) -> None:
         """It is refused as malformed: the server hasn't failed."""
         nothing: Any = None
-        own = LocalUploads(nothing, PlacementValidator(NODE, ["localfs"]), 1000, os.urandom)
+        own = LocalUploads(self.filesystem, 1000, os.urandom)
         request = made_request("POST", headers={"upload-concat": "final;http://["})
         assert type(await outcome(own.create(request, nothing))) is BadRequest

@@ -7,11 +7,10 @@ from xml.etree import ElementTree
 
 from callfs.model import Inode, Principal
 from callfs.web.application import Application
-from callfs.web.rest.files.placement_options import PlacementValidator
 from callfs.web.rest.files.resource import FileResource
 from callfs.web.webdav.locks import LockResource
 from callfs.web.webdav.resource import WebdavResource
-from tests.support.engine import ALICE, NODE
+from tests.support.engine import ALICE
 from tests.support.routes import MAX_UPLOAD_BYTES, Answer, MemoryBody, RouteCase, named
 
 LOCK = (
@@ -23,8 +22,8 @@ LOCK = (
 class WebdavCase(RouteCase):
     async def setUp(self) -> None:
         await super().setUp()
-        files = FileResource(self.filesystem, PlacementValidator(NODE, self.backend_names), MAX_UPLOAD_BYTES)
-        webdav = WebdavResource(self.filesystem, files, self.now, lambda: None)
+        files = FileResource(self.filesystem, MAX_UPLOAD_BYTES)
+        webdav = WebdavResource(self.filesystem, files, MAX_UPLOAD_BYTES, self.now, lambda: None)
         self.resources = [files, webdav, LockResource(self.filesystem, self.now)]
         self.application = Application(self.resources)
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from callfs.fs import listing
-from callfs.fs.filesystem import MoveRequest
+from callfs.fs.types import MoveRequest
 from tests.support.engine import ALICE, BOB
 from tests.web.webdav.case import WebdavCase
 
@@ -12,7 +12,7 @@ class TestCopying(WebdavCase):
     async def test_unreadable_entry(self) -> None:
         """An unreadable directory or file, at any depth, fails the copy and leaves nothing behind."""
         for number, private in enumerate(("a/b/c", "a/b/c/f", "z")):
-            await self.filesystem.create_directory(ALICE, f"/{number}")
+            await self.filesystem.session(ALICE).create_directory(f"/{number}")
             await self.put(f"/{number}/a/b/c/f", principal=BOB)
             await self.put(f"/{number}/z", principal=BOB)
             await self.patch(f"/{number}/{private}", {"mode": "0700"}, principal=BOB)
@@ -34,8 +34,8 @@ class TestCopying(WebdavCase):
         """A tree that is too deep to walk is neither copied nor listed in part."""
         deep = "/".join(["x" * 250] * 12)
         await self.put(f"/inner/{deep}/f")
-        await self.filesystem.create_directory(ALICE, f"/outer/{deep}")
-        await self.filesystem.move(ALICE, MoveRequest(source="/inner", destination=f"/outer/{deep}/inner"))
+        await self.filesystem.session(ALICE).create_directory(f"/outer/{deep}")
+        await self.filesystem.session(ALICE).move(MoveRequest(source="/inner", destination=f"/outer/{deep}/inner"))
         assert await self.status("COPY", "/outer", to="/copy") == 400
         assert await self.store.inner.get("/copy") is None
         assert b"propfind-finite-depth" in (await self.dav("PROPFIND", "/outer", depth="infinity")).body

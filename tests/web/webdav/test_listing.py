@@ -21,7 +21,7 @@ class TestPages(EngineCase):
 
     async def pieces(self) -> AsyncGenerator[bytes, None]:
         """The answer of the folder, as it is sent."""
-        folder = await self.filesystem.stat(ALICE, "/d")
+        folder = await self.filesystem.session(ALICE).stat("/d")
         request = made_request("PROPFIND", path="/d", headers={"depth": "1"})
         answer = await listing.propfind(self.filesystem, request, folder, self.now(), "")
         return cast(AsyncGenerator[bytes, None], answer.body)

@@ -117,7 +117,7 @@ class TestReplacing(WebdavCase):
             assert await self.status("PUT", f"{directory}/doc", b"unrelated", user) == 201
             assert (await self.inode(f"{directory}/doc")).owner == user.user
             assert await self.linked_content(token) == b"old"
-            await self.filesystem.remove(ADMIN, directory, recursive=True)
+            await self.filesystem.session(ADMIN).remove(directory, recursive=True)
 
     async def test_a_save_is_one_command(self):
         await self.put("/doc", b"old")
@@ -214,9 +214,9 @@ class TestReplacing(WebdavCase):
         """Its former ancestors can no longer be checked, so the copy is private."""
         source = (await self.put("/private/doc")).inode
         await self.patch("/private", {"mode": "0700", "name": "renamed"})
-        assert await mode_of_copy(self.filesystem._context, source, "/copy") == 0o600
+        assert await mode_of_copy(self.filesystem.context, source, "/copy") == 0o600
 
     async def test_source_that_has_become_private(self):
         source = (await self.put("/doc")).inode
         await self.patch("/doc", {"mode": "0600"})
-        assert await mode_of_copy(self.filesystem._context, source, "/copy") == 0o600
+        assert await mode_of_copy(self.filesystem.context, source, "/copy") == 0o600

@@ -17,21 +17,21 @@ from tests.web.webdav.case import WebdavCase
 class TestDestinations(EngineCase):
     async def setUp(self) -> None:
         await super().setUp()
-        self.resource = WebdavResource(self.filesystem, cast(FileResource, None), self.now, lambda: None)
+        self.resource = WebdavResource(self.filesystem, cast(FileResource, None), 1000, self.now, lambda: None)
 
     async def test_a_folder_in_itself_in_another_spelling(self) -> None:
         """It is refused as in the same one: the copy would have a copy of itself in it, and so on."""
         folder = unicodedata.normalize("NFC", "/é")
-        await self.filesystem.put_file(ALICE, f"{folder}/f", upload(b"content"))
+        await self.filesystem.session(ALICE).write(f"{folder}/f", *upload(b"content"))
         inside = quote("/dav" + unicodedata.normalize("NFD", folder) + "/copy")
         for method, act in (("COPY", self.resource.copy), ("MOVE", self.resource.move)):
             request = made_request(method, path=folder, headers={"destination": inside})
             assert type(await outcome(act(request))) is PermissionDenied
-        assert len((await self.filesystem.list_page(ALICE, folder, True)).entries) == 1
+        assert len((await self.filesystem.session(ALICE).list_page(folder, True)).entries) == 1
 
     async def test_a_host_that_is_none(self) -> None:
         """It is refused as malformed: the server hasn't failed."""
-        await self.filesystem.put_file(ALICE, "/f", upload(b"content"))
+        await self.filesystem.session(ALICE).write("/f", *upload(b"content"))
         request = made_request("MOVE", path="/f", host="[", headers={"destination": "/dav/g"})
         assert type(await outcome(self.resource.move(request))) is BadRequest
 

@@ -31,7 +31,7 @@ class UploadCase(WebSocketCase):
     async def stored_nothing(self, path: str = "/f") -> None:
         """Check that there is nothing at ``path``, and nothing left of an attempt."""
         await settled(lambda: len(self.transfers._open) == 0)
-        assert "does not exist" in str(await outcome(self.filesystem.stat(ALICE, path)))
+        assert "does not exist" in str(await outcome(self.filesystem.session(ALICE).stat(path)))
         await self.nothing_left()
         assert await self.blob_ids() == []
 

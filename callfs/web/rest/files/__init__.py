@@ -5,7 +5,6 @@ Routes for the tree: ``/v1/files``, ``/v1/directories``, ``/v1/search`` and ``/v
 - ``download``: preconditions, ranges and headers of a download
 - ``thumbnail``: thumbnails of images
 - ``patch``: the JSON body of a PATCH request
-- ``placement_options``: request options that choose where content is stored
 - ``directories``, ``cursors``: listings and their pagination cursors
 - ``search``: search by name, size, date and tag
 - ``directory_archive``: directory downloads as ZIP archives

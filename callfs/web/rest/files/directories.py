@@ -7,7 +7,6 @@ Entries are fetched from the file system in small pages, which keeps memory use 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
-from functools import partial
 from typing import Annotated, Literal, cast
 
 import msgspec
@@ -16,8 +15,9 @@ from msgspec import UNSET, Struct, UnsetType
 from msgspec.structs import replace
 
 from callfs.errors import BadRequest
-from callfs.fs.filesystem import Filesystem, Page
+from callfs.fs.filesystem import Filesystem
 from callfs.fs.listing import Listing
+from callfs.fs.types import Page
 from callfs.web.messages import Request, Response
 from callfs.web.parameters import parse_integer_or_none
 from callfs.web.query import Parameter
@@ -121,9 +121,8 @@ class DirectoryResource:
         recursive, max_entries = _RECURSIVE.of(request), LIMIT.of(request)
         max_depth = _max_depth(_MAX_DEPTH.of(request)) if recursive else None
         as_lines = prefers(request.header("accept"), NDJSON, JSON)
-        find_actions = partial(self._filesystem.actions, request.principal) if ACTIONS.of(request) else None
-        listing = await self._filesystem.listing(
-            request.principal,
+        find_actions = self._filesystem.session(request.principal).actions if ACTIONS.of(request) else None
+        listing = await self._filesystem.session(request.principal).listing(
             request.path,
             recursive,
             max_depth,

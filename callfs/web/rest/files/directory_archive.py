@@ -13,7 +13,8 @@ from enum import Enum, auto
 from callfs import paths
 from callfs.backends.interfaces import prepare_read
 from callfs.errors import BadRequest, FileNotFound, InvalidPath, PeerUnavailable
-from callfs.fs.filesystem import Filesystem, OpenFile
+from callfs.fs.filesystem import Filesystem
+from callfs.fs.types import OpenFile
 from callfs.model import Inode, Principal
 from callfs.permissions import may_read_entry
 from callfs.web.messages import Policy, Request, Response
@@ -90,12 +91,12 @@ async def archive_response(
     :raises callfs.errors.FileNotFound: the path does not exist.
     :raises callfs.errors.NotADirectory: the path is a file.
     """
-    directory = await filesystem.stat(principal, path, directory_expected=True)
+    directory = await filesystem.session(principal).stat(path, directory_expected=True)
     if inode_id not in (None, directory.id):
         raise FileNotFound(f"{path} has been replaced")
     tops: dict[str, Inode] = {}
     for each in selected:
-        inode = await filesystem.stat(principal, each)
+        inode = await filesystem.session(principal).stat(each)
         if tops.keys().isdisjoint(paths.ancestors(each)):
             tops[each] = inode
     headers = {
@@ -130,9 +131,9 @@ async def archive(
         nonlocal unreadable
         for path, is_directory in [(top.path, top.is_directory) for top in tops] or [(directory, True)]:
             if not is_directory:
-                yield await filesystem.open(principal, path)
+                yield await filesystem.session(principal).open(path)
                 continue
-            tree, skipped = filesystem.read_tree(principal, path), set[str]()
+            tree, skipped = filesystem.session(principal).read_tree(path), set[str]()
             async for entry in tree:
                 inode = entry.inode if isinstance(entry, OpenFile) else entry
                 if skipped and not skipped.isdisjoint(paths.ancestors(inode.path)):

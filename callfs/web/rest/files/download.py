@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 from callfs import paths
 from callfs.backends.interfaces import ContentReader, IBlobReader
-from callfs.fs.filesystem import OpenFile
+from callfs.fs.types import OpenFile
 from callfs.model import ByteRange, Inode
 from callfs.web.messages import BlobBody, Policy, Request, Response
 from callfs.web.query import Parameter

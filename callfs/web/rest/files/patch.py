@@ -11,21 +11,20 @@ from msgspec import UNSET, Struct, UnsetType
 from callfs import paths
 from callfs import permissions as access
 from callfs.errors import BadRequest, NotADirectory, PermissionDenied
-from callfs.fs.filesystem import MoveRequest
+from callfs.fs.types import MoveRequest
 from callfs.metadata import user_attributes
 from callfs.metadata.commands import AttributeChanges
 from callfs.model import Inode, Preconditions, Principal
 from callfs.web.bodies import JsonBody, read_json
 from callfs.web.messages import Request
-from callfs.web.rest.files.placement_options import RELOCATION_TARGETS, PlacementValidator
 from callfs.web.schemas import DateTime, documented
-from callfs.web.semantics.initial_attributes import parse_mode, parse_mtime
 from callfs.web.semantics.representation import (
     MAX_CONTENT_TYPE_CHARACTERS,
     STORED_HEADERS,
     storable_content_type,
     storable_header,
 )
+from callfs.web.write_options import parse_mode, parse_mtime
 
 _USER = re.compile(r"[A-Za-z0-9._@-]{1,64}")
 
@@ -52,7 +51,7 @@ class Change(JsonBody, frozen=True, kw_only=True):
 
     name: str | UnsetType = UNSET
     destination: str | UnsetType = UNSET
-    backend: Annotated[str, documented(enum=list(RELOCATION_TARGETS))] | UnsetType = UNSET
+    backend: Annotated[str, documented(enum=["localfs", "s3", "erasure"])] | UnsetType = UNSET
     instance: str | UnsetType = UNSET
     overwrite: bool | UnsetType = UNSET
     create_parents: bool | UnsetType = UNSET
@@ -90,7 +89,6 @@ def move_request(
     change: Change,
     source: Inode,
     principal: Principal,
-    placements: PlacementValidator,
     *,
     overwrite: bool,
     directory_expected: bool,
@@ -109,7 +107,7 @@ def move_request(
     destination = _destination(change, source)
     attributes = _attributes(change, principal)
     instance = None if change.instance is UNSET else change.instance
-    backend = None if change.backend is UNSET else placements.for_relocation(change.backend, instance)
+    backend = None if change.backend is UNSET else change.backend
     relocates = backend is not None or instance is not None
     if destination == source.path and not relocates and not (attributes.any() and change.destination is UNSET):
         raise BadRequest("nothing to change: the file is already at that path and no other change was requested")

@@ -2,32 +2,33 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable
 from contextlib import suppress
-from itertools import starmap
 from urllib.parse import urlsplit
 
-import msgspec
 from klein import Klein
+from msgspec.structs import replace
 
 from callfs import paths
 from callfs.errors import (
     BadRequest,
     CallFSError,
     FileAlreadyExists,
+    FileNotFound,
     NotADirectory,
     NotAFile,
-    PayloadTooLarge,
+    PermissionDenied,
 )
-from callfs.fs.filesystem import Coding, ExpectedDigest, Filesystem, Upload
+from callfs.fs.filesystem import Filesystem
 from callfs.fs.thumbnails.service import Thumbnails
+from callfs.fs.write.spec import WriteSpec
 from callfs.metadata.commands import Written
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.model import Inode, Preconditions
-from callfs.web.bodies import reject_body, reject_form
+from callfs.web import write_options
+from callfs.web.bodies import reject_body
 from callfs.web.messages import Request, Response
 from callfs.web.openapi.schemas import boolean, text
-from callfs.web.parameters import parse_boolean, parse_integer
+from callfs.web.parameters import parse_boolean
 from callfs.web.query import Parameter
 from callfs.web.responses import json_response
 from callfs.web.rest.files import download
@@ -35,20 +36,17 @@ from callfs.web.rest.files import patch as file_patch
 from callfs.web.rest.files.directories import json_array
 from callfs.web.rest.files.directory_archive import archive_response, selected_paths
 from callfs.web.rest.files.directory_archive import is_requested as is_archive_requested
-from callfs.web.rest.files.placement_options import PARAMETERS as PLACEMENT
-from callfs.web.rest.files.placement_options import PlacementValidator
 from callfs.web.rest.files.shards import build_manifest
 from callfs.web.rest.files.thumbnail import THUMBNAIL, is_thumbnail_request, thumbnail_response
 from callfs.web.routing import route
-from callfs.web.semantics import conditional, digests, initial_attributes, user_headers
+from callfs.web.semantics import conditional
 from callfs.web.semantics.dates import rfc3339
 from callfs.web.semantics.representation import (
     JSON,
     common_headers,
-    content_type_to_store,
+    file_location,
     location,
     retention_headers,
-    stored_headers,
     tolerance_header,
     validators,
 )
@@ -68,23 +66,18 @@ READ_PARAMETERS = (
 )
 CREATE_PARAMETERS = (
     Parameter("copy_from", "The path of a file to copy the content from. The request must have no body."),
-    *PLACEMENT,
+    *write_options.PLACEMENT_PARAMETERS,
 )
 PUT_PARAMETERS = (
     Parameter("overwrite", "false: only create the file, and return 412 if the path exists.", boolean()),
     *CREATE_PARAMETERS,
 )
-RequestedPlacement = tuple[str | None, Coding | None]
-"""The backend and erasure coding that a client requested for a new file."""
-MAX_BUFFERED_BODY_BYTES = 64 * 1024
-"""Maximum size of a body that is passed on as bytes, without streaming, if it arrived with its headers."""
 
 
 class FileResource:
     """
     Routes that read, write, move and delete files and directories by path.
 
-    :param placements: validates the backend and node that a client requests.
     :param max_upload_bytes: the maximum body size. Larger bodies are rejected with 413.
     :param external_url: the base URL that clients use. Its path, such as ``/store``, is the prefix of ``Location``.
     :param thumbnails: ``None`` if thumbnails are disabled.
@@ -96,15 +89,13 @@ class FileResource:
     def __init__(
         self,
         filesystem: Filesystem,
-        placements: PlacementValidator,
         max_upload_bytes: int,
         external_url: str = "",
         thumbnails: Thumbnails | None = None,
     ) -> None:
         self._thumbnails = thumbnails
         self._filesystem = filesystem
-        self._placements = placements
-        self._instance_id = placements.instance_id
+        self._instance_id = filesystem.instance_id
         self._max_upload_bytes = max_upload_bytes
         self._external_url = external_url
         self._base_path = urlsplit(external_url).path.rstrip("/")
@@ -138,7 +129,9 @@ class FileResource:
             if not inode.is_directory and (response := download.not_modified_response(request, inode)) is not None:
                 return response
         try:
-            opened = await self._filesystem.open(request.principal, request.path, request.directory_expected)
+            opened = await self._filesystem.session(request.principal).open(
+                request.path, request.directory_expected
+            )
         except NotAFile:
             return await self._list(request)
         return download.get_response(request, opened, self._instance_id, as_attachment=as_attachment)
@@ -147,53 +140,44 @@ class FileResource:
     async def create(self, request: Request) -> Response:
         """Create a file from the body or from another file, or, with a trailing slash, a directory."""
         try:
-            return self._write_response(request, await self._create(request))
+            if request.directory_expected:
+                return await self._create_directory(request)
+            return await self._write(request, create_only=True)
         except FileAlreadyExists as error:
             raise await self._conflict(error) from error
 
-    async def _create(self, request: Request) -> Written:
-        placement = self._placements.for_creation(request)
-        source = request.query("copy_from")
-        # Dates don't apply to a new entry.
-        conditions = await self._confine(request, conditional.write_preconditions(request.headers))
-        if request.directory_expected:
-            if source is not None:
-                raise BadRequest("copy_from creates a file, but the path has a trailing slash")
-            await reject_body(request, "a request that creates a directory must not have a body")
-            if user_headers.from_request(request.headers):
-                raise BadRequest("a directory can't have tags or user metadata")
-            if initial_attributes.mtime_of(request.headers) is not None:
-                raise BadRequest(f"{initial_attributes.SET_MTIME} applies only to files")
-            mode = initial_attributes.mode_of(request.headers)
-            return await self._filesystem.create_directory(request.principal, request.path, conditions, mode)
-        if source is not None:
-            return await self._copy(request, source, conditions, placement)
-        upload = self._upload(request, conditions, placement)
-        return await self._filesystem.create_file(request.principal, request.path, upload)
+    async def _create_directory(self, request: Request) -> Response:
+        if "copy_from" in request.parameters:
+            raise BadRequest("copy_from creates a file, but the path has a trailing slash")
+        session = self._filesystem.session(request.principal)
+        spec = await write_options.DIRECTORY.read(request, session, request.path)
+        await reject_body(request, "a request that creates a directory must not have a body")
+        written = await session.create_directory(request.path, spec.preconditions, spec.mode)
+        return self._write_response(written, spec)
 
     @route(router, PATTERN, methods=("PUT",), parameters=PUT_PARAMETERS)
     async def put(self, request: Request) -> Response:
         """Create a file, or replace its content, from the body or from another file."""
         if request.directory_expected:
             raise NotAFile("PUT writes a file, but the path has a trailing slash")
-        placement = self._placements.for_creation(request)
-        conditions = await self._confine(request, await self._preconditions(request))
-        if request.parameters:
-            if not parse_boolean("overwrite", request.query("overwrite"), default=True):
-                conditions = msgspec.structs.replace(conditions, if_none_match=conditional.ANY)
-            source = request.query("copy_from")
-            if source is not None:
-                return self._write_response(
-                    request, await self._copy(request, source, conditions, placement, replace=True)
-                )
-        upload = self._upload(request, conditions, placement)
-        return self._write_response(
-            request, await self._filesystem.put_file(request.principal, request.path, upload)
-        )
+        return await self._write(request, create_only=False)
 
-    def upload(self, request: Request, conditions: Preconditions) -> Upload:
-        """Return the body and headers of a PUT as an upload, for a front end with its own preconditions."""
-        return self._upload(request, conditions, self._placements.for_creation(request))
+    async def _write(self, request: Request, create_only: bool) -> Response:
+        session, path = self._filesystem.session(request.principal), request.path
+        source = request.parameters.get("copy_from")
+        spec = await (write_options.FILE if source is None else write_options.COPY).read(request, session, path)
+        if create_only:
+            spec = replace(spec, create_only=True)
+        elif request.parameters and not parse_boolean("overwrite", request.query("overwrite"), default=True):
+            spec = replace(spec, preconditions=replace(spec.preconditions, if_none_match=conditional.ANY))
+        if source is None:
+            written = await session.write(path, spec, write_options.source_of(request, self._max_upload_bytes))
+            return self._write_response(written, spec)
+        request.audit.source = source_path = paths.canonical(source)
+        await reject_body(request, "a request with copy_from must not have a body")
+        if source_path == paths.ROOT or paths.indicates_directory(source):
+            raise NotADirectory("copy_from must be the path of a file, without a trailing slash")
+        return self._write_response(await session.copy_file(source_path, path, spec), spec)
 
     @route(
         router,
@@ -208,8 +192,8 @@ class FileResource:
         try:
             conditions = conditional.write_preconditions(request.headers)
             overwrite = parse_boolean("overwrite", request.query("overwrite"))
-            inode = await self._filesystem.stat_for_change(
-                request.principal, request.path, request.directory_expected
+            inode = await self._filesystem.session(request.principal).stat_for_change(
+                request.path, request.directory_expected
             )
             conditions = conditional.resolve_date(conditions, inode)
             check_preconditions(inode, conditions)
@@ -223,13 +207,12 @@ class FileResource:
             await file_patch.read_change(request),
             inode,
             request.principal,
-            self._placements,
             overwrite=overwrite,
             directory_expected=request.directory_expected,
             preconditions=conditions,
         )
         try:
-            moved = await self._filesystem.move(request.principal, move)
+            moved = await self._filesystem.session(request.principal).move(move)
         except FileAlreadyExists as error:
             raise await self._conflict(error) from error
         return json_response(request, {"path": moved.path}, headers={} if moved.is_directory else validators(moved))
@@ -245,8 +228,7 @@ class FileResource:
     )
     async def delete(self, request: Request) -> Response:
         """Delete a file, an empty directory, or with ``recursive`` a whole tree."""
-        item = await self._filesystem.remove(
-            request.principal,
+        item = await self._filesystem.session(request.principal).remove(
             request.path,
             recursive=parse_boolean("recursive", request.query("recursive")),
             directory_expected=request.directory_expected,
@@ -255,32 +237,40 @@ class FileResource:
         )
         return Response(status=204, headers=retention_headers(item))
 
-    def _preconditions(self, request: Request) -> Awaitable[Preconditions]:
-        return conditional.commit_preconditions(
-            request.headers, lambda: self._filesystem.stat(request.principal, request.path)
-        )
+    async def _preconditions(self, request: Request) -> Preconditions:
+        given = conditional.write_preconditions(request.headers)
+        if given.if_unmodified_since is not None:
+            with suppress(FileNotFound, PermissionDenied):
+                return conditional.resolve_date(
+                    given, await self._filesystem.session(request.principal).stat(request.path)
+                )
+        return given
 
-    def _confine(self, request: Request, conditions: Preconditions) -> Awaitable[Preconditions]:
-        directory = conditional.private_directory(request.headers, request.path)
-        return self._filesystem.confine(request.principal, request.path, directory, conditions)
-
-    def _write_response(self, request: Request, written: Written) -> Response:
-        headers = {"Location": self._base_path + location(written.inode)}
-        if not written.inode.is_directory:
-            headers |= validators(written.inode) | tolerance_header(written.inode)
-        if initial_attributes.mtime_of(request.headers) == written.inode.mtime:
+    def _write_response(self, written: Written, spec: WriteSpec) -> Response:
+        inode = written.inode
+        headers = {"Location": self._base_path + location(inode)}
+        if not inode.is_directory:
+            headers |= validators(inode) | tolerance_header(inode)
+        if spec.mtime == inode.mtime:
             # This confirms the request header, which older versions ignore.
-            headers["X-CallFS-MTime"] = rfc3339(written.inode.mtime)
+            headers["X-CallFS-MTime"] = rfc3339(inode.mtime)
         return Response(status=201 if written.created else 200, headers=headers)
 
     async def _conflict(self, error: FileAlreadyExists) -> FileAlreadyExists:
-        """Build the conflict error for the client. If the existing file is on another node, look up its URL."""
-        owner = self._placements.other_node(error)
-        endpoint = None if owner is None else await self._filesystem.api_endpoint(owner)
-        return self._placements.conflict(error, endpoint)
+        """Build the conflict error for the client. For a file on another node, add its URL and a suggestion."""
+        holder = error.details.get("instance_id")
+        if holder in (None, self._instance_id):
+            return FileAlreadyExists(error.message)
+        suggestion = (
+            "choose another path, or replace the file's content with PUT on this node or on the node that stores it"
+        )
+        details = {**error.details, "error": error.message, "suggestion": suggestion}
+        if (endpoint := await self._filesystem.api_endpoint(holder)) is not None:
+            details["update_url"] = endpoint.rstrip("/") + file_location(error.details["existing_path"])
+        return FileAlreadyExists(error.message, **details)
 
     async def _stat(self, request: Request) -> Inode:
-        return await self._filesystem.stat(request.principal, request.path, request.directory_expected)
+        return await self._filesystem.session(request.principal).stat(request.path, request.directory_expected)
 
     async def _manifest(self, request: Request) -> Response:
         inode = await self._stat(request)
@@ -295,7 +285,7 @@ class FileResource:
         return Response(headers={"Content-Type": JSON} | common_headers(inode))
 
     async def _list(self, request: Request) -> Response:
-        listing = await self._filesystem.listing(request.principal, request.path)
+        listing = await self._filesystem.session(request.principal).listing(request.path)
         conditional.evaluate_read(request.headers, None, None)
         headers = (
             {"Content-Type": JSON}
@@ -303,70 +293,3 @@ class FileResource:
             | download.private_cache_headers(request)
         )
         return Response(headers=headers, body=json_array(listing, self._instance_id))
-
-    async def _copy(
-        self,
-        request: Request,
-        source: str,
-        conditions: Preconditions,
-        placement: RequestedPlacement,
-        replace: bool = False,
-    ) -> Written:
-        path = request.audit.source = paths.canonical(source)
-        await reject_body(request, "a request with copy_from must not have a body")
-        if user_headers.from_request(request.headers):
-            raise BadRequest("a copy has the tags and user metadata of its source; change them with PATCH")
-        if (initial_attributes.mode_of(request.headers), initial_attributes.mtime_of(request.headers)) != (
-            None,
-            None,
-        ):
-            raise BadRequest("a copy can't be given a mode or modification time; change them with PATCH")
-        if path == paths.ROOT or paths.indicates_directory(source):
-            raise NotADirectory("copy_from must be the path of a file, without a trailing slash")
-        backend, coding = placement
-        return await self._filesystem.copy_file(
-            request.principal, path, request.path, conditions, backend, replace=replace, coding=coding
-        )
-
-    def _upload(self, request: Request, conditions: Preconditions, placement: RequestedPlacement) -> Upload:
-        reject_form(request)
-        if "content-range" in request.headers:
-            # RFC 9110, section 14.5: a server without partial PUT support must not store the part as the whole
-            # file.
-            raise BadRequest("Content-Range isn't supported here: send the whole file")
-        declared = _declared_size(request)
-        if declared is not None and declared > self._max_upload_bytes:
-            raise PayloadTooLarge(f"the body exceeds the limit of {self._max_upload_bytes} bytes")
-        buffered = request.body.read_if_buffered(MAX_BUFFERED_BODY_BYTES)
-        return Upload(
-            body=aiter(request.body) if buffered is None else buffered,
-            max_size=self._max_upload_bytes,
-            declared_size=declared,
-            content_type=content_type_to_store(request.header("content-type")),
-            headers=stored_headers(request.headers),
-            digests=tuple(starmap(ExpectedDigest, digests.expected_digests(request.headers))),
-            preconditions=conditions,
-            backend=placement[0],
-            coding=placement[1],
-            stores_checksums="oc-checksum" in request.headers,
-            mode=initial_attributes.mode_of(request.headers),
-            mtime=initial_attributes.mtime_of(request.headers),
-        )
-
-
-def _declared_size(request: Request) -> int | None:
-    """
-    Return the size of the body. The macOS Finder sends it chunked, with the size in a header of its own.
-
-    :raises BadRequest: the sizes differ. Some proxies drop or truncate chunked bodies.
-    """
-    length, header = request.body.declared_length, request.headers.get("x-expected-entity-length")
-    if header is None:
-        return length
-    expected = parse_integer("X-Expected-Entity-Length", header, 0, (1 << 63) - 1)
-    if length not in (None, expected):
-        raise BadRequest(
-            f"the body has {length} bytes, but X-Expected-Entity-Length is {expected}; "
-            "check that your proxy forwards chunked uploads"
-        )
-    return expected

@@ -80,8 +80,7 @@ class SearchResource:
         A request examines at most 10,000 entries. Follow next_cursor even if a page is empty.
         """
         with_actions = ACTIONS.of(request)
-        page = await self._filesystem.search(
-            request.principal,
+        page = await self._filesystem.session(request.principal).search(
             request.path,
             _criteria(request),
             position(request, request.path, recursive=True),
@@ -89,7 +88,7 @@ class SearchResource:
         )
         items = [self._item(request.principal, inode) for inode in page.entries]
         if with_actions:
-            actions = await self._filesystem.actions(request.principal, page)
+            actions = await self._filesystem.session(request.principal).actions(page)
             items = [replace(item, actions=actions[item.path]) for item in items]
         return SearchPage(request.path, len(items), items, next_cursor(request.path, True, page.after))
 

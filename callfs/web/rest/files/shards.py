@@ -125,7 +125,7 @@ class ShardResource:
         index = parse_integer_or_none(request.captured["index"])
         if index is None:
             raise BadRequest("the path of a shard must end with its integer index")
-        inode = await self._filesystem.stat(request.principal, request.path)
+        inode = await self._filesystem.session(request.principal).stat(request.path)
         shard = next((each for each in inode.blob.shards if each.index == index), None) if inode.blob else None
         if shard is None:
             raise ShardNotFound("the file has no shard with this index")

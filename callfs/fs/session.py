@@ -1,0 +1,181 @@
+"""The file operations of one principal. Every front end reads and changes the tree through a session."""
+
+from __future__ import annotations
+
+from collections.abc import Coroutine
+from typing import Any, TypeVar
+
+import msgspec
+
+from callfs.fs import access, namespace, read, write_locks
+from callfs.fs.actions import actions_in
+from callfs.fs.context import FileContext
+from callfs.fs.copies.copy_file import copy_file
+from callfs.fs.copies.copy_tree import Copy
+from callfs.fs.history_items import Item
+from callfs.fs.listing import Listing, list_page, open_listing
+from callfs.fs.replace import Replacements
+from callfs.fs.search import Criteria, search
+from callfs.fs.tree_reader import TreeReader
+from callfs.fs.types import MoveRequest, OpenFile, Page, Replacement
+from callfs.fs.write.pipeline import Recheck, Write
+from callfs.fs.write.spec import Source, WriteSpec
+from callfs.metadata.commands import AttributeChanges, Locked, Written
+from callfs.model import NO_PRECONDITIONS, Inode, Level, Preconditions, Principal
+from callfs.permissions import Access
+
+T = TypeVar("T")
+Operation = Coroutine[Any, Any, T]
+
+
+class Session(msgspec.Struct, frozen=True):
+    """
+    The file operations of one principal. A session has no state, and is cheap to create.
+
+    The operations check the principal's permissions, and raise the errors in ``callfs.errors``. They may be
+    cancelled, but a change whose content has been fully received still runs to completion.
+
+    :param recheck: the front end's own check, which a write repeats when its content has arrived. The principal's
+        key and permissions are always checked again.
+    """
+
+    _context: FileContext
+    principal: Principal
+    recheck: Recheck | None = None
+
+    # Lookup.
+
+    def stat(self, path: str, directory_expected: bool = False) -> Operation[Inode]:
+        """Return the inode at ``path``. See :func:`callfs.fs.read.stat`."""
+        return read.stat(self._context, self.principal, path, directory_expected)
+
+    def stat_for_change(self, path: str, directory_expected: bool = False) -> Operation[Inode]:
+        """Like :meth:`stat`, but refuse an entry that the principal may not change or move."""
+        return read.stat_for_change(self._context, self.principal, path, directory_expected)
+
+    def stat_for_removal(self, path: str) -> Operation[Inode]:
+        """Like :meth:`stat`, but also return a closed entry that a grant permits to move or delete."""
+        return access.find_removable(self._context, self.principal, path)
+
+    def require_level(self, path: str, level: Level) -> Operation[Inode]:
+        """Return the inode at ``path`` if the principal has a level on it."""
+        return access.require_level(self._context, self.principal, path, level)
+
+    def access(self, path: str) -> Operation[Access]:
+        """Return the principal's access to the deepest inode of a path that they can see."""
+        return access.access_to(self._context.metadata, self.principal, path)
+
+    def check_may_change_new(self, path: str) -> Operation[None]:
+        """See :func:`callfs.fs.access.check_may_change_new`."""
+        return access.check_may_change_new(self._context, self.principal, path)
+
+    def confine(self, path: str, directory: str, preconditions: Preconditions) -> Operation[Preconditions]:
+        """See :func:`callfs.fs.access.confine`."""
+        return access.confine(self._context.metadata, self.principal, path, directory, preconditions)
+
+    # Reading.
+
+    def open(self, path: str, directory_expected: bool = False) -> Operation[OpenFile]:
+        """Open a file for reading. See :func:`callfs.fs.read.open_file`."""
+        return read.open_file(self._context, self.principal, path, directory_expected)
+
+    def list_page(
+        self, path: str, recursive: bool = False, max_depth: int | None = None, after: str = "", limit: int = 1000
+    ) -> Operation[Page]:
+        """Return one page of a directory listing. See :func:`callfs.fs.listing.list_page`."""
+        return list_page(self._context, self.principal, path, recursive, max_depth, after, limit)
+
+    def listing(
+        self,
+        path: str,
+        recursive: bool = False,
+        max_depth: int | None = None,
+        after: str = "",
+        limit: int | None = None,
+    ) -> Operation[Listing]:
+        """Begin a listing of at most ``limit`` entries that is read page by page."""
+        return open_listing(self._context, self.principal, path, recursive, max_depth, after, limit)
+
+    def search(self, path: str, criteria: Criteria, after: str, limit: int) -> Operation[Page]:
+        """Return the next descendants of a directory that match. See :func:`callfs.fs.search.search`."""
+        return search(self._context, self.principal, path, criteria, after, limit)
+
+    def actions(self, page: Page) -> Operation[dict[str, list[str]]]:
+        """See :func:`callfs.fs.actions.actions_in`."""
+        return actions_in(self._context.metadata, self.principal, page)
+
+    def read_tree(self, path: str) -> TreeReader:
+        """Return an iterator over a directory and its descendants. It raises the errors of :meth:`list_page`."""
+        return TreeReader(self._context, self.principal, path)
+
+    # Writing.
+
+    def write(self, path: str, spec: WriteSpec, source: Source) -> Operation[Written]:
+        """Create a file or replace its content. See :class:`callfs.fs.write.pipeline.Write`."""
+        return Write(self._context, self.principal, path, spec, self.recheck).store(source)
+
+    def save(self, path: str, spec: WriteSpec, source: Source) -> Operation[Written]:
+        """Like :meth:`write`, but succeed a file that an editor has just renamed to a backup name."""
+        return Replacements(self._context).put(self.principal, path, spec, source, self.recheck)
+
+    def copy_file(self, source: str, path: str, spec: WriteSpec) -> Operation[Written]:
+        """Copy a file on the server. See :func:`callfs.fs.copies.copy_file.copy_file`."""
+        return copy_file(self._context, self.principal, source, path, spec)
+
+    def copy(self, request: Replacement, shallow: bool = False) -> Operation[None]:
+        """
+        Copy a file, or a directory and its contents. The copy is as private as the source and as what it replaces.
+
+        :param shallow: whether to copy a directory without its contents.
+        :raises callfs.errors.PermissionDenied: the principal cannot read all of the directory. Nothing was copied.
+        """
+        return Copy(self._context, self.principal, request).run(shallow)
+
+    def create_directory(
+        self, path: str, preconditions: Preconditions = NO_PRECONDITIONS, mode: int | None = None
+    ) -> Operation[Written]:
+        """Create a directory. Raises the errors of :class:`callfs.metadata.commands.CreateDirectory`."""
+        return namespace.create_directory(self._context, self.principal, path, preconditions, mode=mode)
+
+    def move(self, request: MoveRequest) -> Operation[Inode]:
+        """Rename, move or relocate an entry, or set its attributes. See :func:`callfs.fs.namespace.move`."""
+        return namespace.move(self._context, self.principal, request)
+
+    def replace(self, request: Replacement) -> Operation[None]:
+        """Move an entry over another, which passes on its identity. See :mod:`callfs.fs.replace`."""
+        return Replacements(self._context).move(self.principal, request)
+
+    def set_attributes(
+        self, path: str, changes: AttributeChanges, preconditions: Preconditions = NO_PRECONDITIONS
+    ) -> Operation[Inode]:
+        """Set attributes of a file or directory. Raises the errors of :class:`callfs.metadata.commands.Move`."""
+        return namespace.set_attributes(self._context, self.principal, path, changes, preconditions)
+
+    def remove(
+        self,
+        path: str,
+        recursive: bool = False,
+        directory_expected: bool = False,
+        preconditions: Preconditions = NO_PRECONDITIONS,
+        **options: bool,
+    ) -> Operation[Item | None]:
+        """Remove a file or directory. See :func:`callfs.fs.namespace.remove`."""
+        return namespace.remove(
+            self._context, self.principal, path, recursive, directory_expected, preconditions, **options
+        )
+
+    # Locks against changes by others.
+
+    def lock(
+        self, path: str, seconds: float, *, exclusive: bool = True, deep: bool = False, owner: str = ""
+    ) -> Operation[Locked]:
+        """Lock an entry for ``seconds``. Raises the errors of :class:`callfs.metadata.commands.LockPath`."""
+        return write_locks.lock_path(self._context, self.principal, path, seconds, exclusive, deep, owner)
+
+    def refresh_lock(self, path: str, tokens: tuple[str, ...], seconds: float) -> Operation[Locked]:
+        """Extend a lock. Raises the errors of :class:`callfs.metadata.commands.RefreshLock`."""
+        return write_locks.refresh_lock(self._context, self.principal, path, tokens, seconds)
+
+    def unlock(self, path: str, token: str) -> Operation[None]:
+        """Release a lock. Raises the errors of :class:`callfs.metadata.commands.UnlockPath`."""
+        return write_locks.unlock_path(self._context, self.principal, path, token)

@@ -1,0 +1,80 @@
+"""The two values that describe a write: its options, and the source of its content."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable
+from dataclasses import dataclass
+
+import msgspec
+
+from callfs.model import NO_PRECONDITIONS, Preconditions
+from callfs.storage.content.new_content import Coding as Coding
+
+CHECKSUMS_HEADER = "oc-checksum"
+"""The stored header that holds ``SHA1:hex MD5:hex``. Every write replaces it, so it never outlives the content."""
+
+
+@dataclass(frozen=True)
+class ExpectedDigest:
+    """A digest declared by the client. ``algorithm`` is a ``hashlib`` name."""
+
+    algorithm: str
+    value: bytes
+
+
+class WriteSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """
+    The options of a write. Resumable uploads store them as JSON, so the names of the fields never change.
+
+    :param create_only: whether an existing entry fails the write with ``FileAlreadyExists``.
+    :param size: the size in bytes that the content must have.
+    :param digests: the digests that the content must have.
+    :param headers: additional headers to store with the file, including its tags and user metadata.
+    :param stores_checksums: whether to compute and store :data:`CHECKSUMS_HEADER`, for ownCloud clients.
+    :param mode: the mode of a new file, or ``None`` for the default.
+    :param mtime: the file's modification timestamp, or ``None`` for the time of the write.
+    :param backend: the backend for a new file, or ``None`` for the configured default.
+    :param coding: the erasure coding options for a new file, or ``None`` to follow the configuration.
+    :param content_id: the entity tag of the new content, or ``None`` to generate one.
+    :param succeeds: the ID of a file whose links pass to the written file. They stay during a rolling upgrade.
+    """
+
+    create_only: bool = False
+    preconditions: Preconditions = NO_PRECONDITIONS
+    size: int | None = None
+    digests: tuple[ExpectedDigest, ...] = ()
+    content_type: str | None = None
+    headers: dict[str, str] | None = None
+    stores_checksums: bool = False
+    mode: int | None = None
+    mtime: int | None = None
+    backend: str | None = None
+    coding: Coding | None = None
+    content_id: str | None = None
+    succeeds: str | None = None
+
+
+class Source(msgspec.Struct, frozen=True):
+    """
+    The content of a write.
+
+    :param body: bytes if the content is already in memory, and otherwise an iterator. Iteration starts only after
+        access and preconditions have been checked. If the iterator raises an error, nothing is stored.
+    :param max_size: the size above which the write fails with ``PayloadTooLarge``.
+    :param size: the size in bytes, if it is known in advance.
+    :param final_headers: a function that returns further headers to store, once the body has been read.
+    """
+
+    body: bytes | AsyncIterator[bytes]
+    max_size: int
+    size: int | None = None
+    final_headers: Callable[[], dict[str, str]] | None = None
+
+    def chunks(self) -> AsyncIterator[bytes]:
+        """Return an iterator over the body in non-empty chunks."""
+        return _single_chunk(self.body) if isinstance(self.body, bytes) else self.body
+
+
+async def _single_chunk(data: bytes) -> AsyncIterator[bytes]:
+    if data:
+        yield data

@@ -1,0 +1,320 @@
+"""
+The headers that modify a write: their declarations, how each front end treats them, and their only parser.
+
+Every kind of write request must classify every option, or this module cannot be imported. An option may be ignored
+only if a released version ignores it too, and if that loses nothing, exposes nothing and overwrites nothing.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from contextlib import suppress
+from itertools import starmap
+from types import MappingProxyType
+from typing import Annotated, Literal, get_args
+
+from msgspec import Meta
+from msgspec.structs import replace
+
+from callfs.errors import BadRequest, FileNotFound, PayloadTooLarge, PermissionDenied
+from callfs.fs.session import Session
+from callfs.fs.write.spec import Coding, ExpectedDigest, Source, WriteSpec
+from callfs.model import MAX_SHARDS, Preconditions
+from callfs.web.bodies import reject_form
+from callfs.web.messages import Request
+from callfs.web.parameters import parse_boolean, parse_integer
+from callfs.web.query import Parameter
+from callfs.web.semantics import conditional, digests
+from callfs.web.semantics.dates import parse_rfc3339, parse_unix_time
+from callfs.web.semantics.representation import STORED_HEADERS, content_type_to_store, stored_headers
+
+Options = tuple[Parameter, ...]
+_Backend = Literal["localfs", "s3"]
+_Shards = Annotated[int, Meta(ge=1, le=MAX_SHARDS)]
+
+ETAGS = (
+    Parameter("If-Match", "Proceed only if the entity tag is one of these; * matches any."),
+    Parameter("If-None-Match", "Proceed only if the entity tag is none of these; * requires a new path."),
+)
+DATE = (Parameter("If-Unmodified-Since", "Proceed only if there has been no change since this HTTP date."),)
+LOCK_TOKENS = (Parameter("If", "The tokens of WebDAV locks that the sender holds."),)
+IF_PRIVATE = (
+    Parameter(
+        "X-CallFS-If-Private",
+        "The percent-encoded path of an ancestor. 412 unless it is still a private directory.",
+    ),
+)
+DIGESTS = (
+    Parameter("Content-Digest", "A digest of the body to verify: sha-256=:base64: or sha-512=:base64: (RFC 9530)."),
+    Parameter("Repr-Digest", "Treated the same as Content-Digest."),
+    Parameter("OC-Checksum", "A digest of the body to verify, as ownCloud clients send it: SHA1:hex."),
+)
+MD5 = (Parameter("Content-MD5", "The base64-encoded MD5 of the body, which the server verifies."),)
+LENGTH = (Parameter("X-Expected-Entity-Length", "The size of a chunked body, which the server verifies.", int),)
+RANGE = (Parameter("Content-Range", "The part of the file that the body contains."),)
+TYPE = (Parameter("Content-Type", "The media type, which is stored and sent with every download."),)
+STORED = tuple(Parameter(name, "Stored, and sent with every download.") for name in STORED_HEADERS)
+TAGS = (
+    Parameter("X-CallFS-Tags", "Tags, as a query string. X-CallFS-Meta-* headers set user metadata."),
+    Parameter("X-CallFS-Meta-", "The prefix of the headers that set user metadata."),
+)
+MODE = (
+    Parameter(
+        "X-CallFS-Create-Mode", "The mode of a new file or directory, such as 0600. An existing one keeps it."
+    ),
+)
+MTIME = (
+    Parameter(
+        "X-CallFS-Set-MTime",
+        "The modification time of the written file, in RFC 3339. The response confirms it in X-CallFS-MTime.",
+    ),
+)
+OC_MTIME = (Parameter("X-OC-Mtime", "The modification time in seconds since 1970, as ownCloud clients send it."),)
+PLACEMENT = (
+    Parameter("X-CallFS-Backend", "Overrides the backend parameter.", _Backend),
+    Parameter("X-CallFS-Erasure", "Overrides the erasure parameter.", bool),
+    Parameter("X-CallFS-Erasure-Data-Shards", "Overrides the data_shards parameter.", _Shards),
+    Parameter("X-CallFS-Erasure-Parity-Shards", "Overrides the parity_shards parameter.", _Shards),
+    Parameter("X-CallFS-Erasure-Instances", "Overrides the instances parameter."),
+)
+PLACEMENT_PARAMETERS = (
+    Parameter("backend", "The backend that stores the new file's content.", _Backend),
+    Parameter("erasure", "Store the file with erasure coding; 400 if the server does not support it.", bool),
+    Parameter("data_shards", "The number of data shards of an erasure-coded file.", _Shards),
+    Parameter("parity_shards", "The number of parity shards of an erasure-coded file.", _Shards),
+    Parameter("instances", "A comma-separated list of the nodes that store the shards."),
+)
+"""The query parameters that correspond to :data:`PLACEMENT`, in the same order."""
+
+CONDITIONS = ETAGS + DATE + LOCK_TOKENS
+CHECKS = DIGESTS + MD5 + LENGTH
+ALL = CONDITIONS + IF_PRIVATE + CHECKS + RANGE + TYPE + STORED + TAGS + MODE + MTIME + OC_MTIME + PLACEMENT
+
+MAX_BUFFERED_BODY_BYTES = 64 * 1024
+"""Maximum size of a body that is passed on as bytes, without streaming, if it arrived with its headers."""
+
+_METADATA_PREFIX = "x-callfs-meta-"
+_PLACEMENT_NAMES = {
+    header.name.lower(): parameter.name for header, parameter in zip(PLACEMENT, PLACEMENT_PARAMETERS, strict=True)
+}
+_MODE = re.compile(r"[0-7]{3,4}")
+_NOTHING: Mapping[str, Options] = MappingProxyType({})
+_NO_PARAMETERS: Mapping[str, str] = MappingProxyType({})
+_DEFAULTS = WriteSpec()
+
+
+class WriteOptions:
+    """
+    The treatment of each option by one kind of request.
+
+    :param honors: the options that :meth:`parse` and :meth:`read` turn into a specification.
+    :param native: the options that the protocol defines itself. Its front end honors or refuses them.
+    :param refuses: the options that get 400, by the advice that the error gives.
+    :param ignores: the options that have no effect, by the reason why that is harmless.
+    """
+
+    def __init__(
+        self,
+        *,
+        honors: Options = (),
+        native: Options = (),
+        refuses: Mapping[str, Options] = _NOTHING,
+        ignores: Mapping[str, Options] = _NOTHING,
+    ) -> None:
+        classified = [each.name for part in (honors, native, *refuses.values(), *ignores.values()) for each in part]
+        if sorted(classified) != sorted(option.name for option in ALL):
+            wrong = {option.name for option in ALL if classified.count(option.name) != 1}
+            raise ValueError(f"classify each write option exactly once: {', '.join(sorted(wrong))}")
+        self.honors, self.native, self.refuses, self.ignores = honors, native, refuses, ignores
+        self._refusals = {
+            option.name.lower(): f"{option.name.replace('Meta-', 'Meta-*')} isn't supported here: {advice}"
+            for advice, options in refuses.items()
+            for option in options
+        }
+        self._names = frozenset((*self._refusals, *(option.name.lower() for option in honors)))
+
+    def parse(self, headers: Mapping[str, str], parameters: Mapping[str, str] = _NO_PARAMETERS) -> WriteSpec:
+        """
+        Return the specification that a request's options describe, except for those that need a lookup.
+
+        :param headers: the request headers, by lowercase name.
+        :raises BadRequest: an option is invalid or refused.
+        """
+        given = {name: headers[name] for name in self._names.intersection(headers)}
+        if _METADATA_PREFIX in self._names and _METADATA_PREFIX in "".join(headers):  # much faster than a loop
+            given |= {name: value for name, value in headers.items() if name.startswith(_METADATA_PREFIX)}
+        if not given and not parameters:
+            return _DEFAULTS
+        for name, value in given.items():
+            refusal = self._refusals.get(_METADATA_PREFIX if name.startswith(_METADATA_PREFIX) else name)
+            if refusal is not None and value.strip():
+                raise BadRequest(refusal)
+        return _specification(given, parameters if PLACEMENT[0] in self.honors else _NO_PARAMETERS)
+
+    async def read(
+        self, request: Request, session: Session, path: str, conditions: Preconditions | None = None
+    ) -> WriteSpec:
+        """
+        Like :meth:`parse`, but also evaluate the conditions that refer to the current state of ``path``.
+
+        :param conditions: the preconditions, if they are native to the protocol.
+        :raises callfs.errors.PreconditionFailed: see :func:`callfs.fs.access.confine`.
+        """
+        spec = self.parse(request.headers, request.parameters)
+        conditions = conditions or spec.preconditions
+        if spec.preconditions.if_unmodified_since is not None:
+            with suppress(FileNotFound, PermissionDenied):
+                conditions = conditional.resolve_date(conditions, await session.stat(path))
+        if "x-callfs-if-private" in request.headers and IF_PRIVATE[0] in self.honors:
+            conditions = await session.confine(
+                path, conditional.private_directory(request.headers, path), conditions
+            )
+        return spec if conditions is spec.preconditions else replace(spec, preconditions=conditions)
+
+
+_WHOLE_FILE = {"send the whole file": RANGE}  # RFC 9110, section 14.5: a part must not be stored as the whole
+_OWNCLOUD = {"it belongs to ownCloud's dialect of WebDAV": OC_MTIME}
+_NO_BODY = {"they describe the request's empty body": CHECKS}
+
+FILE = WriteOptions(
+    honors=CONDITIONS + IF_PRIVATE + CHECKS + TYPE + STORED + TAGS + MODE + MTIME + PLACEMENT,
+    refuses=_WHOLE_FILE,
+    ignores=_OWNCLOUD,
+)
+COPY = WriteOptions(
+    honors=CONDITIONS + IF_PRIVATE + PLACEMENT,
+    refuses={
+        "a copy has the whole content of its source": RANGE,
+        "a copy has the tags and user metadata of its source; change them with PATCH": TAGS,
+        "a copy can't be given a mode or modification time; change them with PATCH": MODE + MTIME,
+    },
+    ignores=_NO_BODY | _OWNCLOUD | {"a copy has those of its source, and clients send them unasked": TYPE + STORED},
+)
+DIRECTORY = WriteOptions(
+    honors=CONDITIONS + IF_PRIVATE + MODE,
+    refuses={"a directory can't have tags or user metadata": TAGS, "it applies only to files": MTIME},
+    ignores=_NO_BODY | _OWNCLOUD | {"a directory has no content": RANGE + TYPE + STORED + PLACEMENT},
+)
+TUS = WriteOptions(
+    honors=CONDITIONS + IF_PRIVATE + DIGESTS + MD5 + TAGS + MODE + MTIME + PLACEMENT,
+    refuses={"declare the size in Upload-Length, and send parts with Upload-Offset": RANGE},
+    ignores=_OWNCLOUD
+    | {"they describe the request, not the file; tus has its own headers": LENGTH + TYPE + STORED},
+)
+LINK = WriteOptions(
+    honors=ETAGS + DATE + CHECKS + TYPE,
+    refuses=_WHOLE_FILE,
+    ignores={
+        "an anonymous sender must not choose these": STORED + TAGS + MODE + MTIME + OC_MTIME + PLACEMENT,
+        "an anonymous sender holds no locks, so a locked directory refuses the write": LOCK_TOKENS,
+        "the link already confines the write to its directory": IF_PRIVATE,
+    },
+)
+WEBSOCKET = WriteOptions(
+    honors=CONDITIONS + IF_PRIVATE + CHECKS + TAGS + MODE + MTIME + PLACEMENT,
+    refuses=_WHOLE_FILE,
+    ignores=_OWNCLOUD | {"they describe the handshake, to which browsers add Cache-Control": TYPE + STORED},
+)
+WEBDAV_FILE = WriteOptions(
+    honors=IF_PRIVATE + CHECKS + TYPE + STORED + TAGS + MODE + MTIME + OC_MTIME + PLACEMENT,
+    native=CONDITIONS,
+    refuses=_WHOLE_FILE,
+)
+WEBDAV_DIRECTORY = WriteOptions(
+    honors=IF_PRIVATE + MODE,
+    native=CONDITIONS,
+    ignores=_NO_BODY | {"they apply only to files": RANGE + TYPE + STORED + TAGS + MTIME + OC_MTIME + PLACEMENT},
+)
+WEBDAV_COPY = WriteOptions(
+    native=CONDITIONS,
+    refuses={"a copy has the whole content of its source": RANGE, "copy with copy_from instead": IF_PRIVATE},
+    ignores=_NO_BODY
+    | {
+        "a copy has the attributes of its source, and is at least as private": TYPE + STORED + TAGS + MODE,
+        "clients that add these to every request would be unable to copy": MTIME + OC_MTIME + PLACEMENT,
+    },
+)
+_S3_REFUSES = _WHOLE_FILE | {"the bucket decides who can read an object": IF_PRIVATE + MODE}
+_S3_IGNORES = {
+    "the holder of a presigned URL must not choose these": TAGS + MTIME + OC_MTIME + PLACEMENT,
+    "S3 clients hold no locks, so a locked file refuses the write": LOCK_TOKENS,
+}
+S3_OBJECT = WriteOptions(
+    honors=DIGESTS + LENGTH, native=ETAGS + DATE + MD5 + TYPE + STORED, refuses=_S3_REFUSES, ignores=_S3_IGNORES
+)
+S3_WITHOUT_BODY = WriteOptions(
+    native=ETAGS + DATE + TYPE + STORED, refuses=_S3_REFUSES, ignores=_S3_IGNORES | _NO_BODY
+)
+"""CopyObject and CreateMultipartUpload."""
+S3_FORM = WriteOptions(
+    refuses=_S3_REFUSES | {"send the condition as a field of the form": ETAGS + DATE},
+    ignores=_S3_IGNORES | {"they describe the form; the file's own are among its fields": CHECKS + TYPE + STORED},
+)
+
+
+def _specification(given: Mapping[str, str], parameters: Mapping[str, str]) -> WriteSpec:
+    """Parse the honored options. A header takes precedence over the equivalent query parameter."""
+    if len(given) == 1 and "content-type" in given and not parameters:  # most writes have no other option
+        return WriteSpec(content_type=content_type_to_store(given["content-type"]))
+    placement = {
+        **parameters,
+        **{name: given[key].strip() for key, name in _PLACEMENT_NAMES.items() if key in given},
+    }
+    if (backend := placement.get("backend")) not in (None, *get_args(_Backend)):
+        raise BadRequest(f"unknown backend; the valid backends are {', '.join(get_args(_Backend))}")
+    length, mode = given.get("x-expected-entity-length"), given.get("x-callfs-create-mode")
+    mtime = parse_mtime(given["x-callfs-set-mtime"], MTIME[0].name) if "x-callfs-set-mtime" in given else None
+    owncloud_mtime = parse_unix_time(given["x-oc-mtime"]) if "x-oc-mtime" in given else None
+    return WriteSpec(
+        preconditions=conditional.write_preconditions(given),
+        size=None if length is None else parse_integer(LENGTH[0].name, length, 0, (1 << 63) - 1),
+        digests=tuple(starmap(ExpectedDigest, digests.expected_digests(given))),
+        content_type=content_type_to_store(given.get("content-type")),
+        headers=stored_headers(given),
+        stores_checksums="oc-checksum" in given,
+        mode=None if mode is None else parse_mode(mode, MODE[0].name),
+        mtime=mtime if owncloud_mtime is None else owncloud_mtime,
+        backend=backend,
+        coding=_coding(placement) if placement else None,
+    )
+
+
+def _coding(options: Mapping[str, str]) -> Coding | None:
+    erasure, instances = options.get("erasure"), options.get("instances")
+    is_wanted = parse_boolean("erasure", erasure, default=True)
+    data_shards, parity_shards = (
+        parse_integer(name, options[name], 1, MAX_SHARDS) if name in options else None
+        for name in ("data_shards", "parity_shards")
+    )
+    if (data_shards, parity_shards, instances) == (None, None, None):
+        return None if erasure is None else Coding(wanted=is_wanted)
+    if not is_wanted:
+        raise BadRequest("erasure=false cannot be combined with other erasure coding options")
+    node_ids = () if instances is None else tuple(name.strip() for name in instances.split(","))
+    return Coding(data_shards=data_shards, parity_shards=parity_shards, instances=node_ids)
+
+
+def parse_mode(text: str, field: str = "mode") -> int:
+    """Parse an octal mode, or raise :class:`BadRequest`."""
+    if _MODE.fullmatch(text) is None:
+        raise BadRequest(f'{field} must be a string of three or four octal digits, for example "0644"')
+    return int(text, 8)
+
+
+def parse_mtime(text: str, field: str = "mtime") -> int:
+    """Parse a modification time, or raise :class:`BadRequest`."""
+    timestamp = parse_rfc3339(text)
+    if timestamp is None:
+        raise BadRequest(f'{field} must be an RFC 3339 date and time, for example "2026-01-31T08:15:00Z"')
+    return timestamp
+
+
+def source_of(request: Request, max_bytes: int) -> Source:
+    """Return a request's body as the content of a file, unless it is a form or is declared to be too large."""
+    reject_form(request)
+    body = request.body
+    if body.declared_length is not None and body.declared_length > max_bytes:
+        raise PayloadTooLarge(f"the body exceeds the limit of {max_bytes} bytes")
+    buffered = body.read_if_buffered(MAX_BUFFERED_BODY_BYTES)
+    return Source(aiter(body) if buffered is None else buffered, max_bytes, body.declared_length)
