@@ -68,6 +68,7 @@ _BENCHMARKS: Mapping[str, Callable[[Path, Scale], Iterator[Figure]]] = {
     "workers": workers.measure,
     "feed-latency": changes.measure_latency,
     "released": released.measure,
+    "released-stores": released.measure_stores,
 }
 
 

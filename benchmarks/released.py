@@ -1,52 +1,108 @@
 """
-Compares the CPU time of small requests with that of the last release, to detect regressions. Lower is better.
+Compares the CPU time of requests with that of the last release, to detect regressions. Lower is better.
 
-The CPU time is that of the daemon's processes, without a PostgreSQL or Redis server. The ratios vary by about 0.04
-between runs on an idle machine. Requires a Git checkout.
+The CPU time is that of the daemon's processes, without a PostgreSQL or Redis server. Requires a Git checkout and an
+idle machine.
 """
 
 from __future__ import annotations
 
 import contextlib
+import shutil
+import statistics
 import subprocess
+from collections import defaultdict
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from functools import partial
+from operator import truediv
 from pathlib import Path
 from typing import Any
 
+from benchmarks.clients import UnexpectedResponse, download, send_request, upload
 from benchmarks.datasets import store_factory
-from benchmarks.figures import Figure, Scale, compare, interleave
+from benchmarks.figures import GIB, Figure, Scale, compare, interleave
+from benchmarks.large import make_source
 from benchmarks.raft_cluster import raft_cluster
-from benchmarks.servers import daemon
-from benchmarks.wrk import LoadGenerator, Run
+from benchmarks.servers import daemon, server_of
+from benchmarks.wrk import LoadGenerator, cpu_seconds
 
 RELEASE, RELEASE_COMMIT = "0.3.0", "8672942f"
 
-_STORES = ("sqlite", "postgres", "redis", "raft")
 _SECONDS = 1
-_ROUNDS_FACTOR = 3
-"""Single rounds vary by much more than the differences that are to be detected."""
+_ROUNDS_PER_PAIR = 4
+
+Load = Callable[[LoadGenerator], float]
+"""A function that sends requests to a node, and returns the CPU time that they cost."""
+
+_SMALL: dict[str, tuple[Load, str]] = {
+    "GET of 1 KiB": (lambda node: node.get(_SECONDS, files=1000).server_microseconds, "us"),
+    "PUT of 1 KiB": (lambda node: node.put(_SECONDS).server_microseconds, "us"),
+}
 
 
 def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
-    """Measure GETs and PUTs of 1 KiB on each metadata store."""
-    released = {"PYTHONPATH": str(released_code(directory, RELEASE_COMMIT))}
-    for kind in _STORES:
+    """Measure small requests and large transfers on SQLite."""
+    source = make_source(directory / "source", scale.large_bytes // 8)
+    large = {
+        "large upload": (partial(_upload, source), "ms/GiB"),
+        "large download": (partial(_download, source), "ms/GiB"),
+    }
+    yield from _compare("sqlite", _SMALL | large, directory, released_code(directory, RELEASE_COMMIT), scale)
+
+
+def measure_stores(directory: Path, scale: Scale) -> Iterator[Figure]:
+    """Measure small requests on the other metadata stores."""
+    code = released_code(directory, RELEASE_COMMIT)
+    for kind in ("postgres", "redis", "raft"):
+        yield from _compare(kind, _SMALL, directory, code, scale)
+
+
+def _compare(
+    kind: str, loads: dict[str, tuple[Load, str]], directory: Path, released: Path, scale: Scale
+) -> Iterator[Figure]:
+    """
+    Run each load in alternating rounds on several pairs of new nodes.
+
+    A process is a few percent faster or slower for its whole life, depending on its memory layout and hash seed.
+    More rounds on one pair would not reduce that error.
+    """
+    pairs: dict[str, list[dict[str, list[float]]]] = defaultdict(list)
+    for number in range(scale.rounds):
+        versions = [("new", {}), ("old", {"PYTHONPATH": str(released)})]
+        if number % 2:
+            versions.reverse()  # neither version always goes first
         with contextlib.ExitStack() as stack:
-            new, old = (
-                start_measured(kind, directory / f"{name}-{kind}", code, stack)
-                for name, code in (("new", {}), ("old", released))
-            )
-            for method, send in (("GET", LoadGenerator.get), ("PUT", LoadGenerator.put)):
-                loads = partial(send, new, _SECONDS), partial(send, old, _SECONDS)
-                yield cpu_ratio(f"CPU per {method} of 1 KiB, {kind}", *loads, RELEASE, scale)
+            nodes = {}
+            for version, environment in versions:
+                stack.callback(shutil.rmtree, directory / version)
+                nodes[version] = start_measured(kind, directory / version, environment, stack)
+            for name, (load, _) in loads.items():
+                measures = {version: partial(load, node) for version, node in nodes.items()}
+                pairs[name].append(interleave(_ROUNDS_PER_PAIR, measures))
+    for name, (_, unit) in loads.items():
+        new, old = ([time for pair in pairs[name] for time in pair[version]] for version in ("new", "old"))
+        figure = compare(f"CPU per {name}, {kind}", (new, old), unit, RELEASE)
+        medians = sorted(statistics.median(map(truediv, pair["new"], pair["old"])) for pair in pairs[name])
+        yield replace(figure, detail=f"{figure.detail}; pairs: {' '.join(f'{each:.2f}' for each in medians)}")
 
 
-def cpu_ratio(name: str, ours: Callable[[], Run], theirs: Callable[[], Run], baseline: str, scale: Scale) -> Figure:
-    """Compare the server's CPU time per request under two loads."""
-    runs = interleave(_ROUNDS_FACTOR * scale.load_rounds, {"ours": ours, "theirs": theirs})
-    times = [run.server_microseconds for run in runs["ours"]], [run.server_microseconds for run in runs["theirs"]]
-    return compare(name, times, "us", baseline)
+def _upload(source: Path, load: LoadGenerator) -> float:
+    server = server_of(load.node)
+    with contextlib.suppress(UnexpectedResponse):  # the first round has nothing to delete
+        send_request(server, "DELETE", "/v1/files/big")
+    return _milliseconds_per_gib(load, source.stat().st_size, lambda: upload(server, "/v1/files/big", source))
+
+
+def _download(source: Path, load: LoadGenerator) -> float:
+    server, size = server_of(load.node), source.stat().st_size
+    return _milliseconds_per_gib(load, size, lambda: download(server, "/v1/files/big", size))
+
+
+def _milliseconds_per_gib(load: LoadGenerator, size: int, transfer: Callable[[], object]) -> float:
+    before = cpu_seconds(load.node.pid)
+    transfer()
+    return 1e3 * (cpu_seconds(load.node.pid) - before) * GIB / size
 
 
 def start_measured(

@@ -6,9 +6,9 @@ It runs with one thread and, by default, 32 connections.
 
 from __future__ import annotations
 
-import os
 import subprocess
 import tempfile
+import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
@@ -22,7 +22,6 @@ from tests.support.daemon import Daemon
 _CONTENT = b"x" * 1024
 _READ_FILES = 10_000
 _OVERWRITTEN_FILES = 1000
-_TICKS = os.sysconf("SC_CLK_TCK")
 
 # The client shares the cores with the node, so the scripts precompute as much of each request as possible.
 _GET = """
@@ -102,13 +101,13 @@ class LoadGenerator:
         self._rounds = 0
         self._has_files = False
 
-    def get(self, seconds: int, connections: int = CONNECTIONS) -> Run:
-        """Send GET requests that cycle through 10,000 files."""
+    def get(self, seconds: int, connections: int = CONNECTIONS, files: int = _READ_FILES) -> Run:
+        """Send GET requests that cycle through ``files`` files, which the first call creates."""
         if not self._has_files:
             with ThreadPoolExecutor(CONNECTIONS) as threads:
-                list(threads.map(self._store, range(_READ_FILES)))
+                list(threads.map(self._store, range(files)))
             self._has_files = True
-        return self._run(_GET.replace("FILES", str(_READ_FILES)), seconds, connections)
+        return self._run(_GET.replace("FILES", str(files)), seconds, connections)
 
     def _store(self, number: int) -> None:
         send_request(server_of(self.node), "PUT", f"/v1/files/read/{number:04}", _CONTENT)
@@ -167,6 +166,5 @@ def process_tree(pid: int) -> Iterator[int]:
 
 def cpu_seconds(pid: int) -> float:
     """Return the CPU time used by a process and its descendants."""
-    stats = [Path(f"/proc/{each}/stat").read_text() for each in process_tree(pid)]
-    fields = [stat.rpartition(")")[2].split() for stat in stats]
-    return sum(int(each[11]) + int(each[12]) for each in fields) / _TICKS
+    # Linux's result of clock_getcpuclockid(3). /proc counts only in steps of 10 ms.
+    return sum(time.clock_gettime(~each << 3 | 2) for each in process_tree(pid))
