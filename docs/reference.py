@@ -6,22 +6,18 @@ Generates the command, metric and route references from the source code on every
 
 from __future__ import annotations
 
-import pkgutil
 import sys
 from collections.abc import Callable, Iterator
-from importlib import import_module
 from pathlib import Path
 
 import click
 
 import callfs
-from callfs import web
 from callfs.cli import main
 from callfs.daemon.tls import certificate_watch
-from callfs.web.openapi.document import ALL_OPERATIONS, document
-from callfs.web.routing import entries_of
-from callfs.web.websocket.handshake import ENTRY
+from callfs.web.rest.openapi import document
 from tests.support.published_names import Source
+from tests.support.route_table import described_routes
 
 
 def contexts(
@@ -57,14 +53,7 @@ def metrics() -> Iterator[str]:
 
 def routes() -> Iterator[str]:
     """Yield every API operation with its parameters and responses."""
-    modules = [import_module(each.name) for each in pkgutil.walk_packages(web.__path__, "callfs.web.")]
-    classes = {each for module in modules for each in vars(module).values() if isinstance(each, type)}
-    # If a route exists both with and without authentication, document the authenticated one.
-    found = [row for each in classes for row in entries_of(each).values()]
-    found.sort(key=lambda row: (row.access.value, row.pattern, sorted(row.methods)))
-    rows = {(row.pattern, row.methods): row for row in found}
-    public = [row for row in rows.values() if all((row.pattern, each) in ALL_OPERATIONS for each in row.methods)]
-    described = document([*public, ENTRY], "")
+    described = document(described_routes(), "")
     errors = described["components"]["responses"]
     for path, methods in described["paths"].items():
         for method, operation in methods.items():

@@ -57,7 +57,6 @@ PURE = (
     "web",
     "auth",
     "web/semantics",
-    "web/openapi",
 )
 """Folders whose own files do no I/O, read no clock, and draw no random numbers."""
 READS_FILES = ("callfs.config.files", "callfs.config.references")

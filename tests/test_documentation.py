@@ -15,10 +15,10 @@ import pytest
 
 import callfs
 from callfs.cli import main
-from callfs.web.openapi.document import ALL_OPERATIONS
-from callfs.web.openapi.schemas import ERRORS
+from callfs.web.rest.openapi import ERRORS
 from tests.support import manual
 from tests.support.published_names import commands
+from tests.support.route_table import described_routes
 
 ROOT = Path(callfs.__file__).resolve().parents[1]
 PAGES = [ROOT / "README.rst", ROOT / "CONTRIBUTING.rst", *sorted((ROOT / "docs").rglob("*.rst"))]
@@ -79,7 +79,9 @@ def test_error_codes() -> None:
 def test_route_reference():
     """The generated reference has a section for every operation."""
     headings = list(runpy.run_path(str(ROOT / "docs" / "reference.py"))["routes"]())
-    assert not [operation for operation in ALL_OPERATIONS if " ".join(reversed(operation)) not in headings]
+    operations = [f"{method} {entry.pattern}" for entry in described_routes() for method in entry.methods]
+    assert operations
+    assert set(operations) <= set(headings)
 
 
 @pytest.mark.tools

@@ -23,7 +23,7 @@ from packaging.utils import canonicalize_name
 
 import callfs
 from callfs.cli import main
-from callfs.web.openapi.document import document
+from callfs.web.rest.openapi import document
 from tests.support.archives import unpack
 from tests.support.daemon import Daemon
 

@@ -6,24 +6,21 @@ Programs written against a release keep working: URLs, commands, configurations,
 
 from __future__ import annotations
 
-import importlib
 import json
-import pkgutil
 from functools import cache
 from pathlib import Path
 
 import pytest
 
 import callfs
-from callfs import client, web
+from callfs import client
 from callfs.cli import main
 from callfs.config.schema import VALUE_TYPES
 from callfs.config.sources import Origin
-from callfs.web.openapi.document import ALL_OPERATIONS
-from callfs.web.routing import entries_of
+from callfs.web.rest.openapi import document
 from callfs.web.s3.front_end import OPERATIONS
-from callfs.web.websocket.handshake import ENTRY
 from tests.support.published_names import Source, classes, commands
+from tests.support.route_table import declared_routes, described_routes
 
 RELEASES = {
     path.parent.name: json.loads(path.read_text())
@@ -51,16 +48,11 @@ def source() -> Source:
 def routes() -> dict[str, set[str]]:
     """Every method and pattern, with its headers and query parameters."""
     found: dict[tuple[str, str], set[str]] = {}
-    members = [
-        member
-        for module in pkgutil.walk_packages(web.__path__, f"{web.__name__}.")
-        for member in vars(importlib.import_module(module.name)).values()
-        if isinstance(member, type)
-    ]
-    for entry in (ENTRY, *(entry for member in members for entry in entries_of(member).values())):
+    described = document(described_routes(), "")["paths"]
+    for entry in declared_routes():
         for method in entry.methods:
-            operation = ALL_OPERATIONS.get((entry.pattern, method))
-            headers = {f"header {each['name']}" for each in (operation.parameters if operation else ())}
+            parameters = described.get(entry.pattern, {}).get(method.lower(), {}).get("parameters", ())
+            headers = {f"header {each['name']}" for each in parameters if each["in"] == "header"}
             found[method, entry.pattern] = headers | {f"query {each.name}" for each in entry.parameters}
     return {f"{method} {pattern}": parameters for (method, pattern), parameters in found.items()}
 

@@ -112,13 +112,13 @@ from callfs.web.rest.files.search import SearchResource
 from callfs.web.rest.files.shards import ShardResource
 from callfs.web.rest.grants import GrantResource
 from callfs.web.rest.history import HistoryResource
+from callfs.web.rest.openapi import OpenAPIResource
 from callfs.web.rest.policy import PolicyResource
 from callfs.web.rest.status import StatusResource
 from callfs.web.rest.system import (
     EndpointResource,
     HealthResource,
     MetricsResource,
-    OpenAPIResource,
     PublicMetricsResource,
     ReadinessCheck,
     Render,

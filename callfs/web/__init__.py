@@ -16,7 +16,7 @@ A request passes from ``server/`` to a front end, and from there through Klein t
 
 The protocols and resources:
 
-- ``rest/``, ``openapi/``: the REST API and its OpenAPI description
+- ``rest/``: the REST API and its OpenAPI description
 - ``links/``: share links and public directories
 - ``login/``: signing in with a password or OpenID Connect
 - ``internal/``: the routes for other nodes and for administration commands

@@ -9,7 +9,6 @@ from functools import cached_property
 from typing import Any
 from urllib.parse import unquote_to_bytes
 
-import msgspec
 from msgspec import inspect
 
 from callfs.errors import BadRequest
@@ -46,13 +45,6 @@ class Parameter:
     type: Any = field(default=str, hash=False)
     is_reserved: bool = True
     default: Any = None
-
-    @cached_property
-    def schema(self) -> dict[str, Any]:
-        """The JSON schema of the value."""
-        if isinstance(self.type, dict):
-            return self.type
-        return msgspec.json.schema(self.type) | ({} if self.default is None else {"default": self.default})
 
     @cached_property
     def _info(self) -> inspect.Type:

@@ -9,52 +9,9 @@ from typing import Any
 import pytest
 
 from tests.support.http import Client
+from tests.support.route_table import described_routes
 
 METHODS = {"get", "head", "post", "put", "patch", "delete", "options", "trace"}
-
-DOCUMENTED = {
-    "/v1/files/{path}": {"get", "head", "post", "put", "patch", "delete"},
-    "/v1/files/ws/{path}": {"get"},
-    "/v1/directories/{path}": {"get"},
-    "/v1/search/{path}": {"get"},
-    "/v1/grants/{path}": {"get", "patch"},
-    "/v1/shared": {"get"},
-    "/public/{path}": {"get", "head"},
-    "/v1/shards/{path}/{index}": {"get", "head"},
-    "/v1/links/generate": {"post"},
-    "/download/{token}": {"get", "head"},
-    "/v1/changes/{path}": {"get"},
-    "/v1/me": {"get"},
-    "/v1/users": {"get", "post"},
-    "/v1/accounts": {"get"},
-    "/v1/users/{name}": {"get", "patch", "delete"},
-    "/v1/users/{name}/rotate": {"post"},
-    "/v1/groups": {"get", "post"},
-    "/v1/groups/{name}": {"delete"},
-    "/v1/groups/{name}/remove-members": {"post"},
-    "/v1/keys": {"get", "post"},
-    "/v1/keys/{id}": {"delete"},
-    "/v1/webhooks": {"get", "post"},
-    "/v1/webhooks/{id}": {"delete"},
-    "/v1/webhooks/{id}/test": {"post"},
-    "/v1/webhooks/{id}/enable": {"post"},
-    "/v1/webhooks/{id}/skip": {"post"},
-    "/v1/history/{path}": {"get", "head", "post", "delete"},
-    "/v1/rollback/{path}": {"post"},
-    "/v1/policy/{path}": {"get", "patch"},
-    "/v1/usage/{path}": {"get"},
-    "/v1/me/usage": {"get"},
-    "/v1/users/{name}/usage": {"get"},
-    "/v1/user-usage": {"get"},
-    "/v1/policies": {"get"},
-    "/v1/status": {"get"},
-    "/v1/nodes": {"get"},
-    "/v1/endpoints": {"get"},
-    "/health": {"get"},
-    "/health/ready": {"get"},
-    "/metrics": {"get"},
-    "/v1/openapi.json": {"get"},
-}
 
 
 @pytest.fixture
@@ -94,12 +51,9 @@ def test_version(document: dict[str, Any]) -> None:
 
 
 def test_every_route(document: dict[str, Any]) -> None:
-    """Every route of the contract is described with its methods."""
-    described: dict[str, set[str]] = {}
-    for path, method, _ in operations(document):
-        described.setdefault(path, set()).add(method)
-    for path, methods in DOCUMENTED.items():
-        assert methods <= described.get(path, set()), path
+    """The daemon describes exactly the declared operations. ``tests/test_released_names.py`` pins the routes."""
+    declared = {(entry.pattern, method.lower()) for entry in described_routes() for method in entry.methods}
+    assert {(path, method) for path, method, _ in operations(document)} == declared
 
 
 def test_references_resolve(document: dict[str, Any]) -> None:

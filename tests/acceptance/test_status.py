@@ -19,9 +19,7 @@ from callfs.fs.policies import SEARCH_PAGE_SIZE
 from callfs.jobs.health.last_backup import LastBackup, record_backup
 from callfs.metadata.sqlite.errors import to_client_error
 from callfs.model import Instance
-from callfs.web.openapi.document import ALL_OPERATIONS
-from callfs.web.openapi.policy import POLICY_SCHEMAS
-from callfs.web.openapi.status import STATUS_SCHEMAS
+from callfs.web.rest.openapi import document
 from tests.acceptance.test_backup import command
 from tests.acceptance.test_metrics import value
 from tests.cli.test_fsck_bucket import Bucket
@@ -29,19 +27,21 @@ from tests.support.cluster import instance_of, running_cluster
 from tests.support.daemon import callfs
 from tests.support.damage import flip, sidecar_path
 from tests.support.raftcluster import running_raft_cluster
+from tests.support.route_table import described_routes
 from tests.support.s3 import end_shared_servers
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.timeout(180)
 CONTENT = os.urandom(10_000)
 
+DESCRIPTION = document(described_routes(), "")
+
 
 def get(node, target):
     response = node.client("carol").request("GET", target)
     assert response.status == 200, response.body
-    _, schema = ALL_OPERATIONS[target.partition("?")[0], "GET"].results["200"]
-    components = {"components": {"schemas": STATUS_SCHEMAS | POLICY_SCHEMAS}}
-    validate(response.json(), schema["application/json"]["schema"] | components)
+    schema = DESCRIPTION["paths"][target.partition("?")[0]]["get"]["responses"]["200"]["content"]
+    validate(response.json(), schema["application/json"]["schema"] | {"components": DESCRIPTION["components"]})
     return response.json()
 
 

@@ -8,4 +8,5 @@ Routes under ``/v1/internal``, which peers and node commands call with the inter
 - ``redundancy``: the redundancy status, and the checks before maintenance
 - ``imports``: the operations of ``callfs import``
 - ``cluster``: membership of the metadata cluster
+- ``enrollment``: certificates and settings for a node that has a join token
 """

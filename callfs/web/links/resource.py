@@ -12,7 +12,7 @@ from klein import Klein
 from msgspec import UNSET, Meta, Struct, UnsetType
 
 from callfs import paths
-from callfs.config.encodings import to_utf8
+from callfs.config.encodings import UnknownEncoding, to_utf8
 from callfs.errors import BadRequest, NotAFile, PayloadTooLarge
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.links.passwords import MAX_PASSWORD_LENGTH
@@ -178,7 +178,9 @@ class LinkResource:
         return Response(headers={"Content-Type": JSON, **NO_STORE}, body=_prepend(first, chunks))
 
     @route(router, "/v1/links/{id}", methods=("DELETE",))
-    @Operation("revokeLink", "links", "The link was revoked.", errors=(403, 404))
+    @Operation(
+        "revokeLink", "links", "The link was revoked.", errors=(403, 404), captures={"id": "From GET /v1/links."}
+    )
     async def revoke(self, request: Request) -> None:
         """
         Revoke a link.
@@ -254,7 +256,8 @@ async def _read_options(request: Request) -> LinkOrder:
         body = await request.body.read(LinkOrder.max_bytes)
     except PayloadTooLarge:
         raise too_large from None
-    with suppress(BadRequest, ValueError, RecursionError):  # log the path even if another field is refused
+    # Log the path even if another field is refused. Any of these errors is raised again below.
+    with suppress(BadRequest, UnknownEncoding, UnicodeDecodeError, msgspec.DecodeError, RecursionError):
         request.audit.path = paths.canonical(msgspec.json.decode(to_utf8(body), type=_Path).path)
     options = decode(body, LinkOrder)
     body = to_utf8(body)

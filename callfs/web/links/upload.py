@@ -21,13 +21,13 @@ from callfs.fs.filesystem import Filesystem
 from callfs.model import LinkKind, Principal
 from callfs.telemetry.metrics import Metrics
 from callfs.web import write_options
-from callfs.web.links.gate import link_cookie
+from callfs.web.links.gate import TOKEN_AND_PATH, link_cookie
 from callfs.web.links.guard import LinkLimits, masked_errors
 from callfs.web.messages import Request, Response
-from callfs.web.openapi.schemas import boolean
 from callfs.web.parameters import parse_boolean
 from callfs.web.query import Parameter
-from callfs.web.routing import Access, route
+from callfs.web.routing import Access, Operation, route
+from callfs.web.schemas import BYTES
 
 _MAX_NAME_SUFFIX = 1000
 
@@ -61,9 +61,17 @@ class LinkUploadResource:
         "/download/{token}/{path}",
         methods=("PUT",),
         access=Access.PUBLIC,
-        parameters=(
-            Parameter("rename", "true: if the name is taken, add a number to the new file's name.", boolean()),
-        ),
+        parameters=(Parameter("rename", "true: if the name is taken, add a number to the new file's name.", bool),),
+    )
+    @Operation(
+        "uploadByLink",
+        "links",
+        {201: "Stored."},
+        summary="Upload a new file to the directory of a link",
+        description="The file belongs to the link's creator. Existing files are never replaced.",
+        errors=(400, 403, 404, 409, 410, 413, 415, 429, 507),
+        captures=TOKEN_AND_PATH,
+        body=BYTES,
     )
     async def store(self, request: Request) -> Response:
         """Store a new file under this name in the link's directory."""

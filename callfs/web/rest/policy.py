@@ -21,7 +21,7 @@ from callfs.web.bodies import JsonBody
 from callfs.web.messages import Request
 from callfs.web.query import Parameter
 from callfs.web.rest.files.cursors import CURSOR, next_cursor, position
-from callfs.web.rest.usage import Limits, Quota
+from callfs.web.rest.usage import Limits, Quota, QuotaChange
 from callfs.web.routing import Access, Operation, route
 from callfs.web.schemas import Count, DateTime, documented
 from callfs.web.semantics.dates import rfc3339
@@ -30,7 +30,7 @@ _DRY_RUN = Parameter("dry_run", "Change nothing, and estimate the space that the
 _Zones = Annotated[int, documented(minimum=0, maximum=MAX_SURVIVE)]
 
 
-class _Storage(Struct, frozen=True, forbid_unknown_fields=True):
+class _Storage(Struct, frozen=True):
     """
     :param survive: the number of zones that a file should be able to lose.
     :param min_survive: the tolerance at which a write is acknowledged.
@@ -46,7 +46,7 @@ class _Storage(Struct, frozen=True, forbid_unknown_fields=True):
     s3_after: Annotated[int, documented(minimum=0, maximum=MAX_S3_AFTER)] | UnsetType | None = UNSET
 
 
-class _History(Struct, frozen=True, forbid_unknown_fields=True):
+class _History(Struct, frozen=True):
     """
     :param keep: how many seconds deleted entries are kept, at most limits.max_retention.
     :param overwrites: whether the old content of overwritten files is kept too.
@@ -58,6 +58,14 @@ class _History(Struct, frozen=True, forbid_unknown_fields=True):
     firm: bool | UnsetType | None = UNSET
 
 
+class _StorageChange(_Storage, frozen=True, forbid_unknown_fields=True):
+    pass
+
+
+class _HistoryChange(_History, frozen=True, forbid_unknown_fields=True):
+    pass
+
+
 class PolicyChange(JsonBody, frozen=True):
     """
     The changes to a policy. null unsets a field, and omitted fields are unchanged.
@@ -67,9 +75,9 @@ class PolicyChange(JsonBody, frozen=True):
 
     max_bytes = 16 * 1024
 
-    storage: _Storage = _Storage()
-    quota: Quota = Quota()
-    history: _History = _History()
+    storage: _StorageChange = _StorageChange()
+    quota: QuotaChange = {}
+    history: _HistoryChange = _HistoryChange()
     others_may_create: bool | UnsetType | None = UNSET
 
 
@@ -243,8 +251,8 @@ class PolicyResource:
 
 
 def _parse(body: PolicyChange) -> Change:
-    storage, quota, history = map(msgspec.to_builtins, (body.storage, body.quota, body.history))
-    return Change(StoragePolicy(**storage), _unset(storage), quota, HistoryPolicy(**history), _unset(history))
+    storage, history = msgspec.to_builtins(body.storage), msgspec.to_builtins(body.history)
+    return Change(StoragePolicy(**storage), _unset(storage), body.quota, HistoryPolicy(**history), _unset(history))
 
 
 def _unset(fields: dict[str, Any]) -> tuple[str, ...]:

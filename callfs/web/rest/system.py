@@ -1,12 +1,11 @@
-"""Routes about the daemon itself: health, metrics, its addresses and the OpenAPI description."""
+"""Routes about the daemon itself: health, metrics and its addresses."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from typing import Annotated, Any, Literal
 from urllib.parse import urlsplit
 
-import msgspec
 from klein import Klein
 from msgspec import Struct
 from twisted.internet.defer import Deferred
@@ -16,18 +15,13 @@ from callfs.config.schema import Config
 from callfs.errors import PermissionDenied
 from callfs.paths import ROOT
 from callfs.web.messages import Request, Response
-from callfs.web.openapi.document import document
 from callfs.web.responses import NO_STORE, json_response, small_response
 from callfs.web.routing import (
     Access,
     Operation,
-    RouteEntry,
-    entries_of,
     route,
 )
 from callfs.web.schemas import documented
-from callfs.web.semantics.representation import JSON
-from callfs.web.websocket.handshake import ENTRY as WEBSOCKET
 
 ReadinessCheck = Callable[[], Deferred[Mapping[str, Mapping[str, Any]]]]
 Render = Callable[[], tuple[str, bytes] | Deferred[tuple[str, bytes]]]
@@ -158,29 +152,6 @@ class EndpointResource:
     async def read(self, request: Request) -> Endpoints:
         """Get the URLs of this node's REST API, WebDAV and S3 API."""
         return self._endpoints
-
-
-class OpenAPIResource:
-    """
-    The OpenAPI description of the API.
-
-    :param table: the routes of all other resources. This resource adds its own route and the WebSocket transfer
-        route, which is not in the table because an upgraded connection no longer speaks HTTP.
-    :param external_url: the base URL of the API.
-    """
-
-    router = Klein()
-    runs_in_workers = True
-
-    def __init__(self, table: Sequence[RouteEntry], external_url: str) -> None:
-        rows = [*table, *entries_of(self).values(), WEBSOCKET]
-        self._body = msgspec.json.encode(document(rows, external_url))
-
-    @route(router, "/v1/openapi.json", methods=("GET", "HEAD"))
-    @Operation("description", "system", "The OpenAPI 3.1 document.", head="headDescription", returns=dict)
-    async def describe(self, request: Request) -> Response:
-        """Get this OpenAPI description."""
-        return small_response(request, self._body, JSON)
 
 
 async def _exposition(request: Request, render: Render) -> Response:

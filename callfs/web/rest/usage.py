@@ -21,7 +21,7 @@ from callfs.model import InodeType
 from callfs.web.messages import Request
 from callfs.web.query import Parameter
 from callfs.web.routing import Access, Operation, route
-from callfs.web.schemas import documented
+from callfs.web.schemas import any_of, documented
 
 _HISTORY = Parameter("history", "false leaves out the history, which is faster.", bool, False, default=True)
 _Limit = Annotated[int, documented(minimum=0, maximum=MAX_LIMIT)]
@@ -49,6 +49,10 @@ class Quota(Struct, frozen=True, forbid_unknown_fields=True):
     def of(cls, quota: model.Quota | None) -> Quota:
         """Return the limits that are set."""
         return cls(**msgspec.to_builtins(quota or NO_QUOTA))
+
+
+QuotaChange = Annotated[dict[str, int | None], any_of(Quota)]
+"""Limits by name, which :func:`callfs.metadata.quotas.changed_quota` validates after the permission checks."""
 
 
 class Limits(Struct):

@@ -6,6 +6,7 @@ from contextlib import suppress
 from typing import Protocol
 from urllib.parse import quote, urlsplit
 
+from msgspec import Struct
 from msgspec.structs import asdict, replace
 
 from callfs.errors import (
@@ -24,12 +25,29 @@ from callfs.web import write_options
 from callfs.web.bodies import has_empty_body
 from callfs.web.messages import Request, Response
 from callfs.web.parameters import parse_boolean
+from callfs.web.schemas import DateTime
 from callfs.web.semantics import conditional, tus
 from callfs.web.semantics.dates import http_date, rfc3339
 from callfs.web.semantics.representation import content_type_to_store
 
 COLLECTION = "/v1/uploads"
 BLOB_HEADER = "X-CallFS-Blob"
+
+
+class Upload(Struct):
+    """
+    :param id: the last segment of the upload's URL.
+    :param path: the path of the file, or null for a partial upload.
+    :param offset: the number of bytes received.
+    :param length: the total size in bytes, or null if it is not declared yet.
+    """
+
+    id: str
+    path: str | None
+    user: str
+    offset: int
+    length: int | None
+    expires: DateTime
 
 
 class RemoteParts(Protocol):
@@ -67,17 +85,17 @@ class LocalUploads:
         """Return whether the last segment of an upload's URL names this node."""
         return upload.partition(".")[2] == self._filesystem.instance_id
 
-    async def describe(self, principal: Principal, of_everyone: bool) -> list[dict[str, object]]:
+    async def describe(self, principal: Principal, of_everyone: bool) -> list[Upload]:
         """Return the JSON entries of the unfinished uploads."""
         return [
-            {
-                "id": f"{progress.id}.{self._filesystem.instance_id}",
-                "path": progress.plan.path or None,
-                "user": progress.plan.user,
-                "offset": progress.offset,
-                "length": None if progress.plan.deferred else progress.plan.length,
-                "expires": rfc3339(progress.expires_at),
-            }
+            Upload(
+                id=f"{progress.id}.{self._filesystem.instance_id}",
+                path=progress.plan.path or None,
+                user=progress.plan.user,
+                offset=progress.offset,
+                length=None if progress.plan.deferred else progress.plan.length,
+                expires=rfc3339(progress.expires_at),
+            )
             for progress in await self._uploads.unfinished(principal, of_everyone)
         ]
 

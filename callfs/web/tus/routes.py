@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Awaitable
 from contextlib import suppress
+from typing import Literal
 
 from klein import Klein
+from msgspec import Struct
 from msgspec.structs import replace
 
 from callfs.errors import (
@@ -19,17 +21,17 @@ from callfs.errors import (
 from callfs.fs.filesystem import Filesystem
 from callfs.model import Principal
 from callfs.telemetry import tracing
+from callfs.web import write_options
 from callfs.web.errors import error_response
 from callfs.web.internal.blobs import INSTANCE_HEADER
 from callfs.web.messages import Request, Response
-from callfs.web.openapi.schemas import boolean
 from callfs.web.parameters import parse_boolean
 from callfs.web.query import Parameter
-from callfs.web.responses import json_response
-from callfs.web.routing import Access, route
+from callfs.web.routing import Access, Operation, route
+from callfs.web.schemas import BYTES, Count
 from callfs.web.semantics import tus
 from callfs.web.tus.front_end import to_tus_error
-from callfs.web.tus.local import COLLECTION, LocalUploads
+from callfs.web.tus.local import COLLECTION, LocalUploads, Upload
 from callfs.web.tus.remote import ADMIN_HEADER, KEY_HEADER, RemoteUploads
 from callfs.web.write_options import PLACEMENT_PARAMETERS
 
@@ -37,6 +39,33 @@ CHECKSUM_MISMATCH = 460
 
 _OVERRIDE = "X-HTTP-Method-Override"
 _METHODS = ("HEAD", "PATCH", "DELETE")
+
+_OFFSET = "Upload-Offset is the number of bytes received."
+_ERRORS = (400, 403, 404, 412, 413, 415, 423, 460, 504, 507)
+_CREATE_HEADERS = (
+    Parameter("Upload-Length", "The total size in bytes.", Count),
+    Parameter("Upload-Defer-Length", "Send 1 instead of Upload-Length to declare the size in a later PATCH."),
+    Parameter("Upload-Concat", "partial, or final; followed by the space-separated URLs of the partial uploads."),
+    Parameter(
+        "Upload-Metadata",
+        "Base64-encoded values for path (or directory and filename), filetype, mtime and overwrite.",
+    ),
+    *write_options.TUS.honors,
+)
+_APPEND_HEADERS = (
+    Parameter("Upload-Offset", "The offset of the body; 409 if it is not the upload's current offset.", Count),
+    Parameter("Upload-Length", "The total size in bytes, if it was deferred at creation.", Count),
+    Parameter(
+        "Upload-Checksum",
+        "sha1, sha256 or sha512, followed by a space and the base64-encoded checksum of the body.",
+    ),
+)
+
+
+class Uploads(Struct):
+    """The uploads, oldest first."""
+
+    uploads: list[Upload]
 
 
 class UploadResource:
@@ -53,6 +82,15 @@ class UploadResource:
         self._remote = remote
 
     @route(router, COLLECTION, methods=("POST",), parameters=PLACEMENT_PARAMETERS)
+    @Operation(
+        "beginUpload",
+        "uploads",
+        {201: "Created. Location is the URL of the upload."},
+        description="The request body, if any, is stored as the start of the file.",
+        errors=(*_ERRORS, 429),
+        headers=_CREATE_HEADERS,
+        body=BYTES,
+    )
     async def create(self, request: Request) -> Response:
         """Create a resumable upload (tus 1.0)."""
         return await tus_response(request, self._local.create(request, self._remote))
@@ -61,14 +99,52 @@ class UploadResource:
         router,
         COLLECTION,
         methods=("GET",),
-        parameters=(Parameter("all", "List the uploads of all users. For administrators only.", boolean()),),
+        parameters=(Parameter("all", "List the uploads of all users. For administrators only.", bool),),
     )
-    async def list_uploads(self, request: Request) -> Response:
-        """List the unfinished uploads on this node."""
+    @Operation("listUploads", "uploads", errors=(400, 403))
+    async def list_uploads(self, request: Request) -> Uploads:
+        """List the caller's unfinished uploads on this node."""
         uploads = await self._local.describe(request.principal, parse_boolean("all", request.query("all")))
-        return json_response(request, {"uploads": uploads}, headers={"Cache-Control": "no-store"})
+        return Uploads(uploads)
 
     @route(router, COLLECTION + "/{id}", methods=(*_METHODS, "POST"))
+    @Operation(
+        "headUpload",
+        "uploads",
+        _OFFSET,
+        summary="Get the progress of an upload",
+        description="Cancels any append in progress. The offset reaches the total size only once the file exists.",
+        errors=(404, 412, 423),
+    )
+    @Operation(
+        "addToUpload",
+        "uploads",
+        {204: _OFFSET},
+        method="PATCH",
+        summary="Append to an upload",
+        description="When the last byte arrives, the file is created, or rejected with the same errors as PUT.",
+        errors=(*_ERRORS, 409),
+        headers=_APPEND_HEADERS,
+        body=BYTES,
+    )
+    @Operation(
+        "endUpload",
+        "uploads",
+        {204: "The upload was deleted."},
+        method="DELETE",
+        summary="Terminate an upload and delete its data",
+        errors=(404, 412, 423),
+    )
+    @Operation(
+        "useUpload",
+        "uploads",
+        {200: _OFFSET, 204: "Done."},
+        method="POST",
+        summary="Send another method as POST, for clients that only support POST",
+        errors=(*_ERRORS, 409),
+        headers=(Parameter(_OVERRIDE, "The method to use.", Literal["PATCH", "HEAD", "DELETE"]),),
+        body=BYTES,
+    )
     async def handle(self, request: Request) -> Response:
         """Report an upload's progress, append to it, or terminate it (tus 1.0)."""
         upload = request.captured["id"]

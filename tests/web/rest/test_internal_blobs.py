@@ -15,7 +15,7 @@ from twisted.internet.threads import deferToThread
 from twisted.trial.unittest import TestCase
 
 from callfs.backends.interfaces import IBlobBackend
-from callfs.web.openapi.document import document
+from callfs.web.rest.openapi import document
 from callfs.web.server.http.context import SiteSettings
 from tests.backends.peer.support import API_KEY, BEARER, SECRET, THERE, Holder, moment
 from tests.backends.support import make_local, new_folder

@@ -90,6 +90,12 @@ class TestGenerate(LinkCase):
         for seconds in (1, 86_400):
             assert (await self.order({"path": path, "expiry_seconds": seconds})).status == 201
 
+    async def test_bodies_that_are_not_text(self) -> None:
+        """A broken encoding or endless nesting is the client's mistake."""
+        for body in (b"\xff\xfe{", b'{"path": "\xff"}', b'{"x": ' + b"[" * 4000):
+            self.clock.advance(1)
+            assert (await self.send("POST", "/v1/links/generate", body)).status == 400, body[:20]
+
     async def test_the_limit(self) -> None:
         """100 a second, one at a time: the next at once is 429 with Retry-After, before the body is read."""
         order = {"path": "/docs/ä b.txt", "expiry_seconds": 60}

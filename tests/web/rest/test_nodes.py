@@ -8,7 +8,7 @@ from callfs.errors import MetadataUnavailable
 from callfs.metadata.commands import ForgetInstance
 from callfs.model import BlobRef
 from callfs.web.internal.nodes import MAX_DRAIN_BATCH, MAX_SCAN_PAGE
-from callfs.web.openapi.document import document
+from callfs.web.rest.openapi import document
 from callfs.web.semantics.dates import rfc3339
 from tests.support.commands import Commands
 from tests.support.engine import NODE

@@ -27,7 +27,8 @@ from callfs.web.links.guard import LinkLimits
 from callfs.web.links.resource import LinkResource
 from callfs.web.rest.files.directories import DirectoryResource
 from callfs.web.rest.files.resource import FileResource
-from callfs.web.rest.system import HealthResource, MetricsResource, OpenAPIResource, PublicMetricsResource
+from callfs.web.rest.openapi import OpenAPIResource
+from callfs.web.rest.system import HealthResource, MetricsResource, PublicMetricsResource
 from callfs.web.routing import route_table
 from callfs.web.server.http.context import SiteSettings
 from callfs.web.server.site import CallFSSite

@@ -9,69 +9,16 @@ import pytest
 from openapi_spec_validator import OpenAPIV31SpecValidator
 
 from callfs.web.application import Application
-from callfs.web.links.browse import BrowseResource
-from callfs.web.links.download import DownloadResource
-from callfs.web.links.public import PublicResource
-from callfs.web.links.resource import LinkResource
-from callfs.web.links.upload import LinkUploadResource
-from callfs.web.login.oidc_routes import OidcResource
-from callfs.web.login.password_routes import PasswordResource
-from callfs.web.openapi.document import ALL_OPERATIONS, document
-from callfs.web.rest.accounts.groups import GroupResource
-from callfs.web.rest.accounts.keys import KeyResource
-from callfs.web.rest.accounts.users import UserResource
-from callfs.web.rest.changes import ChangeResource
-from callfs.web.rest.files.directories import DirectoryResource
-from callfs.web.rest.files.resource import FileResource
-from callfs.web.rest.files.search import SearchResource
-from callfs.web.rest.files.shards import ShardResource
-from callfs.web.rest.grants import GrantResource
-from callfs.web.rest.history import HistoryResource
-from callfs.web.rest.policy import PolicyResource
-from callfs.web.rest.status import StatusResource
+from callfs.web.rest.openapi import OpenAPIResource, document
 from callfs.web.rest.system import (
-    EndpointResource,
-    HealthResource,
     MetricsResource,
-    OpenAPIResource,
     PublicMetricsResource,
 )
-from callfs.web.rest.usage import UsageResource
-from callfs.web.rest.webhooks import WebhookResource
 from callfs.web.routing import Access, RouteEntry, route_table
-from callfs.web.tus.routes import UploadResource
-from callfs.web.ui.resource import SessionResource
+from tests.support.route_table import described_routes
 from tests.support.routes import RouteCase, made_request, match_of
 
-RESOURCES = (
-    FileResource,
-    ShardResource,
-    DirectoryResource,
-    SearchResource,
-    LinkResource,
-    DownloadResource,
-    BrowseResource,
-    OidcResource,
-    PasswordResource,
-    LinkUploadResource,
-    UploadResource,
-    UserResource,
-    GroupResource,
-    KeyResource,
-    ChangeResource,
-    WebhookResource,
-    PolicyResource,
-    UsageResource,
-    GrantResource,
-    EndpointResource,
-    HistoryResource,
-    PublicResource,
-    SessionResource,
-    StatusResource,
-    HealthResource,
-    MetricsResource,
-)
-TABLE = route_table(RESOURCES)
+TABLE = described_routes()
 URL = "https://files.example"
 
 
@@ -143,11 +90,7 @@ class TestDescription(RouteCase):
         """Every method of every route has its operation, with an id of its own."""
         described = await self.described()
         found = {(pattern, method.upper()) for pattern, item in described["paths"].items() for method in item}
-        routes = {
-            (row.pattern, method) for row in route_table([*RESOURCES, OpenAPIResource]) for method in row.methods
-        }
-        assert found == routes | {("/v1/files/ws/{path}", "GET")}
-        assert set(ALL_OPERATIONS) == found
+        assert found == {(row.pattern, method) for row in TABLE for method in row.methods}
         ids = [operation["operationId"] for item in described["paths"].values() for operation in item.values()]
         assert len(ids) == len(set(ids))
 

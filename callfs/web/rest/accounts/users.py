@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-import msgspec
 from klein import Klein
 from msgspec import UNSET, Struct, UnsetType
 from msgspec.structs import asdict, replace
@@ -17,7 +16,7 @@ from callfs.web.bodies import JsonBody, reject_body
 from callfs.web.messages import Request
 from callfs.web.rest.accounts import CHANGE_ERRORS, SETTLED
 from callfs.web.rest.accounts.keys import NewKey, describe_new_key
-from callfs.web.rest.usage import Quota
+from callfs.web.rest.usage import Quota, QuotaChange
 from callfs.web.routing import Access, Operation, record_subject, route
 from callfs.web.schemas import Count, LevelName
 
@@ -36,12 +35,12 @@ class UserChange(JsonBody, frozen=True, kw_only=True):
     is_admin: bool | UnsetType = UNSET
     is_restricted: bool | UnsetType = UNSET
     is_disabled: bool | UnsetType = UNSET
-    quota: Quota = Quota()
+    quota: QuotaChange = {}
 
     def apply(self, user: UserRecord) -> UserRecord:
         """Return the record with these settings."""
         flags = {name: value for name, value in asdict(self).items() if isinstance(value, bool)}
-        quota = changed_quota(user.quota or NO_QUOTA, msgspec.to_builtins(self.quota))
+        quota = changed_quota(user.quota or NO_QUOTA, self.quota)
         return replace(user, **flags, quota=None if quota == NO_QUOTA else quota)
 
 

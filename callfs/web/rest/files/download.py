@@ -8,23 +8,18 @@ from callfs import paths
 from callfs.backends.interfaces import ContentReader, IBlobReader
 from callfs.fs.types import OpenFile
 from callfs.model import ByteRange, Inode
+from callfs.web import write_options
 from callfs.web.messages import BlobBody, Policy, Request, Response
 from callfs.web.query import Parameter
 from callfs.web.semantics import conditional, ranges, representation, user_headers
 
-CONDITIONS = (
-    Parameter("If-Match", "Proceed only if the entity tag is one of these; * matches any."),
-    Parameter(
-        "If-None-Match", "Proceed only if the entity tag is none of these; * requires that the path does not exist."
-    ),
-    Parameter("If-Unmodified-Since", "Proceed only if the resource has not been modified since this HTTP date."),
-)
 RANGE_HEADERS = (
     Parameter("Range", "bytes=first-last. Multiple ranges are returned as multipart/byteranges."),
     Parameter("If-Range", "Apply Range only if this entity tag or date is current."),
 )
 READ_HEADERS = (
-    *CONDITIONS,
+    *write_options.ETAGS,
+    *write_options.DATE,
     Parameter("If-Modified-Since", "Return 304 if not modified since this HTTP date."),
     *RANGE_HEADERS,
 )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from typing import Any, Literal
 from urllib.parse import urlsplit
 
 from klein import Klein
@@ -27,7 +28,6 @@ from callfs.model import Inode, Preconditions
 from callfs.web import write_options
 from callfs.web.bodies import reject_body
 from callfs.web.messages import Request, Response
-from callfs.web.openapi.schemas import boolean, text
 from callfs.web.parameters import parse_boolean
 from callfs.web.query import Parameter
 from callfs.web.responses import json_response
@@ -38,11 +38,13 @@ from callfs.web.rest.files.directory_archive import archive_response, selected_p
 from callfs.web.rest.files.directory_archive import is_requested as is_archive_requested
 from callfs.web.rest.files.shards import build_manifest
 from callfs.web.rest.files.thumbnail import THUMBNAIL, is_thumbnail_request, thumbnail_response
-from callfs.web.routing import route
+from callfs.web.routing import Operation, route
+from callfs.web.schemas import BYTES
 from callfs.web.semantics import conditional
 from callfs.web.semantics.dates import rfc3339
 from callfs.web.semantics.representation import (
     JSON,
+    Entry,
     common_headers,
     file_location,
     location,
@@ -52,24 +54,25 @@ from callfs.web.semantics.representation import (
 )
 
 PATTERN = "/v1/files/{path}"
+_WRITE_ERRORS = (400, 409, 412, 423, 504)
 READ_PARAMETERS = (
-    Parameter("download", "Adds Content-Disposition: attachment.", boolean()),
-    Parameter("archive", "zip: download a directory and its contents as a ZIP archive.", text(enum=["zip"])),
+    Parameter("download", "Adds Content-Disposition: attachment.", bool),
+    Parameter("archive", "zip: download a directory and its contents as a ZIP archive.", Literal["zip"]),
     Parameter(
         "entry",
         "With archive: include only these files and subdirectories. Their paths are relative to the directory.",
-        {"type": "array", "items": text()},
+        list[str],
         is_reserved=False,
     ),
     THUMBNAIL,
-    Parameter("manifest", "Return the shard manifest of an erasure-coded file; 400 for any other file.", boolean()),
+    Parameter("manifest", "Return the shard manifest of an erasure-coded file; 400 for any other file.", bool),
 )
 CREATE_PARAMETERS = (
     Parameter("copy_from", "The path of a file to copy the content from. The request must have no body."),
     *write_options.PLACEMENT_PARAMETERS,
 )
 PUT_PARAMETERS = (
-    Parameter("overwrite", "false: only create the file, and return 412 if the path exists.", boolean()),
+    Parameter("overwrite", "false: only create the file, and return 412 if the path exists.", bool),
     *CREATE_PARAMETERS,
 )
 
@@ -101,8 +104,20 @@ class FileResource:
         self._base_path = urlsplit(external_url).path.rstrip("/")
 
     @route(router, PATTERN, methods=("GET", "HEAD"), parameters=READ_PARAMETERS)
+    @Operation(
+        "readFile",
+        "files",
+        {
+            200: "The content or thumbnail of a file, or a JSON array of a directory's entries.",
+            **download.READ_RESULTS,
+        },
+        head="headFile",
+        errors=(400, 404, 412, 415, 416),
+        headers=download.READ_HEADERS,
+        returns={**BYTES, JSON: (list[Entry], Any)},
+    )
     async def read(self, request: Request) -> Response:
-        """Return the content of a file or the entries of a directory."""
+        """Read a file, or list a directory."""
         as_attachment = False
         if request.parameters:
             as_attachment = parse_boolean("download", request.query("download"))
@@ -137,6 +152,15 @@ class FileResource:
         return download.get_response(request, opened, self._instance_id, as_attachment=as_attachment)
 
     @route(router, PATTERN, methods=("POST",), parameters=CREATE_PARAMETERS)
+    @Operation(
+        "createFile",
+        "files",
+        {201: "Created. Returns Location and, for a file, ETag.", 200: "The directory already exists."},
+        description="Missing parents are created. If the path exists, the response is 409 and nothing changes.",
+        errors=(*_WRITE_ERRORS, 413, 415, 507),
+        headers=write_options.FILE.honors,
+        body=BYTES,
+    )
     async def create(self, request: Request) -> Response:
         """Create a file from the body or from another file, or, with a trailing slash, a directory."""
         try:
@@ -156,6 +180,15 @@ class FileResource:
         return self._write_response(written, spec)
 
     @route(router, PATTERN, methods=("PUT",), parameters=PUT_PARAMETERS)
+    @Operation(
+        "putFile",
+        "files",
+        {201: "Created. Returns Location and ETag.", 200: "Replaced. Returns Location and ETag."},
+        description="The replacement is atomic: readers see either the old or the new content.",
+        errors=(*_WRITE_ERRORS, 403, 413, 415, 507),
+        headers=write_options.FILE.honors,
+        body=BYTES,
+    )
     async def put(self, request: Request) -> Response:
         """Create a file, or replace its content, from the body or from another file."""
         if request.directory_expected:
@@ -183,7 +216,16 @@ class FileResource:
         router,
         PATTERN,
         methods=("PATCH",),
-        parameters=(Parameter("overwrite", "Same as overwrite in the body.", boolean()),),
+        parameters=(Parameter("overwrite", "Same as overwrite in the body.", bool),),
+    )
+    @Operation(
+        "changeFile",
+        "files",
+        description="A directory and its whole subtree are renamed atomically.",
+        errors=(*_WRITE_ERRORS, 403, 404, 413, 507),
+        headers=write_options.CONDITIONS,
+        body=file_patch.Change,
+        returns=file_patch.Changed,
     )
     async def patch(self, request: Request) -> Response:
         """Rename or move a file or directory, or change its attributes."""
@@ -215,16 +257,25 @@ class FileResource:
             moved = await self._filesystem.session(request.principal).move(move)
         except FileAlreadyExists as error:
             raise await self._conflict(error) from error
-        return json_response(request, {"path": moved.path}, headers={} if moved.is_directory else validators(moved))
+        return json_response(
+            request, file_patch.Changed(moved.path), headers={} if moved.is_directory else validators(moved)
+        )
 
     @route(
         router,
         PATTERN,
         methods=("DELETE",),
         parameters=(
-            Parameter("recursive", "Delete a directory and all of its contents.", boolean()),
-            Parameter("permanent", "Bypass the trash. It requires manage.", boolean(), is_reserved=False),
+            Parameter("recursive", "Delete a directory and all of its contents.", bool),
+            Parameter("permanent", "Bypass the trash. It requires manage.", bool, is_reserved=False),
         ),
+    )
+    @Operation(
+        "deleteFile",
+        "files",
+        {204: "Deleted. If the entry is in the trash, X-CallFS-Version identifies it."},
+        errors=(*_WRITE_ERRORS, 403, 404),
+        headers=write_options.CONDITIONS,
     )
     async def delete(self, request: Request) -> Response:
         """Delete a file, an empty directory, or with ``recursive`` a whole tree."""

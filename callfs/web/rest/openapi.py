@@ -1,0 +1,282 @@
+"""The OpenAPI 3.1 description, which is generated from the route table so that no route can be omitted."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from functools import cached_property
+from typing import Any
+
+import msgspec
+from klein import Klein
+from msgspec import inspect
+
+from callfs import __version__
+from callfs.web.messages import Request, Response
+from callfs.web.query import Parameter
+from callfs.web.responses import small_response
+from callfs.web.routing import PATH, Access, Operation, RouteEntry, entries_of, route
+from callfs.web.schemas import BYTES, SCHEMA_REFERENCE, parse_docstring
+from callfs.web.semantics.representation import JSON
+from callfs.web.websocket.handshake import ENTRY as WEBSOCKET
+
+Schema = dict[str, Any]
+
+ERRORS: dict[int, str] = {
+    400: "BAD_REQUEST, INVALID_PATH, CHECKSUM_MISMATCH, NOT_A_FILE, NOT_A_DIRECTORY: the message has details.",
+    401: "AUTHENTICATION_FAILED: the credentials are missing or invalid.",
+    403: "PERMISSION_DENIED: the resource belongs to another user.",
+    404: "FILE_NOT_FOUND, LINK_NOT_FOUND or SHARD_NOT_FOUND: the resource does not exist.",
+    409: "FILE_ALREADY_EXISTS, DIRECTORY_NOT_EMPTY, PARENT_NOT_A_DIRECTORY, CONFLICT: the request conflicts with "
+    "the current state.",
+    410: "LINK_EXPIRED, LINK_USED or CURSOR_EXPIRED.",
+    412: "PRECONDITION_FAILED: a precondition of the request is not met.",
+    413: "PAYLOAD_TOO_LARGE.",
+    415: "UNSUPPORTED_MEDIA_TYPE: the body is a form instead of raw content, or the file has no thumbnail.",
+    416: "RANGE_NOT_SATISFIABLE: none of the requested ranges overlaps the file.",
+    423: "RESOURCE_LOCKED: timed out waiting for another change; retry after the Retry-After delay.",
+    429: "RATE_LIMITED: retry after the Retry-After delay.",
+    460: "CHECKSUM_MISMATCH: the body does not match Upload-Checksum and was discarded.",
+    503: "METADATA_UNAVAILABLE, PEER_UNAVAILABLE, INSUFFICIENT_SHARDS or SERVICE_UNAVAILABLE: nothing was "
+    "changed; retry later. CONTENT_LOST, without Retry-After: the file's content is lost.",
+    504: "OUTCOME_UNKNOWN: the change may or may not have been applied; check before retrying.",
+    507: "INSUFFICIENT_STORAGE: not enough free space; QUOTA_EXCEEDED: over a quota. Nothing was stored.",
+}
+
+_INTRODUCTION = (
+    "Files and directories over HTTP. Every error is JSON with a stable code; every response has an X-Request-ID. "
+    "In the paths of files and directories, slashes are part of the parameter and aren't encoded."
+)
+_TAGS = ("files", "uploads", "directories", "history", "links", "changes", "users", "sign-in", "system")
+_PATH_DESCRIPTION = "The percent-encoded path. Slashes are not encoded."
+_WITHOUT_CONTENT = (101, 204, 303, 304)
+
+
+class Error(msgspec.Struct):
+    """
+    An error. Some codes have further fields.
+
+    :param code: a stable, machine-readable error code.
+    :param message: a human-readable description.
+    """
+
+    code: str
+    message: str
+
+
+class OpenAPIResource:
+    """
+    The OpenAPI description of the API. It is built for the first request, so that it does not delay the start.
+
+    :param table: the routes of all other resources. This resource adds its own route and the WebSocket transfer
+        route, which is not in the table because an upgraded connection no longer speaks HTTP.
+    :param external_url: the base URL of the API.
+    """
+
+    router = Klein()
+    runs_in_workers = True
+
+    def __init__(self, table: Sequence[RouteEntry], external_url: str) -> None:
+        self._rows = [*table, *entries_of(self).values(), WEBSOCKET]
+        self._external_url = external_url
+
+    @cached_property
+    def _body(self) -> bytes:
+        return msgspec.json.encode(document(self._rows, self._external_url))
+
+    @route(router, "/v1/openapi.json", methods=("GET", "HEAD"))
+    @Operation("description", "system", "The OpenAPI 3.1 document.", head="headDescription", returns=dict)
+    async def describe(self, request: Request) -> Response:
+        """Get this OpenAPI description."""
+        return small_response(request, self._body, JSON)
+
+
+def document(rows: Iterable[RouteEntry], external_url: str) -> Schema:
+    """
+    Build the OpenAPI description.
+
+    :param rows: all routes. Internal routes are omitted from the description.
+    :param external_url: the base URL of the API.
+    :raises LookupError: a method of a route has no :class:`Operation`.
+    """
+    schemas = _Schemas()
+    paths: Schema = {}
+    for row in sorted(rows, key=lambda row: row.pattern):
+        operations = _operations(row)
+        for method in () if row.access is Access.INTERNAL else row.methods:
+            if method not in operations:
+                raise LookupError(f"the route {method} {row.pattern} has no description")
+            paths.setdefault(row.pattern, {})[method.lower()] = _describe(row, method, operations[method], schemas)
+    error = schemas.content(Error)
+    return {
+        "openapi": "3.1.0",
+        "info": {
+            "title": "CallFS",
+            "version": __version__,
+            "description": _INTRODUCTION,
+            "license": {"name": "MIT", "identifier": "MIT"},
+        },
+        "servers": [{"url": external_url.rstrip("/") or "/"}],
+        "security": [{"bearer": []}],
+        "tags": [{"name": name} for name in _TAGS],
+        "paths": paths,
+        "components": {
+            "schemas": dict(sorted(schemas.named.items())),
+            "securitySchemes": {"bearer": {"type": "http", "scheme": "bearer", "description": "An API key."}},
+            "responses": {str(status): {"description": text, "content": error} for status, text in ERRORS.items()},
+        },
+    }
+
+
+def _operations(row: RouteEntry) -> dict[str, Operation]:
+    """Return the operations of a route by method."""
+    found = {each.method or row.methods[0]: each for each in row.operations}
+    if (get := found.get("GET")) is not None and get.head:
+        found["HEAD"] = replace(get, id=get.head, summary="Get the headers that GET would send", description="")
+    return found
+
+
+def _describe(row: RouteEntry, method: str, operation: Operation, schemas: _Schemas) -> Schema:
+    summary, *details = parse_docstring(row.doc)[0] if not operation.summary else [operation.summary]
+    described: Schema = {
+        "operationId": operation.id,
+        "tags": [operation.tag],
+        "summary": summary.removesuffix(".") + (", for administrators only" if row.access is Access.ADMIN else ""),
+        "description": " ".join([*details, operation.description]).strip(),
+        "responses": _responses(row, method, operation, schemas),
+        "parameters": [
+            *(_capture(row, name, operation) for name in row.captures),
+            *(schemas.parameter(each, "query") for each in row.parameters),
+            *(schemas.parameter(each, "header") for each in operation.headers if _is_describable(each)),
+        ],
+        "requestBody": _request_body(row, operation, schemas),
+    }
+    described = {key: value for key, value in described.items() if value}
+    return described | ({"security": []} if row.access is Access.PUBLIC else {})
+
+
+def _is_describable(header: Parameter) -> bool:
+    """OpenAPI has no parameters for a prefix, and describes ``Content-Type`` with the body."""
+    return header.name != "Content-Type" and not header.name.endswith("-")
+
+
+def _capture(row: RouteEntry, name: str, operation: Operation) -> Schema:
+    # The segment before a capture names its collection, as in /v1/users/{name}.
+    item = row.pattern.partition(f"/{{{name}}}")[0].rpartition("/")[2].removesuffix("s")
+    default = _PATH_DESCRIPTION if name == PATH else f"The {'ID' if name == 'id' else name} of the {item}."
+    description = operation.captures.get(name, default)
+    return {"name": name, "in": "path", "description": description, "schema": {"type": "string"}, "required": True}
+
+
+def _request_body(row: RouteEntry, operation: Operation, schemas: _Schemas) -> Schema:
+    body = row.body or operation.body
+    if body is None:
+        return {}
+    if body is BYTES:
+        return {
+            "description": "Content of any length, with Content-Length or chunked.",
+            "content": schemas.content(body),
+        }
+    limit = {"description": f"At most {body.max_bytes // 1024} KiB."} if hasattr(body, "max_bytes") else {}
+    return {"required": row.default_body is None, **limit, "content": schemas.content(body)}
+
+
+def _responses(row: RouteEntry, method: str, operation: Operation, schemas: _Schemas) -> Schema:
+    returns, results = row.returns or operation.returns, operation.results
+    if isinstance(results, str):
+        results = {row.status: results or parse_docstring(returns.__doc__)[0][0]}
+    errors = {*operation.errors, 503}
+    errors |= {400, 413} if row.body else set()
+    errors |= {Access.USER: {401}, Access.ADMIN: {401, 403}}.get(row.access, set())
+    responses: dict[int, Schema] = {}
+    for status, description in results.items():
+        responses[status] = {"description": description}
+        if returns is not None and method != "HEAD" and status not in _WITHOUT_CONTENT:
+            responses[status]["content"] = schemas.content(BYTES if status == 206 else returns)
+    responses |= {status: {"$ref": f"#/components/responses/{status}"} for status in sorted(errors - set(results))}
+    # HEAD ignores Range.
+    return {str(status): each for status, each in responses.items() if method != "HEAD" or status not in (206, 416)}
+
+
+class _Schemas:
+    """
+    A generator of JSON schemas, which adds the descriptions of fields from the docstrings of their structs.
+
+    :ivar named: the schemas of the public structs so far, by class name. Private structs and enums are inlined.
+    """
+
+    def __init__(self) -> None:
+        self.named: dict[str, Schema] = {}
+        self._classes: dict[str, type] = {}
+
+    def content(self, content: Any) -> Schema:
+        """Describe a JSON type, or types by media type. A tuple of types means any of them."""
+        by_media_type = content if isinstance(content, Mapping) else {JSON: content}
+        return {
+            name: {"schema": {"anyOf": list(map(self._of, each))} if isinstance(each, tuple) else self._of(each)}
+            for name, each in by_media_type.items()
+        }
+
+    def parameter(self, parameter: Parameter, location: str) -> Schema:
+        """Describe a query parameter or a header."""
+        schema = self._of(parameter.type) | ({} if parameter.default is None else {"default": parameter.default})
+        return {"name": parameter.name, "in": location, "description": parameter.description, "schema": schema}
+
+    def _of(self, annotation: Any) -> Schema:
+        structs = list(_structs_in(inspect.type_info(annotation)))
+        (schema, *_), components = msgspec.json.schema_components(
+            [annotation, *structs], ref_template=SCHEMA_REFERENCE
+        )
+        inlined = {SCHEMA_REFERENCE.format(name=name): each for name, each in components.items()}
+        for component in components.values():
+            del component["title"]
+            component.pop("description", None)
+        for struct in structs:
+            _add_descriptions(components[struct.__name__], struct)
+        public = [struct for struct in structs if not struct.__name__.startswith("_")]
+        for struct in public:
+            inlined.pop(SCHEMA_REFERENCE.format(name=struct.__name__), None)
+        for struct in public:
+            if self._classes.setdefault(struct.__name__, struct) is not struct:
+                raise ValueError(f"two structs of the API have the name {struct.__name__}")
+            self.named[struct.__name__] = _finish(components[struct.__name__], inlined)
+        finished: Schema = _finish(schema, inlined)
+        return finished
+
+
+def _structs_in(info: inspect.Type) -> Iterator[type]:
+    """Yield the structs that a type refers to."""
+    inner: Iterable[inspect.Type] = ()
+    match info:
+        case inspect.StructType():
+            yield info.cls
+            inner = [field.type for field in info.fields]
+        case inspect.Metadata():
+            inner = [info.type, *map(inspect.type_info, (info.extra or {}).get("structs", ()))]
+        case inspect.UnionType(types=inner):
+            pass
+        case inspect.CollectionType(item_type=item) | inspect.DictType(value_type=item):
+            inner = [item]
+    for each in inner:
+        yield from _structs_in(each)
+
+
+def _add_descriptions(schema: Schema, struct: type) -> None:
+    if paragraphs := parse_docstring(struct.__doc__)[0]:
+        schema["description"] = " ".join(paragraphs)
+    for base in reversed(struct.__mro__):
+        for name, text in parse_docstring(base.__doc__)[1].items():
+            schema["properties"][name]["description"] = text
+
+
+def _finish(node: Any, inlined: Mapping[str, Schema]) -> Any:
+    """Replace the references in ``inlined``, and state the type of enums, which client generators need."""
+    if isinstance(node, list):
+        return [_finish(each, inlined) for each in node]
+    if not isinstance(node, dict):
+        return node
+    if node.get("$ref") in inlined:
+        node = inlined[node["$ref"]] | {key: value for key, value in node.items() if key != "$ref"}
+    if "enum" in node:
+        node = {"type": "string"} | node
+    return {key: _finish(value, inlined) for key, value in node.items() if (key, value) != ("required", [])}
