@@ -11,7 +11,7 @@ from callfs.metadata.storage.walks import WALKS
 from callfs.model import Level, Principal, Quota
 from callfs.telemetry.metrics import Metrics
 from tests.backends.support import make_local
-from tests.support.engine import ADMIN, ALICE, BOB, EngineCase, chunks, upload
+from tests.support.engine import ADMIN, ALICE, BOB, EngineCase, as_write, chunks, upload
 from tests.support.routes import MemoryBody
 
 DAVE = Principal("dave", quota=Quota(bytes=100))
@@ -24,7 +24,7 @@ class QuotaCase(EngineCase):
 
     def write(self, path, size, principal=ALICE):
         """Write a body that is in memory, which only the command checks."""
-        return self.put(path, b"", principal, body=bytes(size))
+        return self.filesystem.session(principal).write(path, *as_write(bytes(size)))
 
 
 class TestQuotas(QuotaCase):

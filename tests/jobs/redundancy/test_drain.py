@@ -8,9 +8,8 @@ from twisted.internet.defer import CancelledError
 from twisted.logger import capturedLogs
 
 from callfs.errors import BadRequest, Conflict, InsufficientStorage, MetadataUnavailable
-from callfs.fs.filesystem import DrainProgress
 from callfs.fs.types import MoveRequest
-from callfs.jobs.redundancy.drain import drain_batch, forget_instance
+from callfs.jobs.redundancy.drain import DrainProgress, drain_batch, forget_instance
 from callfs.metadata.commands import RegisterInstance
 from callfs.model import Placement
 from callfs.storage.cluster_state import ALIVE_SECONDS

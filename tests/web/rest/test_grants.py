@@ -1,5 +1,7 @@
 """The routes for grants and public directories, and the headers that set a mode or mtime during a write."""
 
+from unittest import mock
+
 from msgspec.structs import replace
 
 from callfs.fs.changes.feed import ChangeFeed
@@ -192,10 +194,12 @@ class TestInitialAttributes(GrantCase):
         response = await self.send("PUT", "/v1/files/set", b"x", mtime)
         assert response.headers["X-CallFS-MTime"] == "1970-01-01T00:00:01.000000Z"
         write = Session.write
-        self.patch(
-            Session, "write", lambda self, path, spec, source: write(self, path, replace(spec, mtime=None), source)
-        )
-        assert "X-CallFS-MTime" not in (await self.send("PUT", "/v1/files/lost", b"x", mtime)).headers
+
+        def without_mtime(session, path, spec, source):
+            return write(session, path, replace(spec, mtime=None), source)
+
+        with mock.patch.object(Session, "write", without_mtime):
+            assert "X-CallFS-MTime" not in (await self.send("PUT", "/v1/files/lost", b"x", mtime)).headers
 
     async def test_they_are_refused_where_they_cannot_apply(self):
         await self.put("/file")

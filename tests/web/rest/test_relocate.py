@@ -89,6 +89,9 @@ class TestRelocating(RelocatingCase):
 
 
 class TestWithoutADisk(RelocatingCase):
+    def make_filesystem(self):
+        return super().make_filesystem(backends={"s3": self.s3})
+
     async def test_another_s_disk(self) -> None:
         """A node that has no disk of its own can't take bytes there, but can bring them to another's."""
         await self.put_at(SECOND, "/a")

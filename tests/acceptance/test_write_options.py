@@ -1,0 +1,236 @@
+"""Every kind of write request treats every option as it declares: it honors, refuses or ignores it."""
+
+import base64
+import hashlib
+import secrets
+from contextlib import closing
+from dataclasses import dataclass, field
+from xml.etree import ElementTree
+
+import pytest
+
+from callfs.web import write_options
+from tests.acceptance.conftest import DaemonShare, shown_on_failure
+from tests.support import tus
+from tests.support.s3_api import RawS3, form_request, s3_client, s3_settings
+from tests.support.websocket import WebSocket, websocket_target
+
+CONTENT, OLD = b"0123456789", b"old"
+DECLARED = {
+    name: value for name, value in vars(write_options).items() if isinstance(value, write_options.WriteOptions)
+}
+LOCK_INFO = b'<lockinfo xmlns="DAV:"><lockscope><exclusive/></lockscope><locktype><write/></locktype></lockinfo>'
+
+
+def encoded(algorithm, data):
+    return base64.b64encode(hashlib.new(algorithm, data).digest()).decode()
+
+
+@dataclass
+class Guard:
+    """An option that must stop the write with the value ``wrong``, and let it pass with ``right``."""
+
+    wrong: str
+    right: str | None = None
+    needs_file: bool = False
+
+
+@dataclass
+class Attribute:
+    """An option that shows in a header of the stored entry. ``shown`` defaults to the option itself."""
+
+    value: str
+    shown: dict = field(default_factory=dict)
+
+
+CODED = {"X-CallFS-Backend": "erasure"}
+MODIFIED = {"X-CallFS-MTime": "2001-09-09T01:46:40.000000Z"}
+PROBES = {
+    "If-Match": Guard('"other"', needs_file=True),
+    "If-None-Match": Guard("*", needs_file=True),
+    "If-Unmodified-Since": Guard("Mon, 01 Jan 2001 00:00:00 GMT", needs_file=True),
+    "If": None,  # see the test of lock tokens
+    "X-CallFS-If-Private": Guard("{bucket}", "{bucket}/private"),
+    "Content-Digest": Guard(f"sha-256=:{encoded('sha256', OLD)}:", f"sha-256=:{encoded('sha256', CONTENT)}:"),
+    "Repr-Digest": Guard(f"sha-512=:{encoded('sha512', OLD)}:", f"sha-512=:{encoded('sha512', CONTENT)}:"),
+    "OC-Checksum": Guard(f"SHA1:{hashlib.sha1(OLD).hexdigest()}", f"SHA1:{hashlib.sha1(CONTENT).hexdigest()}"),
+    "Content-MD5": Guard(encoded("md5", OLD), encoded("md5", CONTENT)),
+    "X-Expected-Entity-Length": Guard("11", "10"),
+    "Content-Range": Guard("bytes 5-14/15"),
+    "Content-Type": Attribute("text/x-probe"),
+    "Content-Encoding": Attribute("gzip"),
+    "Content-Language": Attribute("de"),
+    "Content-Disposition": Attribute("inline"),
+    "Cache-Control": Attribute("max-age=7"),
+    "X-CallFS-Tags": Attribute("a=b"),
+    "X-CallFS-Meta-": Attribute("b"),
+    "X-CallFS-Create-Mode": Attribute("0700", {"X-CallFS-Mode": "0700"}),
+    "X-CallFS-Set-MTime": Attribute("2001-09-09T01:46:40Z", MODIFIED),
+    "X-OC-Mtime": Attribute("1000000000", MODIFIED),
+    "X-CallFS-Backend": Attribute("localfs"),
+    "X-CallFS-Erasure": Attribute("true", CODED),
+    "X-CallFS-Erasure-Data-Shards": Attribute("3", CODED),
+    "X-CallFS-Erasure-Parity-Shards": Attribute("1", CODED),
+    "X-CallFS-Erasure-Instances": Guard("no-such-node"),
+}
+
+
+class Requests:
+    """Each method writes ``path`` through one front end, and returns whether that succeeded."""
+
+    def __init__(self, daemon, client):
+        self.client, self.s3, self.daemon = client, RawS3(daemon), daemon
+        self.bucket = client.made(f"/bucket-{secrets.token_hex(6)}")
+        self.directory = f"{self.bucket}/private"
+        assert client.post(f"{self.directory}/", headers={"X-CallFS-Create-Mode": "0700"}).status == 201
+        self.source, self.path = client.stored(f"{self.directory}/source", CONTENT), f"{self.directory}/new"
+
+    def put(self, headers):
+        return self.client.put(self.path, CONTENT, headers=headers).status < 300
+
+    def post(self, headers):
+        return self.client.post(self.path, CONTENT, headers=headers).status < 300
+
+    def copy_from(self, headers):
+        return self.client.put(self.path, b"", f"copy_from={self.source}", headers).status < 300
+
+    def mkdir(self, headers):
+        return self.client.post(f"{self.path}/", headers=headers).status < 300
+
+    def tus(self, headers):
+        created = tus.create(self.client, len(CONTENT), headers, path=self.path, overwrite="true")
+        return created.status == 201 and tus.add(self.client, created["Location"], 0, CONTENT).status == 204
+
+    def link(self, headers):
+        order = f'{{"path": "{self.directory}", "kind": "upload", "expiry_seconds": 60}}'.encode()
+        url = self.client.request("POST", "/v1/links/generate", order).json()["url"]
+        with closing(self.daemon.client(None)) as nobody:
+            return nobody.request("PUT", f"/download/{url.rpartition('/')[2]}/new", CONTENT, headers).status < 300
+
+    def websocket(self, headers):
+        with WebSocket(self.client, websocket_target(self.path, "mode=upload&size=10"), headers) as connection:
+            if not connection.open:
+                return False
+            connection.send(CONTENT)
+            frames, code = connection.receive_all()
+        assert bool(frames) == (code == 1000)
+        return code == 1000
+
+    def webdav_put(self, headers):
+        return self.client.request("PUT", f"/dav{self.path}", CONTENT, headers).status < 300
+
+    def webdav_mkcol(self, headers):
+        return self.client.request("MKCOL", f"/dav{self.path}", None, headers).status < 300
+
+    def webdav_copy(self, headers):
+        headers = {"Destination": f"/dav{self.path}", **headers}
+        return self.client.request("COPY", f"/dav{self.source}", None, headers).status < 300
+
+    def s3_put(self, headers):
+        return self.s3("PUT", self.path, CONTENT, headers).status < 300
+
+    def s3_copy(self, headers):
+        headers = {"x-amz-copy-source": self.source, "x-amz-metadata-directive": "REPLACE", **headers}
+        return self.s3("PUT", self.path, b"", headers).status < 300
+
+    def s3_multipart(self, headers):
+        if (created := self.s3("POST", f"{self.path}?uploads=", b"", headers)).status != 200:
+            return False
+        target = f"{self.path}?uploadId={ElementTree.fromstring(created.body).findtext('{*}UploadId')}"
+        etag = self.s3("PUT", f"{target}&partNumber=1", CONTENT)["ETag"]
+        parts = f"<Part><PartNumber>1</PartNumber><ETag>{etag}</ETag></Part>"
+        body = f"<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>".encode()
+        return self.s3("POST", target, body).status == 200
+
+    def s3_form(self, headers):
+        with closing(s3_client(self.daemon)) as client:
+            fields = client.generate_presigned_post(self.bucket[1:], "private/new")["fields"]
+        body, of_form = form_request(fields, CONTENT)
+        return self.s3.send("POST", self.bucket, body, headers | of_form).status < 300
+
+
+REQUESTS = {
+    "FILE": ("put", "post"),
+    "COPY": ("copy_from",),
+    "DIRECTORY": ("mkdir",),
+    "TUS": ("tus",),
+    "LINK": ("link",),
+    "WEBSOCKET": ("websocket",),
+    "WEBDAV_FILE": ("webdav_put",),
+    "WEBDAV_DIRECTORY": ("webdav_mkcol",),
+    "WEBDAV_COPY": ("webdav_copy",),
+    "S3_OBJECT": ("s3_put",),
+    "S3_WITHOUT_BODY": ("s3_copy", "s3_multipart"),
+    "S3_FORM": ("s3_form",),
+}
+KINDS = [pytest.param(DECLARED[name], kind, id=kind) for name in DECLARED for kind in REQUESTS[name]]
+HEADERS = [pytest.param(option, id=option.name) for option in write_options.ALL if PROBES[option.name]]
+
+
+@pytest.fixture(scope="module")
+def share(tmp_path_factory):
+    settings = s3_settings({"erasure": {"enabled": True}, "backend": {"inline_max_size": 1000}})
+    with closing(DaemonShare(lambda: tmp_path_factory.mktemp("options"), settings, workers=2)) as share:
+        yield share
+
+
+@pytest.fixture
+def requests(share, request):
+    daemon = share.daemon()
+    shown_on_failure(request, daemon)
+    with closing(daemon.client("alice")) as client:
+        yield Requests(daemon, client)
+
+
+def among(option, groups):
+    return any(option in group for group in groups.values())
+
+
+@pytest.mark.parametrize("option", HEADERS)
+@pytest.mark.parametrize(("declared", "kind"), KINDS)
+def test_option(requests, declared, kind, option):
+    probe, client, name = PROBES[option.name], requests.client, option.name.replace("Meta-", "Meta-a")
+
+    def send(value):
+        """Return whether the write succeeded. A failed one must change nothing."""
+        before = client.head(requests.path).get("ETag"), client.exists(requests.path)
+        succeeded = getattr(requests, kind)({name: value.format(bucket=requests.bucket)})
+        assert succeeded == ((client.head(requests.path).get("ETag"), client.exists(requests.path)) != before)
+        return succeeded
+
+    if among(option, declared.refuses):
+        assert not send(probe.value if isinstance(probe, Attribute) else probe.right or probe.wrong)
+    elif isinstance(probe, Attribute):
+        assert send(probe.value)
+        stored = client.head(requests.path)
+        is_applied = all(stored.get(key) == value for key, value in (probe.shown or {name: probe.value}).items())
+        assert is_applied != among(option, declared.ignores)
+    elif among(option, declared.ignores):
+        assert send(probe.wrong)
+    else:
+        if probe.needs_file:
+            client.stored(requests.path, OLD)
+        assert not send(probe.wrong)
+        assert probe.right is None or send(probe.right)
+
+
+@pytest.mark.parametrize(("declared", "kind"), KINDS)
+def test_lock_tokens(requests, declared, kind):
+    token = requests.client.request("LOCK", f"/dav{requests.directory}", LOCK_INFO)["Lock-Token"]
+    assert not getattr(requests, kind)({})
+    is_ignored = among(write_options.LOCK_TOKENS[0], declared.ignores)
+    assert getattr(requests, kind)({"If": f"({token})"}) != is_ignored
+    assert requests.client.exists(requests.path) != is_ignored
+
+
+def test_no_request_ignores_an_option_that_prevents_a_loss():
+    for name, declared in DECLARED.items():
+        needed = write_options.ETAGS + write_options.DATE + (() if "DIRECTORY" in name else write_options.RANGE)
+        assert not [option.name for option in needed if among(option, declared.ignores)], name
+
+
+def test_an_option_must_be_classified_once():
+    with pytest.raises(ValueError, match=r"exactly once: Content-Range$"):
+        write_options.WriteOptions(honors=tuple(set(write_options.ALL) - set(write_options.RANGE)))
+    with pytest.raises(ValueError, match=r"exactly once: Content-MD5$"):
+        write_options.WriteOptions(honors=write_options.ALL, ignores={"a reason": write_options.MD5})
