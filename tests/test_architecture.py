@@ -106,7 +106,6 @@ KNOW_THE_UPGRADE_LEVEL = {
         "storage.shards.labels",
     ),
     "content is placed before its command exists": ("daemon.metadata", "storage.content.new_content"),
-    "pending removal": ("fs.replace", "fs.write.checks", "fs.write.pipeline"),
 }
 """The modules that may ask for the level of a rolling upgrade, by reason. All others just apply their commands."""
 
@@ -175,22 +174,9 @@ def impurities(module: str) -> set[str]:
     )
 
 
-def is_pending(module: str, name: str) -> bool:
-    """Whether an import closes a cycle between packages that has yet to be removed."""
-    return any(
-        module.startswith(f"callfs.{importer}") and name.startswith(f"callfs.{imported}")
-        for importer, imported in (
-            ("storage.content.new_content", "fs."),
-            ("fs.filesystem", "jobs."),
-            ("auth.", "web."),
-            ("web.rest.files.resource", "web.rest.history"),
-        )
-    )
-
-
 def edges():
     """Return each import within the package, as the importing and the imported module."""
-    return [(module, name) for module in MODULES for name in own_imports(module) if not is_pending(module, name)]
+    return [(module, name) for module in MODULES for name in own_imports(module)]
 
 
 def test_imports_go_downwards() -> None:
@@ -238,7 +224,7 @@ def test_few_modules_know_the_upgrade_level() -> None:
         if package(module) != "metadata"
         and re.search(r"\.supports\(|(?<![\w.])require\(.*Feature", path.read_text())
     }
-    assert asking <= {module for modules in KNOW_THE_UPGRADE_LEVEL.values() for module in modules}
+    assert asking == {module for modules in KNOW_THE_UPGRADE_LEVEL.values() for module in modules}
 
 
 def test_pure_modules_do_no_io() -> None:

@@ -15,7 +15,6 @@ from msgspec.structs import replace
 from callfs.errors import BadRequest, Conflict, PeerUnavailable, PermissionDenied
 from callfs.fs.context import FileContext
 from callfs.fs.types import MoveRequest
-from callfs.fs.write.spec import Coding
 from callfs.metadata.storage.layout import BUCKET
 from callfs.metadata.storage.policy import policy_of
 from callfs.metadata.storage.stored import S3, Goal, coded_form, form_of, recorded, shard_counts, stored_of
@@ -25,7 +24,7 @@ from callfs.permissions import owns
 from callfs.runtime.deferreds import MAX_CONCURRENT, gather_all, returns_deferred
 from callfs.storage.cluster_state import read_cluster
 from callfs.storage.content.executor import Change, change_layout, layout_of
-from callfs.storage.content.new_content import coded_placement
+from callfs.storage.content.new_content import Coding, coded_placement
 from callfs.storage.content.read import Unreadable
 from callfs.storage.placement.cluster import Cluster, slot_of
 from callfs.storage.placement.planner import Planner

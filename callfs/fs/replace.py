@@ -22,7 +22,7 @@ from callfs.fs.types import MoveRequest, Replacement
 from callfs.fs.write.pipeline import Recheck, Write
 from callfs.fs.write.spec import Source, WriteSpec
 from callfs.metadata.commands import AttributeChanges, Written
-from callfs.metadata.features import Feature
+from callfs.metadata.system_attributes import RENAMED_FROM
 from callfs.model import Inode, Level, Preconditions, Principal
 from callfs.permissions import OTHERS_MAY_READ, owns
 from callfs.storage.context import microseconds
@@ -32,8 +32,6 @@ SAVE_SECONDS = 60
 
 _BACKUP_NAME = re.compile(r"(?:~|\.(?:bak|old|orig|tmp|sb-[\w-]+))\Z", re.IGNORECASE)
 _TEMPORARY_NAME = re.compile(r"\A[.~]|\A[0-9A-F]{8}\Z|\.(?:tmp|new)\Z", re.IGNORECASE)
-_RENAMED_FROM = "renamed-from"
-"""The stored header of a backup, which holds the time of the rename and a :func:`_rename_key`."""
 
 OWNER_BITS = 0o700
 _NEARBY_ENTRIES = 8
@@ -98,11 +96,11 @@ class Replacements:
     def _backup_marker(self, principal: Principal, source: Inode, path: str) -> dict[str, str] | None:
         """Return the header change that records whether a move to ``path`` makes the file a backup."""
         is_backup = paths.parent(path) == paths.parent(source.path) and _BACKUP_NAME.search(path) is not None
-        if is_backup and self._context.metadata.supports(Feature.FORMAT_2):
+        if is_backup:
             return {
-                _RENAMED_FROM: f"{self._context.now()} {_rename_key(principal, source, paths.name(source.path))}"
+                RENAMED_FROM: f"{self._context.now()} {_rename_key(principal, source, paths.name(source.path))}"
             }
-        return {_RENAMED_FROM: ""} if _RENAMED_FROM in (source.headers or {}) else None
+        return {RENAMED_FROM: ""} if RENAMED_FROM in (source.headers or {}) else None
 
     async def _find_backup(self, principal: Principal, path: str, search_all: bool) -> Inode | None:
         """
@@ -121,7 +119,7 @@ class Replacements:
         for _ in range(_MAX_PAGES):
             entries = await metadata.list_children(parent.id, after, limit)
             for entry in entries:
-                at, _, key = (entry.headers or {}).get(_RENAMED_FROM, "").partition(" ")
+                at, _, key = (entry.headers or {}).get(RENAMED_FROM, "").partition(" ")
                 if key == _rename_key(principal, entry, name) and int(at) >= since:
                     found.append((int(at), entry))
             if len(entries) < limit or not paths.name(entries[-1].path).startswith(prefix):

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Mapping
 from typing import Protocol
 
 from callfs.errors import ServiceUnavailable
-from callfs.metadata import system_attributes
 
 
 class Feature(enum.IntEnum):
@@ -39,12 +37,6 @@ class _Store(Protocol):
 def rules_of(version: int) -> int:
     """Return the rules version for a command version."""
     return LATEST_RULES if version >= Feature.FORMAT_3 else min(version, 2)
-
-
-def require_for_headers(store: _Store, headers: Mapping[str, str] | None) -> None:
-    """Check that tags and user metadata can be stored, if ``headers`` include any. See :func:`require`."""
-    if system_attributes.has_any(headers):
-        require(store, Feature.FORMAT_3, "storing tags or user metadata")
 
 
 def require(store: _Store, feature: Feature, action: str) -> None:

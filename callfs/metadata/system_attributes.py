@@ -49,7 +49,11 @@ IMPORTED = ":imported"
 """The source of imported content; see :func:`callfs.fs.imports.operations.origin_mark`."""
 
 RENAMED_FROM = "renamed-from"
-"""Marks an editor's backup file; see :mod:`callfs.fs.replace`. It predates format 3, so it has no colon."""
+"""
+The time and key of the rename that made a file an editor's backup; see :mod:`callfs.fs.replace`.
+
+It predates format 3, so it has no colon.
+"""
 
 _OF_INODE = frozenset(
     {IMPLICIT, SETTINGS, VERSIONING, VERSION, RETENTION}

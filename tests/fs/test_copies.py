@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
-from callfs.model import BlobRef, ErasurePlacement, LocalPlacement, Placement, ReplicationTask, S3Placement, Shard
-from callfs.storage.placement.rules import copy_at, lacks_replica, legacy_task, with_copies, without_blob
+from callfs.model import BlobRef, ErasurePlacement, LocalPlacement, Placement, S3Placement, Shard
+from callfs.storage.placement.rules import copy_at, lacks_replica, with_copies, without_blob
 
 A, B, C = (LocalPlacement(name) for name in "abc")
 S3 = S3Placement()
@@ -48,9 +48,3 @@ def test_lacking_replicas():
     assert not lacks_replica(blob(S3), "s3")
     assert not lacks_replica(blob(A, S3), "s3")
     assert not lacks_replica(blob(S3, C), "localfs")
-
-
-def test_tasks_during_a_rolling_upgrade():
-    assert legacy_task(blob(A), "s3", "b") == ReplicationTask(S3, "a")
-    assert legacy_task(blob(S3), "localfs", "b") == ReplicationTask(B, "b")
-    assert legacy_task(blob(A), None, "a") is legacy_task(blob(A, S3), "s3", "a") is None

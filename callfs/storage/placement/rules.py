@@ -15,13 +15,11 @@ import msgspec
 from callfs.model import (
     BlobPlacement,
     BlobRef,
-    DamagedShards,
     ErasurePlacement,
     InlinePlacement,
     Inode,
     LocalPlacement,
     Placement,
-    ReplicationTask,
     S3Placement,
 )
 
@@ -149,17 +147,3 @@ def lacks_replica(blob: BlobRef, replica_backend: str, damaged: Container[str] =
     if not isinstance(blob.placement, LocalPlacement | S3Placement):
         return False
     return all(backend_of(copy.placement) != replica_backend or copy.id in damaged for copy in blob.copies())
-
-
-def legacy_task(blob: BlobRef, replica_backend: str | None, instance_id: str) -> ReplicationTask | None:
-    """
-    Return the task that completes content under the rules of format 2, which apply during a rolling upgrade.
-
-    :param instance_id: the node that wrote the content.
-    """
-    if isinstance(blob.placement, ErasurePlacement):
-        is_complete = len(blob.shards) == blob.placement.total_shards
-        return None if is_complete else ReplicationTask(DamagedShards(), instance_id)
-    if replica_backend is None or not lacks_replica(blob, replica_backend):
-        return None
-    return ReplicationTask(placement_for(replica_backend, instance_id), owner_instance(blob.placement, instance_id))
