@@ -245,6 +245,14 @@ def test_the_http_core_knows_no_front_end() -> None:
             assert not re.findall(r"(?i:\btus\b|webdav|/dav\b|propfind|/v1/uploads|/ws/)|websocket", source), module
 
 
+def test_the_http_server_does_not_import_the_rest_front_end() -> None:
+    """A site is given all its front ends, including the default one."""
+    rest = ("callfs.web.front_end", "callfs.web.credentials")
+    assert not [
+        (module, name) for module, name in edges() if folder(module).startswith("web/server") and name in rest
+    ]
+
+
 def test_offline_operations_do_not_print() -> None:
     """They report through a ``Reporter``, so that they can run without a command line."""
     offline = [module for module in MODULES if package(module) == "offline"]
