@@ -60,8 +60,8 @@ def example(schema, is_full, wanted=()):
     if "$ref" in schema:
         return example(DESCRIPTION["components"]["schemas"][schema["$ref"].rpartition("/")[2]], is_full, wanted)
     if options := schema.get("anyOf"):
-        null = {"type": "null"}
-        return None if null in options and not is_full else example(options[0], is_full)
+        others = [each for each in options if each != {"type": "null"}]
+        return example(others[0], is_full) if is_full or others == options else None
     if values := schema.get("enum") or schema.get("examples"):
         return values[0]
     if schema["type"] == "object":

@@ -6,7 +6,6 @@ import re
 from collections.abc import Awaitable
 from typing import Any, TypeVar
 
-import msgspec
 from klein import Klein
 
 from callfs.cluster.interfaces import ChangeRefused, ClusterStatus, IReplicator
@@ -14,27 +13,26 @@ from callfs.config.addresses import base_url, parse_host_port
 from callfs.errors import BadRequest, Conflict, NotFound
 from callfs.raft.membership import Member
 from callfs.raft.types import PeerStatus
-from callfs.web.bodies import decode
+from callfs.web.bodies import JsonBody, read_json
 from callfs.web.messages import Request, Response
-from callfs.web.responses import json_response
+from callfs.web.responses import NO_STORE, json_response
 from callfs.web.routing import Access, route
 
 T = TypeVar("T")
 
 _NODE_ID = re.compile(r"[A-Za-z0-9._-]{1,64}")
-_MAX_BODY_BYTES = 4096
 _MAX_ADDRESS_LENGTH = 512
-_NO_STORE = {"Cache-Control": "no-store"}
 
 
-class _JoinBody(msgspec.Struct, frozen=True):
+class _MemberBody(JsonBody, frozen=True):
+    max_bytes = 4096
+
     node_id: str
+
+
+class _JoinBody(_MemberBody, frozen=True):
     raft_addr: str
     api_endpoint: str = ""
-
-
-class _MemberBody(msgspec.Struct, frozen=True):
-    node_id: str
 
 
 class ClusterResource:
@@ -56,7 +54,7 @@ class ClusterResource:
     async def join(self, request: Request) -> Response:
         """Add a node to the cluster, initially as a learner. The request is idempotent."""
         replicator = self._require_replicator()
-        body = decode(await request.body.read(_MAX_BODY_BYTES), _JoinBody)
+        body = await read_json(request, _JoinBody)
         address, endpoint = _raft_address(body.raft_addr), _endpoint(body.api_endpoint)
         await _await_change(replicator.join(_node_id(body.node_id), address, endpoint))
         return json_response(request, {"status": "joined", "leader_id": replicator.status().raft.leader})
@@ -65,13 +63,13 @@ class ClusterResource:
     async def status(self, request: Request) -> Response:
         """Return this node's view of the cluster. No other node is contacted, so this works without a quorum."""
         found = status_as_json(self._require_replicator().status(), self._tick_seconds)
-        return json_response(request, found, headers=_NO_STORE)
+        return json_response(request, found, headers=NO_STORE)
 
     @route(router, "/v1/internal/raft/remove", methods=("POST",), access=Access.INTERNAL)
     async def remove(self, request: Request) -> Response:
         """Remove a node from the cluster permanently. The request is idempotent."""
         replicator = self._require_replicator()
-        body = decode(await request.body.read(_MAX_BODY_BYTES), _MemberBody)
+        body = await read_json(request, _MemberBody)
         membership = await _await_change(replicator.remove(_node_id(body.node_id)))
         remaining = sorted(member.node_id for member in membership.members)
         leader = replicator.status().raft.leader
@@ -81,7 +79,7 @@ class ClusterResource:
     async def transfer(self, request: Request) -> Response:
         """Transfer leadership to a voter."""
         replicator = self._require_replicator()
-        body = decode(await request.body.read(_MAX_BODY_BYTES), _MemberBody)
+        body = await read_json(request, _MemberBody)
         await _await_change(replicator.transfer(_node_id(body.node_id)))
         return json_response(request, {"status": "transferred", "leader_id": body.node_id})
 

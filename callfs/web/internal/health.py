@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from klein import Klein
 
-from callfs.jobs.health.inspector import Reports
-from callfs.web.messages import Request, Response
+from callfs.jobs.health.inspector import Reports, SelfReport
+from callfs.web.messages import Request
 from callfs.web.parameters import parse_boolean
-from callfs.web.responses import json_response
 from callfs.web.routing import Access, route
 
 SELF_REPORT = "/v1/internal/self-report"
@@ -22,8 +21,7 @@ class SelfReportResource:
         self._reports = reports
 
     @route(router, SELF_REPORT, access=Access.INTERNAL)
-    async def report(self, request: Request) -> Response:
+    async def report(self, request: Request) -> SelfReport:
         """Return this node's version and time, and with ``checks=true`` the results of its own checks."""
         with_checks, cached = (parse_boolean(name, request.query(name)) for name in ("checks", "cached"))
-        report = await self._reports.own(with_checks, cached)
-        return json_response(request, report, headers={"Cache-Control": "no-store"})
+        return await self._reports.own(with_checks, cached)
