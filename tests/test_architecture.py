@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import graphlib
+import inspect
 import re
 from collections.abc import Iterator
 from functools import cache
@@ -62,6 +63,9 @@ PURE = (
 READS_FILES = ("callfs.config.files", "callfs.config.references")
 USES_TWISTED = ("callfs.web.klein_adapter", "callfs.auth.attempts", "callfs.auth.passwords")
 """Modules in pure folders that need Deferreds or a logger, and are pure otherwise."""
+
+FRONT_END_IMPORTS = {"Filesystem", "Session", "OpenFile", "Listing", "LinkUse"}
+"""All that front ends import besides values: the entry point, the session, and the handles that they return."""
 
 COMMANDS_THAT_BUILD_A_NODE = (
     "callfs.cli.server",
@@ -281,3 +285,27 @@ def test_the_global_reactor_enters_at_the_top() -> None:
 def test_the_plugin_folder_is_a_namespace() -> None:
     """twisted.plugins is shared by many projects: an ``__init__.py`` there would hide all others."""
     assert not list((ROOT / "twisted").rglob("__init__.py"))
+
+
+def does_io(value: object) -> bool:
+    """Return whether a function is asynchronous or takes a context, or a class or module has such a function."""
+    if inspect.isfunction(value):
+        function = inspect.unwrap(value)
+        is_async = inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function)
+        return is_async or "context" in inspect.signature(function).parameters
+    members = vars(value).values() if inspect.isclass(value) or inspect.ismodule(value) else ()
+    return any(does_io(member) for member in members if inspect.isfunction(member))
+
+
+def test_front_ends_import_only_the_session_and_values() -> None:
+    """The API between nodes is not a front end: it serves storage and jobs to other nodes."""
+    found = set()
+    for module, path in MODULES.items():
+        if package(module) == "web" and folder(module) != "web/internal":
+            assert "filesystem.context" not in path.read_text(), module
+            for node in read(path)[1]:
+                origin = getattr(node, "module", "")
+                if origin.startswith(("callfs.fs", "callfs.storage", "callfs.jobs", "callfs.metadata")):
+                    values = {a.name: getattr(__import__(origin, fromlist=[a.name]), a.name) for a in node.names}
+                    found |= {name for name, value in values.items() if does_io(value)}
+    assert found == FRONT_END_IMPORTS

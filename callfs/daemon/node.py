@@ -44,10 +44,8 @@ from callfs.daemon.storage import (
 from callfs.daemon.tls.certificates import Certificates
 from callfs.daemon.tls.server_tls import ServerTLS
 from callfs.fs.accounts.lookups import KeyLookups
-from callfs.fs.changes.feed import ChangeFeed
 from callfs.fs.context import FileContext
 from callfs.fs.filesystem import Filesystem
-from callfs.fs.policies import Policies
 from callfs.fs.thumbnails.cache import Cache
 from callfs.fs.thumbnails.decoder import Decoder
 from callfs.fs.thumbnails.generator import Generator
@@ -254,11 +252,9 @@ class Node:
     reconciler: Reconciler
     scrubber: Scrubber
     reports: NodeReports
-    feed: ChangeFeed
     webhook_sender: Sender
     filesystem: Filesystem
     thumbnail_generator: Generator
-    policies: Policies
     keys: ApiKeys
     limits: RateLimits
     sign_in: SignIn
@@ -419,7 +415,7 @@ def build(
         metrics=metrics,
     )
     credentials = RequestAuthenticator(authenticator, needs_account)
-    feed = ChangeFeed(store, reactor)
+    feed = filesystem.changes
     guard = AddressGuard(reactor, config.webhooks.allowed_networks)
     sender = Sender(reactor, guard, webhook_secrets(config), CLOCK.likeliest, rfc3339)
     dispatcher = Dispatcher(
@@ -443,7 +439,7 @@ def build(
     )
     render = processes.metrics_renderer(metrics)
     sign_in = SignIn(config, reactor, filesystem, storage)
-    policies = Policies(storage, int(config.limits.max_retention))
+    filesystem.policies.max_keep = int(config.limits.max_retention)
     reports = NodeReports(config, storage, disk, bucket, peer_clients.client, queries, readiness)
     inspector = Inspector(
         storage, reports, monitor.raft_status, config.metadata_store.type, config.integrity.max_backup_age
@@ -467,11 +463,12 @@ def build(
     corruption = CorruptionAlarm(storage)
     metrics.error_listeners["blob_checksum_mismatch"] = lambda: reactor.callFromThread(corruption.report)
     thumbnail_generator = build_generator(thumbnail_cache, reactor, filesystem)
+    if config.thumbnails.enabled:
+        filesystem.thumbnails = Thumbnails(thumbnail_generator, processes.procedure)
+    filesystem.webhooks = Webhooks(store, feed, sender, wall_clock, secrets.token_bytes, dispatcher.kick)
     resources = _resources(
         config,
         filesystem,
-        Thumbnails(thumbnail_generator, processes.procedure) if config.thumbnails.enabled else None,
-        policies,
         storage,
         disk,
         peer_clients,
@@ -480,8 +477,6 @@ def build(
         metrics,
         readiness,
         render,
-        feed,
-        Webhooks(store, feed, sender, wall_clock, secrets.token_bytes, dispatcher.kick),
         credentials,
         sign_in,
         inspector,
@@ -544,11 +539,9 @@ def build(
         reconciler=reconciler,
         scrubber=scrubber,
         reports=reports,
-        feed=feed,
         webhook_sender=sender,
         filesystem=filesystem,
         thumbnail_generator=thumbnail_generator,
-        policies=policies,
         keys=keys,
         limits=limits,
         sign_in=sign_in,
@@ -563,8 +556,6 @@ def build(
 def _resources(
     config: Config,
     filesystem: Filesystem,
-    thumbnails: Thumbnails | None,
-    policies: Policies,
     storage: StorageContext,
     disk: LocalDisk | None,
     peer_clients: PeerClients,
@@ -573,15 +564,13 @@ def _resources(
     metrics: Metrics,
     readiness: ReadinessCheck,
     render: Render,
-    feed: ChangeFeed,
-    webhooks: Webhooks,
     credentials: RequestAuthenticator,
     sign_in: SignIn,
     inspector: Inspector,
 ) -> list[object]:
     instance_id = config.instance_discovery.instance_id
     base_path = urlsplit(config.external_url).path
-    files = FileResource(filesystem, config.server.max_upload_bytes, config.external_url, thumbnails)
+    files = FileResource(filesystem, config.server.max_upload_bytes, config.external_url)
     max_bytes = config.server.max_upload_bytes
     uploads = LocalUploads(filesystem, max_bytes, secrets.token_bytes, base_path)
     forwarder = PeerRequestForwarder(peer_clients.peers, config.server.file_op_timeout)
@@ -594,27 +583,25 @@ def _resources(
         DirectoryResource(filesystem, instance_id),
         SearchResource(filesystem, instance_id),
         LinkResource(filesystem, external_url=config.external_url, limits=link_limits, metrics=metrics),
-        DownloadResource(
-            filesystem, limits=link_limits, metrics=metrics, base_path=base_path, thumbnails=thumbnails
-        ),
+        DownloadResource(filesystem, limits=link_limits, metrics=metrics, base_path=base_path),
         # This comes second, because its pattern also matches a URL without a path.
-        BrowseResource(filesystem, limits=link_limits, metrics=metrics, base_path=base_path, thumbnails=thumbnails),
+        BrowseResource(filesystem, limits=link_limits, metrics=metrics, base_path=base_path),
         LinkUploadResource(filesystem, limits=link_limits, metrics=metrics, max_upload_bytes=max_bytes),
         SessionResource(keys.sessions, wall_clock, base_path),
         UserResource(filesystem, lambda user: keys.counts[user]),
         GroupResource(filesystem),
         KeyResource(filesystem, keys.signing),
-        ChangeResource(feed, credentials.reauthenticate),
+        ChangeResource(filesystem, credentials.reauthenticate),
         *sign_in.resources,
-        WebhookResource(webhooks),
+        WebhookResource(filesystem),
         HistoryResource(filesystem, instance_id),
-        PolicyResource(filesystem, policies),
+        PolicyResource(filesystem),
         GrantResource(filesystem),
         EndpointResource(config),
-        PublicResource(filesystem, link_limits, base_path, thumbnails),
+        PublicResource(filesystem, link_limits, base_path),
         UsageResource(filesystem),
         ImportResource(filesystem.imports),
-        StatusResource(inspector),
+        StatusResource(inspector.assess, inspector.nodes),
         HealthResource(readiness),
         MetricsResource(render),
         InternalBlobResource(

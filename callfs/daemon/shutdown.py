@@ -51,7 +51,7 @@ class Shutdown:
         workers_stopped = node.processes.stop(self._remaining_seconds())
         site_stopped = node.site.stop(self._remaining_seconds())
         first_jobs_stopped = self._stop_jobs(node.jobs.stopping_first)
-        node.feed.stop()  # the site would otherwise wait for the long polls
+        node.filesystem.changes.stop()  # the site would otherwise wait for the long polls
         await gatherResults([site_stopped, node.transfers.stop(), workers_stopped])
         await first_jobs_stopped
         await node.metrics_site.stop(0)

@@ -8,6 +8,7 @@ from callfs.backends.interfaces import IBlobReader, IPartialUploadStore
 from callfs.fs import read, write_locks
 from callfs.fs.accounts.registry import Accounts
 from callfs.fs.buckets.service import Buckets
+from callfs.fs.changes.feed import ChangeFeed
 from callfs.fs.context import FileContext
 from callfs.fs.grants import Grants
 from callfs.fs.history.service import History
@@ -15,10 +16,13 @@ from callfs.fs.imports.service import Imports
 from callfs.fs.links import links
 from callfs.fs.links.shared import SharedLinks
 from callfs.fs.links.tokens import LinkTokens
+from callfs.fs.policies import Policies
 from callfs.fs.session import Session
+from callfs.fs.thumbnails.service import Thumbnails
 from callfs.fs.types import OpenFile
 from callfs.fs.uploads.unfinished import UnfinishedUploads
 from callfs.fs.usage_reports import UsageReports
+from callfs.fs.webhooks.registry import Webhooks
 from callfs.fs.write.pipeline import Recheck
 from callfs.metadata.commands import WriteLock
 from callfs.model import Inode, Principal, Shard
@@ -41,7 +45,14 @@ class Filesystem:
     :ivar grants: the access settings of directories.
     :ivar history: the deleted and overwritten content that is retained.
     :ivar usage: the usage of directories and users.
+    :ivar policies: the storage policies, history policies and quotas of directories.
+    :ivar changes: the change feed.
+    :ivar webhooks: the registry of webhooks. The daemon sets it, because it depends on the delivery job.
+    :ivar thumbnails: the thumbnails of images. The daemon sets it if they are enabled.
     """
+
+    webhooks: Webhooks
+    thumbnails: Thumbnails | None = None
 
     def __init__(
         self,
@@ -61,6 +72,8 @@ class Filesystem:
         self.buckets = Buckets(context)
         self.history = History(context, lambda: tokens.derived_key(b"history cursors"))
         self.usage = UsageReports(context, self.history)
+        self.policies = Policies(context)
+        self.changes = ChangeFeed(context.metadata, context.clock)
         self.accounts = Accounts(context, self.links.revoke_of, self.uploads.remove_expired_soon)
 
     def session(self, principal: Principal, recheck: Recheck | None = None) -> Session:

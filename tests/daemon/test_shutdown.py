@@ -67,12 +67,13 @@ class TestTakingDown(SynchronousTestCase):
         return SimpleNamespace(
             processes=SimpleNamespace(stop=self.step("processes")),
             site=SimpleNamespace(stop=self.step("site")),
-            feed=SimpleNamespace(stop=self.step("feed")),
             metrics_site=SimpleNamespace(stop=self.step("metrics site")),
             thumbnail_generator=SimpleNamespace(stop=self.step("thumbnails")),
             transfers=SimpleNamespace(stop=self.step("transfers"), abort=self.step("transfers cut")),
             filesystem=SimpleNamespace(
-                wait_for_background_tasks=uploads, uploads=SimpleNamespace(stop=self.step("unfinished uploads"))
+                changes=SimpleNamespace(stop=self.step("feed")),
+                wait_for_background_tasks=uploads,
+                uploads=SimpleNamespace(stop=self.step("unfinished uploads")),
             ),
             jobs=jobs,
             disk=SimpleNamespace(

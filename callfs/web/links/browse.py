@@ -16,7 +16,6 @@ from msgspec import UNSET, Struct, UnsetType
 from callfs import paths
 from callfs.errors import FileNotFound, NotFound, PermissionDenied
 from callfs.fs.filesystem import Filesystem
-from callfs.fs.thumbnails.service import Thumbnails
 from callfs.fs.types import FoundLink
 from callfs.model import Inode, InodeType, LinkKind
 from callfs.telemetry.metrics import Metrics
@@ -82,7 +81,6 @@ class BrowseResource:
     Routes that list and serve the entries below the directory of a download link.
 
     :param base_path: the path of ``server.external_url``, such as ``/store``, which prefixes every URL.
-    :param thumbnails: ``None`` if thumbnails are disabled.
     """
 
     router = Klein()
@@ -95,12 +93,11 @@ class BrowseResource:
         limits: LinkLimits,
         metrics: Metrics,
         base_path: str = "",
-        thumbnails: Thumbnails | None = None,
     ) -> None:
         self._links = filesystem.links
-        self._gate = LinkGate(filesystem.links, limits, metrics, base_path)
-        self._transfers = LinkTransfers(filesystem, metrics, thumbnails)
-        self._has_thumbnails = thumbnails is not None
+        self._gate = LinkGate(filesystem, limits, metrics, base_path)
+        self._transfers = LinkTransfers(filesystem, metrics)
+        self._has_thumbnails = filesystem.thumbnails is not None
 
     @route(router, PATTERN, methods=("GET", "HEAD"), access=Access.PUBLIC, parameters=PARAMETERS)
     @Operation(

@@ -14,7 +14,6 @@ from klein import Klein
 from callfs import paths
 from callfs.errors import BadRequest
 from callfs.fs.filesystem import Filesystem
-from callfs.fs.thumbnails.service import Thumbnails
 from callfs.fs.types import FoundLink
 from callfs.model import LinkKind
 from callfs.telemetry.metrics import Metrics
@@ -47,7 +46,6 @@ class DownloadResource:
     Routes that serve a link's file or directory to anyone who has the token.
 
     :param base_path: the path of ``server.external_url``, such as ``/store``, which prefixes every URL.
-    :param thumbnails: ``None`` if thumbnails are disabled.
     """
 
     router = Klein()
@@ -60,12 +58,11 @@ class DownloadResource:
         limits: LinkLimits,
         metrics: Metrics,
         base_path: str = "",
-        thumbnails: Thumbnails | None = None,
     ) -> None:
         self._links = filesystem.links
-        self._gate = LinkGate(filesystem.links, limits, metrics, base_path)
-        self._transfers = LinkTransfers(filesystem, metrics, thumbnails)
-        self._has_thumbnails = thumbnails is not None
+        self._gate = LinkGate(filesystem, limits, metrics, base_path)
+        self._transfers = LinkTransfers(filesystem, metrics)
+        self._has_thumbnails = filesystem.thumbnails is not None
 
     @route(router, PATTERN, methods=("GET", "HEAD"), access=Access.PUBLIC, parameters=READ_PARAMETERS)
     @Operation(

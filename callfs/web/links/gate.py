@@ -19,7 +19,7 @@ from callfs.errors import (
     PayloadTooLarge,
     PermissionDenied,
 )
-from callfs.fs.links.shared import SharedLinks
+from callfs.fs.filesystem import Filesystem
 from callfs.fs.types import FoundLink
 from callfs.telemetry.metrics import LinkConsumption, Metrics
 from callfs.web.errors import error_response
@@ -75,8 +75,8 @@ class LinkGate:
     :param base_path: the path of ``server.external_url``, such as ``/store``, which prefixes every URL.
     """
 
-    def __init__(self, links: SharedLinks, limits: LinkLimits, metrics: Metrics, base_path: str) -> None:
-        self._links = links
+    def __init__(self, filesystem: Filesystem, limits: LinkLimits, metrics: Metrics, base_path: str) -> None:
+        self._links = filesystem.links
         self._limits = limits
         self._metrics = metrics
         self._base_path = base_path.rstrip("/")

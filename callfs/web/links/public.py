@@ -12,7 +12,6 @@ from msgspec.structs import replace
 from callfs import paths
 from callfs.errors import FileNotFound, NotADirectory, NotAFile, PermissionDenied
 from callfs.fs.filesystem import Filesystem
-from callfs.fs.thumbnails.service import Thumbnails
 from callfs.grants import ANYONE, settings_of
 from callfs.model import Inode, Level, Principal
 from callfs.permissions import may_read_entry
@@ -37,20 +36,16 @@ class PublicResource:
 
     :param limits: the rate limits of links, which also apply to archives and thumbnails.
     :param base_path: the path of ``server.external_url``, such as ``/store``, which prefixes every URL.
-    :param thumbnails: ``None`` if thumbnails are disabled.
     """
 
     router = Klein()
     runs_in_workers = True
 
-    def __init__(
-        self, filesystem: Filesystem, limits: LinkLimits, base_path: str = "", thumbnails: Thumbnails | None = None
-    ) -> None:
+    def __init__(self, filesystem: Filesystem, limits: LinkLimits, base_path: str = "") -> None:
         self._limits = limits
-        self._thumbnails = thumbnails
         self._filesystem = filesystem
         self._root = base_path.rstrip("/") + "/"
-        self._presentation = gallery.Presentation(root=self._root, has_thumbnails=thumbnails is not None)
+        self._presentation = gallery.Presentation(root=self._root, has_thumbnails=filesystem.thumbnails is not None)
 
     @route(router, "/public/{path}", methods=("GET", "HEAD"), access=Access.PUBLIC, parameters=PARAMETERS)
     @Operation(
@@ -71,7 +66,7 @@ class PublicResource:
                 raise NotADirectory(request.path)
             if is_thumbnail_request(request):
                 self._limits.check_use(request.client_address, is_embedded=True)
-                return await thumbnail_response(self._thumbnails, request, access.inode)
+                return await thumbnail_response(self._filesystem, request, access.inode)
             if access.inode.is_directory:
                 if directory_archive.is_requested(request):
                     return await self._archive(request, access.inode)

@@ -11,7 +11,6 @@ from callfs import paths
 from callfs.errors import BadRequest, LinkExpired, LinkNotFound, LinkUsed, NotAFile, ServiceUnavailable
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.links.use import LinkUse
-from callfs.fs.thumbnails.service import Thumbnails
 from callfs.fs.types import FoundLink, OpenFile
 from callfs.model import UNLIMITED_USES, ByteRange, Delivery, Inode, LinkKind
 from callfs.telemetry.metrics import Metrics
@@ -32,8 +31,7 @@ _PUBLIC_HEADERS = ("X-CallFS-Type", "X-CallFS-Size", "X-CallFS-MTime")
 class LinkTransfers:
     """A builder of the responses that deliver content through a link."""
 
-    def __init__(self, filesystem: Filesystem, metrics: Metrics, thumbnails: Thumbnails | None) -> None:
-        self._thumbnails = thumbnails
+    def __init__(self, filesystem: Filesystem, metrics: Metrics) -> None:
         self._filesystem = filesystem
         self._links = filesystem.links
         self._metrics = metrics
@@ -76,7 +74,7 @@ class LinkTransfers:
         if found.link.terms.max_uses != UNLIMITED_USES and not self._links.counts_uses:
             raise ServiceUnavailable("thumbnails cannot be counted until all nodes have been upgraded")
         request.audit.path, request.audit.link_of = inode.path, found.link.created_by
-        response = await thumbnail_response(self._thumbnails, request, inode)
+        response = await thumbnail_response(self._filesystem, request, inode)
         if response.body and (use := await self._links.begin_use(found)) is not None:
             use.end(completed=True)
         return response

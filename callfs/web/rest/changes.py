@@ -10,8 +10,9 @@ from klein import Klein
 from msgspec import UNSET, Meta, Struct, UnsetType
 
 from callfs.errors import BadRequest
-from callfs.fs.changes.feed import MAX_CHANGES, ChangeFeed
+from callfs.fs.changes.feed import MAX_CHANGES
 from callfs.fs.feed_entries import Cursor
+from callfs.fs.filesystem import Filesystem
 from callfs.model import Principal
 from callfs.web.messages import Request
 from callfs.web.query import Parameter
@@ -77,8 +78,8 @@ class ChangeResource:
     router = Klein()
     runs_in_workers = True
 
-    def __init__(self, feed: ChangeFeed, authenticate: Callable[[str | None], Awaitable[Principal]]) -> None:
-        self._feed = feed
+    def __init__(self, filesystem: Filesystem, authenticate: Callable[[str | None], Awaitable[Principal]]) -> None:
+        self._feed = filesystem.changes
         self._authenticate = authenticate
 
     @route(router, "/v1/changes/{path}", parameters=(_CURSOR, _WAIT, _LIMIT), long_poll=True)

@@ -11,7 +11,7 @@ from msgspec import UNSET, Struct, UnsetType
 
 from callfs.errors import BadRequest
 from callfs.fs.filesystem import Filesystem
-from callfs.fs.policies import EffectiveValue, Policies, PolicyView
+from callfs.fs.policies import EffectiveValue, PolicyView
 from callfs.fs.policies import PolicyChange as Change
 from callfs.metadata.history.policy import HistoryPolicy
 from callfs.metadata.storage.policy import MAX_S3_AFTER, MAX_SHARDS_FROM, MAX_SURVIVE, StoragePolicy
@@ -196,9 +196,9 @@ class PolicyResource:
 
     router = Klein()
 
-    def __init__(self, filesystem: Filesystem, policies: Policies) -> None:
+    def __init__(self, filesystem: Filesystem) -> None:
         self._filesystem = filesystem
-        self._policies = policies
+        self._policies = filesystem.policies
 
     @route(router, "/v1/policies", access=Access.ADMIN, action="list policies", parameters=(CURSOR,))
     @Operation("listPolicies", "directories", errors=(400,))

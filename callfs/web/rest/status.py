@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Literal
+from collections.abc import Awaitable, Callable
+from typing import Annotated, Any, Literal
 
 from klein import Klein
 from msgspec import Meta, Struct
 
-from callfs.jobs.health.inspector import Inspector
-from callfs.storage.findings import SUMMARIES, Verdict
+from callfs.storage.findings import SUMMARIES, Assessment, Verdict
 from callfs.web.messages import Request
 from callfs.web.routing import Access, Operation, route
 from callfs.web.schemas import DateTime
@@ -93,8 +93,13 @@ class StatusResource:
 
     router = Klein()
 
-    def __init__(self, inspector: Inspector) -> None:
-        self._inspector = inspector
+    def __init__(
+        self,
+        assess: Callable[[], Awaitable[Assessment]],
+        probe_nodes: Callable[[], Awaitable[list[dict[str, Any]]]],
+    ) -> None:
+        self._assess = assess
+        self._probe_nodes = probe_nodes
 
     @route(router, "/v1/status", access=Access.ADMIN, action="read the status")
     @Operation("readStatus", "system")
@@ -105,12 +110,12 @@ class StatusResource:
         Assesses the redundancy and runs the checks of callfs doctor on every node. This takes at most 20 seconds.
         The status is 200 whatever the verdict is.
         """
-        fields = (await self._inspector.assess()).as_json()
+        fields = (await self._assess()).as_json()
         return Status(**fields | {"findings": [Finding(**each) for each in fields["findings"]]})
 
     @route(router, "/v1/nodes", access=Access.ADMIN, action="list nodes")
     @Operation("listNodes", "system")
     async def nodes(self, request: Request) -> _Nodes:
         """Probe and list the nodes."""
-        found = await self._inspector.nodes()
+        found = await self._probe_nodes()
         return _Nodes([Node(**each | {"last_seen_at": rfc3339(each["last_seen_at"])}) for each in found])

@@ -9,8 +9,8 @@ from msgspec import Struct
 from msgspec.structs import asdict
 
 from callfs.client.webhooks import without_password
+from callfs.fs.filesystem import Filesystem
 from callfs.fs.webhooks.registry import HookStatus
-from callfs.fs.webhooks.registry import Webhooks as WebhookRegistry
 from callfs.fs.webhooks.sender import MAX_URL_LENGTH
 from callfs.paths import ROOT, canonical
 from callfs.web.bodies import JsonBody, reject_body
@@ -91,8 +91,8 @@ class WebhookResource:
 
     router = Klein()
 
-    def __init__(self, webhooks: WebhookRegistry) -> None:
-        self._webhooks = webhooks
+    def __init__(self, filesystem: Filesystem) -> None:
+        self._webhooks = filesystem.webhooks
 
     @route(router, "/v1/webhooks", methods=("POST",), access=Access.ADMIN, action=_MANAGE, status=201)
     @Operation("addWebhook", "changes", errors=(409, 504, 507))

@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 import msgspec
 
 from callfs.errors import FileNotFound
-from callfs.fs.buckets.service import Buckets
+from callfs.fs.filesystem import Filesystem
 from callfs.model import Level
 from callfs.web.links.public import VISITOR
 from callfs.web.messages import Response
@@ -71,11 +71,11 @@ def _matches(pattern: str, text: str) -> bool:
     return text.startswith(prefix) and text[len(prefix) :].endswith(suffix) if wildcard else text == pattern
 
 
-async def _rules(buckets: Buckets, name: str) -> list[Rule]:
+async def _rules(filesystem: Filesystem, name: str) -> list[Rule]:
     """Return the rules of a bucket, or none if it does not exist. Browsers apply them before anyone signs in."""
     try:
-        stored = keys.is_bucket_name(name) and await buckets.setting(
-            await buckets.find(VISITOR, "/" + name), _SETTING
+        stored = keys.is_bucket_name(name) and await filesystem.buckets.setting(
+            await filesystem.buckets.find(VISITOR, "/" + name), _SETTING
         )
     except FileNotFound:
         return []
@@ -89,15 +89,15 @@ def _first_match(rules: list[Rule], origin: str, method: str, headers: Sequence[
 
 
 async def response_headers(
-    buckets: Buckets, bucket: str, method: str, headers: Mapping[str, str]
+    filesystem: Filesystem, bucket: str, method: str, headers: Mapping[str, str]
 ) -> dict[str, str]:
     """Return the CORS headers for the response to a request that has an ``Origin``."""
-    rules = await _rules(buckets, bucket)
+    rules = await _rules(filesystem, bucket)
     found = _first_match(rules, headers["origin"], headers.get("access-control-request-method", method))
     return found or (_VARY if rules else {})
 
 
-async def preflight(buckets: Buckets, bucket: str, headers: Mapping[str, str]) -> Response:
+async def preflight(filesystem: Filesystem, bucket: str, headers: Mapping[str, str]) -> Response:
     """Respond to OPTIONS. A signature in the URL is not checked, because it is that of the actual request."""
     origin, method = headers.get("origin"), headers.get("access-control-request-method")
     if not origin:
@@ -107,7 +107,7 @@ async def preflight(buckets: Buckets, bucket: str, headers: Mapping[str, str]) -
     requested = [name for name in tokens(headers.get("access-control-request-headers")) if name]
     if len(requested) > MAX_HEADERS:
         raise S3Error("BadRequest", f"a request cannot have more than {MAX_HEADERS} headers")
-    rules = await _rules(buckets, bucket)
+    rules = await _rules(filesystem, bucket)
     if found := _first_match(rules, origin, method, requested):
         return Response(headers=found)
     problem = (

@@ -65,16 +65,16 @@ class S3FrontEnd(FrontEnd):
         services, head = self._services, incoming.head
         if head.body_length == 0 and "expect" in head.headers:
             incoming.body.request()  # without 100 Continue, older botocore misreads the connection's next response
-        store = services.filesystem.buckets
-        store.check_available()
+        filesystem = services.filesystem
+        filesystem.buckets.check_available()
         address = keys.address_of(head.host, head.path, services.settings.domains)
         cross_origin: Mapping[str, str] = {}
         if head.method == "OPTIONS":
             incoming.route = "s3:Preflight"
-            response = await cors.preflight(store, address.bucket, head.headers)
+            response = await cors.preflight(filesystem, address.bucket, head.headers)
         else:
             if "origin" in head.headers:
-                cross_origin = await cors.response_headers(store, address.bucket, head.method, head.headers)
+                cross_origin = await cors.response_headers(filesystem, address.bucket, head.method, head.headers)
             try:
                 response = await self._dispatch(incoming, address)
             except CallFSError as error:

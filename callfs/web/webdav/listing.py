@@ -82,7 +82,7 @@ async def propfind(
         nearby = [lock for path in (*paths.ancestors(entry.path), entry.path) for lock in locks.get(path, ())]
         return active_locks(entry, nearby, now, base_path)
 
-    space = DirectorySpace(filesystem.usage, request.principal, disk_space)
+    space = DirectorySpace(filesystem, request.principal, disk_space)
     extra: dict[str, PropertyGetter] = {
         **space.getters(),
         LOCK_DISCOVERY: lock_discovery,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from callfs.fs.usage_reports import UsageReports
+from callfs.fs.filesystem import Filesystem
 from callfs.metadata.quotas import own_quota
 from callfs.model import Inode, Principal
 from callfs.web.webdav.properties import QUOTA_AVAILABLE, QUOTA_USED, PropertyGetter, PropertySelection
@@ -17,8 +17,8 @@ class DirectorySpace:
     :param disk_space: the free and used bytes on this node's disk, if known. They apply where no quota does.
     """
 
-    def __init__(self, reports: UsageReports, principal: Principal, disk_space: tuple[int, int] | None) -> None:
-        self._reports = reports
+    def __init__(self, filesystem: Filesystem, principal: Principal, disk_space: tuple[int, int] | None) -> None:
+        self._reports = filesystem.usage
         self._principal = principal
         self._disk_space = disk_space
         self._under_quota: dict[str, tuple[int, int] | None] = {}

@@ -20,7 +20,6 @@ from callfs.errors import (
     PermissionDenied,
 )
 from callfs.fs.filesystem import Filesystem
-from callfs.fs.thumbnails.service import Thumbnails
 from callfs.fs.write.spec import WriteSpec
 from callfs.metadata.commands import Written
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
@@ -83,7 +82,6 @@ class FileResource:
 
     :param max_upload_bytes: the maximum body size. Larger bodies are rejected with 413.
     :param external_url: the base URL that clients use. Its path, such as ``/store``, is the prefix of ``Location``.
-    :param thumbnails: ``None`` if thumbnails are disabled.
     """
 
     router = Klein()
@@ -94,9 +92,7 @@ class FileResource:
         filesystem: Filesystem,
         max_upload_bytes: int,
         external_url: str = "",
-        thumbnails: Thumbnails | None = None,
     ) -> None:
-        self._thumbnails = thumbnails
         self._filesystem = filesystem
         self._instance_id = filesystem.instance_id
         self._max_upload_bytes = max_upload_bytes
@@ -122,7 +118,7 @@ class FileResource:
         if request.parameters:
             as_attachment = parse_boolean("download", request.query("download"))
             if is_thumbnail_request(request):
-                return await thumbnail_response(self._thumbnails, request, await self._stat(request))
+                return await thumbnail_response(self._filesystem, request, await self._stat(request))
             if parse_boolean("manifest", request.query("manifest")):
                 return await self._manifest(request)
             selected = selected_paths(request)

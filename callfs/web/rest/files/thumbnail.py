@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import Annotated
 
 from callfs.errors import BadRequest
-from callfs.fs.thumbnails.service import Thumbnails, order_for
+from callfs.fs.filesystem import Filesystem
+from callfs.fs.thumbnails.service import order_for
 from callfs.fs.thumbnails.types import SIZES
 from callfs.model import Inode
 from callfs.web.messages import Policy, Request, Response
@@ -27,11 +28,12 @@ def is_thumbnail_request(request: Request) -> bool:
     return THUMBNAIL.name in request.parameters
 
 
-async def thumbnail_response(thumbnails: Thumbnails | None, request: Request, inode: Inode) -> Response:
+async def thumbnail_response(filesystem: Filesystem, request: Request, inode: Inode) -> Response:
     """
-    Build the response to a GET or HEAD request for a thumbnail. Raises the errors of :meth:`Thumbnails.get`.
+    Build the response to a GET or HEAD request for a thumbnail.
 
-    :param thumbnails: ``None`` if thumbnails are disabled.
+    Raises the errors of :meth:`callfs.fs.thumbnails.service.Thumbnails.get`.
+
     :param inode: the file, for which the caller has checked the permission to download.
     """
     size = _SIZES.get(request.parameters[THUMBNAIL.name])
@@ -39,7 +41,7 @@ async def thumbnail_response(thumbnails: Thumbnails | None, request: Request, in
         raise BadRequest(f"thumbnail must be one of {', '.join(_SIZES)}")
     if "archive" in request.parameters or "manifest" in request.parameters:
         raise BadRequest("thumbnail can't be combined with archive or manifest")
-    if thumbnails is None:
+    if (thumbnails := filesystem.thumbnails) is None:
         raise BadRequest("thumbnails are disabled on this node; see thumbnails.enabled")
     user = request.principal.user
     order = order_for(inode, size, f"user {user}" if user else request.client_address)
