@@ -5,7 +5,6 @@ Resumable uploads, which span several requests, possibly days apart. The data st
 - ``plan``: the parameters that a client specified when it created an upload
 - ``publish``: turns a complete upload into a file
 - ``intake``: appends a request body to an upload
-- ``concatenation``: joins several parts into one file
 - ``reservations``: checks uploads against quotas
 - ``errors``: the errors, in the form that tus clients expect
 - ``takeover_lock``: limits an upload to one request at a time
