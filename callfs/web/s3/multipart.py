@@ -7,6 +7,8 @@ from collections.abc import Sequence
 from contextlib import aclosing, closing
 from urllib.parse import quote
 
+from msgspec.structs import replace
+
 from callfs.errors import CallFSError
 from callfs.fs.buckets.multipart import MultipartUpload
 from callfs.fs.write.spec import Source, WriteSpec
@@ -94,9 +96,10 @@ async def upload_part(request: S3Request) -> Response:
         raise S3Error(
             "InvalidRequest", f"the upload needs {algorithm} checksums, but the part has {digests.declared}"
         )
-    part = await _put_part(
-        request, upload, number, *await receive(request, digests, WriteSpec(preconditions=IN_BUCKET))
-    )
+    # A part is a range of its object, so Content-Range does no harm here.
+    spec = write_options.S3_OBJECT.parse({**request.headers, "content-range": ""})
+    spec, source = await receive(request, digests, replace(spec, preconditions=IN_BUCKET))
+    part = await _put_part(request, upload, number, spec, source)
     headers = {"ETag": etag_of(part)}
     if (checksum := checksum_of(part)) is not None:
         headers[checksums.header_name(checksum.algorithm)] = checksum.value

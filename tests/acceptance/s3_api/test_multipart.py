@@ -113,6 +113,16 @@ def test_a_damaged_part_is_not_stored(s3, bucket):
     assert "Parts" not in s3.list_parts(**upload.target)
 
 
+def test_a_part_is_checked_against_the_standard_headers(s3, raw, bucket):
+    upload = Upload.begin(s3, bucket)
+    target = f"/{bucket}/key?uploadId={upload.target['UploadId']}&partNumber=1"
+    for wrong in ({"Content-Digest": f"sha-256=:{encoded(bytes(32))}:"}, {"X-Expected-Entity-Length": "99"}):
+        assert raw("PUT", target, LAST, wrong).status == 400
+    assert "Parts" not in s3.list_parts(**upload.target)
+    right = {"Content-Digest": f"sha-256=:{encoded(hashlib.sha256(LAST).digest())}:"}
+    assert raw("PUT", target, LAST, right | {"Content-Range": "bytes 0-12/99"}).status == 200
+
+
 def test_a_composite_checksum(s3, bucket):
     upload = Upload.begin(s3, bucket, ChecksumAlgorithm="SHA256")
     with refused(400, "InvalidRequest"):
