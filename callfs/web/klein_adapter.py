@@ -157,25 +157,26 @@ class KleinRequest:
         for variable, value in self._context.items():
             variable.set(value)
         # Klein's closures form a cycle, which must not keep the bodies alive until the garbage collector runs.
-        outcome = self._outcome
-        del self._outcome, self._serve
-        if isinstance(outcome, Failure):
-            outcome.raiseException()
-        return outcome
+        try:
+            if isinstance(self._outcome, BaseException):
+                raise self._outcome  # a local variable would form another cycle through the traceback
+            return self._outcome
+        finally:
+            del self._outcome, self._serve
 
     async def run(self, entry: Route, function: Any, captures: Mapping[str, str]) -> None:
         """Run a route. Its errors bypass Klein, which would log those that follow a disconnect as bugs."""
         try:
             self._outcome = await self._serve(entry, function, captures)
-        except Exception:
-            self._outcome = Failure()
+        except Exception as error:
+            self._outcome = error
         self._context = copy_context()
         if self._is_disconnected:
             self.finish()  # Klein finishes only a request whose client is still connected
 
     def processingFailed(self, failure: Failure) -> None:
         """Record an error that an error handler of the app raised. Klein then calls :meth:`finish`."""
-        self._outcome = failure
+        self._outcome = failure.value
 
     def finish(self) -> None:
         """End :meth:`render`."""

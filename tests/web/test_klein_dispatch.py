@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import contextlib
+import gc
 import inspect
 import re
 import threading
+import weakref
 from collections.abc import AsyncIterator
 from itertools import product
 from typing import Any
 
 import pytest
+from klein import Klein
 from twisted.internet import reactor
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.threads import deferToThread
@@ -18,11 +22,12 @@ from twisted.logger import Logger
 from callfs.auth.authenticator import ApiKeys, Authenticator
 from callfs.errors import BadRequest
 from callfs.telemetry import tracing
+from callfs.web.application import Application, Match
 from callfs.web.credentials import RequestAuthenticator
 from callfs.web.front_end import RestFrontEnd
 from callfs.web.internal.blobs import InternalBlobResource
 from callfs.web.messages import Request, Response
-from callfs.web.routing import route_table
+from callfs.web.routing import route, route_table
 from callfs.web.server.http.context import SiteSettings
 from callfs.web.server.site import CallFSSite
 from callfs.web.webdav.front_end import WebdavFrontEnd
@@ -41,6 +46,33 @@ def is_called_by_klein() -> bool:
         (frame.frame.f_globals["__name__"].partition(".")[0], frame.function) == ("klein", "render")
         for frame in inspect.stack(0)
     )
+
+
+def test_a_failed_route_frees_its_memory_without_the_garbage_collector() -> None:
+    class Resource:
+        router = Klein()
+
+        @route(router, "/batch")
+        async def batch(self, request: Request) -> Response:
+            return Response()
+
+    references = []
+
+    async def refuse(match: Match) -> None:
+        body = memoryview(b"a large batch")
+        references.append(weakref.ref(body))
+        raise BadRequest("refused")
+
+    async def request() -> None:
+        with contextlib.suppress(BadRequest):
+            await Application([Resource()]).dispatch("GET", "/batch", refuse)
+
+    gc.disable()
+    try:
+        Deferred.fromCoroutine(request())
+        assert [each() for each in references] == [None]
+    finally:
+        gc.enable()
 
 
 class DispatchTests(SiteCase):
