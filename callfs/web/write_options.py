@@ -38,7 +38,7 @@ ETAGS = (
     Parameter("If-None-Match", "Proceed only if the entity tag is none of these; * requires a new path."),
 )
 DATE = (Parameter("If-Unmodified-Since", "Proceed only if there has been no change since this HTTP date."),)
-LOCK_TOKENS = (Parameter("If", "The tokens of WebDAV locks that the sender holds."),)
+LOCK_TOKENS = (Parameter("If", "The tokens of WebDAV locks that the sender holds, and optionally an entity tag."),)
 IF_PRIVATE = (
     Parameter(
         "X-CallFS-If-Private",
@@ -98,6 +98,7 @@ _METADATA_PREFIX = "x-callfs-meta-"
 _PLACEMENT_NAMES = {
     header.name.lower(): parameter.name for header, parameter in zip(PLACEMENT, PLACEMENT_PARAMETERS, strict=True)
 }
+_RANGE_START = re.compile(r"[^0-9]*0*([0-9]{1,20})-")
 _MODE = re.compile(r"[0-7]{3,4}")
 _NOTHING: Mapping[str, Options] = MappingProxyType({})
 _NO_PARAMETERS: Mapping[str, str] = MappingProxyType({})
@@ -175,7 +176,7 @@ class WriteOptions:
 
 _WHOLE_FILE = {"send the whole file": RANGE}  # RFC 9110, section 14.5: a part must not be stored as the whole
 _OWNCLOUD = {"it belongs to ownCloud's dialect of WebDAV": OC_MTIME}
-_NO_BODY = {"they describe the request's empty body": CHECKS}
+_NO_BODY = {"they describe the request's own body, which is not the file": CHECKS}
 
 FILE = WriteOptions(
     honors=CONDITIONS + IF_PRIVATE + CHECKS + TYPE + STORED + TAGS + MODE + MTIME + PLACEMENT,
@@ -246,7 +247,7 @@ S3_OBJECT = WriteOptions(
 S3_WITHOUT_BODY = WriteOptions(
     native=ETAGS + DATE + TYPE + STORED, refuses=_S3_REFUSES, ignores=_S3_IGNORES | _NO_BODY
 )
-"""CopyObject and CreateMultipartUpload."""
+"""Copies, and the requests that create and complete a multipart upload."""
 S3_FORM = WriteOptions(
     refuses=_S3_REFUSES | {"send the condition as a field of the form": ETAGS + DATE},
     ignores=_S3_IGNORES | {"they describe the form; the file's own are among its fields": CHECKS + TYPE + STORED},
@@ -308,6 +309,12 @@ def parse_mtime(text: str, field: str = "mtime") -> int:
     if timestamp is None:
         raise BadRequest(f'{field} must be an RFC 3339 date and time, for example "2026-01-31T08:15:00Z"')
     return timestamp
+
+
+def range_start(headers: Mapping[str, str]) -> int | None:
+    """Return the offset that ``Content-Range`` declares for a body that is legitimately a part of a file."""
+    found = _RANGE_START.match(headers.get("content-range", ""))
+    return None if found is None else int(found[1])
 
 
 def source_of(request: Request, max_bytes: int) -> Source:

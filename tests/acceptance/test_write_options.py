@@ -223,6 +223,24 @@ def test_lock_tokens(requests, declared, kind):
     assert requests.client.exists(requests.path) != is_ignored
 
 
+@pytest.mark.parametrize("kind", ["put", "copy_from", "tus", "websocket", "webdav_put"])
+def test_an_entity_tag_in_the_if_header(requests, kind):
+    send, client = getattr(requests, kind), requests.client
+    etag = client.head(client.stored(requests.path, OLD))["ETag"]
+    assert not send({"If": '(["other"])'})
+    assert not send({"If": f"(Not [{etag}])"})
+    assert client.content(requests.path) == OLD
+    assert send({"If": f"([{etag}])"})
+
+
+def test_a_tus_request_must_not_contradict_its_offset(requests):
+    url = tus.begun(requests.client, len(CONTENT), path=requests.path)
+    assert tus.add(requests.client, url, 0, CONTENT[5:], {"Content-Range": "bytes 5-9/10"}).status == 400
+    assert tus.add(requests.client, url, 0, CONTENT[:5], {"Content-Range": "bytes 0-4/10"}).status == 204
+    assert tus.add(requests.client, url, 5, CONTENT[5:], {"Content-Range": "bytes 5-9/10"}).status == 204
+    assert requests.client.content(requests.path) == CONTENT
+
+
 def test_no_request_ignores_an_option_that_prevents_a_loss():
     for name, declared in DECLARED.items():
         needed = write_options.ETAGS + write_options.DATE + (() if "DIRECTORY" in name else write_options.RANGE)

@@ -69,7 +69,8 @@ class LinkUploadResource:
         {201: "Stored."},
         summary="Upload a new file to the directory of a link",
         description="The file belongs to the link's creator. Existing files are never replaced.",
-        errors=(400, 403, 404, 409, 410, 413, 415, 429, 507),
+        errors=(400, 403, 404, 409, 410, 412, 413, 415, 429, 507),
+        headers=write_options.LINK.honors,
         captures=TOKEN_AND_PATH,
         body=BYTES,
     )

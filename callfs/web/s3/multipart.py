@@ -96,7 +96,10 @@ async def upload_part(request: S3Request) -> Response:
         raise S3Error(
             "InvalidRequest", f"the upload needs {algorithm} checksums, but the part has {digests.declared}"
         )
-    # A part is a range of its object, so Content-Range does no harm here.
+    # Content-Range may locate the part in its object. Any other range means that the body is a fragment of the part.
+    start, least = write_options.range_start(request.headers), (number - 1) * completion.MIN_PART_BYTES
+    if start is not None and (start < least or (number == 1 and start > 0)):
+        raise S3Error("InvalidRequest", f"part {number} cannot start at byte {start}: send the whole part")
     spec = write_options.S3_OBJECT.parse({**request.headers, "content-range": ""})
     spec, source = await receive(request, digests, replace(spec, preconditions=IN_BUCKET))
     part = await _put_part(request, upload, number, spec, source)
@@ -109,6 +112,7 @@ async def upload_part(request: S3Request) -> Response:
 @OPERATIONS.add("UploadPartCopy", "PUT", OBJECT, "uploadId", parameters=["partNumber"], is_copy=True)
 async def upload_part_copy(request: S3Request) -> Response:
     """Store an object, or a range of it, as a part."""
+    write_options.S3_WITHOUT_BODY.parse({**request.headers, "content-range": ""})
     number, upload = _part_number(request), await _resume(request)
     return await respond_when_done(request, _copy_part(request, upload, number))
 
@@ -149,6 +153,7 @@ def _part_elements(part: Inode) -> Xml:
 @OPERATIONS.add("CompleteMultipartUpload", "POST", OBJECT, "uploadId")
 async def complete_multipart_upload(request: S3Request) -> Response:
     """Join the listed parts into the object."""
+    write_options.S3_WITHOUT_BODY.parse(request.headers)
     root = await read_xml(
         request,
         "CompleteMultipartUpload",

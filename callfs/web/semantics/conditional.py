@@ -32,6 +32,7 @@ _BEFORE_ANY_MTIME = -(1 << 62)
 _ENTITY_TAG = re.compile(r'(?:W/)?"[\x21\x23-\x7e\x80-\U0010ffff]*"')
 _CONDITIONS = frozenset(("if-match", "if-none-match", "if-modified-since", "if-unmodified-since"))
 _LOCK_TOKEN = re.compile(r"\burn:uuid:[0-9a-f-]{36}\b")
+_IF_WITH_ONE_TAG = re.compile(r'\s*\((?:\s*<[^>]*>)*\s*\[("[^"]*")\](?:\s*<[^>]*>)*\s*\)\s*')
 _BARE_TAG = re.compile(r"[ \t]*([!#-)+\--~]+)[ \t]*")
 _SEPARATOR = re.compile(r"[ \t]*,[ \t,]*")
 
@@ -68,16 +69,23 @@ def entity_tags(header: str) -> tuple[str, ...] | None:
     return tuple(tags) or None
 
 
-def write_preconditions(headers: Mapping[str, str]) -> Preconditions:
+def write_preconditions(headers: Mapping[str, str], is_if_evaluated: bool = False) -> Preconditions:
     """
     Parse the preconditions of a mutating request.
 
     :param headers: the request headers, by lowercase name.
-    :raises BadRequest: ``If-None-Match`` is malformed. Ignoring it would let the request overwrite a file.
+    :param is_if_evaluated: whether the caller evaluates the entity tags in the ``If`` header itself.
+    :raises BadRequest: ``If-None-Match`` is malformed, or ``If`` has entity tags that cannot be evaluated. Ignoring
+        either would let the request overwrite a file.
     """
     if _CONDITIONS.isdisjoint(headers) and "if" not in headers:
         return NO_PRECONDITIONS
     if_match = headers.get("if-match")
+    if not is_if_evaluated and "[" in headers.get("if", ""):
+        simple = _IF_WITH_ONE_TAG.fullmatch(headers["if"])
+        if simple is None or if_match not in (None, simple[1]):
+            raise BadRequest('the If header can have only lock tokens and one entity tag here: (<token> ["tag"])')
+        if_match = simple[1]
     if_none_match = headers.get("if-none-match")
     if_unmodified_since = headers.get("if-unmodified-since")
     excluded_tags = None

@@ -25,7 +25,7 @@ from callfs.web import write_options
 from callfs.web.errors import error_response
 from callfs.web.internal.blobs import INSTANCE_HEADER
 from callfs.web.messages import Request, Response
-from callfs.web.parameters import parse_boolean
+from callfs.web.parameters import parse_boolean, parse_integer_or_none
 from callfs.web.query import Parameter
 from callfs.web.routing import Access, Operation, route
 from callfs.web.schemas import BYTES, Count
@@ -154,6 +154,9 @@ class UploadResource:
             return await self.create(request)
         if method not in _METHODS:
             raise BadRequest(f"a POST to an upload requires {_OVERRIDE} with one of: {', '.join(_METHODS)}")
+        start = write_options.range_start(request.headers)
+        if method == "PATCH" and start not in (None, parse_integer_or_none(request.header("upload-offset"))):
+            raise BadRequest(f"Content-Range starts at byte {start}, but Upload-Offset does not")
         uploads = self._local if self._local.is_local(upload) else self._remote
         return await tus_response(request, uploads.handle(request, method, upload), method)
 

@@ -124,7 +124,7 @@ class RequestResolver:
         :param replaced: the existing destination of a MOVE or COPY.
         :raises PreconditionFailed: none of the header's lists is true.
         """
-        given = conditional.write_preconditions(conditional.with_quoted_tags(request.headers))
+        given = conditional.write_preconditions(conditional.with_quoted_tags(request.headers), is_if_evaluated=True)
         target = conditional.resolve_date(given, inode)
         header = request.header("if")
         if header is None:

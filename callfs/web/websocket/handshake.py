@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from typing import Literal
 
 from callfs.errors import BadRequest, PermissionDenied
+from callfs.web import write_options
 from callfs.web.cors import CorsPolicy
 from callfs.web.parameters import parse_integer
 from callfs.web.query import Parameter
@@ -61,7 +62,8 @@ ENTRY = RouteEntry(
             "transferByWebSocket",
             "files",
             {101: "The WebSocket is open."},
-            errors=(400,),
+            errors=(400, 403, 412),
+            headers=write_options.WEBSOCKET.honors,
             summary="Download or upload a file over a WebSocket",
             description="Requires a WebSocket upgrade. Any other request refers to an ordinary file below /ws.",
         ),

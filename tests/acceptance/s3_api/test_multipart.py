@@ -118,6 +118,8 @@ def test_a_part_is_checked_against_the_standard_headers(s3, raw, bucket):
     target = f"/{bucket}/key?uploadId={upload.target['UploadId']}&partNumber=1"
     for wrong in ({"Content-Digest": f"sha-256=:{encoded(bytes(32))}:"}, {"X-Expected-Entity-Length": "99"}):
         assert raw("PUT", target, LAST, wrong).status == 400
+    for number in "12":
+        assert raw("PUT", target[:-1] + number, LAST, {"Content-Range": "bytes 5-17/18"}).status == 400
     assert "Parts" not in s3.list_parts(**upload.target)
     right = {"Content-Digest": f"sha-256=:{encoded(hashlib.sha256(LAST).digest())}:"}
     assert raw("PUT", target, LAST, right | {"Content-Range": "bytes 0-12/99"}).status == 200

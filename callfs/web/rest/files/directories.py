@@ -109,7 +109,7 @@ class DirectoryResource:
         "directories",
         "One page of entries.",
         head="headDirectory",
-        errors=(400, 404),
+        errors=(400, 403, 404),
         returns={JSON: DirectoryPage, NDJSON: Entry},
     )
     async def list(self, request: Request) -> Response:

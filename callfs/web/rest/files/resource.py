@@ -108,7 +108,7 @@ class FileResource:
             **download.READ_RESULTS,
         },
         head="headFile",
-        errors=(400, 404, 412, 415, 416),
+        errors=(400, 403, 404, 412, 415, 416),
         headers=download.READ_HEADERS,
         returns={**BYTES, JSON: (list[Entry], Any)},
     )
@@ -153,7 +153,7 @@ class FileResource:
         "files",
         {201: "Created. Returns Location and, for a file, ETag.", 200: "The directory already exists."},
         description="Missing parents are created. If the path exists, the response is 409 and nothing changes.",
-        errors=(*_WRITE_ERRORS, 413, 415, 507),
+        errors=(*_WRITE_ERRORS, 403, 404, 413, 415, 507),
         headers=write_options.FILE.honors,
         body=BYTES,
     )
@@ -181,7 +181,7 @@ class FileResource:
         "files",
         {201: "Created. Returns Location and ETag.", 200: "Replaced. Returns Location and ETag."},
         description="The replacement is atomic: readers see either the old or the new content.",
-        errors=(*_WRITE_ERRORS, 403, 413, 415, 507),
+        errors=(*_WRITE_ERRORS, 403, 404, 413, 415, 507),
         headers=write_options.FILE.honors,
         body=BYTES,
     )
