@@ -2,11 +2,10 @@
 
 from callfs.errors import NotFound, PermissionDenied
 from callfs.fs.types import Replacement
-from callfs.fs.usage import ledger, pages, reader
+from callfs.fs.usage import ledger, pages, reader, steps
 from callfs.fs.usage.reader import Accuracy
 from callfs.fs.usage.records import DIRECTORIES, STATE_NAME, STATES, DirectoryUsage
 from callfs.fs.write.spec import WriteSpec
-from callfs.jobs import usage as job
 from callfs.jobs.usage import INTERVAL_SECONDS, UsageJob
 from callfs.metadata.commands import AttributeChanges, BeginImport, FinishImport, ImportRecords, WriteRecords
 from callfs.metadata.export_format import InodeRecord, TableRecord
@@ -92,7 +91,7 @@ class TestUsage(EngineCase):
         assert [(await self.report("/")).accuracy for _ in range(2)] == [Accuracy.BEHIND, Accuracy.CURRENT]
 
     async def test_more_ancestors_than_one_command_can_write(self):
-        self.patch(job, "MAX_CHANGES", 20)
+        self.patch(steps, "MAX_CHANGES", 20)
         await self.start_job("one")
         await self.put("/d" * 60 + "/f", b"12345")
         commands = self.count_commands()
@@ -145,14 +144,14 @@ class TestUsage(EngineCase):
 
     async def test_every_step_changes_the_state(self):
         """Readers and other nodes detect a step only by the state, also while the feed is quiet."""
-        self.patch(job, "MAX_CHANGES", 8)
+        self.patch(steps, "MAX_CHANGES", 8)
         for number in range(20):
             await self.put(f"/tree/{number}/f")
         states, commands = [None], self.count_commands()
         for has_removed in (False, True):
             if has_removed:
                 await self.filesystem.session(ALICE).remove("/tree", recursive=True)
-            while not await job.take_step(self.store, self.now(), states[-1]):
+            while not await steps.take_step(self.store, self.now(), states[-1]):
                 states.append(await STATES.read(self.store, STATE_NAME))
                 assert states[-1] != states[-2]
             states.append(await STATES.read(self.store, STATE_NAME))

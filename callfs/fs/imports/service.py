@@ -183,6 +183,8 @@ class Imports:
         return (await Write(context, principal, path, spec).store(source)).inode
 
     async def _publish_clone(self, principal: Principal, path: str, spec: WriteSpec, blob_id: str) -> Inode:
+        if spec.create_only:  # a clone reports an existing entry as a failed precondition
+            spec = replace(spec, create_only=False, preconditions=replace(spec.preconditions, if_none_match=("*",)))
         content = await self._disk().adopt(blob_id)
         try:
             return (await publish_staged(self._context, principal, path, spec, content)).inode

@@ -96,7 +96,7 @@ async def upload_part(request: S3Request) -> Response:
         raise S3Error(
             "InvalidRequest", f"the upload needs {algorithm} checksums, but the part has {digests.declared}"
         )
-    # Content-Range may locate the part in its object. Any other range means that the body is a fragment of the part.
+    # Content-Range may locate the part in its object. Any other range marks a fragment of the part.
     start, least = write_options.range_start(request.headers), (number - 1) * completion.MIN_PART_BYTES
     if start is not None and (start < least or (number == 1 and start > 0)):
         raise S3Error("InvalidRequest", f"part {number} cannot start at byte {start}: send the whole part")
