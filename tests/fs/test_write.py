@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import os
 
 from twisted.internet.defer import CancelledError, gatherResults
 
@@ -24,9 +25,11 @@ from callfs.errors import (
     PreconditionFailed,
     ResourceLocked,
 )
-from callfs.fs.write.spec import ExpectedDigest
+from callfs.fs.write.pipeline import Write
+from callfs.fs.write.spec import ExpectedDigest, WriteSpec
+from callfs.ids import new_blob_id
 from callfs.metadata.features import Feature
-from callfs.model import LocalPlacement, Preconditions
+from callfs.model import BlobRef, LocalPlacement, Preconditions
 from callfs.storage.settings import EngineSettings
 from tests.support.engine import (
     ADMIN,
@@ -36,6 +39,7 @@ from tests.support.engine import (
     EngineCase,
     Feed,
     SteppedStage,
+    as_write,
     chunks,
     outcome,
     settled,
@@ -586,3 +590,25 @@ class TestSideBySide(EngineCase):
         assert len(refusals) == 49
         assert {type(refusal) for refusal in refusals} == {FileAlreadyExists}
         await self.nothing_left()
+
+
+class TestRecheck(EngineCase):
+    async def deny(self):
+        raise PermissionDenied("no longer allowed")
+
+    async def test_a_session_repeats_its_check_for_any_body(self):
+        for write in (upload(b"content"), as_write(b"content")):
+            await self.refused(PermissionDenied, self.filesystem.session(ALICE, self.deny).write("/f", *write))
+            assert await self.store.get("/f") is None
+            await self.nothing_left()
+
+    async def test_adopted_content_is_checked_and_discarded(self):
+        async def make_copy(locations):
+            blob_id = new_blob_id(self.now(), os.urandom)
+            stored = await self.backend.store(blob_id, b"content")
+            return BlobRef(blob_id, stored.size, stored.sha256, LocalPlacement(*locations))
+
+        write = Write(self.filesystem.context, ALICE, "/f", WriteSpec(size=7), self.deny)
+        await self.refused(PermissionDenied, write.adopt(make_copy))
+        assert await self.store.get("/f") is None
+        assert await self.blob_ids() == []
