@@ -311,6 +311,14 @@ def parse_mtime(text: str, field: str = "mtime") -> int:
     return timestamp
 
 
+async def check_move(request: Request, session: Session, destination: str) -> None:
+    """Check ``X-CallFS-If-Private`` for the destination of a move. Unlike that of a write, this is not atomic."""
+    if "x-callfs-if-private" in request.headers:
+        await session.confine(
+            destination, conditional.private_directory(request.headers, destination), Preconditions()
+        )
+
+
 def range_start(headers: Mapping[str, str]) -> int | None:
     """Return the offset that ``Content-Range`` declares for a body that is legitimately a part of a file."""
     found = _RANGE_START.match(headers.get("content-range", ""))

@@ -233,6 +233,20 @@ def test_an_entity_tag_in_the_if_header(requests, kind):
     assert send({"If": f"([{etag}])"})
 
 
+@pytest.mark.parametrize("method", ["PATCH", "MOVE"])
+def test_a_move_checks_that_its_destination_is_private(requests, method):
+    def move(directory):
+        headers = {"X-CallFS-If-Private": directory, "Destination": f"/dav{directory}/moved"}
+        if method == "MOVE":
+            return requests.client.request(method, f"/dav{requests.source}", None, headers).status
+        body = f'{{"destination": "{directory}/moved"}}'.encode()
+        return requests.client.request(method, f"/v1/files{requests.source}", body, headers).status
+
+    assert move(requests.bucket) == 412
+    assert requests.client.exists(requests.source)
+    assert move(requests.directory) < 300
+
+
 def test_a_tus_request_must_not_contradict_its_offset(requests):
     url = tus.begun(requests.client, len(CONTENT), path=requests.path)
     assert tus.add(requests.client, url, 0, CONTENT[5:], {"Content-Range": "bytes 5-9/10"}).status == 400

@@ -168,7 +168,9 @@ class WebdavResource:
         conditions = await self._resolver.check_conditions(request, source, replaced)
         replacement = Replacement(source, destination, replaced, conditions.target, conditions.destination)
         if is_move:
-            await self._filesystem.session(request.principal).replace(replacement)
+            session = self._filesystem.session(request.principal)
+            await write_options.check_move(request, session, destination)
+            await session.replace(replacement)
         else:
             write_options.WEBDAV_COPY.parse(request.headers)
             await self._filesystem.session(request.principal).copy(replacement, shallow=depth == "0")

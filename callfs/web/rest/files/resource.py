@@ -249,6 +249,8 @@ class FileResource:
             directory_expected=request.directory_expected,
             preconditions=conditions,
         )
+        if move.destination != move.source:
+            await write_options.check_move(request, self._filesystem.session(request.principal), move.destination)
         try:
             moved = await self._filesystem.session(request.principal).move(move)
         except FileAlreadyExists as error:
