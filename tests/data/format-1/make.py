@@ -39,27 +39,27 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+from twisted.internet import reactor
+from twisted.internet.task import react
+
 from callfs.backends.rootfolder import RootFolder
 from callfs.cluster.applying import steps_of
 from callfs.cluster.logfile import LogFile
 from callfs.cluster.requests import Request, encode_request
+from callfs.errors import CallFSError
 from callfs.locks.replicated import LOCKS
 from callfs.locks.replicated_table import LockTable
+from callfs.metadata.commands import Command, Condemn, IssueLink, PostponeReplication, RegisterInstance
+from callfs.metadata.postgres import PostgresStore
+from callfs.metadata.redis import RedisStore
 from callfs.metadata.replicated_apply import METADATA
 from callfs.metadata.replicated_codec import COMMAND_VERSION, encode_command, version_of
 from callfs.metadata.replicated_file import StateFolder
 from callfs.metadata.replicated_writing import StateWriter
-from callfs.metadata.transfer import Header, Writing
-from callfs.raft.boundary import HardState, Write
-from twisted.internet import reactor
-from twisted.internet.task import react
-
-from callfs.errors import CallFSError
-from callfs.metadata.commands import Command, Condemn, IssueLink, PostponeReplication, RegisterInstance
-from callfs.metadata.postgres import PostgresStore
-from callfs.metadata.redis import RedisStore
 from callfs.metadata.sqlite import SqliteStore
+from callfs.metadata.transfer import Header, Writing
 from callfs.model import BlobRef, Principal, S3Placement
+from callfs.raft.boundary import HardState, Write
 from callfs.raft.membership import Member, Membership, encoded
 from callfs.raft.messages import Entry, EntryKind
 from tests.support.commands import HOUR, NODE, TO_S3, Commands

@@ -13,14 +13,13 @@ import pkgutil
 import sys
 from pathlib import Path
 
-from callfs.config.texts import Choice
-from callfs.web.routes import entries_of
-
 import callfs
 import callfs.web
 from callfs.cli import main
 from callfs.config.schema import KINDS
+from callfs.config.texts import Choice
 from callfs.web.openapi import DESCRIBED
+from callfs.web.routes import entries_of
 
 HERE = Path(__file__).parent
 sys.path.insert(0, str(HERE.parents[1] / "support"))

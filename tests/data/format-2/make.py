@@ -34,9 +34,6 @@ import tempfile
 from pathlib import Path
 
 import msgspec
-from callfs.metadata.decisions.draining import MarkDraining
-from callfs.metadata.decisions.unfinished_copies import NoteCopy
-from callfs.metadata.decisions.write_locks import LockPath
 from twisted.internet import reactor
 from twisted.internet.defer import succeed
 from twisted.internet.task import react
@@ -49,6 +46,9 @@ from callfs.fs.links import links as link_rules
 from callfs.locks.raft.service import LOCKS
 from callfs.locks.raft.table import LockTable
 from callfs.metadata.commands import PostponeReplication, Purged, RegisterInstance, TakeApart
+from callfs.metadata.decisions.draining import MarkDraining
+from callfs.metadata.decisions.unfinished_copies import NoteCopy
+from callfs.metadata.decisions.write_locks import LockPath
 from callfs.metadata.postgres.store import PostgresStore
 from callfs.metadata.raft.codec import COMMAND_VERSION, decode_command, encode_command
 from callfs.metadata.raft.execute import METADATA
@@ -61,7 +61,7 @@ from callfs.raft.membership import Member, Membership, encoded
 from callfs.raft.messages import Entry, EntryKind
 from callfs.raft.types import HardState, Write
 from callfs.redis.access import RedisAccess
-from callfs.web import links as link_resource
+from callfs.web.resources import links as link_resource
 from tests.support import tus
 from tests.support.commands import TO_S3, Commands
 from tests.support.daemon import Daemon, callfs
