@@ -344,4 +344,5 @@ def _move_command(context: FileContext, principal: Principal, request: MoveReque
         preconditions=request.preconditions,
         succeeds=request.succeeds,
         destination_if_match=request.destination_if_match,
+        destination_inside=request.destination_inside,
     )

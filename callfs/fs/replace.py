@@ -150,6 +150,7 @@ def move_request(
         preconditions=request.of_source,
         succeeds=None if predecessor is None else predecessor.id,
         destination_if_match=request.of_destination.if_match,
+        destination_inside=request.of_destination.inside,
     )
 
 

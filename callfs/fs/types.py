@@ -35,8 +35,8 @@ class MoveRequest:
     """
     The changes requested by a PATCH. If ``destination`` equals ``source``, only attributes or placement change.
 
-    During a rolling upgrade, ``succeeds`` has no effect, and ``destination_if_match`` is checked before the move
-    instead of in its transaction. See :class:`callfs.metadata.commands.Move`.
+    During a rolling upgrade, ``succeeds`` has no effect, and the destination's conditions are checked before the
+    move instead of in its transaction. See :class:`callfs.metadata.commands.Move`.
     """
 
     source: str
@@ -51,6 +51,7 @@ class MoveRequest:
     instance: str | None = None
     succeeds: str | None = None
     destination_if_match: tuple[str, ...] | None = None
+    destination_inside: str | None = None
 
 
 class Replacement(msgspec.Struct, frozen=True):
@@ -59,7 +60,8 @@ class Replacement(msgspec.Struct, frozen=True):
 
     :param replaced: the entry at the destination, or ``None`` if there must be none.
     :param of_source: the preconditions on the source, and the lock tokens.
-    :param of_destination: the entity tags that the replaced file must have, and the same lock tokens.
+    :param of_destination: the entity tags that the replaced file must have, the directory that must contain it,
+        and the same lock tokens.
     """
 
     source: Inode

@@ -341,9 +341,10 @@ class Move(Command[Moved], omit_defaults=True, frozen=True, kw_only=True, tag="m
     :param succeeds: see :class:`CreateFile`. If the move may overwrite, the links and locks of the file
         that it actually overwrites pass instead.
     :param destination_if_match: entity tags, one of which the overwritten file must have.
+    :param destination_inside: the ID of a directory that must be an ancestor of the destination.
     :param usage: see :class:`CreateFile`.
-    :raises callfs.errors.Conflict: the source would leave a protected directory or replace one, or either path
-        is in a versioned bucket.
+    :raises callfs.errors.Conflict: the source would leave a protected directory or replace one, either path
+        is in a versioned bucket, or ``destination_inside`` does not hold.
     :raises callfs.errors.QuotaExceeded: the source does not fit within a quota of the destination.
     :raises callfs.errors.FileNotFound: the source does not exist.
     :raises callfs.errors.NotADirectory: ``directory_expected`` is set and the source is a file.
@@ -373,8 +374,11 @@ class Move(Command[Moved], omit_defaults=True, frozen=True, kw_only=True, tag="m
     succeeds: str | None = None
     destination_if_match: tuple[str, ...] | None = None
     usage: Usage | None = None
+    destination_inside: str | None = None
 
     def required_feature(self) -> Feature:
+        if self.destination_inside is not None:
+            return Feature.FORMAT_4
         if self.succeeds is not None or self.destination_if_match is not None or self.usage is not None:
             return Feature.FORMAT_3
         of_overwrite = Feature.FORMAT_2 if self.overwrite_tree else Feature.FORMAT_1

@@ -19,6 +19,7 @@ from typing import Any, NamedTuple, TypeVar, cast
 from msgspec import UNSET
 from msgspec.structs import replace
 
+from callfs import paths
 from callfs.metadata import system_attributes
 from callfs.metadata.commands import (
     ClaimLink,
@@ -116,6 +117,8 @@ def lower(store: IMetadataStore, command: Command[R], node: LocalNode | None = N
         require_attributes(store, command.headers, command.mode)
     elif isinstance(command, Move):
         require_attributes(store, command.attributes.headers)
+    if not store.supports(Feature.FORMAT_4):
+        command = _to_format_3(command)
     if not store.supports(Feature.FORMAT_3):
         command = _to_format_2(command, node)
     if not store.supports(Feature.FORMAT_2):
@@ -137,6 +140,13 @@ def require_attributes(store: IMetadataStore, headers: Mapping[str, str] | None,
     # Format 1 does not enforce the mode, but a file that lost it would stay readable after the upgrade.
     if mode is not None and mode != FILE_MODE:
         require(store, Feature.FORMAT_2, "creating a file with a mode")
+
+
+def _to_format_3(command: Command[Any]) -> Command[Any]:
+    """Return a command without the fields of format 4 that it can do without."""
+    if isinstance(command, Move) and command.destination_inside is not None:
+        return replace(command, destination_inside=None)
+    return command
 
 
 def _to_format_2(command: Command[Any], node: LocalNode | None) -> Command[Any]:
@@ -180,13 +190,17 @@ def _to_format_1(command: Command[Any]) -> Command[Any]:
 
 
 async def _check_dropped_conditions(store: IMetadataStore, command: Command[Any]) -> None:
-    """Check the conditions that format 2 lacks with a read. Unlike a command's own check, this is not atomic."""
+    """Check the conditions that older formats lack. Unlike a command's own check, this read is not atomic."""
     match command:
         case CreateFile() | PutFile() | CreateDirectory() if command.preconditions.inside is not None:
             check_inside(await store.get_chain(command.path), command.path, command.preconditions)
-        case Move() if command.destination_if_match is not None:
-            replaced = await store.get(command.destination, command.principal)
-            check_preconditions(replaced, Preconditions(if_match=command.destination_if_match))
+        case Move():
+            if command.destination_inside is not None:
+                ancestors = await store.get_chain(paths.parent(command.destination))
+                check_inside(ancestors, command.destination, Preconditions(inside=command.destination_inside))
+            if command.destination_if_match is not None:
+                replaced = await store.get(command.destination, command.principal)
+                check_preconditions(replaced, Preconditions(if_match=command.destination_if_match))
 
 
 def _replication_task(blob: BlobRef, node: LocalNode | None) -> ReplicationTask | None:

@@ -168,9 +168,7 @@ class WriteOptions:
             with suppress(FileNotFound, PermissionDenied):
                 conditions = conditional.resolve_date(conditions, await session.stat(path))
         if "x-callfs-if-private" in request.headers and IF_PRIVATE[0] in self.honors:
-            conditions = await session.confine(
-                path, conditional.private_directory(request.headers, path), conditions
-            )
+            conditions = await confine(request, session, path, conditions)
         return spec if conditions is spec.preconditions else replace(spec, preconditions=conditions)
 
 
@@ -311,12 +309,11 @@ def parse_mtime(text: str, field: str = "mtime") -> int:
     return timestamp
 
 
-async def check_move(request: Request, session: Session, destination: str) -> None:
-    """Check ``X-CallFS-If-Private`` for the destination of a move. Unlike that of a write, this is not atomic."""
-    if "x-callfs-if-private" in request.headers:
-        await session.confine(
-            destination, conditional.private_directory(request.headers, destination), Preconditions()
-        )
+async def confine(request: Request, session: Session, path: str, conditions: Preconditions) -> Preconditions:
+    """Add the condition of ``X-CallFS-If-Private``, if any, for an entry that will be at ``path``."""
+    if "x-callfs-if-private" not in request.headers:
+        return conditions
+    return await session.confine(path, conditional.private_directory(request.headers, path), conditions)
 
 
 def range_start(headers: Mapping[str, str]) -> int | None:

@@ -247,6 +247,17 @@ def test_a_move_checks_that_its_destination_is_private(requests, method):
     assert move(requests.directory) < 300
 
 
+def test_a_lock_creates_its_file_only_in_a_private_directory(requests):
+    body = b'<lockinfo xmlns="DAV:"><lockscope><exclusive/></lockscope><locktype><write/></locktype></lockinfo>'
+
+    def lock(directory):
+        return requests.client.request("LOCK", f"/dav{directory}/new", body, {"X-CallFS-If-Private": directory})
+
+    assert lock(requests.bucket).status == 412
+    assert not requests.client.exists(f"{requests.bucket}/new")
+    assert lock(requests.directory).status == 201
+
+
 def test_a_tus_request_must_not_contradict_its_offset(requests):
     url = tus.begun(requests.client, len(CONTENT), path=requests.path)
     assert tus.add(requests.client, url, 0, CONTENT[5:], {"Content-Range": "bytes 5-9/10"}).status == 400

@@ -304,6 +304,14 @@ class Format3RulesContract(Format3Tests):
         await self.apply(self.make.put("/d/e/f"))
         await self.refused(self.make.put("/d/e/f", preconditions=inside), Conflict)
 
+    async def test_a_move_stays_inside_its_directory(self):
+        inside = (await self.apply(self.make.make_directory("/d"))).inode.id
+        await self.apply(self.make.put("/f"))
+        await self.apply(self.make.move("/f", "/d/e/f", create_parents=True, destination_inside=inside))
+        await self.apply(self.make.move("/d", "/moved"))
+        move = self.make.move("/moved/e/f", "/d/f", create_parents=True, destination_inside=inside)
+        await self.refused(move, Conflict)
+
     async def test_a_successor_gets_links_and_locks(self):
         make = self.make
         old, new = [written.inode for written in await self.apply_all(make.put("/f"), make.put("/f.tmp"))]

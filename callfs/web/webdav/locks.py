@@ -16,6 +16,7 @@ from callfs.metadata.commands import Locked, WriteLock
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.metadata.decisions.tree.write_locks import locks_on
 from callfs.model import Inode, Preconditions
+from callfs.web import write_options
 from callfs.web.messages import Request, Response
 from callfs.web.routing import route
 from callfs.web.semantics import conditional
@@ -90,6 +91,7 @@ class LockResource:
             if_none_match=conditional.ANY, lock_tokens=conditional.lock_tokens(request.headers)
         )
         session = self._filesystem.session(request.principal)
+        only_new = await write_options.confine(request, session, path, only_new)
         return (await session.save(path, WriteSpec(preconditions=only_new), Source(b"", 0))).inode
 
     async def _remove(self, request: Request, created: Inode) -> None:

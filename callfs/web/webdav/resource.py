@@ -169,8 +169,8 @@ class WebdavResource:
         replacement = Replacement(source, destination, replaced, conditions.target, conditions.destination)
         if is_move:
             session = self._filesystem.session(request.principal)
-            await write_options.check_move(request, session, destination)
-            await session.replace(replacement)
+            confined = await write_options.confine(request, session, destination, conditions.destination)
+            await session.replace(replace(replacement, of_destination=confined))
         else:
             write_options.WEBDAV_COPY.parse(request.headers)
             await self._filesystem.session(request.principal).copy(replacement, shallow=depth == "0")

@@ -46,7 +46,7 @@ from callfs.model import (
 )
 from tests.support.commands import Commands
 
-WIRE_FORMAT = "a6ebce88598382d523e3e0626ecb4e012d77bc1108490a4f37ad13541c3b42e5"
+WIRE_FORMAT = "27cc231768172cfb7e4e0fb61bb382f906a7997aa5d775b41bc2054b57a22822"
 """
 Of all kinds and their fields. When it changes, commands in the logs of older nodes mean something else, or can't be
 read. A new command declares ``since``. A new field is omitted while it is unused, and is otherwise reported by
@@ -188,6 +188,11 @@ def test_what_is_of_version_6():
     assert [command.required_feature() for command in newer] == [6] * len(newer)
     assert fields_of(make.put("/f")).keys().isdisjoint({"mtime", "succeeds"})
     assert "succeeds" not in fields_of(make.move("/f", "/g"))
+
+
+def test_the_directory_of_a_move_needs_format_4():
+    assert Commands().move("/f", "/d/f", destination_inside="1").required_feature() == 7
+    assert "destination_inside" not in fields_of(Commands().move("/f", "/d/f"))
 
 
 def test_empty_fields_are_left_out() -> None:

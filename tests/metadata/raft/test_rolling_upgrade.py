@@ -106,6 +106,13 @@ class TestFormat2(SingleLogBinding, StoreTests, TestCase):
 class TestFormat3(SingleLogBinding, StoreTests, TestCase):
     version = Feature.FORMAT_3
 
+    async def test_the_private_directory_of_a_move_is_still_checked(self):
+        await self.apply(self.make.create("/f"))
+        inside = (await self.apply(self.make.make_directory("/d"))).inode.id
+        await self.apply(self.make.move("/d", "/e"))
+        await self.refused(self.make.move("/f", "/d/f", create_parents=True, destination_inside=inside), Conflict)
+        await self.apply(self.make.move("/f", "/e/f", destination_inside=inside))
+
     async def test_only_format_4_is_refused(self):
         assert (await self.apply(self.make.put("/f", mtime=7))).inode.mtime == 7
         await self.refused(RepairInline(at=1, inode_id="1", blob_id="1", content=None), ServiceUnavailable)

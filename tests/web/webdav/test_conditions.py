@@ -3,12 +3,38 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest import mock
 
+from callfs.fs.session import Session
 from callfs.metadata.decisions.tree.write_locks import MAX_LOCKS_PER_USER
 from tests.support.routes import MemoryBody, match_of
 from tests.web.webdav.case import LOCK, WebdavCase
 
 CHANGE = b'<propertyupdate xmlns="DAV:"><set><prop><x xmlns="urn:x"/></prop></set></propertyupdate>'
+
+
+class TestPrivateDirectory(WebdavCase):
+    async def test_replaced_by_a_public_one_after_the_check(self) -> None:
+        confine, headers = Session.confine, {"x-callfs-if-private": "/d", "destination": "/dav/d/f"}
+
+        async def confine_and_swap(*arguments: Any) -> Any:
+            conditions = await confine(*arguments)
+            assert await self.status("MOVE", "/d", to="/private") == 201
+            assert await self.status("MKCOL", "/d") == 201
+            return conditions
+
+        self.enterContext(mock.patch.object(Session, "confine", confine_and_swap))
+        await self.put("/f", b"secret")
+        for method, target, body in (
+            ("PATCH", "/v1/files/f", {"destination": "/d/f"}),
+            ("MOVE", "/dav/f", b""),
+            ("LOCK", "/dav/d/f", LOCK),
+        ):
+            assert await self.status("MKCOL", "/d", x_callfs_create_mode="0700") == 201
+            answer = await self.send(method, target, body, headers)
+            assert (answer.status, await self.tree()) == (409, ["/d", "/f", "/private"]), method
+            for directory in ("/d", "/private"):
+                await self.dav("DELETE", directory)
 
 
 class TestEntityTags(WebdavCase):

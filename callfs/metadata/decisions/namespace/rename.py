@@ -56,7 +56,7 @@ from callfs.metadata.decisions.tree.lookup import (
     new_parents,
     resolve_path,
 )
-from callfs.metadata.decisions.tree.preconditions import check_preconditions
+from callfs.metadata.decisions.tree.preconditions import check_inside, check_preconditions
 from callfs.metadata.decisions.tree.properties import property_names
 from callfs.metadata.decisions.tree.quotas import charged_after_move, check_move_fits
 from callfs.metadata.decisions.tree.write_locks import check_locks, end_locks
@@ -94,6 +94,7 @@ def move(command: Move, facts: Facts) -> Decision:
         raise BadRequest("a directory can't be moved into itself")
     lookup = resolve_path(facts, command.destination, command.principal)
     check_destination(command, access, lookup, facts)
+    check_inside(lookup.ancestors, command.destination, Preconditions(inside=command.destination_inside))
     check_stays_inside(access.chain, command.destination, command.at)
     for chain in (access.chain, lookup.chain):
         check_not_versioned(chain, "nothing can move into, out of or within it; copy the files and delete them")

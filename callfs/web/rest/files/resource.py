@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 from contextlib import suppress
 from typing import Any, Literal
 from urllib.parse import urlsplit
@@ -249,10 +250,12 @@ class FileResource:
             directory_expected=request.directory_expected,
             preconditions=conditions,
         )
+        session = self._filesystem.session(request.principal)
         if move.destination != move.source:
-            await write_options.check_move(request, self._filesystem.session(request.principal), move.destination)
+            confined = await write_options.confine(request, session, move.destination, conditions)
+            move = dataclasses.replace(move, destination_inside=confined.inside)
         try:
-            moved = await self._filesystem.session(request.principal).move(move)
+            moved = await session.move(move)
         except FileAlreadyExists as error:
             raise await self._conflict(error) from error
         return json_response(
