@@ -24,6 +24,7 @@ from callfs.metadata.history.items import (
     retained_of,
 )
 from callfs.metadata.history.periods import with_inherited_gaps
+from callfs.metadata.history.traces import TRACES, Trace
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.records import truncated
 from callfs.model import ROOT_INODE, Inode, Principal
@@ -118,6 +119,16 @@ class ItemReader:
                 former, last = retained_of(record.value).path, record.name
                 is_below = former != path and paths.is_within(former, path)  # long paths share their prefix
                 yield (_BELOW, last), await self._visible(record.value, former) if is_below else None
+
+    async def traces(
+        self, path: str, recursive: bool, after: str = ""
+    ) -> AsyncGenerator[tuple[str, tuple[Trace, Item] | None], None]:
+        """Yield the position of each trace at or below a path, with the trace and its entry if that is visible."""
+        async for record in TRACES.read_all(self._metadata, truncated(path)):
+            former = retained_of(record.value.entry).path
+            if record.name > after and (former == path or (recursive and paths.is_within(former, path))):
+                item = await self._visible(record.value.entry, former)
+                yield record.name, None if item is None else (record.value, item)
 
     async def versions_since(self, path: str, at: int) -> AsyncGenerator[Item, None]:
         """Yield the versions of a path that were retained after a time, newest first."""

@@ -24,7 +24,7 @@ class Feature(enum.IntEnum):
 COMMAND_VERSION = int(max(Feature))
 """The latest command version."""
 
-LATEST_RULES = 3
+LATEST_RULES = 4
 """The latest rules version; see :class:`callfs.metadata.decisions.facts.Facts`."""
 
 _RETRY_AFTER_SECONDS = 30.0
@@ -36,7 +36,9 @@ class _Store(Protocol):
 
 def rules_of(version: int) -> int:
     """Return the rules version for a command version."""
-    return LATEST_RULES if version >= Feature.FORMAT_3 else min(version, 2)
+    if version >= Feature.FORMAT_3:
+        return LATEST_RULES if version >= Feature.FORMAT_4 else 3
+    return min(version, 2)
 
 
 def require(store: _Store, feature: Feature, action: str) -> None:

@@ -29,6 +29,8 @@ HISTORY_POLICY = ":history"
 RETAINED = ":retained"
 RESTORED = ":restored"
 """The attributes of :mod:`callfs.metadata.history`, for directories, retained items and restored inodes."""
+LINEAGE = ":lineage"
+"""The former paths and the predecessors of an inode; see :mod:`callfs.metadata.history.lineage`."""
 INHERITED_STORAGE = ":inherited"
 """The storage policy that a retained item had from its former ancestors, apart from the root."""
 
@@ -58,7 +60,7 @@ It predates format 3, so it has no colon.
 _OF_INODE = frozenset(
     {IMPLICIT, SETTINGS, VERSIONING, VERSION, RETENTION}
     | {ACCESS_ATTRIBUTE, QUOTA, WRITER, LOCKED, STORED, STORAGE_POLICY, TOPOLOGY}
-    | {HISTORY_POLICY, RETAINED, RESTORED, INHERITED_STORAGE}
+    | {HISTORY_POLICY, RETAINED, RESTORED, LINEAGE, INHERITED_STORAGE}
 )
 """The attributes that belong to an inode rather than to its content. Only decisions set them."""
 

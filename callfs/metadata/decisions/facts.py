@@ -56,6 +56,7 @@ class Facts(Protocol):
     - 2: a removed tree is detached and purged in the background, and only the length of the destination path is
       checked.
     - 3: locks and copy markers are records, a lock ends with its file, and changes are appended to the feed.
+    - 4: the history follows renames and editors' saves, and moves and losses leave traces.
     """
     enforces_mode: bool
     """Whether ``mode`` restricts access."""

@@ -11,6 +11,7 @@ janitor walks the tree and spares the subdirectories that have a longer ``keep``
 
 - ``policy``: what a directory retains, and for how long
 - ``items``: the retained inodes in the hidden directories, and their indexes
+- ``traces``: the records of entries that left a path without leaving an item
 - ``access``: who may see an item
 - ``periods``: when an item or a live file was the content of its path
 """

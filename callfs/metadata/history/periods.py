@@ -75,6 +75,11 @@ def with_new_period(inode: Inode, retained_at: int, at: int) -> Inode:
     return with_attribute(inode, RESTORED, msgspec.json.encode([*bounds, at]).decode())
 
 
+def with_explicit_periods(inode: Inode) -> Inode:
+    """Return an inode whose periods no longer depend on its blob."""
+    return with_attribute(inode, RESTORED, msgspec.json.encode(_bounds(inode, NEVER)[:-1]).decode())
+
+
 def _gaps(inode: Inode) -> list[tuple[int, int]]:
     bounds = _bounds(inode, NEVER)
     return list(zip(bounds[1::2], bounds[2::2], strict=False))

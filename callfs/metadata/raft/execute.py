@@ -152,7 +152,7 @@ class Execution:
 
     def _use_version(self, version: int) -> None:
         """Switch to the rules of a command version. Few transactions contain more than one version."""
-        rules = LATEST_RULES if self._is_activated else rules_of(version)
+        rules = rules_of(max(version, Feature.FORMAT_3) if self._is_activated else version)
         if rules != self._rules:
             self._transaction.flush()
             self._rules, self._transaction = rules, Transaction(self._connection, rules)

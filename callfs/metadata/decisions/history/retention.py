@@ -137,8 +137,7 @@ def _as_item(
     at: int,
     user: str,
 ) -> tuple[Inode, Sequence[Effect]]:
-    ids = tuple([each.id for each in ancestors[1 : _MAX_ANCESTORS + 1]])
-    retained = Retained(inode.path, kind, at, user, at + rule.keep * SECOND, inode.id, ids, _closed(ancestors))
+    retained = retained_at((*ancestors, inode), kind, at, user, at + rule.keep * SECOND)
     headers = dict(with_inherited_gaps(inode, ancestors).headers or ())
     if kind is Kind.VERSION:
         retained = replace(retained, expires_at=NEVER, position=current_position(facts, inode))
@@ -159,6 +158,13 @@ def _as_item(
         return item, index_item(item, retained)
     listed = replace(item, path=inode.path, headers={name: headers[name] for name in _LISTED if name in headers})
     return item, add_version(Version(inode.path, retained.position, at, inode.owner, listed))
+
+
+def retained_at(chain: Sequence[Inode], kind: Kind, at: int, user: str, expires_at: int) -> Retained:
+    """Return the description of the last inode of a chain as it leaves its path."""
+    inode, ancestors = chain[-1], chain[:-1]
+    ids = tuple([each.id for each in ancestors[1 : _MAX_ANCESTORS + 1]])
+    return Retained(inode.path, kind, at, user, expires_at, inode.id, ids, _closed(ancestors))
 
 
 def _closed(ancestors: Sequence[Inode]) -> tuple[tuple[int, str], ...]:

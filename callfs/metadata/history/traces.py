@@ -1,0 +1,90 @@
+"""
+Traces: the records of entries that left a path without leaving an item there.
+
+A trace has no content. It tells a rollback what to move back, or what it cannot restore, and it lasts as long as an
+item would have. Its entry has the form of an item, so that it is found and judged by the same rules.
+"""
+
+from __future__ import annotations
+
+import enum
+
+import msgspec
+from msgspec.structs import replace
+
+from callfs import paths
+from callfs.grants import ACCESS_ATTRIBUTE
+from callfs.metadata.history.items import HISTORY_PATH, Retained, index_name, retained_of, version_of
+from callfs.metadata.history.periods import with_explicit_periods
+from callfs.metadata.records import DropRecords, RecordKind, SetRecord, key_range
+from callfs.metadata.system_attributes import LINEAGE, RESTORED, RETAINED
+from callfs.model import HISTORY_ID, Inode
+
+_KEPT_ATTRIBUTES = (ACCESS_ATTRIBUTE, LINEAGE, RESTORED)
+_NO_NAME = "?"
+
+
+class Cause(enum.Enum):
+    """Why there is no item. The values are stored."""
+
+    MOVED = "moved"
+    """The entry was renamed or moved, or restored to another path."""
+    PURGED = "purged"
+    """The item was destroyed before it expired, although no user asked for that."""
+    ERASED = "erased"
+    """A user deleted the entry or its item permanently. The trace omits its name, which may be confidential."""
+
+
+class Trace(msgspec.Struct, frozen=True, array_like=True):
+    """
+    :param at: when the entry was moved or destroyed. Its ``:retained`` attribute says when it left its path.
+    :param entry: the inode as it was, without its content and its users' attributes.
+    :param size: the size of a file.
+    """
+
+    cause: Cause
+    at: int
+    entry: Inode
+    size: int = 0
+
+
+TRACES = RecordKind("trace", Trace)
+"""The traces, named like the items in :data:`callfs.metadata.history.items.BY_PATH`."""
+TRACE_ENDS = RecordKind("trace-end", str)
+"""The name of each trace, named by its expiry in 16 hex digits and its version."""
+
+
+def add_trace(cause: Cause, at: int, inode: Inode, retained: Retained) -> tuple[DropRecords | SetRecord, ...]:
+    """
+    Return the effects that record a trace.
+
+    :param retained: where and when the inode left its path. The trace ends at its ``expires_at``.
+    """
+    headers = with_explicit_periods(inode).headers or {}
+    if cause is Cause.ERASED:
+        retained = replace(retained, path=paths.join(paths.parent(retained.path), _NO_NAME))
+    kept = {name: headers[name] for name in _KEPT_ATTRIBUTES if name in headers}
+    version = version_of(inode.id, retained.at)
+    entry = replace(
+        inode,
+        path=paths.join(HISTORY_PATH, version),
+        parent_id=HISTORY_ID,
+        content_type=None,
+        content_id=None,
+        blob=None,
+        headers=kept | {RETAINED: retained.encode()},
+    )
+    records = _records(Trace(cause, at, entry, inode.size))
+    # An inode can leave twice within one tick of the clock.
+    return (*(DropRecords(*key_range(record.key)) for record in records), *records)
+
+
+def trace_keys(trace: Trace) -> list[str]:
+    """Return the keys of the records of a trace."""
+    return [record.key for record in _records(trace)]
+
+
+def _records(trace: Trace) -> tuple[SetRecord, SetRecord]:
+    retained, version = retained_of(trace.entry), paths.name(trace.entry.path)
+    name = index_name(retained.path, version)
+    return TRACES.create(name, trace), TRACE_ENDS.create(f"{retained.expires_at:016x}{version}", name)
