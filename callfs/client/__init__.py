@@ -25,6 +25,7 @@ The package depends only on the standard library and imports no server code.
 ``accounts.py``          Users, groups and keys: :class:`Account`, :class:`Key` and their methods
 ``sign_in.py``           Passwords and identities: :class:`Login` and its methods
 ``grants.py``            :class:`Access`, :class:`Grant` and their methods
+``shares.py``            The method that sets up a directory for a team
 ``arguments.py``         Validates paths, modes and times
 ``errors.py``            Exceptions: one class for each API error code
 ``downloads.py``         :class:`Download`: a file as a stream that survives dropped connections

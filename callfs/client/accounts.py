@@ -125,18 +125,18 @@ class AccountMethods(BaseClient):
         name: str,
         *,
         admin: bool = False,
-        restricted: bool = False,
+        restricted: bool | None = None,
         quota: Mapping[str, int | None] | None = None,
     ) -> NewUser:
         """
         Add a user with an API key and a home directory.
 
-        :param restricted: whether only grants give the user access.
+        :param restricted: whether only grants give the user access. By default, the server's setting
+            ``auth.restrict_new_users`` decides.
         :param quota: the limits, such as ``{"bytes": 2**30, "files": 1000}``.
         """
-        request = _send(
-            "POST", "/v1/users", user=name, is_admin=admin, is_restricted=restricted, quota=dict(quota or {})
-        )
+        role = {"is_admin": admin} | ({} if restricted is None else {"is_restricted": restricted})
+        request = _send("POST", "/v1/users", user=name, quota=dict(quota or {}), **role)
         return _parse(NewUser, self._json(request))
 
     def set_user(

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from callfs.client.accounts import AccountMethods
 from callfs.client.changes import ChangeMethods
-from callfs.client.grants import GrantMethods
 from callfs.client.history import HistoryMethods
 from callfs.client.links import LinkMethods
+from callfs.client.shares import ShareMethods
 from callfs.client.sign_in import SignInMethods
 from callfs.client.status import StatusMethods
 from callfs.client.usage import UsageMethods
@@ -16,13 +16,13 @@ from callfs.client.writes import WriteMethods
 
 class Client(
     WriteMethods,
+    ShareMethods,
     LinkMethods,
     ChangeMethods,
     WebhookMethods,
     HistoryMethods,
     AccountMethods,
     SignInMethods,
-    GrantMethods,
     UsageMethods,
     StatusMethods,
 ):

@@ -136,6 +136,7 @@ class AuthConfig:
     single_use_link_secret: Annotated[Keys, Optional(OneOrMore(SecretText()), empty_value=())] = ()
     key_secret: Annotated[Keys, Optional(OneOrMore(SecretText()), empty_value=())] = ()
     stored_users: Flag = False
+    restrict_new_users: Flag = False
     oidc: OidcConfig = field(default_factory=OidcConfig)
 
     def keys_by_user(self) -> dict[str, Keys]:

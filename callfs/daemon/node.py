@@ -575,6 +575,7 @@ def _resources(
     uploads = LocalUploads(filesystem, max_bytes, secrets.token_bytes, base_path)
     forwarder = PeerRequestForwarder(peer_clients.peers, config.server.file_op_timeout)
     filesystem.links.lifetime.max_seconds = int(config.limits.max_link_expiry)
+    filesystem.accounts.restricts_new_users = config.auth.restrict_new_users
     resources: list[object] = [
         files,
         UploadResource(uploads, RemoteUploads(filesystem, forwarder)),

@@ -12,6 +12,7 @@ def apply_config(node: Node, config: Config) -> None:
     """Apply the keys, secrets, certificates, limits and log settings of this configuration."""
     load_keys(node.keys, config)
     node.filesystem.replace_users(configured_users(config), clean_up=not node.processes.is_worker)
+    node.filesystem.accounts.restricts_new_users = config.auth.restrict_new_users
     node.peer_clients.client.replace_secrets(config.auth.internal_proxy_secret)
     node.internal_secrets[:] = encode_secrets(config.auth.internal_proxy_secret)
     node.filesystem.replace_link_secrets(encode_secrets(config.auth.single_use_link_secret))

@@ -73,6 +73,8 @@ auth:
   #key_secret: null
   # Whether 'callfs user add' stores new users in the metadata, for all nodes, instead of in this file
   #stored_users: false
+  # Recommended: new users see only their home and what is shared with them, unless they are added with --unrestricted
+  #restrict_new_users: false
   # Sign in to the web UI with OpenID Connect. Register server.external_url, followed by /, as the redirect URI.
   #oidc:
     #issuer: null

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import signal
 from base64 import b64encode
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
@@ -75,6 +76,37 @@ def test_commands_from_another_machine(node, tmp_path):
     assert "A-Z a-z 0-9" in remote("user add a/b", status=1).stderr
     assert "such as 90m" in remote("key create --expires soon", status=2).stderr
     assert dora[-40:] not in node.log_text()
+
+
+def test_new_users_are_restricted_by_the_setting(start_daemon):
+    node = start_daemon()
+    admin = node.client("carol")
+
+    def is_restricted(name, **fields):
+        body = json.dumps({"user": name, **fields}).encode()
+        return admin.request("POST", "/v1/users", body).json()["is_restricted"]
+
+    def local(line, status=0):
+        return run(line, status=status, folder=node.folder)
+
+    assert not is_restricted("before")
+    node.write_config({"auth": {"restrict_new_users": True}})
+    configuration = node.config_path.read_text()
+    local("user add unreloaded")
+    node.signal(signal.SIGHUP)
+    eventually(lambda: admin.request("GET", "/v1/accounts").json()["restrict_new_users"])
+    assert is_restricted("api")
+    assert not is_restricted("open", is_restricted=False)
+    assert not is_restricted("boss", is_admin=True)
+    local("user add cli-open --unrestricted")
+    local("user add cli-boss --admin")
+    run("user add remote", environment={"CALLFS_CLIENT_URL": node.origin, "CALLFS_CLIENT_KEY": node.keys["carol"]})
+    accounts = admin.request("GET", "/v1/accounts").json()["accounts"]
+    assert {each["user"] for each in accounts if each["is_restricted"]} == {"unreloaded", "api", "remote"}
+    node.terminate()
+    for options in ("", "--unrestricted", "--admin"):
+        assert "start it first" in local(f"user add erin {options}", status=6).stderr
+    assert node.config_path.read_text() == configuration
 
 
 def test_commands_on_the_node(start_daemon, using):

@@ -206,3 +206,17 @@ def test_groups(blank, node, api):
     expect(blank.get_by_text("No groups.")).to_be_visible()
     tab(blank, "Users").click()
     expect(row(blank, "bob")).not_to_contain_text("family")
+
+
+def test_the_restriction_of_new_users_is_preselected(blank, start_daemon):
+    node = start_daemon({"auth": {"restrict_new_users": True}})
+    sign_in(blank, node.origin, node.keys["carol"], "admin/users")
+    for name, click in (("dana", None), ("erin", "Restricted"), ("fred", "Administrator")):
+        button(blank, "Add user").click()
+        expect(dialog(blank).get_by_label("Restricted")).to_be_checked()
+        dialog(blank).get_by_label("User name").fill(name)
+        if click:
+            dialog(blank).get_by_label(click).click()
+        submit(blank, "Add")
+        assert me(node, dialog(blank).get_by_label("API key").input_value()).json()["is_restricted"] == (not click)
+        submit(blank, "Done")

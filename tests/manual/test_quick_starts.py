@@ -41,7 +41,10 @@ def test_home_server(https_node):
         assert node.attempt(f"callfs login --ca-file /etc/callfs/server.crt https://{host}:8443", typed=node.key)
         assert f"not valid for '{host}'. Use a host name" in node.output
     node.run("mkdir /srv/photos; cd /srv/photos; echo cat > cat.jpg; echo dog > dog.jpg; chmod 600 dog.jpg; cd")
+    node.configure(block("home-server", "restrict_new_users"))
+    node.run(block("home-server", "systemctl reload"))
     node.run(block("home-server", "user add $name"))
+    assert node.run("callfs user list").count("restricted") == 3
     node.run(block("home-server", "user passwd"), typed="correct horse battery\n")
     key = node.read("keys/alice").strip()
     node.run(block("home-server", "callfs mkdir"))
@@ -77,8 +80,8 @@ def test_backup_target(https_node):
         "backup-target"
     )
     node.configure(settings)
-    share = block("home-server", "callfs mkdir").replace("/shared", "/laptop").replace("group:team", "laptop")
-    node.run(add_user + share + protect)
+    node.run(add_user + protect)
+    assert "restricted" in node.run("callfs user list")
     follow(node, "backup-target", back_up)
     node.run(restore + note + attack)
     assert node.run("restic --cacert server.crt --no-lock list snapshots") == ""

@@ -11,6 +11,7 @@ pytestmark = pytest.mark.timeout(300)
 def test_set_up_a_team(new_machine):
     """The guide runs on three Raft nodes. Its user has no configuration, and checks the result on another node."""
     machine = new_machine()
+    machine.run("export CALLFS_AUTH__RESTRICT_NEW_USERS=true")
     start_on_one_machine(machine)
     configuration = machine.read("node-1/config.yaml")
     machine.run('echo "$KEY" | callfs login "$BASE"')

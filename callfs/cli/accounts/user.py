@@ -81,24 +81,34 @@ def user() -> None:
 @user.command(epilog=STATUS_HELP)
 @click.argument("name")
 @click.option("--admin", is_flag=True, help="Make the user an administrator, with full access to all files.")
-@click.option("--restricted", is_flag=True, help="Give the user access only to their home and through grants.")
+@click.option(
+    "--restricted/--unrestricted",
+    default=None,
+    help="Whether the user sees only their home and what is shared with them. Defaults to auth.restrict_new_users.",
+)
 @quota_options
 @server_options
-def add(name: str, admin: bool, restricted: bool, quota: str | None, quota_files: str | None, server: str) -> None:
+def add(
+    name: str, admin: bool, restricted: bool | None, quota: str | None, quota_files: str | None, server: str
+) -> None:
     """
     Add the user NAME and print the new API key.
 
     A stored user also gets the private directory /home/NAME. The user is added to the configuration file instead if
-    the local node is stopped or lacks auth.stored_users, unless --restricted or a quota is given.
+    the local node is stopped or lacks auth.stored_users, unless auth.restrict_new_users is set, or --restricted or
+    a quota is given.
     """
     with report_failures("user add"):
         limits = parse_quota(quota, quota_files)
         target = Target(server)
         local = target.local
-        is_plain = not (restricted or limits)
+        # A user in the configuration can't be restricted.
+        is_plain = not (restricted or limits or (local is not None and local.config.auth.restrict_new_users))
         if local is not None and is_plain and not (local.config.auth.stored_users and target.is_running()):
             click.echo(_add_to_file(target, local, name, admin))
             return
+        if restricted is None and not admin and local is not None and local.config.auth.restrict_new_users:
+            restricted = True  # the daemon may not have reloaded the setting yet
         with target.client() as client:
             new = client.add_user(name, admin=admin, restricted=restricted, quota=limits)
         click.echo(new.key)
@@ -120,6 +130,10 @@ def _add_to_file(target: Target, local: LoadedConfig, name: str, is_admin: bool)
     return key
 
 
+def _stores_users(local: LoadedConfig) -> bool:
+    return local.config.auth.stored_users or local.config.auth.restrict_new_users
+
+
 def _file_of(target: Target, name: str) -> UserFile | None:
     """Return the local configuration file, unless the user is a stored one."""
     local = target.local
@@ -128,11 +142,11 @@ def _file_of(target: Target, name: str) -> UserFile | None:
     if name not in local.config.auth.keys_by_user():
         if target.is_running():
             # Without auth.stored_users, an unknown name fails in the same way whatever the state of the daemon.
-            expected = NotFound if local.config.auth.stored_users else CallFSError
+            expected = NotFound if _stores_users(local) else CallFSError
             with suppress(expected), target.probe() as client:
                 if not client.account(name).configured_keys:
                     return None
-        elif local.config.auth.stored_users:
+        elif _stores_users(local):
             raise UserChangeError(
                 f"there is no user {name} in the configuration; to change a stored user, start the daemon first"
             )
@@ -260,11 +274,11 @@ def _local_accounts(target: Target, local: LoadedConfig) -> tuple[Sequence[Accou
             pass  # the daemon is an older version
         except CallFSError as error:
             message = f"stored users cannot be listed: {format_error(error)}"
-            if auth.stored_users:
+            if _stores_users(local):
                 failure = CallFSError(message)
             else:
                 click.echo(f"Warning: {message}", err=True)
-    elif auth.stored_users:
+    elif _stores_users(local):
         click.echo("No daemon is running here, so stored users are not listed.", err=True)
     accounts = {name: each for name, each in known.items() if not each.configured_keys}
     for name, keys in auth.keys_by_user().items():

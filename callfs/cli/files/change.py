@@ -11,6 +11,7 @@ import click
 from callfs.cli.files.common import implied_option, jobs_option
 from callfs.cli.files.copiers import RemoteCopier
 from callfs.cli.files.failures import FORCE_HINT, STATUS_HELP, Failures, UsageFailure, hint, report_failures
+from callfs.cli.files.grants import parse_grant
 from callfs.cli.files.remote_paths import RemotePath, Servers, check_unique_names, parse, require_target
 from callfs.cli.files.remote_tree import RemoteTree
 from callfs.cli.files.sync import Synchronizer, SyncOptions
@@ -142,10 +143,25 @@ def rm(paths: tuple[str, ...], recursive: bool, force: bool, permanent: bool) ->
 @click.command(epilog=STATUS_HELP)
 @click.argument("paths", nargs=-1, required=True, metavar="[NAME:]PATH...")
 @implied_option("-p", "--parents", help="Create missing parents (always on).")
-def mkdir(paths: tuple[str, ...]) -> None:
-    """Create directories on a server, including missing parents. An existing directory is not an error."""
+@click.option(
+    "--share-with",
+    multiple=True,
+    metavar="SUBJECT[=LEVEL]",
+    help="Let only you and this user or group:NAME use the directory. The default level is write. Can be repeated.",
+)
+def mkdir(paths: tuple[str, ...], share_with: tuple[str, ...]) -> None:
+    """
+    Create directories on a server, including missing parents. An existing directory is not an error.
+
+    With --share-with, the directory is private from the start, has the grants, and keeps overwritten files as
+    versions. An existing directory that is set up differently is an error, and is left unchanged.
+    """
     with report_failures("mkdir") as failures:
+        grants = dict(map(parse_grant, share_with))
         servers = Servers()
         for remote in [parse(text) for text in paths]:
             with failures.continuing(remote.path):
-                servers.client(remote).mkdir(remote.path)
+                if grants:
+                    servers.client(remote).create_share(remote.path, grants)
+                else:
+                    servers.client(remote).mkdir(remote.path)

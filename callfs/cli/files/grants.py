@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import shlex
+from contextlib import suppress
 from dataclasses import asdict
 from urllib.parse import quote
 
@@ -11,7 +13,7 @@ from callfs.cli.files.common import json_option, print_json, printable
 from callfs.cli.files.failures import STATUS_HELP, UsageFailure, report_failures
 from callfs.cli.files.remote_paths import Servers, parse
 from callfs.cli.output import table
-from callfs.client import Access, Grant, SharedDirectory
+from callfs.client import Access, BadRequest, Client, FileNotFound, Grant, PermissionDenied, SharedDirectory
 
 _LEVELS = ("read", "append", "write", "manage")
 _ANYONE = "anyone"
@@ -36,8 +38,7 @@ def grant(path: str, subject: str, level: str) -> None:
       manage  change grants
     """
     with report_failures("grant") as failures:
-        if level not in _LEVELS:
-            raise UsageFailure(f"'{level}' is not a level; use read, append, write or manage")
+        _check_level(level)
         remote, subject = parse(path), _subject(subject)
         client = Servers().client(remote)
         result = client.set_grants(remote.path, {subject: level})
@@ -55,9 +56,10 @@ def revoke(path: str, subject: str) -> None:
     """
     Remove a grant from a directory. SUBJECT is user:NAME (or just NAME), group:NAME or anyone.
 
-    It is an error if the directory has no such grant, or if a grant on a parent still gives the subject access.
+    It is an error if the directory has no such grant, or if a grant on a parent still gives the subject access. Any
+    other access that remains is a warning.
     """
-    with report_failures("revoke"):
+    with report_failures("revoke") as failures:
         remote, subject = parse(path), _subject(subject)
         client = Servers().client(remote)
         before = client.access(remote.path)
@@ -66,8 +68,43 @@ def revoke(path: str, subject: str) -> None:
         for each in _inherited(after, subject):
             done = "the grant was removed, but " if has_grant else ""
             raise ValueError(f"{done}{subject} still has {each.level} through the grant on {each.directory}")
+        if remaining := _remaining_access(client, after, subject):
+            failures.note(f"warning: {remaining}")
         if not has_grant:
             raise FileNotFoundError(f"{before.path} has no grant for {subject}; 'callfs access' lists its grants")
+
+
+def _remaining_access(client: Client, after: Access, subject: str) -> str | None:
+    """Describe how a subject without a grant can still read a directory."""
+    kind, _, name = subject.partition(":")
+    advice = f"; 'callfs chmod o-r {shlex.quote(after.path)}' makes it private" if not after.private else ""
+    if kind == "user":
+        # The user may have been removed, and the caller may have revoked their own grant.
+        with suppress(BadRequest, PermissionDenied, FileNotFound):
+            found = client.access(after.path, user=name)
+            if found.level == "none":
+                return None
+            is_open = any(reason.startswith("other users") for reason in found.reasons)
+            why = "; ".join(found.reasons) + (f", and {name} is not restricted{advice}" if is_open else "")
+            return f"{name} still has {found.level} on {after.path}: {why}"
+    elif kind == "group":
+        if any(each.subject == _ANYONE and each.blocked_by is None for each in after.grants):
+            return f"the members of {name} can still read {after.path}, because it is published to anyone"
+        if after.others_level != "none":
+            return f"unrestricted members of {name} can still read {after.path}, because it is not private{advice}"
+    return None
+
+
+def parse_grant(text: str) -> tuple[str, str]:
+    """Parse ``SUBJECT[=LEVEL]``. The default level is ``write``."""
+    subject, level = text.rsplit("=", 1) if "=" in text else (text, "write")
+    _check_level(level)
+    return _subject(subject), level
+
+
+def _check_level(level: str) -> None:
+    if level not in _LEVELS:
+        raise UsageFailure(f"'{level}' is not a level; use read, append, write or manage")
 
 
 def _subject(text: str) -> str:

@@ -62,7 +62,10 @@ class Accounts:
     :param on_removed: called after a user was removed.
     :ivar groups: the management of groups.
     :ivar keys: the management of keys and sessions.
+    :ivar restricts_new_users: the value of ``auth.restrict_new_users``.
     """
+
+    restricts_new_users = False
 
     def __init__(
         self, context: FileContext, revoke_links: Callable[[str], Awaitable[None]], on_removed: Callable[[], None]

@@ -5,7 +5,7 @@ import os
 
 import pytest
 
-from callfs.client import resumed_uploads
+from callfs.client import Client, ConnectionFailed, resumed_uploads
 from tests.cli.files.conftest import create
 
 
@@ -59,3 +59,42 @@ def test_a_backup_with_an_append_key(run, daemon, files, home, folder, monkeypat
     refused = run("sync", "--delete", "source", f":{home}/backup", user="backup", status=None)
     assert (refused.returncode != 0, "this key allows only append" in refused.stderr) == (True, True)
     assert {each.name: each for each in files.list(f"{home}/backup")} == found
+
+
+def test_revoke_names_the_access_that_remains(run, home):
+    run("grant", home, "bob", "write")
+    assert "bob is not restricted; 'callfs chmod o-r" in run("revoke", home, "bob").stderr
+    assert "needs the level manage" in run("grant", home, "bob", "write", user="bob", status=4).stderr
+    run("chmod", "o-r", home)
+    run("grant", home, "bob", "write")
+    assert run("revoke", home, "bob").stderr == ""
+
+
+def test_mkdir_shares_in_one_step(run, files, home):
+    share = f"{home}/teams/share"
+    for _ in range(2):
+        run("mkdir", share, "--share-with", "bob")
+    assert files.access(share).others_level == "none"
+    files.write(f"{share}/plan", b"first")
+    run("cp", f"{share}/plan", f"{share}/bobs", user="bob")
+    files.write(f"{share}/plan", b"second")
+    assert [files.read(f"{share}/plan", version=each.version) for each in files.history(f"{share}/plan")] == [
+        b"first"
+    ]
+    assert "left unchanged" in run("mkdir", share, "--share-with", "bob=read", status=5).stderr
+    assert "left unchanged" in run("mkdir", home, "--share-with", "bob", status=5).stderr
+    assert "not a level" in run("mkdir", f"{home}/new", "--share-with", "bob=rw", status=2).stderr
+
+
+def test_a_share_is_never_open_or_half_made(run, files, home, monkeypatch):
+    failed = run("mkdir", f"{home}/teams/share", "--share-with", "group:nobody", status=1)
+    assert ("no group 'nobody'" in failed.stderr, "nothing was created" in failed.stderr) == (True, True)
+    assert list(files.list(home)) == []
+
+    def fail(*_, **__):
+        raise ConnectionFailed("the server is gone", sent=False)
+
+    for method in ("change", "policy", "remove"):
+        monkeypatch.setattr(Client, method, fail)
+    assert "is not set up" in run("mkdir", f"{home}/share", "--share-with", "bob", status=6).stderr
+    assert files.stat(f"{home}/share").is_private

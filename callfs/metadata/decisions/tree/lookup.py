@@ -115,7 +115,8 @@ def check_may_manage(access: Access, facts: Facts, setting: str) -> None:
         raise PermissionDenied(
             f"{path} contains entries of other users, so only an administrator can change its {setting}"
         )
-    raise access.refusal(Level.MANAGE, path, f"{path} belongs to another user")
+    default = f"{path} belongs to another user; changing its {setting} needs the level manage"
+    raise access.refusal(Level.MANAGE, path, default)
 
 
 def _not_writable(access: Access) -> PermissionDenied:

@@ -46,7 +46,7 @@ class UserChange(JsonBody, frozen=True, kw_only=True):
 
 class UserOrder(UserChange, frozen=True, kw_only=True):
     """
-    A new user.
+    A new user. With auth.restrict_new_users, is_restricted defaults to true, except for an administrator.
 
     :param user: 1 to 64 of A-Z a-z 0-9 . _ @ -
     """
@@ -109,9 +109,14 @@ class Account(User):
 
 
 class Accounts(Struct):
-    """The users with their settings, sorted by name."""
+    """
+    The users with their settings, sorted by name.
+
+    :param restrict_new_users: whether this node restricts a new user by default.
+    """
 
     accounts: list[Account]
+    restrict_new_users: bool
 
 
 class NewUser(Account):
@@ -175,13 +180,16 @@ class UserResource:
     @Operation("listAccounts", "users")
     async def list_in_full(self, request: Request) -> Accounts:
         """List all users with their settings."""
-        return Accounts([self._describe(name, user) for name, user in (await self._accounts.all()).items()])
+        accounts = [self._describe(name, user) for name, user in (await self._accounts.all()).items()]
+        return Accounts(accounts, self._accounts.restricts_new_users)
 
     @route(router, "/v1/users", methods=("POST",), access=Access.ADMIN, action="add users", status=201)
     @Operation("addUser", "users", errors=(409, 504, 507))
     async def add(self, request: Request, body: UserOrder) -> NewUser:
         """Add a user with a key and a home directory."""
         record_subject(request, "user", body.user)
+        if body.is_restricted is UNSET and body.is_admin is not True:
+            body = replace(body, is_restricted=self._accounts.restricts_new_users)
         new = await self._accounts.add(body.user, body.apply)
         account = self._describe(body.user, new.user)
         return NewUser(**asdict(account), key=new.token or "", home=new.home, warning=new.warning)

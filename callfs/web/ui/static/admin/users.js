@@ -17,7 +17,7 @@ const FLAGS = {
   is_restricted: "Restricted to their home and shared folders",
   is_disabled: "Disabled: no sign-in, keys or links",
 };
-const NEW_USER = { user: "", is_admin: false, is_restricted: false, is_disabled: false, groups: [], quota: {} };
+const NEW_USER = { user: "", is_admin: false, is_disabled: false, groups: [], quota: {} };
 
 const isConfigured = (account) => account.configured_keys > 0;
 
@@ -45,10 +45,10 @@ const role = (account) => html`
   ${account.is_disabled && html` <${Badge} tone="bad">Disabled<//>`}
 `;
 
-/** Show the form for a user, or for `NEW_USER`. Resolve to the server's response, unless it is canceled. */
+/** Show the form for a user, or for a new one, who has no name. Resolve to the server's response, unless it is canceled. */
 async function editAccount(account) {
   const groups = (await get("groups")).groups.map((each) => each.group).filter((group) => !isFromProvider(group));
-  const isNew = account === NEW_USER;
+  const isNew = !account.user;
   const flags = isConfigured(account) ? [] : Object.keys(FLAGS).filter((name) => !isNew || name !== "is_disabled");
   const fields = html`
     ${isNew && html`<${Field} name="user" label="User name" maxlength="64" autocomplete="off" required />`}
@@ -66,7 +66,9 @@ async function editAccount(account) {
     // Only changes are sent, so that the form does not revert those of another administrator.
     const changed = flags.filter((name) => values[name] !== account[name]).map((name) => [name, values[name]]);
     const body = { ...Object.fromEntries(changed), quota: changedSettings(QUOTA_SETTINGS, account.quota, values) };
-    if (isNew) return call("POST", "users", { user: values.user.trim(), ...body });
+    // An administrator cannot be restricted, so that choice overrides a preselected restriction.
+    const is_restricted = values.is_restricted && !(values.is_admin && account.is_restricted);
+    if (isNew) return call("POST", "users", { user: values.user.trim(), ...body, is_restricted });
     if (changed.length || Object.keys(body.quota).length) await call("PATCH", `users/${account.user}`, body);
     for (const group of groups) {
       const isMember = values[`group ${group}`];
@@ -87,7 +89,7 @@ export function Users({ me }) {
   const [filter, matches] = useFilter("Find a user or group");
 
   async function add() {
-    const created = await editAccount(NEW_USER);
+    const created = await editAccount({ ...NEW_USER, is_restricted: (await get("accounts")).restrict_new_users });
     if (!created) return;
     result.reload();
     const note = created.warning ?? "To let them sign in with a password instead, choose Credentials.";
