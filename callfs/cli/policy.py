@@ -222,7 +222,7 @@ def _print_policy(found: Policy) -> None:
             f"The reduction of firm retention takes effect on {local_time(found.held_until)}. Until then, deleted "
             f"and overwritten content is still protected for {_age_text(found.held_keep)}."
         )
-    for warning in (*found.warnings, *found.history_warnings):
+    for warning in (*found.warnings, *found.history_warnings, *found.quota_warnings):
         click.echo(printable(f"Warning: {warning}."), err=True)
 
 

@@ -46,6 +46,7 @@ class Account:
     :ivar is_restricted: whether only grants give the user access.
     :ivar quota: the limits that are set, as ``bytes`` and ``files``.
     :ivar configured_keys: the number of keys in the node's configuration. It is 0 for a stored user.
+    :ivar warning: after :meth:`Client.set_user`, says so if the new quota is below the user's usage.
     """
 
     user: str
@@ -56,6 +57,7 @@ class Account:
     quota: Mapping[str, int]
     stored_keys: int
     configured_keys: int
+    warning: str | None = field(default=None, compare=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -28,11 +28,13 @@ class Retention:
     The result of a deletion that can be undone. Times are in UTC.
 
     :ivar version: the version to pass to :meth:`Client.restore`.
+    :ivar unless_full: the shortages for which the entry can be purged before it expires: ``disk`` and ``quota``.
     """
 
     version: str
     retained_at: datetime
     expires_at: datetime
+    unless_full: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -226,6 +228,7 @@ def parse_retention(headers: Mapping[str, str]) -> Retention | None:
         version=headers["X-CallFS-Version"],
         retained_at=datetime.fromisoformat(headers["X-CallFS-Retained-At"]),
         expires_at=datetime.fromisoformat(headers["X-CallFS-Retained-Until"]),
+        unless_full=tuple(headers.get("X-CallFS-Retained-Unless-Full", "").replace(",", " ").split()),
     )
 
 

@@ -36,6 +36,7 @@ class Policy:
     :ivar history: the fields of the history policy that the directory sets: ``keep``, ``overwrites`` and ``firm``.
     :ivar effective_history: the value in effect for each, and ``history_sources`` the directory that it comes from.
     :ivar history_warnings: the fields that have no effect here, and why.
+    :ivar quota_warnings: says so if the directory's own quota is below its usage.
     :ivar held_keep: the earlier firm ``keep`` that still applies after it was reduced, if any.
     :ivar held_until: when that reduction takes effect.
     """
@@ -55,6 +56,7 @@ class Policy:
     history_warnings: tuple[str, ...]
     held_keep: int | None
     held_until: datetime | None
+    quota_warnings: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -162,6 +164,7 @@ def _parse(response: Mapping[str, Any]) -> Policy:
         effective_history={name: each["value"] for name, each in history.items()},
         history_sources={name: each["source"] for name, each in history.items()},
         history_warnings=tuple(response["history_warnings"]),
+        quota_warnings=tuple(response.get("quota_warnings", ())),
         held_keep=held and held["keep"],
         held_until=held and datetime.fromisoformat(held["until"]),
     )

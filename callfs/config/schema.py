@@ -295,6 +295,7 @@ class LimitsConfig:
     download_burst: Annotated[int, Integer(1)] = 5
     max_link_expiry: Seconds = float(MAX_LINK_SECONDS)
     max_retention: Retention = 3653 * 86400.0
+    protect_fresh_history: Flag = False
     auth_failures: Annotated[int, Integer(1)] = 10
     max_connections: Annotated[int, Integer(1)] = 10000
 

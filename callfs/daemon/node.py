@@ -54,6 +54,7 @@ from callfs.fs.users import Users
 from callfs.fs.webhooks.addresses import AddressGuard
 from callfs.fs.webhooks.registry import Webhooks
 from callfs.fs.webhooks.sender import Sender
+from callfs.jobs.charges import ChargeJob
 from callfs.jobs.clock import ClockWatch
 from callfs.jobs.feed_trimming import MAX_BYTES, MAX_ENTRIES, MAX_REDIS_BYTES, MAX_REDIS_ENTRIES, FeedTrimmer
 from callfs.jobs.health.inspector import Inspector, StatusWatch
@@ -74,7 +75,7 @@ from callfs.runtime.cores import usable_cores
 from callfs.runtime.failpoints import Failpoint
 from callfs.runtime.threads import ResilientThreadPool, ThreadRunner
 from callfs.storage.cluster_state import read_cluster
-from callfs.storage.context import MAX_S3_CODED_UPLOADS, StorageContext, disk_is_present
+from callfs.storage.context import MAX_S3_CODED_UPLOADS, QuotaSettings, StorageContext, disk_is_present
 from callfs.storage.placement.rules import LOCAL_BACKEND, S3_BACKEND
 from callfs.storage.settings import JanitorSettings
 from callfs.telemetry.metrics import Metrics
@@ -340,6 +341,7 @@ def build(
         jobs=ThreadRunner(reactor, pools.disk),
         on_replication_queued=lambda: reconciler.kick(),
         has_disk=disk_is_present if disk is None else disk.presence.check,
+        quotas=QuotaSettings(config.limits.protect_fresh_history),
     )
     janitor = Janitor(
         metadata=store,
@@ -361,6 +363,7 @@ def build(
         metadata=store,
         backends=backends,
         locks=locks.service,
+        quotas=storage.quotas,
         settings=settings,
         now=wall_clock,
         lower_bound=CLOCK.earliest,
@@ -457,6 +460,7 @@ def build(
     jobs.add("the feed trimmer", trimmer)
     jobs.add("the webhook dispatcher", dispatcher, stops_first=True)  # so that another node takes over at once
     jobs.add("the usage job", UsageJob(instance_id, store, wall_clock, reactor, metrics))
+    jobs.add("the charge job", ChargeJob(storage))
     jobs.add("the early purge", early_purge)
     if config.s3.listen_addr:
         jobs.add("the lifecycle job", LifecycleJob(filesystem.buckets, config.s3.lifecycle_day))

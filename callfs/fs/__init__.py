@@ -10,6 +10,7 @@ The users' file operations, built on :mod:`callfs.storage`, the metadata store a
 - ``access``, ``grants``: permission checks, and changes to grants
 - ``users``, ``accounts/``: the current users, and the management of users, groups and keys
 - ``quotas``, ``usage/``, ``usage_reports``: admission under quotas, and the totals behind them
+- ``history_allowance``: the history that a quota allows
 - ``policies``: storage and history policies of directories
 - ``history/``, ``history_items``: the trash, versions and rollback
 - ``changes/``, ``feed_entries``, ``webhooks/``: the change feed and its subscribers

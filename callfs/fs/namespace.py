@@ -16,6 +16,7 @@ from msgspec import UNSET
 from callfs.errors import FileNotFound
 from callfs.fs.access import access_to
 from callfs.fs.context import FileContext, locked
+from callfs.fs.history_allowance import check_restore
 from callfs.fs.history_items import Item
 from callfs.fs.quotas import apply_with_usage
 from callfs.fs.relocation import Relocation, check_target
@@ -126,6 +127,8 @@ async def restore(
     context: FileContext, principal: Principal, item: Item, destination: str | None, overwrite: bool
 ) -> Restored:
     """Restore an item of the history. Raises the errors of :class:`callfs.metadata.commands.Restore`."""
+    if not item.is_firm:
+        await check_restore(context, principal, item.inode)
     ids = context.new_ids(destination or item.path)
 
     def command(at: int) -> Restore:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from typing import Any, TypeVar, cast
 
@@ -9,17 +10,23 @@ from msgspec.structs import replace
 
 from callfs import paths
 from callfs.errors import Conflict
-from callfs.fs.context import FileContext
-from callfs.fs.usage.reader import Accuracy
+from callfs.fs.context import FileContext, locked
+from callfs.fs.history_allowance import check_write
+from callfs.fs.usage.reader import Accuracy, Reading
+from callfs.metadata.buckets.multipart import CompleteUpload, PutPart
 from callfs.metadata.commands import Command, CreateFile, Move, PutFile, Restore
 from callfs.metadata.decisions.tree.quotas import NEEDED_ACCOUNTS, check_demands, write_demands
-from callfs.metadata.quotas import Totals, Usage, user_account
-from callfs.model import Inode, Principal
+from callfs.metadata.quotas import NO_QUOTA, Totals, Usage, limits_of, own_quota, user_account
+from callfs.model import Inode, Principal, Quota
 
 R = TypeVar("R")
 
 _MAX_ATTEMPTS = 5
 _HINT_SECONDS = 60.0
+_UNLOCKED_WRITES = 1000
+"""A write commits concurrently with others only if this many like it fit into each of its quotas."""
+
+_Limited = CreateFile | PutFile | Move | Restore
 
 
 async def apply_with_usage(
@@ -32,19 +39,66 @@ async def apply_with_usage(
     """
     attempt, accounts = attempt or context.metadata.apply, _expected_accounts(context, command)
     for _ in range(_MAX_ATTEMPTS):
-        if accounts:
-            limited = replace(
-                cast(CreateFile | PutFile | Move | Restore, command), usage=await _usage(context, accounts)
-            )
-            command = cast(Command[R], limited)
         try:
-            return cast(R, await attempt(command))
+            if not accounts:
+                return cast(R, await attempt(command))
+            return cast(R, await _attempt_in_turn(context, cast(_Limited, command), accounts, attempt))
         except Conflict as conflict:
             if (needed := conflict.details.get(NEEDED_ACCOUNTS)) is None:
                 raise
         accounts = {*accounts, *needed}
         _remember(context, {path: account for account, path in needed.items() if path})
     raise Conflict("the quotas of the destination kept changing; try again")
+
+
+async def _attempt_in_turn(
+    context: FileContext, command: _Limited, accounts: Collection[str], attempt: Callable[[Any], Awaitable[Any]]
+) -> Any:
+    """Attempt a command with the totals. Near a limit, wait for the other commands, so that their growth counts."""
+    reading = await _read(context, accounts)
+    if not (tight := await _tight_accounts(context, command, reading)):
+        return await attempt(await _with_usage(context, command, reading))
+    async with locked(context, *(f"quota {account}" for account in tight)):
+        return await attempt(await _with_usage(context, command, await _read(context, accounts)))
+
+
+async def _tight_accounts(context: FileContext, command: _Limited, reading: Reading) -> list[str]:
+    """Return the accounts whose quotas the command could exceed together with concurrent ones."""
+    if not isinstance(command, CreateFile | PutFile):
+        return list(reading.totals)
+    room, tight = Totals(_UNLOCKED_WRITES, _UNLOCKED_WRITES * command.blob.size), []
+    for account, used in reading.totals.items():
+        quota = command.principal.quota if account in reading.users else await _quota_of(context, account)
+        if any(getattr(used + room, unit) > limit for unit, limit in limits_of(quota or NO_QUOTA).items()):
+            tight.append(account)
+    return tight
+
+
+async def _quota_of(context: FileContext, directory_id: str) -> Quota:
+    """Return the quota that a directory had within the last second."""
+    quota, read_seconds = context.usage.quota_hints.get(directory_id, (NO_QUOTA, -math.inf))
+    if context.clock.seconds() > read_seconds + 1:
+        directory = await context.metadata.get_by_id(directory_id)
+        quota = NO_QUOTA if directory is None else own_quota(directory)
+        context.usage.quota_hints[directory_id] = quota, context.clock.seconds()
+    return quota
+
+
+async def _with_usage(context: FileContext, command: _Limited, reading: Reading) -> _Limited:
+    """Return the command with the totals, after the check that its decision cannot make."""
+    if isinstance(command, PutPart):
+        await _check_history(context, command.principal, reading, command.object_path, command.blob.size, True)
+    elif isinstance(command, CreateFile | PutFile) and not isinstance(command, CompleteUpload):
+        await _check_history(context, command.principal, reading, command.path, command.blob.size)
+    return replace(command, usage=_usage(reading))
+
+
+async def _check_history(
+    context: FileContext, principal: Principal, reading: Reading, path: str, size: int, is_part: bool = False
+) -> None:
+    totals = reading.users.get(user_account(principal.user))
+    if context.quotas.protects_fresh_history and totals is not None and reading.accuracy is Accuracy.CURRENT:
+        await check_write(context, principal, totals, path, Totals(0 if is_part else 1, size), not is_part)
 
 
 def _expected_accounts(context: FileContext, command: Command[Any]) -> Collection[str]:
@@ -56,6 +110,7 @@ def _expected_accounts(context: FileContext, command: Command[Any]) -> Collectio
         return ()
     if context.clock.seconds() >= context.usage.hints_expire_seconds:
         hints.clear()
+        context.usage.quota_hints.clear()
     accounts = [hints[path] for path in paths.ancestors(command.path) if path in hints]
     return accounts if quota is None else [*accounts, user_account(command.principal.user)]
 
@@ -66,9 +121,12 @@ def _remember(context: FileContext, accounts_by_path: dict[str, str]) -> None:
     context.usage.hints.update(accounts_by_path)
 
 
-async def _usage(context: FileContext, accounts: Collection[str]) -> Usage:
-    reading = await context.usage.read(context.metadata, context.clock, context.now(), accounts)
-    return dict.fromkeys(accounts) if reading.accuracy is Accuracy.RECOUNTING else dict(reading.totals)
+def _read(context: FileContext, accounts: Collection[str]) -> Awaitable[Reading]:
+    return context.usage.read(context.metadata, context.clock, context.now(), accounts)
+
+
+def _usage(reading: Reading) -> Usage:
+    return dict.fromkeys(reading.totals) if reading.accuracy is Accuracy.RECOUNTING else dict(reading.totals)
 
 
 async def check_size(
@@ -78,6 +136,7 @@ async def check_size(
     existing: Inode | None,
     size: int,
     reserved: Sequence[tuple[str, int]] = (),
+    path: str | None = None,
 ) -> int | None:
     """
     Check that a file fits within all quotas, and return the largest size that does, or ``None`` if any does.
@@ -85,20 +144,24 @@ async def check_size(
     :param chain: the existing inodes along the file's path.
     :param existing: the file that would be replaced.
     :param reserved: the paths and sizes of files that the user is about to write too. A path can be empty.
+    :param path: the file's path, to check the user's history too. The command checks it in any case.
     :raises callfs.errors.QuotaExceeded: the file does not fit.
     """
     if not (demands := write_demands(principal, chain, existing, size, context.now())):
         return None
     _remember(context, {each.chain[-1].path: each.account for each in demands if each.chain})
-    usage, limits = await _usage(context, [each.account for each in demands]), []
+    reading = await _read(context, [each.account for each in demands])
+    usage, limits = _usage(reading), []
     for demand in demands:
         if (used := usage[demand.account]) is None:
             continue
-        for path, length in reserved:
-            if not demand.chain or (path and paths.is_within(path, demand.chain[-1].path)):
-                used += Totals(1 if path else 0, length)
+        for other, length in reserved:
+            if not demand.chain or (other and paths.is_within(other, demand.chain[-1].path)):
+                used += Totals(1 if other else 0, length)
         usage[demand.account] = used
         if demand.quota.bytes is not None:
             limits.append(size - demand.growth.bytes + max(0, demand.quota.bytes - used.bytes))
     check_demands(principal, demands, usage)
+    if path is not None:
+        await _check_history(context, principal, reading, path, size)
     return min(limits, default=None)

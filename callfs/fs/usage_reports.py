@@ -17,7 +17,7 @@ from callfs.fs.usage.records import NO_FILES
 from callfs.fs.usage.steps import start_recount
 from callfs.metadata.decisions.tree.quotas import write_demands
 from callfs.metadata.features import Feature, require
-from callfs.metadata.quotas import NO_QUOTA, NOTHING, USER_PREFIX, Totals, own_quota, user_account
+from callfs.metadata.quotas import NO_QUOTA, NOTHING, USER_PREFIX, Totals, limits_of, own_quota, user_account
 from callfs.model import FIRM_ID, HISTORY_ID, Inode, Level, Principal, Quota
 
 MAX_HISTORY_ITEMS = 2000
@@ -57,6 +57,13 @@ class Space(NamedTuple):
 
     available: int
     used: int
+
+
+def _excess_text(totals: Totals, quota: Quota) -> str:
+    limits = limits_of(quota).items()
+    return ", ".join(
+        f"{used} of {limit} {unit}" for unit, limit in limits if (used := getattr(totals, unit)) > limit
+    )
 
 
 class UsageReports:
@@ -154,6 +161,25 @@ class UsageReports:
         totals = (await self._read([each.account for each in demands])).totals
         limits = [(each.quota.bytes or 0, totals[each.account].bytes) for each in demands]
         return min(Space(max(0, limit - used), used) for limit, used in limits)
+
+    async def user_quota_warning(self, user: str, quota: Quota | None) -> str | None:
+        """Return a warning if a user's files, or those and the history, exceed a quota."""
+        account = user_account(user)
+        totals = (await self._read([account])).users[account]
+        purge = "after a day, the history that does not fit is purged"
+        if excess := _excess_text(totals.charged, quota or NO_QUOTA):
+            consequence = f", and {purge}" if totals.ordinary.files else ""
+            return f"the quota is below the usage of {user} ({excess}): new files are refused{consequence}"
+        if excess := _excess_text(totals.total, quota or NO_QUOTA):
+            return f"the quota is below the usage of {user} with the history ({excess}): {purge}"
+        return None
+
+    async def directory_quota_warnings(self, path: str, quota: Quota) -> list[str]:
+        """Return a warning if a directory's files exceed a quota. The caller checks permissions."""
+        if quota == NO_QUOTA or (directory := await self._context.metadata.get(path)) is None:
+            return []
+        excess = _excess_text((await self._read([directory.id])).totals[directory.id], quota)
+        return [f"the quota is below the usage of {path} ({excess}): new files are refused"] if excess else []
 
     async def start_recount(self) -> None:
         """Discard all totals and count the tree again. The usage job finishes a recount that takes long."""

@@ -14,6 +14,7 @@ Each job is a Twisted service that only the main process runs. :func:`callfs.dae
 - ``purge/``: purges history early if space is short
 - ``lifecycle``: applies the lifecycle rules of buckets
 - ``usage``: stores the usage totals
+- ``charges``: charges the files of moved trees to their movers
 - ``webhooks``: delivers the change feed to webhooks
 - ``feed_trimming``: deletes the oldest entries of the change feed
 - ``health/``: assesses the cluster

@@ -1076,6 +1076,26 @@ class RepairInline(Command[Purged], frozen=True, kw_only=True, tag="repair_inlin
         return (f"inode {self.inode_id}",)
 
 
+class ChargeFiles(Command[Purged], frozen=True, kw_only=True, tag="charge_files"):
+    """
+    Charge files to the user who moved their tree; see :mod:`callfs.metadata.decisions.tree.charges`.
+
+    :param directory_id: the top of the tree. Paths that are not below it are skipped.
+    :param moved_at: the time of the move. Files that have changed since are skipped.
+    :return: the number of files that were not skipped.
+    """
+
+    paths: tuple[str, ...]
+    directory_id: str
+    user: str
+    moved_at: int
+
+    since = Feature.FORMAT_4
+
+    def locks(self) -> tuple[str, ...]:
+        return self.paths
+
+
 class AbandonBlobs(Command[None], frozen=True, kw_only=True, tag="abandon_blobs"):
     """Queue as garbage the blobs of a write that were never published and could not be deleted."""
 

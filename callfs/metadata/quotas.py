@@ -63,6 +63,11 @@ def changed_quota(quota: Quota, limits: Mapping[str, int | None]) -> Quota:
     return msgspec.structs.replace(quota, **limits)
 
 
+def limits_of(quota: Quota) -> dict[str, int]:
+    """Return the limits that are set, by their unit: ``bytes`` or ``files``."""
+    return {unit: limit for unit, limit in msgspec.structs.asdict(quota).items() if limit is not None}
+
+
 def own_quota(directory: Inode) -> Quota:
     """Return the quota that is set on a directory itself."""
     text = directory.headers.get(QUOTA) if directory.headers else None
@@ -84,6 +89,11 @@ def quotas_along(chain: Sequence[Inode]) -> Iterator[tuple[Sequence[Inode], Quot
 def writer_of(file: Inode) -> str | None:
     """Return the user who wrote a file's content, or ``None`` if it is charged to the owner."""
     return file.headers.get(WRITER) if file.headers else None
+
+
+def charged_user(file: Inode) -> str:
+    """Return the user against whose quota a file counts."""
+    return writer_of(file) or file.owner
 
 
 def charged_to(file: Inode, user: str) -> Inode:

@@ -86,6 +86,13 @@ class ClusterCache:
     cluster_inputs: object = None
 
 
+@dataclass
+class QuotaSettings:
+    """:param protects_fresh_history: the current value of ``limits.protect_fresh_history``."""
+
+    protects_fresh_history: bool = False
+
+
 def disk_is_present() -> Deferred[bool]:
     """Return ``True``. This is the default for the check of the data directory."""
     return succeed(True)
@@ -127,6 +134,7 @@ class StorageContext:
     has_disk: Callable[[], Deferred[bool]] = disk_is_present
     cache: ClusterCache = field(default_factory=ClusterCache)
     alarms: Alarms = field(default_factory=Alarms)
+    quotas: QuotaSettings = field(default_factory=QuotaSettings)
 
     def earliest(self) -> int:
         """Return a time that has certainly been reached. Only this may decide that data has expired."""

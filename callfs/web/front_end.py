@@ -61,6 +61,7 @@ VOCABULARY = Vocabulary(
         "X-CallFS-Recursive",
         "X-CallFS-Retained-At",
         "X-CallFS-Retained-Until",
+        "X-CallFS-Retained-Unless-Full",
         "X-CallFS-Size",
         "X-CallFS-Tags",
         "X-CallFS-Type",

@@ -413,11 +413,11 @@ def test_postgres_on_a_full_disk(start_daemon, request):
 def test_a_quota_limits_a_users_history(start_daemon):
     node = start_daemon(KEEP)
     alice, bob = node.client(), node.client("bob")
-    discard(bob, "/bobs", bytes(1000))
-    paths = [discard(alice, f"/{number}", bytes(1000)) for number in range(5)]
-    alice.stored("/live", bytes(1000))
     with Client(node.origin, node.keys["carol"]) as admin:
-        admin.set_user("alice", quota={"bytes": 4500, "files": 3})
+        admin.set_user("alice", quota={"bytes": 4500, "files": 2})
+    discard(bob, "/bobs", bytes(1000))
+    alice.stored("/live", bytes(1000))
+    paths = [discard(alice, f"/{number}", bytes(1000)) for number in range(6)]
     node.restart()
     eventually(lambda: metric(node, PURGED, reason="quota") == 3000, what="the purge")
     assert trash(node.client("carol")) == [*paths[3:], "/bobs"]

@@ -113,3 +113,59 @@ def test_a_cluster_that_loses_each_node(tmp_path):
             assert run(others[1], "callfs du -b /").split()[:2] == [str(801 + number), str(3 + number)]
             node.start()
             cluster.whole()
+
+
+def test_a_quota_below_the_usage_warns(start_daemon):
+    node = start_daemon({"metadata_store": {"initial_keep": "7d"}})
+    for name in "ab":
+        node.client().stored(f"/d/{name}", bytes(100))
+    assert ", unless a disk fills up. " in run(node, "callfs rm /d/a", user="alice")
+    assert "Warning" not in run(node, "callfs user set alice --quota 200")
+    assert "with the history (200 of 150 bytes)" in run(node, "callfs user set alice --quota 150")
+    assert "alice (100 of 10 bytes): new files are refused" in run(node, "callfs user set alice --quota 10")
+    assert "Warning" not in run(node, "callfs policy set /d --quota 100")
+    for option in ("--dry-run", ""):
+        assert "/d (100 of 10 bytes)" in run(node, f"callfs policy set /d --quota 10 {option}")
+    run(node, "callfs policy unset /d quota")
+    assert ", unless your quota or a disk fills up. " in run(node, "callfs rm /d/b", user="alice")
+    run(node, "callfs trash restore /d/b", user="alice")
+
+
+def test_concurrent_uploads_stay_within_the_quota(start_daemon, tmp_path):
+    node = start_daemon({"server": {"workers": 2}})
+    (tmp_path / "many").mkdir()
+    for number in range(24):
+        (tmp_path / f"many/{number}").write_bytes(bytes(300_000))
+    run(node, "callfs user set alice --quota 1000000")
+    run(node, f"callfs put {tmp_path}/many /", 1, user="alice")
+    assert run(node, "callfs du -b /many").split()[0] == "900000"
+
+
+def test_every_front_end_protects_fresh_history(start_daemon):
+    node = start_daemon({"metadata_store": {"initial_keep": "7d"}, "limits": {"protect_fresh_history": True}})
+    run(node, "callfs user set alice --quota 1000")
+    alice = node.client()
+    with Client(node.origin, alice.key) as client:
+        client.write("/d/source", bytes(500))
+        for _ in range(3):
+            client.write("/d/f", bytes(500))
+            client.remove("/d/f")
+        link = urlsplit(client.share("/d", upload=True).url).path
+        for target in ("/v1/files/d/f", "/dav/d/f", f"{link}/f"):
+            assert alice.request("PUT", target, body=b"x").status == 507
+        assert alice.request("COPY", "/dav/d/source", headers={"Destination": "/dav/d/f"}).status == 507
+        assert (
+            alice.request(
+                "POST",
+                "/v1/uploads",
+                headers={"Tus-Resumable": "1.0.0", "Upload-Length": "1", "Upload-Metadata": "path L2QvZg=="},
+            ).status
+            == 507
+        )
+        with pytest.raises(QuotaExceeded, match="trash empty"):
+            client.write("/d/f", iter([b"x"]))
+        with WebSocket(alice, websocket_target("/d/f", "mode=upload&size=1")) as connection:
+            connection.send(b"x")
+            assert connection.receive_all()[1] == 1008
+        run(node, "callfs trash empty /d --yes", user="alice")
+        client.write("/d/f", b"x")

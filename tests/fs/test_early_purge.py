@@ -272,7 +272,7 @@ class TestCluster(NodesCase):
 class TestQuota(PurgeCase):
     async def setUp(self):
         await super().setUp()
-        self.quota = Quota(files=5)
+        self.quota = Quota(files=2)
         await self.usage.start_recount()
 
     async def record(self, user):
@@ -313,7 +313,7 @@ class TestQuota(PurgeCase):
         await self.advance(1)
         await self.discard("/brief/f")
         await self.advance(2)
-        self.quota = Quota(files=10)
+        self.quota = Quota(files=5)
         await self.start()
         assert len((await self.filesystem.history.list(ALICE, "/", recursive=True)).items) == 10
 

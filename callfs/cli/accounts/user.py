@@ -239,7 +239,10 @@ def set_command(
         if not limits and (admin, restricted, disabled) == (None, None, None):
             raise UsageFailure("specify a setting, such as --quota 10GiB or --disable")
     with connected("user set", server) as client:
-        _print_table([client.set_user(name, admin=admin, restricted=restricted, disabled=disabled, quota=limits)])
+        account = client.set_user(name, admin=admin, restricted=restricted, disabled=disabled, quota=limits)
+        _print_table([account])
+        if account.warning is not None:
+            click.echo(printable(f"Warning: {account.warning}."), err=True)
 
 
 @user.command("list", epilog=STATUS_HELP)
@@ -260,7 +263,7 @@ def list_command(server: str, as_json: bool) -> None:
             _print_table(accounts)
             return
         for account in accounts:
-            print_json(**asdict(account))
+            print_json(**{name: value for name, value in asdict(account).items() if name != "warning"})
 
 
 def _local_accounts(target: Target, local: LoadedConfig) -> tuple[Sequence[Account], CallFSError | None]:

@@ -29,12 +29,20 @@ def quoted(remote: RemotePath) -> str:
     return f"$'{''.join(escaped)}'"
 
 
+def _expiry_text(retentions: Sequence[Retention]) -> str:
+    """Return the earliest expiry, with what can cause an earlier purge."""
+    text = local_time(min(each.expires_at for each in retentions))
+    if not (shortages := {name for each in retentions for name in each.unless_full}):
+        return text
+    return f"{text}, unless {'your quota or a disk' if 'quota' in shortages else 'a disk'} fills up"
+
+
 def removal_hints(deleted: Sequence[tuple[RemotePath, Retention]]) -> list[str]:
     """Return a hint for each deleted entry, or one for each server if there are many."""
     if len(deleted) <= _MAX_SEPARATE_HINTS:
         # A directory must be restored before the entries that were deleted from it earlier.
         return [
-            f"Kept until {local_time(retention.expires_at)}. To undo: callfs trash restore {quoted(remote)} "
+            f"Kept until {_expiry_text([retention])}. To undo: callfs trash restore {quoted(remote)} "
             f"--version {retention.version}"
             for remote, retention in reversed(deleted)
         ]
@@ -50,9 +58,9 @@ def removal_hints(deleted: Sequence[tuple[RemotePath, Retention]]) -> list[str]:
 
 def rollback_hint(directory: RemotePath, retentions: Iterable[Retention]) -> str:
     """Return the hint for many deletions below a directory. It uses the server's clock."""
-    times, expiries = zip(*((each.retained_at, each.expires_at) for each in retentions), strict=True)
-    before = utc_time(min(times) - timedelta(microseconds=1))
+    retentions = list(retentions)
+    before = utc_time(min(each.retained_at for each in retentions) - timedelta(microseconds=1))
     return (
-        f"The deleted entries are kept until {local_time(min(expiries))}. To restore them, and whatever is deleted "
-        f"or overwritten there later: callfs rollback {quoted(directory)} --to {before}"
+        f"The deleted entries are kept until {_expiry_text(retentions)}. To restore them, and whatever is "
+        f"deleted or overwritten there later: callfs rollback {quoted(directory)} --to {before}"
     )

@@ -24,6 +24,7 @@ from callfs.fs.accounts.writer import (
 )
 from callfs.fs.buckets.multipart import MultipartUploads
 from callfs.fs.context import FileContext
+from callfs.fs.history_allowance import grace_writes
 from callfs.fs.usage.reader import Accuracy
 from callfs.grants import USER
 from callfs.metadata.accounts import IDENTITIES, KEYS, REMOVED_USERS, USERS, Identity, User, check_name, is_name
@@ -151,7 +152,8 @@ class Accounts:
                 )
             await self._check(account, user)
             is_stored = user == account.user and account.data is not None
-            return Change(user, () if is_stored else tuple(account.replace(user)))
+            grace = await grace_writes(self._context, name, account.user.quota, user.quota)
+            return Change(user, () if is_stored else (*account.replace(user), *grace))
 
         return await commit(self._context, plan)
 

@@ -45,7 +45,7 @@ class Reservation:
             return None  # uploads continue during an outage, and the command that publishes them checks again
         existing = chain[-1] if chain and chain[-1].path == path else None
         try:
-            return await check_size(context, principal, chain, existing, size, self._reserved)
+            return await check_size(context, principal, chain, existing, size, self._reserved, path)
         except QuotaExceeded as error:
             if not self._reserved:
                 raise

@@ -23,6 +23,7 @@ from callfs.fs.usage.steps import take_step
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.quotas import NOTHING, USER_PREFIX, Totals
 from callfs.metadata.records import Stored
+from callfs.model import Quota
 
 MAX_SECONDS = 2.0
 """How long a read keeps working before it settles for older totals."""
@@ -61,12 +62,14 @@ class UsageReader:
 
     :param may_write: whether reads may help with a recount.
     :ivar hints: the accounts of the directories that recently had a quota, by path.
+    :ivar quota_hints: the quotas of those directories and when they were read, by account.
     :ivar hints_expire_seconds: the time at which to forget all of them.
     """
 
     def __init__(self, may_write: bool = True) -> None:
         self._may_write = may_write
         self.hints: dict[str, str] = {}
+        self.quota_hints: dict[str, tuple[Quota, float]] = {}
         self.hints_expire_seconds = 0.0
         self._lock = DeferredLock()
         self._cached: tuple[bytes, Ledger] | None = None

@@ -234,7 +234,7 @@ class Write:
 
     def check_quotas(self, chain: Sequence[Inode], existing: Inode | None, size: int) -> Awaitable[int | None]:
         """See :func:`callfs.fs.quotas.check_size`."""
-        return check_size(self.context, self.principal, chain, existing, size)
+        return check_size(self.context, self.principal, chain, existing, size, path=self.path)
 
     def _confine(self, chain: Sequence[Inode]) -> None:
         """

@@ -4,6 +4,7 @@ The early purge, which destroys ordinary history before it expires if space is s
 - ``early_purge``: the service
 - ``disk_purge``, ``store_purge``, ``quota_purge``: its rules for a disk, the metadata store and quotas
 - ``candidates``: finds the files for them
+- ``history_pools``: finds the part of the history that a quota applies to
 - ``evacuation``: moves those files to other nodes instead, if possible
 - ``collector``: first deletes what cannot be restored anyway
 - ``pacing``: makes background purges give way to writes

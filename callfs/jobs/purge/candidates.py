@@ -20,7 +20,8 @@ from twisted.logger import Logger
 
 from callfs.metadata.commands import MAX_PURGE_PATHS, Destroyed, Purge, PurgeReason
 from callfs.metadata.history.items import retained_of
-from callfs.metadata.quotas import writer_of
+from callfs.metadata.history.periods import NEVER
+from callfs.metadata.quotas import charged_user
 from callfs.model import HISTORY_ID, Inode
 from callfs.paths import ELLIPSIS, is_too_long, name
 from callfs.storage.context import StorageContext, microseconds
@@ -60,7 +61,7 @@ class _Entry(NamedTuple):
     @property
     def holder(self) -> str:
         """The user against whom the entry counts."""
-        return writer_of(self.inode) or self.inode.owner
+        return charged_user(self.inode)
 
     @property
     def path(self) -> str:
@@ -108,6 +109,7 @@ class Candidates:
 
     :param weigh: returns how much of the short resource an inode occupies.
     :param find_shared: returns the part of that which stays occupied after a purge. The rest is the weight.
+    :param select: returns whether an item counts at all. By default, all do.
     :ivar weight: the total weight as of the last finished count, less what has been purged here since.
     """
 
@@ -117,9 +119,11 @@ class Candidates:
         reason: Reason,
         weigh: Callable[[Inode], int],
         find_shared: Callable[[Sequence[Inode]], Awaitable[Sequence[int]]] = _nothing_shared,
+        select: Callable[[Inode], Awaitable[bool]] | None = None,
     ) -> None:
         self.weight = 0
         self._find_shared = find_shared
+        self._select = select
         self._by_holder = Counter[str]()
         """The weights as of the last finished count, which stand in while a long count is in progress."""
         self._context = context
@@ -140,16 +144,17 @@ class Candidates:
         """The counted space that a purge would not free."""
         return self._counted.shared
 
-    async def unoffered(self) -> AsyncIterator[tuple[Inode, int]]:
-        """Yield the entries, with their weights, that no call has yielded since the scans started over."""
+    async def unoffered(self) -> AsyncIterator[tuple[Inode, Inode, int]]:
+        """Yield the item, inode and weight of the entries that no call has yielded since the scans started over."""
         async for entry in self._advance(self._offered):
-            yield entry.inode, entry.weight
+            yield entry.item, entry.inode, entry.weight
 
-    def refresh(self, max_age_seconds: float = _MAX_AGE_SECONDS) -> None:
-        """Start the scans over if they are older than this, unless that would keep the store busy."""
+    def refresh(self, max_age_seconds: float = _MAX_AGE_SECONDS) -> bool:
+        """Start the scans over and return true if they are this old, unless that would keep the store busy."""
         allowed = max(max_age_seconds, min(_AGE_PER_BUSY_SECOND * self._busy_seconds, _AGE_LIMIT_SECONDS))
-        if self._context.clock.seconds() - self._started_seconds > allowed:
+        if is_due := self._context.clock.seconds() - self._started_seconds >= allowed:
             self._restart()
+        return is_due
 
     async def count(self) -> bool:
         """Continue the count for a short time, and return whether it has finished and updated :attr:`weight`."""
@@ -178,10 +183,11 @@ class Candidates:
                     break
         return scan.weight >= wanted
 
-    async def purge(self, wanted: int) -> int | None:
+    async def purge(self, wanted: int, until_at: int = NEVER) -> int | None:
         """
         Purge files until their weight reaches ``wanted``, but only for a short time.
 
+        :param until_at: the time after which retained items are spared.
         :return: the purged weight, or ``None`` if the history has no more such files.
         """
         batch: list[_Entry] = []
@@ -190,7 +196,7 @@ class Candidates:
             return 0
         largest = max(holders.values(), default=0)
         try:
-            async for entry in self._advance(self._purged):
+            async for entry in self._advance(self._purged, until_at):
                 visited += 1
                 if entry.weight and 2 * max(holders[entry.holder], entry.weight) < largest:
                     self._spared.add(entry.holder)
@@ -278,13 +284,17 @@ class Candidates:
                 return True
         return False
 
-    async def _advance(self, scan: _Scan) -> AsyncIterator[_Entry]:
+    async def _advance(self, scan: _Scan, until_at: int = NEVER) -> AsyncIterator[_Entry]:
         """Yield the entries that a scan has not visited yet, and record each in the scan."""
         context, after = self._context, scan.after
         settled_at = context.now() - _SETTLED
         while items := await self._timed(partial(context.metadata.list_children, HISTORY_ID, after, _PAGE_SIZE)):
             for item, item_shared in await self._with_shared(items):
                 after = name(item.path)
+                if retained_of(item).at > until_at:
+                    return
+                if self._select is not None and not await self._select(item):
+                    scan.positions[after] = _FINISHED
                 async for page in self._descendants(item, scan.positions.get(after, "")):
                     for inode, shared in await self._with_shared(page):
                         size = await self._weigh_descendant(inode)

@@ -58,7 +58,7 @@ class Evacuation:
         cluster, moved = await self._survey(margin), 0
         if not any(room > 0 for room in self._room.values()):
             return 0
-        async for inode, weight in candidates.unoffered():
+        async for _, inode, weight in candidates.unoffered():
             if weight and self._plan(cluster, inode, ()) and await self._move(cluster, inode.id):
                 moved += weight
             if moved >= wanted:

@@ -1,19 +1,34 @@
-"""Purges the oldest ordinary history of users whose files and history together exceed their quota."""
+"""
+Purges the oldest ordinary history of users whose files and history together exceed their quota.
+
+Private history that is over a day old must fit into the quota. Fresh history and shared history need only fit into
+the allowance; see :mod:`callfs.fs.history_allowance`.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
+from typing import NamedTuple, cast
 
+from msgspec.structs import replace
 from twisted.internet.task import deferLater
 
+from callfs.errors import Conflict
+from callfs.fs.history_allowance import EXEMPTIONS, FRESH_PERIOD, GRACES, Exempt, Grace, allowance
 from callfs.fs.usage.ledger import ALL_USERS
 from callfs.fs.usage.reader import Accuracy, UsageReader
-from callfs.fs.usage.records import STATE_NAME, STATES, UserTotals
+from callfs.fs.usage.records import NO_FILES, STATE_NAME, STATES, UserTotals
 from callfs.fs.users import Users
 from callfs.jobs.purge.candidates import Candidates
 from callfs.jobs.purge.collector import purge_expired
-from callfs.metadata.quotas import USER_PREFIX, user_account, writer_of
+from callfs.jobs.purge.history_pools import HistoryPools, Pool
+from callfs.metadata.commands import WriteRecords
+from callfs.metadata.history.items import retained_of
+from callfs.metadata.history.periods import NEVER
+from callfs.metadata.quotas import NO_QUOTA, USER_PREFIX, Totals, charged_user, limits_of, user_account
+from callfs.metadata.records import SetRecord
 from callfs.model import Inode
 from callfs.storage.context import StorageContext
 
@@ -21,10 +36,26 @@ _IDLE_PER_BUSY_SECOND = 100
 """The totals of very many users take long to read, so they are read less often."""
 
 
-def _weight(user: str, limit: str, inode: Inode) -> int:
-    if inode.is_directory or (writer_of(inode) or inode.owner) != user:
+class _Target(NamedTuple):
+    """
+    The history that one limit of one user applies to.
+
+    :param unit: ``bytes`` or ``files``.
+    """
+
+    user: str
+    unit: str
+    pool: Pool
+
+
+def _weight(user: str, unit: str, inode: Inode) -> int:
+    if inode.is_directory or charged_user(inode) != user:
         return 0
-    return inode.size if limit == "bytes" else 1
+    return inode.size if unit == "bytes" else 1
+
+
+def _exceeds(totals: Totals, limits: dict[str, int], factor: int = 1) -> bool:
+    return any(getattr(totals, unit) > factor * limit for unit, limit in limits.items())
 
 
 class QuotaPurge:
@@ -36,58 +67,120 @@ class QuotaPurge:
         self._users = users
         self._should_stop = should_stop
         self._not_before_seconds = 0.0
-        self._candidates: dict[tuple[str, str], Candidates] = {}
+        self._pools = HistoryPools(context)
+        self._candidates: dict[_Target, Candidates] = {}
 
     async def run(self) -> None:
-        """Bring every user's total within their quota, as far as purging ordinary history can."""
+        """Bring every user's history within their quota, as far as it may be purged."""
         context = self._context
         began_seconds = context.clock.seconds()
         if began_seconds < self._not_before_seconds or not await self._has_lease():
             return
         reading = await self._usage.read(context.metadata, context.clock, context.now(), [ALL_USERS])
-        limited = []
-        for account, totals in reading.users.items():
-            user = account.removeprefix(USER_PREFIX)
-            if totals.ordinary.files:
-                limited += [
-                    (user, limit) for limit, excess in (await self._excess(user, totals)).items() if excess > 0
-                ]
+        users = {account.removeprefix(USER_PREFIX): totals for account, totals in reading.users.items()}
+        exceeded = {
+            user: limits
+            for user, totals in users.items()
+            if totals.ordinary.files and _exceeds(totals.total, limits := await self._limits(user))
+        }
         self._not_before_seconds = began_seconds + _IDLE_PER_BUSY_SECOND * (context.clock.seconds() - began_seconds)
-        for user, limit in limited:
-            await self._purge(user, limit)
+        if reading.accuracy is not Accuracy.CURRENT:
+            return
+        self._pools.forget_grants()
+        if exceeded:
+            await self._count({user: users[user] for user in exceeded})
+        await self._end_graces(users)
+        await self._store_exemptions({user: users[user] for user in exceeded})
+        for user, limits in exceeded.items():
+            for unit in limits:
+                for pool in (Pool.PRIVATE, Pool.SHARED):
+                    await self._purge(_Target(user, unit, pool))
 
     async def _has_lease(self) -> bool:
         state = await STATES.read(self._context.metadata, STATE_NAME)
         return state is not None and state.value.holder in ("", self._context.settings.instance_id)
 
-    async def _excess(self, user: str, totals: UserTotals) -> dict[str, int]:
-        """Return how much ordinary history is beyond each limit of the user's current quota."""
+    async def _limits(self, user: str) -> dict[str, int]:
         record = await self._users.record(user)
-        return {
-            limit: min(getattr(totals.total, limit) - maximum, getattr(totals.ordinary, limit))
-            for limit in ("bytes", "files")
-            if record is not None
-            and record.quota is not None
-            and (maximum := getattr(record.quota, limit)) is not None
-        }
+        return limits_of((record and record.quota) or NO_QUOTA)
 
-    async def _purge(self, user: str, limit: str) -> None:
-        context, account = self._context, user_account(user)
-        if (user, limit) not in self._candidates:
-            self._candidates[user, limit] = Candidates(context, "quota", partial(_weight, user, limit))
-        candidates = self._candidates[user, limit]
+    async def _count(self, users: dict[str, UserTotals]) -> None:
+        """Update the sizes of the pools, and count them again if they include items that are gone."""
+        await self._pools.count(False, self._should_stop)
+        if any(self._pools.size(user, *Pool).files > totals.ordinary.files for user, totals in users.items()):
+            await self._pools.count(True, self._should_stop)
+
+    async def _end_graces(self, users: dict[str, UserTotals]) -> None:
+        """After its first day, make each grace follow its user's totals down, until it is no longer needed."""
+        async for stored in GRACES.read_all(self._context.metadata):
+            grace, total = stored.value, users.get(stored.name, NO_FILES).total
+            if self._is_new(grace):
+                continue
+            lowest = Totals(min(total.files, grace.totals.files), min(total.bytes, grace.totals.bytes))
+            if not _exceeds(total, await self._limits(stored.name), factor=2):
+                await self._write(stored.delete())
+            elif lowest != grace.totals:
+                await self._write(stored.replace(replace(grace, totals=lowest)))
+
+    def _is_new(self, grace: Grace) -> bool:
+        return self._context.earliest() < grace.at + FRESH_PERIOD
+
+    async def _store_exemptions(self, users: dict[str, UserTotals]) -> None:
+        """Tell the writes which history must not cause a refusal."""
+        pools, wanted = self._pools, {}
+        for user in users if self._context.quotas.protects_fresh_history else ():
+            private = pools.size(user, Pool.SHARED, Pool.FOREIGN)
+            wanted[user] = Exempt(private, pools.size(user, Pool.PRIVATE, Pool.FOREIGN) + pools.old_shared(user))
+        async for stored in EXEMPTIONS.read_all(self._context.metadata):
+            if (exempt := wanted.pop(stored.name, None)) != stored.value:
+                await self._write(stored.delete() if exempt is None else stored.replace(exempt))
+        for user, exempt in wanted.items():
+            await self._write(EXEMPTIONS.create(user, exempt))
+
+    async def _write(self, write: SetRecord) -> None:
+        with suppress(Conflict):  # the next run sees the new value
+            await self._context.metadata.apply(WriteRecords(at=self._context.now(), lock="quota", writes=(write,)))
+
+    async def _excesses(self, target: _Target) -> list[tuple[int, int]]:
+        """Return the amounts that must go, each with the time up to which the items for it were retained."""
+        context, (user, unit, pool), account = self._context, target, user_account(target.user)
+        limit = (await self._limits(user)).get(unit)
+        stored = await GRACES.read(context.metadata, user)
+        reading = await self._usage.read(context.metadata, context.clock, context.now(), [account])
+        if limit is None or reading.accuracy is not Accuracy.CURRENT:
+            return []
+        totals, grace = reading.users[account], None if stored is None else stored.value
+        # The count may include items that are gone, and the totals items that are not counted yet.
+        rest = totals.ordinary + -self._pools.size(user, *(each for each in Pool if each is not pool))
+        size = cast(int, min(getattr(self._pools.size(user, pool), unit), getattr(rest, unit)))
+        beyond_allowance = size - allowance(unit, limit, totals.charged, grace)
+        beyond_quota = min(size, size + getattr(totals.charged, unit) - limit)
+        old = beyond_quota if pool is Pool.PRIVATE else beyond_allowance
+        excesses = [] if grace and self._is_new(grace) else [(old, context.earliest() - FRESH_PERIOD)]
+        excesses += [] if context.quotas.protects_fresh_history else [(beyond_allowance, NEVER)]
+        return [(excess, until_at) for excess, until_at in excesses if excess > 0]
+
+    async def _is_in(self, target: _Target, item: Inode) -> bool:
+        return retained_of(item).user == target.user and await self._pools.pool_of(item) is target.pool
+
+    async def _purge(self, target: _Target) -> None:
+        context = self._context
+        if target not in self._candidates:
+            weigh = partial(_weight, target.user, target.unit)
+            self._candidates[target] = Candidates(context, "quota", weigh, select=partial(self._is_in, target))
+        candidates = self._candidates[target]
         candidates.refresh()
         try:
             while not self._should_stop() and await self._has_lease():
                 began_seconds = context.clock.seconds()
-                reading = await self._usage.read(context.metadata, context.clock, context.now(), [account])
-                excess = (await self._excess(user, reading.users[account])).get(limit, 0)
-                if reading.accuracy is not Accuracy.CURRENT or excess <= 0:
+                if not (excesses := await self._excesses(target)):
                     return
-                if not await purge_expired(context, self._should_stop) and (
-                    self._should_stop() or await candidates.purge(excess) is None
-                ):
-                    return
+                if not await purge_expired(context, self._should_stop):
+                    for excess, until_at in excesses:
+                        if not self._should_stop() and await candidates.purge(excess, until_at) is not None:
+                            break
+                    else:
+                        return
                 await deferLater(context.clock, context.clock.seconds() - began_seconds)
         finally:
-            candidates.report(user=user)
+            candidates.report(user=target.user)

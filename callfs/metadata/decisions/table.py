@@ -17,6 +17,7 @@ from callfs.metadata.commands import (
     Activate,
     AddRecords,
     BeginImport,
+    ChargeFiles,
     ClaimLink,
     ClearImport,
     Command,
@@ -76,6 +77,7 @@ from callfs.metadata.decisions.placement.index import reindex
 from callfs.metadata.decisions.placement.marks import abandon_blobs, mark_damaged, queue_repair, repair_inline
 from callfs.metadata.decisions.placement.relocate import relocate
 from callfs.metadata.decisions.records import write_records
+from callfs.metadata.decisions.tree.charges import charge_files
 from callfs.metadata.decisions.tree.purge import take_apart
 from callfs.metadata.decisions.tree.unfinished_copies import note_copy
 from callfs.metadata.decisions.tree.write_locks import lock_path, refresh_lock, unlock_path
@@ -140,6 +142,7 @@ _UNINDEXED: Mapping[type[Command[Any]], Callable[[Any, Facts], Decision]] = Mapp
         UpdateGoal: update_goal,
         MarkDamaged: mark_damaged,
         RepairInline: repair_inline,
+        ChargeFiles: charge_files,
         AbandonBlobs: abandon_blobs,
         **directories.DECISIONS,
         **settings.DECISIONS,

@@ -160,6 +160,7 @@ class Policy(Struct):
 
     :param warnings: the parts of the policy that the cluster is too small for.
     :param history_warnings: the history fields that have no effect, and why.
+    :param quota_warnings: says so if the directory's own quota is below its usage.
     :param estimate: present with dry_run.
     """
 
@@ -170,6 +171,7 @@ class Policy(Struct):
     effective: _Effective
     warnings: list[str]
     history_warnings: list[str]
+    quota_warnings: list[str]
     estimate: PolicyEstimate | UnsetType = UNSET
 
 
@@ -216,7 +218,7 @@ class PolicyResource:
     async def read(self, request: Request) -> Policy:
         """Read the policy of a directory."""
         await self._filesystem.session(request.principal).require_level(request.path, Level.READ)
-        return _describe(request.path, await self._policies.read(request.principal, request.path))
+        return await self._describe(request.path, await self._policies.read(request.principal, request.path))
 
     @route(router, "/v1/policy/{path}", methods=("PATCH",), parameters=(_DRY_RUN, CURSOR), headers={})
     @Operation("changePolicy", "directories", "The new policy.", errors=(403, 404, 409, 504, 507))
@@ -231,14 +233,19 @@ class PolicyResource:
         if not _DRY_RUN.of(request):
             if CURSOR.of(request) is not None:
                 raise BadRequest("cursor applies only with dry_run=true")
-            return _describe(path, await self._apply(request.principal, path, body))
+            return await self._describe(path, await self._apply(request.principal, path, body))
         if body.others_may_create is not UNSET:
             raise BadRequest("others_may_create needs no space, and can't be part of a dry run")
         after = position(request, path, recursive=True)
         view, estimate = await self._policies.preview(request.principal, path, _parse(body), after)
         page = asdict(estimate)
         page["next_cursor"] = next_cursor(path, True, page.pop("after"))
-        return _describe(path, view, PolicyEstimate(**page))
+        return await self._describe(path, view, PolicyEstimate(**page))
+
+    async def _describe(self, path: str, view: PolicyView, estimate: PolicyEstimate | UnsetType = UNSET) -> Policy:
+        return _describe(
+            path, view, await self._filesystem.usage.directory_quota_warnings(path, view.quota), estimate
+        )
 
     async def _apply(self, principal: Principal, path: str, body: PolicyChange) -> PolicyView:
         """Apply the fields that need the most permissions first, so that a refused request changes nothing."""
@@ -259,7 +266,7 @@ def _unset(fields: dict[str, Any]) -> tuple[str, ...]:
     return tuple(name for name, value in fields.items() if value is None)
 
 
-def _describe(path: str, view: PolicyView, estimate: PolicyEstimate | UnsetType = UNSET) -> Policy:
+def _describe(path: str, view: PolicyView, excess: list[str], estimate: PolicyEstimate | UnsetType) -> Policy:
     held = view.history.held
     effective = _Effective(
         storage=_EffectiveStorage(**_values(view.effective)),
@@ -270,7 +277,7 @@ def _describe(path: str, view: PolicyView, estimate: PolicyEstimate | UnsetType 
     )
     storage, history = _Storage(**msgspec.to_builtins(view.own)), msgspec.convert(view.history.own, _History)
     quota = Quota.of(view.quota)
-    return Policy(path, storage, quota, history, effective, view.warnings, view.history.warnings, estimate)
+    return Policy(path, storage, quota, history, effective, view.warnings, view.history.warnings, excess, estimate)
 
 
 def _values(fields: dict[str, EffectiveValue]) -> dict[str, _Value]:

@@ -23,6 +23,7 @@ from callfs.model import (
     Inode,
     InodeType,
     LocalPlacement,
+    Principal,
     S3Placement,
 )
 from callfs.web.schemas import Count, DateTime, documented
@@ -255,11 +256,12 @@ def tolerance_header(inode: Inode) -> dict[str, str]:
     return {} if nodes is None else {"X-CallFS-Erasure-Tolerance": str(nodes)}
 
 
-def retention_headers(item: Item | None) -> dict[str, str]:
+def retention_headers(item: Item | None, principal: Principal) -> dict[str, str]:
     """Return the headers that tell a client how to undo its DELETE request, if the entry was retained."""
     if item is None:
         return {}
-    return {
+    shortages = "disk" if principal.quota is None else "disk, quota"
+    return ({} if item.is_firm else {"X-CallFS-Retained-Unless-Full": shortages}) | {
         "X-CallFS-Version": item.version,
         "X-CallFS-Retained-At": rfc3339(item.retained.at),
         "X-CallFS-Retained-Until": rfc3339(item.retained.expires_at),

@@ -128,7 +128,7 @@ class WebdavResource:
         item = await self._filesystem.session(request.principal).remove(
             inode.path, recursive=True, preconditions=conditions.target
         )
-        return Response(status=204, headers=retention_headers(item))
+        return Response(status=204, headers=retention_headers(item, request.principal))
 
     @route(router, PATTERN, methods=("MKCOL",))
     async def mkcol(self, request: Request) -> Response:

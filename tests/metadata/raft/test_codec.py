@@ -46,7 +46,7 @@ from callfs.model import (
 )
 from tests.support.commands import Commands
 
-WIRE_FORMAT = "27cc231768172cfb7e4e0fb61bb382f906a7997aa5d775b41bc2054b57a22822"
+WIRE_FORMAT = "a3019195c7e9c1fb0b8b3885f5e9f9fc686736b93dfd3cc1df9fba728a2c935c"
 """
 Of all kinds and their fields. When it changes, commands in the logs of older nodes mean something else, or can't be
 read. A new command declares ``since``. A new field is omitted while it is unused, and is otherwise reported by

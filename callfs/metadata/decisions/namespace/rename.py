@@ -44,6 +44,7 @@ from callfs.metadata.decisions.history.retention import retain_entry
 from callfs.metadata.decisions.namespace.succession import moved_links, pass_links
 from callfs.metadata.decisions.placement.goals import moved_goals
 from callfs.metadata.decisions.tree import changes, lock_records
+from callfs.metadata.decisions.tree.charges import charge_mover
 from callfs.metadata.decisions.tree.foreign_entries import ForeignEntries
 from callfs.metadata.decisions.tree.lookup import (
     PathLookup,
@@ -103,8 +104,9 @@ def move(command: Move, facts: Facts) -> Decision:
     _check_locks(command, (*ancestors, inode), facts, command.source, renames=True)
     check_destination_locks(command, lookup, facts)
     check_move_fits(command, inode, lookup.inode, ancestors, lookup.ancestors)
+    inode, charges = charge_mover(command, inode, ancestors, lookup.ancestors, facts)
     moved, effects = move_effects(command, inode, ancestors, lookup, facts)
-    return Decision(Moved(moved), effects)
+    return Decision(Moved(moved), (*charges, *effects))
 
 
 def check_destination_locks(command: Move, lookup: PathLookup, facts: Facts) -> None:

@@ -3,7 +3,7 @@ Refuses writes and moves that would exceed a quota, and charges content to its w
 
 The stored totals lag behind the change feed, which a decision cannot read. A command therefore carries the current
 totals of the accounts whose quotas it affects. If any are missing, the decision rejects the command and names them;
-see :mod:`callfs.fs.quotas`. Commands that run concurrently do not see each other's growth.
+see :mod:`callfs.fs.quotas`. Concurrent commands do not see each other's growth, so they take turns near a limit.
 """
 
 from __future__ import annotations
@@ -88,7 +88,7 @@ def check_move_fits(
         return
     usage = command.usage or {}
     trees = {each.id: "" for each in (inode, replaced) if each is not None and each.is_directory}
-    _require(usage, trees | {part[-1].id: part[-1].path for part, _ in entered})
+    require_usage(usage, trees | {part[-1].id: part[-1].path for part, _ in entered})
     growth = _totals_of(inode, usage) + -_totals_of(replaced, usage)
     check_demands(command.principal, [Demand(part[-1].id, quota, growth, part) for part, quota in entered], usage)
 
@@ -110,7 +110,7 @@ def check_demands(principal: Principal, demands: Sequence[Demand], usage: Usage)
     :raises callfs.errors.QuotaExceeded: a limit would be exceeded.
     """
     growing = [each for each in demands if each.growth.files > 0 or each.growth.bytes > 0]
-    _require(usage, {each.account: each.chain[-1].path if each.chain else "" for each in growing})
+    require_usage(usage, {each.account: each.chain[-1].path if each.chain else "" for each in growing})
     for demand in growing:
         if (used := usage[demand.account]) is None:
             continue
@@ -128,7 +128,8 @@ def _exceeded(principal: Principal, demand: Demand, figures: str) -> QuotaExceed
     )
 
 
-def _require(usage: Usage, accounts: Mapping[str, str]) -> None:
+def require_usage(usage: Usage, accounts: Mapping[str, str]) -> None:
+    """Reject a command that lacks the totals of some accounts; see :data:`NEEDED_ACCOUNTS`."""
     if not accounts.keys() <= usage.keys():
         raise Conflict("the usage of a quota has not been read", **{NEEDED_ACCOUNTS: dict(accounts)})
 

@@ -108,6 +108,16 @@ class Account(User):
     configured_keys: Count
 
 
+class ChangedAccount(Account):
+    """
+    The user with the new settings.
+
+    :param warning: says so if the new quota is below the user's usage.
+    """
+
+    warning: str | None
+
+
 class Accounts(Struct):
     """
     The users with their settings, sorted by name.
@@ -144,6 +154,7 @@ class UserResource:
     def __init__(self, filesystem: Filesystem, configured_keys: Callable[[str], int]) -> None:
         self._users = filesystem.users
         self._accounts = filesystem.accounts
+        self._usage = filesystem.usage
         self._configured_keys = configured_keys
 
     @route(router, "/v1/whoami")
@@ -203,7 +214,7 @@ class UserResource:
 
     @route(router, _USER, methods=("PATCH",), access=Access.ADMIN, action=_MANAGE, subject="user", headers={})
     @Operation("changeUser", "users", errors=CHANGE_ERRORS, description=SETTLED)
-    async def change(self, request: Request, body: UserChange) -> Account:
+    async def change(self, request: Request, body: UserChange) -> ChangedAccount:
         """Change a user's settings."""
         name = request.captured["name"]
         if body.is_disabled is True or body.is_admin is False:
@@ -215,7 +226,9 @@ class UserResource:
         def change(user: UserRecord) -> UserRecord:
             return body.apply(user.without_sessions() if body.is_disabled is True else user)
 
-        return self._describe(name, await self._accounts.change(name, change))
+        user = await self._accounts.change(name, change)
+        warning = await self._usage.user_quota_warning(name, user.quota) if body.quota else None
+        return ChangedAccount(**asdict(self._describe(name, user)), warning=warning)
 
     @route(router, _USER, methods=("DELETE",), access=Access.ADMIN, action=_MANAGE, subject="user")
     @Operation("removeUser", "users", "The user was removed.", errors=CHANGE_ERRORS, description=SETTLED)

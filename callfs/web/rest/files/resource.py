@@ -287,7 +287,7 @@ class FileResource:
             preconditions=await self._preconditions(request),
             permanent=parse_boolean("permanent", request.query("permanent")),
         )
-        return Response(status=204, headers=retention_headers(item))
+        return Response(status=204, headers=retention_headers(item, request.principal))
 
     async def _preconditions(self, request: Request) -> Preconditions:
         given = conditional.write_preconditions(request.headers)

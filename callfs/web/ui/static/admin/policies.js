@@ -33,6 +33,7 @@ function valueText({ setting: { kind, none }, value }) {
 
 function warningsOf(policy, part) {
   if (part === "storage") return policy.warnings;
+  if (part === "quota") return policy.quota_warnings;
   if (part !== "history") return [];
   const { held } = policy.effective;
   const pending = held && `firm retention of ${durationText(held.keep)} applies until ${dateText(held.until, true)}, despite its reduction`;

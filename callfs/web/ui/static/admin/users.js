@@ -5,7 +5,7 @@ import { confirm, showDialog, showForm } from "../common/dialogs.js";
 import { countText, numberText, sizeText } from "../common/format.js";
 import { useLoad } from "../common/hooks.js";
 import { html } from "../common/preact.js";
-import { notify } from "../common/toasts.js";
+import { notify, notifyError } from "../common/toasts.js";
 import { Action, Check, Field, Loaded, Meter, Problem, Table } from "../common/widgets.js";
 import { Credentials } from "./credentials.js";
 import { addMembers, isFromProvider, removeMembers } from "./groups.js";
@@ -69,7 +69,8 @@ async function editAccount(account) {
     // An administrator cannot be restricted, so that choice overrides a preselected restriction.
     const is_restricted = values.is_restricted && !(values.is_admin && account.is_restricted);
     if (isNew) return call("POST", "users", { user: values.user.trim(), ...body, is_restricted });
-    if (changed.length || Object.keys(body.quota).length) await call("PATCH", `users/${account.user}`, body);
+    const saved = changed.length || Object.keys(body.quota).length ? await call("PATCH", `users/${account.user}`, body) : {};
+    if (saved.warning) notifyError({ message: saved.warning });
     for (const group of groups) {
       const isMember = values[`group ${group}`];
       if (isMember !== account.groups.includes(group)) await (isMember ? addMembers : removeMembers)(group, [account.user]);

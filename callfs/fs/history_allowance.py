@@ -1,0 +1,155 @@
+"""
+How much ordinary history a user's quota allows, and the refusal of requests that would exceed that.
+
+A quota affects only content that its user both wrote and deleted or replaced, so that nobody's quota costs another
+user history. That content forms two *pools*: the *shared* one is from directories in which others may write too,
+and the rest is *private*. Each pool has the same allowance, which is at least the quota.
+
+:mod:`callfs.jobs.purge.quota_purge` purges a pool that exceeds its allowance. With ``limits.protect_fresh_history``
+it spares the history of the last day, and writes are refused instead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import cast
+
+import msgspec
+
+from callfs.errors import QuotaExceeded
+from callfs.fs.context import FileContext
+from callfs.fs.usage.reader import Accuracy
+from callfs.fs.usage.records import UserTotals
+from callfs.grants import USER, settings_of
+from callfs.metadata.history.policy import SECOND, rule_of
+from callfs.metadata.quotas import NO_QUOTA, NOTHING, Totals, charged_user, limits_of, user_account
+from callfs.metadata.records import DropRecords, RecordKind, SetRecord, key_part, key_range
+from callfs.model import Inode, Level, Principal, Quota
+from callfs.permissions import OTHERS_MAY_READ
+
+FRESH_PERIOD = 86_400 * SECOND
+"""How long history counts as fresh."""
+
+
+class Grace(msgspec.Struct, frozen=True):
+    """
+    The state of a user whose quota was lowered, until they are within twice the quota.
+
+    :param at: when it was lowered. All of the user's history counts as fresh for a day from then.
+    :param totals: the user's files and history at that time. They raise the allowance.
+    """
+
+    at: int
+    totals: Totals
+
+
+class Exempt(msgspec.Struct, frozen=True):
+    """The parts of a user's ordinary history that do not count if they write to a private or a shared directory."""
+
+    private: Totals = NOTHING
+    shared: Totals = NOTHING
+
+
+GRACES = RecordKind("job/quota-grace", Grace)
+EXEMPTIONS = RecordKind("job/quota-exempt", Exempt)
+"""Both are named by the user. The purge maintains the exemptions of the users whose history exceeds their quota."""
+
+
+def allowance(unit: str, limit: int, charged: Totals, grace: Grace | None) -> int:
+    """Return how much a pool may hold: what the user's files leave of twice the quota, but at least the quota."""
+    return max(limit, _ceiling(unit, limit, grace) - cast(int, getattr(charged, unit)))
+
+
+def _ceiling(unit: str, limit: int, grace: Grace | None) -> int:
+    return limit + max(limit, 0 if grace is None else cast(int, getattr(grace.totals, unit)))
+
+
+def is_shared(user: str, chain: Iterable[Inode]) -> bool:
+    """Return whether another user may write at the end of a chain of inodes, root first."""
+    found = False
+    for inode in chain:
+        if not inode.mode & OTHERS_MAY_READ and inode.is_directory:
+            found = inode.owner != user
+        grants = settings_of(inode).grants
+        found |= any(level >= Level.WRITE and subject != USER + user for subject, level in grants.items())
+    return found
+
+
+async def read_grace(context: FileContext, user: str) -> Grace | None:
+    """Return a user's grace, if they have one."""
+    stored = await GRACES.read(context.metadata, key_part(user))
+    return None if stored is None else stored.value
+
+
+async def grace_writes(
+    context: FileContext, user: str, old: Quota | None, new: Quota | None
+) -> Sequence[SetRecord | DropRecords]:
+    """Return the writes that start a grace if a user's quota is being lowered."""
+    before = limits_of(old or NO_QUOTA)
+    if all(unit in before and before[unit] <= limit for unit, limit in limits_of(new or NO_QUOTA).items()):
+        return ()
+    account = user_account(user)
+    reading = await context.usage.read(context.metadata, context.clock, context.now(), [account])
+    if reading.accuracy is Accuracy.CURRENT and reading.users[account].total == NOTHING:
+        return ()
+    record = GRACES.create(key_part(user), Grace(context.now(), reading.users[account].total))
+    return DropRecords(*key_range(record.key)), record
+
+
+async def check_write(
+    context: FileContext, principal: Principal, totals: UserTotals, path: str, growth: Totals, replaces: bool = True
+) -> None:
+    """
+    Refuse a write that would make the purge take fresh history.
+
+    :param totals: the principal's current totals.
+    :param path: the path of the file, or an empty string if it is not known yet.
+    :param growth: the new content.
+    :param replaces: whether the content replaces the file at ``path``, if there is one.
+    """
+    limits, user = limits_of(principal.quota or NO_QUOTA), principal.user
+    total = totals.total + growth
+    if all(getattr(total, unit) <= 2 * limits[unit] for unit in limits):
+        return
+    chain = await context.metadata.get_chain(path) if path else ()
+    charged, ordinary = totals.charged + growth, totals.ordinary
+    old = chain[-1] if replaces and chain and chain[-1].path == path else None
+    if old is not None and not old.is_directory and charged_user(old) == user:
+        rule = rule_of(chain, context.now())
+        charged += NOTHING if rule.is_firm else -Totals(1, old.size)
+        ordinary += Totals(1, old.size) if rule.overwrites and not rule.is_firm else NOTHING
+    stored = await EXEMPTIONS.read(context.metadata, key_part(user))
+    exempt, in_share = Exempt() if stored is None else stored.value, is_shared(user, chain)
+    pool, grace = ordinary + -(exempt.shared if in_share else exempt.private), await read_grace(context, user)
+    for unit, limit in limits.items():
+        grows = getattr(charged + ordinary, unit) > getattr(totals.total, unit)
+        if grows and getattr(pool, unit) > allowance(unit, limit, charged, grace):
+            who = "ask a manager of the shared directory to empty its trash" if in_share else "empty your trash"
+            raise QuotaExceeded(
+                f"the quota of the user {user} would be exceeded: it has no more room for the files that they "
+                f"deleted or overwrote in the last day, which are protected; {who} ('callfs trash empty'), "
+                "wait a day, or ask an administrator to raise the quota"
+            )
+
+
+async def check_restore(context: FileContext, principal: Principal, entry: Inode) -> None:
+    """
+    Refuse to restore an entry of the ordinary history if that takes the principal beyond twice their quota.
+
+    A restore may exceed the quota itself, because a rollback returns the originals next to the damaged files.
+    """
+    if principal.quota is None or not (entry.is_directory or charged_user(entry) == principal.user):
+        return
+    account = user_account(principal.user)
+    reading = await context.usage.read(context.metadata, context.clock, context.now(), [account, entry.id])
+    totals, grace = reading.users[account], await read_grace(context, principal.user)
+    size = reading.totals[entry.id] if entry.is_directory else Totals(1, entry.size)
+    for unit, limit in limits_of(principal.quota).items() if reading.accuracy is Accuracy.CURRENT else ():
+        # The users of a tree's files are unknown, but the principal's part is in their history.
+        used, growth = getattr(totals.charged, unit), min(getattr(size, unit), getattr(totals.ordinary, unit))
+        if growth and used + growth > _ceiling(unit, limit, grace):
+            raise QuotaExceeded(
+                f"the quota of the user {principal.user} would be exceeded more than twice: {used} of {limit} "
+                f"{unit} are in use, and the restore needs {growth} more; delete files, or ask an administrator "
+                "to raise it"
+            )

@@ -1,0 +1,81 @@
+"""Divides each user's ordinary history into the pools of :mod:`callfs.fs.history_allowance`."""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Callable
+
+from callfs.fs.history_allowance import FRESH_PERIOD, is_shared
+from callfs.jobs.purge.candidates import Candidates
+from callfs.metadata.history.items import retained_of
+from callfs.metadata.quotas import NOTHING, Totals, charged_user
+from callfs.model import ROOT_INODE_ID, Inode
+from callfs.storage.context import StorageContext
+
+_MAX_CACHED = 10_000
+
+
+class Pool(enum.Enum):
+    """A part of the content that is charged to one user."""
+
+    PRIVATE = enum.auto()
+    SHARED = enum.auto()
+    FOREIGN = enum.auto()
+    """Another user deleted or replaced it. No quota affects it."""
+
+
+class HistoryPools:
+    """
+    The sizes of all users' pools, from one scan that continues with each :meth:`count`.
+
+    The sizes include items that have since been purged or restored, until the scan starts over.
+    """
+
+    def __init__(self, context: StorageContext) -> None:
+        self._context = context
+        self._scan = Candidates(context, "quota", lambda inode: inode.size)
+        self._directories: dict[str, Inode | None] = {}
+        self._sizes: dict[tuple[str, Pool], Totals] = {}
+        self._old_shared: dict[str, Totals] = {}
+
+    def size(self, user: str, *pools: Pool) -> Totals:
+        """Return the total size of some of a user's pools."""
+        return sum((self._sizes.get((user, pool), NOTHING) for pool in pools), NOTHING)
+
+    def old_shared(self, user: str) -> Totals:
+        """Return the part of a user's shared pool that was no longer fresh when it was counted."""
+        return self._old_shared.get(user, NOTHING)
+
+    def forget_grants(self) -> None:
+        """Make :meth:`pool_of` read the directories again."""
+        self._directories.clear()
+
+    async def pool_of(self, item: Inode) -> Pool:
+        """Return the pool of the files in an item that were written by the user who deleted or replaced it."""
+        retained, chain = retained_of(item), []
+        if len(self._directories) > _MAX_CACHED:
+            self.forget_grants()
+        for inode_id in (ROOT_INODE_ID, *retained.ancestor_ids):
+            if inode_id not in self._directories:
+                self._directories[inode_id] = await self._context.metadata.get_by_id(inode_id)
+            chain.append(self._directories[inode_id])
+        return Pool.SHARED if is_shared(retained.user, filter(None, (*chain, item))) else Pool.PRIVATE
+
+    async def count(self, is_outdated: bool, should_stop: Callable[[], bool]) -> None:
+        """
+        Add the items that are new since the last call.
+
+        :param is_outdated: whether to start over as soon as that does not keep the store busy.
+        """
+        if self._scan.refresh(0) if is_outdated else self._scan.refresh():
+            self._sizes, self._old_shared = {}, {}
+        fresh_at = self._context.earliest() - FRESH_PERIOD
+        async for item, inode, weight in self._scan.unoffered():
+            if weight or not inode.is_directory:
+                retained, user, size = retained_of(item), charged_user(inode), Totals(1, weight)
+                pool = await self.pool_of(item) if user == retained.user else Pool.FOREIGN
+                self._sizes[user, pool] = self.size(user, pool) + size
+                if pool is Pool.SHARED and retained.at <= fresh_at:
+                    self._old_shared[user] = self.old_shared(user) + size
+            if should_stop():
+                return

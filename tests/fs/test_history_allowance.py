@@ -1,0 +1,234 @@
+"""What a user's quota does to the history, and to other users."""
+
+from dataclasses import replace as with_fields
+
+from msgspec.structs import replace
+from twisted.internet import reactor, task
+from twisted.internet.defer import Deferred, DeferredList
+
+from callfs.errors import QuotaExceeded
+from callfs.fs.history_allowance import GRACES, grace_writes
+from callfs.fs.types import MoveRequest
+from callfs.jobs.charges import charge_moved_trees
+from callfs.jobs.purge.quota_purge import QuotaPurge
+from callfs.metadata.commands import AttributeChanges, SetDirectory, WriteRecords
+from callfs.metadata.history.policy import HistoryPolicy
+from callfs.model import Level, Principal, Quota
+from callfs.telemetry.metrics import Metrics
+from tests.fs.test_history_usage import HistoryCase
+from tests.fs.test_quotas import DAVE
+from tests.support.engine import ADMIN, ALICE, BOB, chunks, upload
+
+DAY = 86_400
+
+
+class AllowanceCase(HistoryCase):
+    """Dave's quota is 100 bytes. He shares ``/shared`` with Bob, and each has a private home."""
+
+    quota = DAVE.quota
+
+    async def setUp(self):
+        await super().setUp()
+        self.addCleanup(task.deferLater, reactor, 0)
+        self.context = with_fields(self.filesystem.context, clock=reactor, metrics=Metrics())
+        await self.store.apply(
+            SetDirectory(at=self.now(), principal=ADMIN, path="/", history=HistoryPolicy(30 * DAY))
+        )
+        for path, owner in (("/shared", ALICE), ("/dave", DAVE), ("/bob", BOB)):
+            await self.filesystem.session(owner).create_directory(path)
+            await self.filesystem.session(owner).set_attributes(path, AttributeChanges(mode=0o700))
+        self.context.users.replace([ADMIN, ALICE, BOB, DAVE])
+        await self.filesystem.grants.change(ALICE, "/shared", {"user:dave": Level.WRITE, "user:bob": Level.WRITE})
+        await self.usage.start_recount()
+
+    async def record(self, user):
+        return self if user == "dave" else None
+
+    async def purge(self):
+        await QuotaPurge(self.context, self, lambda: False).run()
+
+    async def discard(self, *paths, size=50, writer=DAVE, deleter=DAVE):
+        for path in paths:
+            await self.write(path, size, writer)
+            await self.remove(path, deleter)
+            await self.advance(1)
+
+    async def trash(self):
+        return [item.path for item in (await self.filesystem.history.list(ADMIN, "/", recursive=True)).items]
+
+    async def used(self, user):
+        return (await self.usage.of_user(Principal(user), user)).totals.bytes
+
+    def move(self, source, destination, principal):
+        return self.filesystem.session(principal).move(MoveRequest(source=source, destination=destination))
+
+
+class TestPurge(AllowanceCase):
+    async def test_ransomware_in_a_full_home_is_rolled_back(self):
+        for number in range(20):
+            await self.write(f"/dave/{number}", 5, DAVE)
+        await self.advance(1)
+        before = self.now()
+        await self.advance(1)
+        for number in range(20):
+            await self.remove(f"/dave/{number}", DAVE)
+            await self.write(f"/dave/{number}.enc", 5, DAVE)
+        await self.purge()
+        await self.filesystem.history.rollback(DAVE, "/dave", before)
+        assert (await self.trash(), await self.used("dave")) == ([], 200)
+
+    async def test_fresh_history_is_spared_up_to_twice_the_quota(self):
+        await self.discard(*(f"/dave/{number}" for number in range(5)))
+        await self.write("/dave/live", 50, DAVE)
+        await self.purge()
+        assert await self.trash() == ["/dave/2", "/dave/3", "/dave/4"]
+
+    async def test_after_a_day_the_history_must_fit_into_the_quota(self):
+        await self.discard("/dave/0", "/dave/1")
+        await self.advance(DAY - 60)
+        await self.discard("/dave/2", "/dave/3")
+        await self.purge()
+        assert len(await self.trash()) == 4
+        await self.advance(60)
+        await self.write("/dave/live", 50, DAVE)
+        await self.purge()
+        assert await self.trash() == ["/dave/2", "/dave/3"]
+
+    async def test_a_fast_clock_ages_nothing(self):
+        await self.discard("/dave/0", "/dave/1", "/dave/2")
+        truth = self.now()
+        await self.advance(2 * DAY)
+        self.context = with_fields(self.context, lower_bound=lambda: truth)
+        await self.purge()
+        assert len(await self.trash()) == 3
+
+    async def test_a_user_over_quota_keeps_as_much_as_the_quota(self):
+        await self.write("/dave/large", 1000, Principal("dave"))
+        await self.discard("/dave/0", "/dave/1", "/dave/2", writer=Principal("dave"))
+        await self.purge()
+        assert await self.trash() == ["/dave/1", "/dave/2"]
+
+    async def test_lowering_a_quota_purges_nothing_for_a_day(self):
+        await self.discard("/dave/0", "/dave/1", size=1000, writer=Principal("dave"))
+        await self.advance(2 * DAY)
+        await self.lower()
+        await self.purge()
+        await self.filesystem.history.restore(DAVE, "/dave/0")
+        await self.remove("/dave/0", DAVE)
+        await self.advance(DAY - 60)
+        await self.purge()
+        assert len(await self.trash()) == 2
+        await self.advance(120)
+        for _ in range(2):
+            await self.purge()
+        assert (await self.trash(), await GRACES.read_page(self.store)) == ([], [])
+
+    async def lower(self):
+        writes = await grace_writes(self.filesystem.context, "dave", None, self.quota)
+        await self.store.apply(WriteRecords(at=self.now(), lock="accounts", writes=tuple(writes)))
+
+    async def test_a_full_home_costs_no_shared_history(self):
+        await self.discard("/shared/his")
+        await self.discard("/shared/other", size=100, deleter=BOB)
+        await self.advance(2 * DAY)
+        await self.discard(*(f"/dave/{number}" for number in range(5)))
+        await self.purge()
+        assert await self.trash() == ["/dave/1", "/dave/2", "/dave/3", "/dave/4", "/shared/his", "/shared/other"]
+
+    async def test_shared_history_has_its_own_bound(self):
+        await self.discard("/dave/0")
+        await self.discard("/shared/0", deleter=BOB)
+        await self.discard(*(f"/shared/{number}" for number in range(1, 6)))
+        await self.purge()
+        assert await self.trash() == ["/dave/0", "/shared/0", "/shared/2", "/shared/3", "/shared/4", "/shared/5"]
+
+
+class TestProtection(AllowanceCase):
+    async def setUp(self):
+        await super().setUp()
+        self.context.quotas.protects_fresh_history = True
+
+    async def test_a_write_is_refused_until_space_is_freed(self):
+        await self.discard("/dave/0", "/dave/1", "/dave/2")
+        await self.write("/dave/live", 50, DAVE)
+        for path in ("/dave/live", "/dave/new"):
+            assert "trash empty" in (await self.refused(QuotaExceeded, self.write(path, 1, DAVE))).message
+        unread = upload(chunks(AssertionError("the body was read")), declared_size=1)
+        await self.refused(QuotaExceeded, self.filesystem.session(DAVE).write("/dave/new", *unread))
+        await self.purge()
+        assert len(await self.trash()) == 3
+        await self.filesystem.session(DAVE).remove("/dave/live", permanent=True)
+        await self.write("/dave/live", 50, DAVE)
+        await self.filesystem.history.purge(DAVE, "/dave/0")
+        await self.write("/dave/new", 50, DAVE)
+
+    async def test_a_day_later_the_user_can_write_again(self):
+        for directory in ("/dave", "/shared"):
+            await self.discard(*(f"{directory}/{number}" for number in range(4)))
+            await self.purge()
+            await self.refused(QuotaExceeded, self.write(f"{directory}/new", 1, DAVE))
+            await self.advance(DAY)
+            await self.purge()
+            await self.discard(f"{directory}/new", size=100)
+            await self.advance(DAY)
+            await self.filesystem.history.purge(DAVE, "/dave", recursive=True)
+            await self.purge()
+
+    async def test_history_that_the_user_cannot_purge_does_not_block_the_home(self):
+        await self.discard(*(f"/shared/{number}" for number in range(4)))
+        await self.purge()
+        await self.write("/dave/new", 100, DAVE)
+
+    async def test_deletions_by_others_do_not_block_the_user(self):
+        for number in range(4):
+            await self.discard(f"/shared/{number}", size=100, deleter=BOB)
+            await self.purge()
+        assert len(await self.trash()) == 4
+
+
+class TestOvershoot(AllowanceCase):
+    async def test_restores_stop_at_twice_the_quota(self):
+        await self.discard("/dave/a/f", "/dave/b/f", "/dave/c/f", size=100)
+        await self.write("/dave/d/f", 100, DAVE)
+        await self.remove("/dave/d", DAVE)
+        for name in "ab":
+            await self.filesystem.history.restore(DAVE, f"/dave/{name}/f")
+        for path in ("/dave/c/f", "/dave/d"):
+            await self.refused(QuotaExceeded, self.filesystem.history.restore(DAVE, path))
+        await self.filesystem.history.restore(ADMIN, "/dave/d")
+
+    async def test_concurrent_writes_take_turns(self):
+        await self.limit("/q", bytes=100)
+        for directory, principal in (("/dave", DAVE), ("/q", ALICE)):
+            writes = [Deferred.fromCoroutine(self.write_30(f"{directory}/{n}", principal)) for n in range(8)]
+            assert sum(is_written for is_written, _ in await DeferredList(writes, consumeErrors=True)) == 3
+
+    async def write_30(self, path, principal):
+        await self.write(path, 30, principal)
+
+
+class TestMoves(AllowanceCase):
+    async def test_a_file_is_charged_to_the_user_who_takes_it_away(self):
+        await self.write("/shared/f", 60, DAVE)
+        await self.move("/shared/f", "/shared/g", BOB)
+        assert await self.used("dave") == 60
+        await self.refused(QuotaExceeded, self.move("/shared/g", "/bob/f", replace(BOB, quota=Quota(bytes=59))))
+        await self.move("/shared/g", "/bob/f", BOB)
+        assert (await self.used("dave"), await self.used("bob")) == (0, 60)
+
+    async def test_a_tree_is_charged_afterward(self):
+        for name in ("a", "deep/b"):
+            await self.write(f"/shared/tree/{name}", 30, DAVE)
+        await self.refused(QuotaExceeded, self.move("/shared/tree", "/bob/t", replace(BOB, quota=Quota(bytes=59))))
+        await self.move("/shared/tree", "/bob/t", BOB)
+        await self.advance(1)
+        await self.write("/bob/t/later", 1, ADMIN)
+        await self.remove("/bob/t", ADMIN)
+        await charge_moved_trees(self.context, lambda: False)
+        await self.filesystem.history.restore(ADMIN, "/bob/t")
+        assert (await self.used("dave"), await self.used("bob")) == (0, 60)
+
+    async def test_an_administrator_takes_nothing_over(self):
+        await self.write("/shared/f", 60, DAVE)
+        await self.move("/shared/f", "/dave/f", ADMIN)
+        assert await self.used("dave") == 60
