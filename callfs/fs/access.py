@@ -9,18 +9,15 @@ cannot read, but clients such as WebDAV drives start at the root. The ancestors 
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator
-from contextlib import aclosing
 
 from msgspec.structs import replace
 
 from callfs import paths
 from callfs.errors import FileNotFound, PreconditionFailed
 from callfs.fs.context import FileContext
-from callfs.grants import subjects_of
-from callfs.metadata.decisions.namespace.grants import SHARED
+from callfs.fs.entry_points import Candidates, candidates_of
 from callfs.metadata.decisions.tree.preconditions import check_inside
 from callfs.metadata.interfaces import IMetadataStore, StoredFile
-from callfs.metadata.records import SEPARATOR
 from callfs.model import Inode, Level, Preconditions, Principal
 from callfs.permissions import OTHERS_MAY_READ, Access, as_waypoint, check_scope, is_in_scope, may_read_entry
 
@@ -95,42 +92,60 @@ async def is_waypoint(metadata: IMetadataStore, principal: Principal, path: str)
             and access.may_create(principal.scope)
         ):
             return True
-    async with aclosing(entry_points(metadata, principal, path)) as found:
-        return await anext(found, None) is not None
+    return await (await Waypoints.of(metadata, principal)).get(path) is not None
 
 
 async def entry_points(metadata: IMetadataStore, principal: Principal, below: str) -> AsyncGenerator[Access, None]:
     """Yield the access to the key's path and to each directory with a grant, if readable and within ``below``."""
-    async with aclosing(_candidates(metadata, principal)) as candidates:
-        async for path in candidates:
-            if paths.is_within(path, below):
-                access = await access_to(metadata, principal, path)
-                if access.level_at(path):
-                    yield access
+    for path in (await candidates_of(metadata, principal)).within(below):
+        access = await access_to(metadata, principal, path)
+        if access.level_at(path):
+            yield access
 
 
-async def _candidates(metadata: IMetadataStore, principal: Principal) -> AsyncGenerator[str, None]:
-    if principal.scope != paths.ROOT:
-        yield principal.scope
-    for subject in subjects_of(principal):
-        async for record in SHARED.read_all(metadata, subject + SEPARATOR):
-            directory = await metadata.get_by_id(record.name.rpartition(SEPARATOR)[2])
-            if (
-                directory is not None
-                and paths.is_addressable(directory.path)
-                and not paths.is_hidden(directory.path)
-            ):
-                yield directory.path
+class Waypoints:
+    """A principal's entry points and waypoints, for one request. Each is looked up when it is first needed."""
 
+    def __init__(self, metadata: IMetadataStore, principal: Principal, candidates: Candidates) -> None:
+        self._metadata = metadata
+        self._principal = principal
+        self._candidates = candidates
+        self._found: dict[str, Inode | None] = {}
 
-async def waypoints(metadata: IMetadataStore, principal: Principal, below: str) -> dict[str, Inode]:
-    """Return the entry points at or below a directory and all of their ancestors, by path."""
-    found: dict[str, Inode] = {}
-    async for access in entry_points(metadata, principal, below):
-        for ancestor in access.chain[:-1]:
-            found.setdefault(ancestor.path, as_waypoint(ancestor))
-        found[access.inode.path] = access.inode
-    return found
+    @classmethod
+    async def of(cls, metadata: IMetadataStore, principal: Principal) -> Waypoints:
+        """Return the waypoints of a principal."""
+        return cls(metadata, principal, await candidates_of(metadata, principal))
+
+    async def get(self, path: str) -> Inode | None:
+        """Return the inode at a path if it is an entry point or leads to one."""
+        if path not in self._found:
+            self._found[path] = None
+            for candidate in self._candidates.within(path):
+                access = await access_to(self._metadata, self._principal, candidate)
+                if access.level_at(candidate):
+                    inode = access.chain[paths.depth(path)]
+                    self._found[path] = inode if candidate == path else as_waypoint(inode)
+                    break
+        return self._found[path]
+
+    async def children(self, directory: str, after: str, limit: int) -> list[Inode]:
+        """Return the first entries of an unreadable directory whose paths sort after ``after``."""
+        found: list[Inode] = []
+        for stop in self._candidates.stops(directory, after + "\0"):
+            if not stop.endswith("/") and (inode := await self.get(stop)) is not None:
+                found.append(inode)
+                if len(found) == limit:
+                    break
+        return found
+
+    async def next_stop(self, directory: str, path: str) -> tuple[str, Inode | None]:
+        """Return where a walk continues from a path in an unreadable directory, and the entry there, if any."""
+        for stop in self._candidates.stops(directory, path):
+            if (inode := await self.get(stop.removesuffix("/"))) is not None:
+                return stop, None if stop.endswith("/") else inode
+        # Hardly any name sorts after the highest code point.
+        return max(path, paths.subtree_start(directory) + "\U0010ffff"), None
 
 
 async def find_removable(context: FileContext, principal: Principal, path: str) -> Inode:

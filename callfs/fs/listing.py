@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred
 
 from callfs import paths
 from callfs.errors import NotADirectory
-from callfs.fs.access import access_to, readable_or_waypoint, waypoints
+from callfs.fs.access import Waypoints, access_to, readable_or_waypoint
 from callfs.fs.context import FileContext
 from callfs.fs.types import Page
 from callfs.metadata.interfaces import IMetadataStore
@@ -110,8 +110,8 @@ async def list_page(
         elif access.level_at(path):
             entries = await metadata.list_children(directory.id, paths.name(after), limit + 1)
         else:
-            points = await waypoints(metadata, principal, path)
-            entries = [points[each] for each in _entries_of(path, points) if paths.name(each) > paths.name(after)]
+            points = await Waypoints.of(metadata, principal)
+            entries = await points.children(path, paths.subtree_start(path) + paths.name(after), limit + 1)
         before = directory
         directory, access = await _open_directory(metadata, principal, path)
         if before.id == directory.id:
@@ -128,10 +128,6 @@ async def _open_directory(metadata: IMetadataStore, principal: Principal, path: 
     if not directory.is_directory:
         raise NotADirectory(f"{path} is a file")
     return directory, access
-
-
-def _entries_of(directory: str, points: dict[str, Inode]) -> list[str]:
-    return sorted(path for path in points if path != paths.ROOT and paths.parent(path) == directory)
 
 
 async def _walk(
@@ -151,7 +147,7 @@ async def _walk(
     if principal.is_admin or not metadata.enforces_mode:
         return await metadata.walk(directory, after, max_depth, limit)
     readable[directory] = _if_readable(top)
-    points: dict[str, Inode] | None = None
+    points: Waypoints | None = None
     found: list[Inode] = []
     page_size = limit
     while len(found) < limit:
@@ -171,10 +167,10 @@ async def _walk(
                     readable[inode.path] = _if_readable(of_parent.child(inode))
                 continue
             if points is None:
-                points = await waypoints(metadata, principal, directory)
-            after = _next_visible(after, parent, points)
-            if after in points:
-                found.append(points[after])
+                points = await Waypoints.of(metadata, principal)
+            after, point = await points.next_stop(parent, after)
+            if point is not None:
+                found.append(point)
             page_size = _PAGE_SIZE_AFTER_SKIP
             break
         else:
@@ -185,11 +181,3 @@ async def _walk(
 
 def _if_readable(access: Access) -> Access | None:
     return access if access.level_at(access.whole_chain[-1].path) else None
-
-
-def _next_visible(path: str, directory: str, points: dict[str, Inode]) -> str:
-    """Return the first waypoint in an unreadable directory from ``path`` on, or else a cursor that skips ahead."""
-    stops = (stop for each in _entries_of(directory, points) for stop in (each, each + "/"))
-    # Hardly any name sorts after the highest code point.
-    end = max(path, paths.subtree_start(directory) + "\U0010ffff")
-    return min((stop for stop in stops if stop >= path), default=end)

@@ -15,7 +15,7 @@ from collections import deque
 
 from callfs import paths
 from callfs.errors import FileNotFound, InvalidPath, NotADirectory, PermissionDenied
-from callfs.fs.access import access_to, is_waypoint, waypoints
+from callfs.fs.access import Waypoints, access_to, is_waypoint
 from callfs.fs.buckets.pages import KeyPage, KeyRange, read_page, storable_start
 from callfs.fs.context import FileContext
 from callfs.fs.listing import list_page
@@ -148,7 +148,7 @@ class KeyCursor:
         metadata, parent = self._context.metadata, paths.parent(inode.path)
         if inode.path == directory or (await access_to(metadata, self._principal, parent)).level_at(parent):
             return True
-        return inode.path in await waypoints(metadata, self._principal, parent)
+        return await (await Waypoints.of(metadata, self._principal)).get(inode.path) is not None
 
     async def _read(self, directory: str) -> None:
         """Read the next entries of the walk."""

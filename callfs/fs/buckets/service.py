@@ -19,7 +19,7 @@ from callfs.errors import (
     PermissionDenied,
 )
 from callfs.fs import namespace
-from callfs.fs.access import access_to, is_waypoint, waypoints
+from callfs.fs.access import Waypoints, access_to, is_waypoint
 from callfs.fs.buckets.keys import KeyListings
 from callfs.fs.buckets.lifecycle import Lifecycles
 from callfs.fs.buckets.multipart import MultipartUploads
@@ -124,8 +124,8 @@ class Buckets:
                     yield inode
                     continue
                 if shared is None:
-                    shared = await waypoints(self._context.metadata, principal, paths.ROOT)
-                if inode.path in shared:
+                    shared = await Waypoints.of(self._context.metadata, principal)
+                if await shared.get(inode.path) is not None:
                     yield inode
 
     async def create(self, principal: Principal, path: str) -> bool:
