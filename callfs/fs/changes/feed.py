@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 
 from twisted.internet.interfaces import IReactorTime
 
 from callfs.errors import PermissionDenied
 from callfs.fs.access import is_waypoint
+from callfs.fs.changes.grant_log import GrantLogs
 from callfs.fs.changes.tail import Tail
 from callfs.fs.changes.view import Event, View
 from callfs.fs.feed_entries import BATCH_ENTRIES, Cursor, cursor_of, latest_cursor, read_after
@@ -45,6 +47,7 @@ class ChangeFeed:
         self._metadata = metadata
         self._clock = clock
         self._tail = Tail(metadata, clock)
+        self._grant_logs = GrantLogs(metadata)
 
     async def present(self, principal: Principal, path: str) -> Cursor:
         """
@@ -53,10 +56,14 @@ class ChangeFeed:
         :raises PermissionDenied: the principal may not list the deepest existing directory of the path.
         """
         require(self._metadata, Feature.FORMAT_3, "the change feed")
-        may_list = is_in_scope(principal, path) and await View(self._metadata, principal, path).may_list(path)
+        cursor = await latest_cursor(self._metadata)
+        may_list = is_in_scope(principal, path) and await self._view(principal, path, cursor).may_list(path)
         if not may_list and not await is_waypoint(self._metadata, principal, path):
             raise PermissionDenied(f"you do not have permission to list {path}")
-        return await latest_cursor(self._metadata)
+        return cursor
+
+    def _view(self, principal: Principal, path: str, cursor: Cursor) -> View:
+        return View(self._metadata, principal, path, partial(self._grant_logs.since, cursor))
 
     async def read(self, principal: Principal, path: str, cursor: Cursor, limit: int = MAX_CHANGES) -> FeedPage:
         """
@@ -65,7 +72,7 @@ class ChangeFeed:
         :raises callfs.errors.CursorExpired: the feed does not have the cursor's entry.
         """
         require(self._metadata, Feature.FORMAT_3, "the change feed")
-        view, events = View(self._metadata, principal, path), list[Event]()
+        view, events = self._view(principal, path, cursor), list[Event]()
         # Start small, so that a reader with a low limit does not fetch a whole batch for every page.
         examined, batch = 0, min(BATCH_ENTRIES, limit + 100)
         while examined < MAX_EXAMINED:

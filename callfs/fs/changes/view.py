@@ -7,23 +7,26 @@ sees a state only if they may currently list both of these:
 - its anchors, the ancestors that were closed at the time, wherever those directories are now;
 - the deepest existing directory on the way to its path.
 
-A grant replaces the anchors at and above its directory, if that directory was shared at the time and is still on
-the path. A restricted user needs such a grant. The subjects of a directory's grants also see its own state.
+A grant replaces the anchors at and above its directory, if its subject had it at the time and the directory is
+still on the path. A restricted user needs such a grant. A later grant does not count for listing an anchor either.
+The subjects of a directory's grants also see its own state.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 from msgspec.structs import replace
 
 from callfs.errors import ServiceUnavailable
+from callfs.fs.changes.grant_log import GrantLog
 from callfs.fs.feed_entries import Cursor, Entry, cursor_of
-from callfs.grants import settings_of, subjects_of
+from callfs.grants import ACCESS_ATTRIBUTE, DirectoryAccess, encode_settings, settings_of, subjects_of
 from callfs.metadata.feed import Change, ChangeKind, EntryState
 from callfs.metadata.interfaces import IMetadataStore
+from callfs.metadata.system_attributes import with_attribute
 from callfs.model import Inode, Principal
 from callfs.paths import ROOT, ancestors, is_addressable, is_hidden, is_within, parent
 from callfs.permissions import OTHERS_MAY_READ, Access, is_in_scope, owns
@@ -95,10 +98,13 @@ class View:
     """
     One reader's view of the changes at and below a path. It caches permissions, so it serves only one page.
 
+    :param open_log: returns the changes of grants from the start of the page to the end of the feed.
     :ivar lookups: the number of store queries so far.
     """
 
-    def __init__(self, metadata: IMetadataStore, principal: Principal, path: str) -> None:
+    def __init__(
+        self, metadata: IMetadataStore, principal: Principal, path: str, open_log: Callable[[], Awaitable[GrantLog]]
+    ) -> None:
         self._metadata = metadata
         self._principal = principal
         # The key's path applies to the changed entries, not to the directories above them.
@@ -107,7 +113,11 @@ class View:
         self._sees_all = principal.is_admin or principal.is_limited_admin
         self._path = path
         self._chains: dict[str, Sequence[Inode]] = {}
-        self._anchors: dict[str, bool] = {}
+        self._anchors: dict[str, Sequence[Inode]] = {}
+        self._open_log = open_log
+        self._log: GrantLog | None = None
+        self._logged_lookups = 0
+        """The value of ``lookups`` when the log last reached the end of the feed."""
         self.lookups = 0
 
     def is_concerned(self, change: Change) -> bool:
@@ -121,10 +131,10 @@ class View:
             if (
                 self._is_above(change, state)
                 and is_in_scope(self._principal, self._path)
-                and await self._may_see(state)
+                and await self._may_see(state, cursor.position)
             ):
                 return Event("rescan", self._path, change, cursor)
-        before, after = await self._in_view(change.before), await self._in_view(change.after)
+        before, after = await self._in_view(change.before, cursor), await self._in_view(change.after, cursor)
         if after is None:
             return None if before is None else Event("deleted", before.path, change, cursor, before.size)
         if change.kind is not ChangeKind.MOVE:
@@ -155,27 +165,41 @@ class View:
     def _is_above(self, change: Change, state: EntryState) -> bool:
         return affects_descendants(change) and state.path != self._path and is_within(self._path, state.path)
 
-    async def _in_view(self, state: EntryState | None) -> EntryState | None:
+    async def _in_view(self, state: EntryState | None, cursor: Cursor) -> EntryState | None:
         if state is None or not is_within(state.path, self._path) or not is_in_scope(self._principal, state.path):
             return None
-        return state if await self._may_see(state) else None
+        return state if await self._may_see(state, cursor.position) else None
 
-    async def _may_see(self, state: EntryState) -> bool:
+    async def _may_see(self, state: EntryState, position: int) -> bool:
         if self._sees_all or self._is_granted(state):
             return True
         chain = await self._chain(parent(state.path))
         if not self._is_listable(chain):
             return False
-        bypassed = self._up_to_grant(chain, state)
+        bypassed = self._up_to_grant(await self._as_of(chain, position), state)
         if self._principal.is_restricted and not bypassed:
             return False
         for anchor_id in state.anchor_ids:
             if anchor_id not in bypassed:
                 if anchor_id not in self._anchors:
-                    self._anchors[anchor_id] = await self._may_list_anchor(anchor_id)
-                if not self._anchors[anchor_id]:
+                    self._anchors[anchor_id] = await self._chain_of_anchor(anchor_id)
+                chain = self._anchors[anchor_id]
+                if not chain or not self._is_listable(await self._as_of(chain, position)):
                     return False
         return True
+
+    async def _as_of(self, chain: Sequence[Inode], position: int) -> Sequence[Inode]:
+        """Return a chain without the grants that the reader received after an entry."""
+        result = list(chain)
+        for index, directory in enumerate(chain):
+            grants = settings_of(directory).grants
+            if own := self._subjects.intersection(grants):
+                if self._log is None or self._logged_lookups != self.lookups:
+                    self._log, self._logged_lookups = await self._open_log(), self.lookups
+                if later := own.difference(self._log.subjects(directory, position)):
+                    earlier = DirectoryAccess({each: grants[each] for each in own - later})
+                    result[index] = with_attribute(directory, ACCESS_ATTRIBUTE, encode_settings(earlier))
+        return result
 
     def _up_to_grant(self, chain: Sequence[Inode], state: EntryState) -> set[str]:
         """Return the IDs along a chain up to the deepest directory whose grant covers a state."""
@@ -185,17 +209,18 @@ class View:
                 return {each.id for each in chain[:length]}
         return set()
 
-    async def _may_list_anchor(self, anchor_id: str) -> bool:
+    async def _chain_of_anchor(self, anchor_id: str) -> Sequence[Inode]:
+        """Return the chain that ends with an anchor, or an empty one if the anchor is gone."""
         for _ in range(_ANCHOR_ATTEMPTS):
             self.lookups += 1
             anchor = await self._metadata.get_by_id(anchor_id)
             if anchor is None or not is_addressable(anchor.path):
-                return False
+                return ()
             self.lookups += 1
             chain = await self._metadata.get_chain(anchor.path)
             # Otherwise the anchor moved between the two queries, and the result is about another directory.
             if chain[-1].id == anchor_id:
-                return self._is_listable(chain)
+                return chain
         raise ServiceUnavailable("a directory keeps moving while its permissions are checked; try again")
 
     async def _chain(self, path: str) -> Sequence[Inode]:
