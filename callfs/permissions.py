@@ -30,6 +30,7 @@ from callfs.grants import settings_of
 from callfs.model import DIRECTORY_MODE, Inode, InodeType, Level, Principal
 
 OTHERS_MAY_READ = 0o004
+PRIVATE_FILE_MODE = 0o600
 
 _NONE, _READ, _APPEND, _WRITE, _MANAGE = Level
 _OF_WAYPOINT: dict[str, str] = {}
@@ -184,6 +185,20 @@ def check_scope(principal: Principal, path: str) -> None:
 def passes_ancestors(principal: Principal, chain: Sequence[Inode]) -> bool:
     """Return whether the ownership rule lets the principal pass all ancestors of the last inode of ``chain``."""
     return all(ancestor.mode & OTHERS_MAY_READ or ancestor.owner == principal.user for ancestor in chain[:-1])
+
+
+def is_copy_private(chain: Sequence[Inode], path: str, share: bool = False) -> bool:
+    """
+    Return whether a copy at ``path`` of the last inode of ``chain`` must be private. All front ends use this rule.
+
+    A copy is private if its source is, or if it leaves a private directory that contains the source.
+
+    :param share: whether the user wants the copy to have the readers of its new directory, as after a move. Only
+        the source's own mode counts then.
+    """
+    *ancestors, source = chain
+    left = () if share else (each for each in ancestors if not paths.is_within(path, each.path))
+    return any(not each.mode & OTHERS_MAY_READ for each in (source, *left))
 
 
 def as_waypoint(directory: Inode) -> Inode:

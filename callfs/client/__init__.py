@@ -92,7 +92,7 @@ from callfs.client.errors import (
     UnsupportedMediaType,
     UriTooLong,
 )
-from callfs.client.grants import Access, Grant, PrivateEntry, SharedDirectory
+from callfs.client.grants import Access, AccessLink, Grant, Owner, PrivateEntry, SharedDirectory
 from callfs.client.history import HistoryItem, Purged, Restored, Retention, Rollback, RollbackStep
 from callfs.client.policies import Policy, PolicyPreview
 from callfs.client.sign_in import Login
@@ -102,6 +102,7 @@ from callfs.client.webhooks import SkippedMessage, Webhook, WebhookTest
 
 __all__ = [
     "Access",
+    "AccessLink",
     "Account",
     "ApiError",
     "AuthenticationFailed",
@@ -146,6 +147,7 @@ __all__ = [
     "NotFound",
     "OutcomeUnknown",
     "OwnLink",
+    "Owner",
     "ParentNotADirectory",
     "PayloadTooLarge",
     "PeerUnavailable",

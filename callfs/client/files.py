@@ -193,10 +193,21 @@ class FileMethods(BaseClient):
         return is_created
 
     def copy(
-        self, source: ServerPath, path: ServerPath, *, overwrite: bool = False, if_private: ServerPath | None = None
+        self,
+        source: ServerPath,
+        path: ServerPath,
+        *,
+        overwrite: bool = False,
+        if_private: ServerPath | None = None,
+        share: bool = False,
     ) -> Stored:
-        """Copy a file on the server. ``if_private`` is the same as for :meth:`write`."""
-        target = path_target(path, {"copy_from": path_text(source)})
+        """
+        Copy a file on the server. A new copy is private if its source is, or if it leaves a private directory.
+
+        :param if_private: as for :meth:`write`.
+        :param share: whether only the source's own mode counts. Servers up to 0.3.0 make the copy private anyway.
+        """
+        target = path_target(path, {"copy_from": path_text(source)} | ({"share": "true"} if share else {}))
         method, headers = "PUT" if overwrite else "POST", private_headers(if_private)
         return parse_stored(
             self._execute(Request(method=method, target=target, headers=headers, repeatable=overwrite))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass
+from datetime import datetime
 from typing import Any
 from urllib.parse import quote, urlencode
 
@@ -39,6 +40,33 @@ class Grant:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Owner:
+    """The owner of a path or of the private directory ``path`` above it, and their level by all rules."""
+
+    user: str
+    path: str
+    level: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AccessLink:
+    """
+    A link that leads to a path. It does not include the link's secret.
+
+    :ivar id: the ID for revoking the link, or ``None`` unless you created it or are an administrator.
+    :ivar path: the link's target: the path itself, or a directory above it.
+    :ivar kind: ``download`` or ``upload``.
+    """
+
+    id: str | None
+    path: str
+    created_by: str
+    kind: str
+    expires_at: datetime
+    has_password: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Access:
     """
     The access to a path. A level is ``none``, ``read``, ``append``, ``write`` or ``manage``.
@@ -47,6 +75,8 @@ class Access:
     :ivar owner_level: the level that ownership gives to the owner.
     :ivar others_level: the level of unrestricted users without a grant.
     :ivar private: the private entries among the path and its ancestors.
+    :ivar links: the working links of all users, or ``None`` if they were not requested or the server is too old.
+    :ivar copy_is_private: the answer to ``copy_to``, or ``None`` without it or if the server is too old.
     """
 
     path: str
@@ -59,6 +89,9 @@ class Access:
     others_level: str
     private: tuple[PrivateEntry, ...]
     grants: tuple[Grant, ...]
+    owners: tuple[Owner, ...] = ()
+    links: tuple[AccessLink, ...] | None = None
+    copy_is_private: bool | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -73,13 +106,20 @@ class SharedDirectory:
 class GrantMethods(BaseClient):
     """The methods of :class:`~callfs.client.Client` for grants."""
 
-    def access(self, path: ServerPath, *, user: str | None = None) -> Access:
+    def access(
+        self, path: ServerPath, *, user: str | None = None, links: bool = True, copy_to: ServerPath | None = None
+    ) -> Access:
         """
         Return who has access to a file or directory, and why.
 
         :param user: the user whose level to report instead of your own. You must manage the path.
+        :param links: whether to look up the links.
+        :param copy_to: a path on the same server, to learn whether a copy there would be private.
         """
-        return _parse(self._json(Request(method="GET", target=_target(path) + _query(user), repeatable=True)))
+        query = _query(
+            user=user, links=None if links else "false", copy_to=None if copy_to is None else path_text(copy_to)
+        )
+        return _parse(self._json(Request(method="GET", target=_target(path) + query, repeatable=True)))
 
     def set_grants(self, path: ServerPath, grants: Mapping[str, str | None]) -> Access:
         """
@@ -93,7 +133,7 @@ class GrantMethods(BaseClient):
 
     def shared(self, *, user: str | None = None) -> list[SharedDirectory]:
         """Return the directories that have a grant for you, by path. Administrators can name another user."""
-        items = self._json(Request(method="GET", target="/v1/shared" + _query(user), repeatable=True))["items"]
+        items = self._json(Request(method="GET", target="/v1/shared" + _query(user=user), repeatable=True))["items"]
         return [SharedDirectory(path=each["path"], owner=each["owner"], level=each["level"]) for each in items]
 
 
@@ -101,8 +141,14 @@ def _target(path: ServerPath) -> str:
     return "/v1/grants" + quote(path_text(path), errors="surrogateescape")
 
 
-def _query(user: str | None) -> str:
-    return "" if user is None else "?" + urlencode({"user": user}, errors="surrogateescape")
+def _query(**parameters: str | None) -> str:
+    given = {name: value for name, value in parameters.items() if value is not None}
+    return "?" + urlencode(given, quote_via=quote, errors="surrogateescape") if given else ""
+
+
+def _link(item: Mapping[str, Any]) -> AccessLink:
+    fields = {name: item[name] for name in ("id", "path", "created_by", "kind", "has_password")}
+    return AccessLink(**fields, expires_at=datetime.fromisoformat(item["expires_at"]))
 
 
 def _private(item: Mapping[str, str]) -> PrivateEntry:
@@ -127,4 +173,9 @@ def _parse(response: Mapping[str, Any]) -> Access:
         reasons=tuple(response["reasons"]),
         private=tuple(map(_private, response["private"])),
         grants=tuple(grants),
+        owners=tuple(
+            Owner(user=each["user"], path=each["path"], level=each["level"]) for each in response.get("owners", ())
+        ),
+        links=None if response.get("links") is None else tuple(map(_link, response["links"])),
+        copy_is_private=response.get("copy_is_private"),
     )

@@ -69,7 +69,7 @@ class ShareMethods(FileMethods, GrantMethods, PolicyMethods):
         entry = self.stat(path)
         if not (entry.is_directory and entry.is_private):
             return False
-        access = self.access(path)
+        access = self.access(path, links=False)
         own = {each.subject: each.level for each in access.grants if each.directory == access.path}
         if (owner := f"user:{access.owner}") not in grants:
             own.pop(owner, None)

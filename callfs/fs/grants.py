@@ -32,6 +32,20 @@ class Grant:
 
 
 @dataclass(frozen=True)
+class Owner:
+    """
+    The owner of a path or of a closed ancestor, whom that entry does not keep out.
+
+    :param path: the deepest of those entries that the user owns.
+    :param level: the user's level on the explained path.
+    """
+
+    user: str
+    path: str
+    level: Level
+
+
+@dataclass(frozen=True)
 class Explanation:
     """
     Everything that determines the access to a path.
@@ -40,6 +54,7 @@ class Explanation:
     :param owner_level: the level that ownership gives to the inode's owner.
     :param others_level: the level of unrestricted users who own nothing on the path and have no grant.
     :param closed: the closed inodes along the path, root first.
+    :param chain: all inodes along the path.
     """
 
     inode: Inode
@@ -50,6 +65,8 @@ class Explanation:
     others_level: Level
     grants: Sequence[Grant]
     closed: Sequence[Inode]
+    owners: Sequence[Owner]
+    chain: Sequence[Inode]
 
 
 async def change_grants(
@@ -124,7 +141,9 @@ class Grants:
 
     async def _explain(self, caller: Principal, principal: Principal, chain: Sequence[Inode]) -> Explanation:
         inode, closed = chain[-1], [each for each in chain if not each.mode & OTHERS_MAY_READ]
-        owner = await self._context.users.resolve(inode.owner)
+        owned = {each.owner: each.path for each in (*closed, inode)}
+        users = {name: await self._context.users.resolve(name) for name in owned}
+        owner = users[inode.owner]
         grants = [
             Grant(subject, level, directory.path, _blocker(subject, directory, closed))
             for directory in chain
@@ -149,6 +168,12 @@ class Grants:
             others_level=_by_ownership(Principal(""), chain),
             grants=grants,
             closed=closed,
+            owners=[
+                Owner(name, owned[name], Access.along(user, chain).level_at(inode.path))
+                for name, user in users.items()
+                if user is not None
+            ],
+            chain=chain,
         )
 
     async def shared_with(self, caller: Principal, user: str | None = None) -> list[Access]:

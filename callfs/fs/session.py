@@ -16,7 +16,7 @@ from callfs.fs.history_items import Item
 from callfs.fs.listing import Listing, list_page, open_listing
 from callfs.fs.replace import Replacements
 from callfs.fs.search import Criteria, search
-from callfs.fs.tree_reader import TreeReader
+from callfs.fs.tree_reader import Filter, TreeReader
 from callfs.fs.types import MoveRequest, OpenFile, Page, Replacement
 from callfs.fs.write.pipeline import Recheck, Write
 from callfs.fs.write.spec import Source, WriteSpec
@@ -104,9 +104,9 @@ class Session(msgspec.Struct, frozen=True):
         """See :func:`callfs.fs.actions.actions_in`."""
         return actions_in(self._context.metadata, self.principal, page)
 
-    def read_tree(self, path: str) -> TreeReader:
+    def read_tree(self, path: str, includes: Filter | None = None) -> TreeReader:
         """Return an iterator over a directory and its descendants. It raises the errors of :meth:`list_page`."""
-        return TreeReader(self._context, self.principal, path)
+        return TreeReader(self._context, self.principal, path, includes)
 
     # Writing.
 
@@ -118,9 +118,9 @@ class Session(msgspec.Struct, frozen=True):
         """Like :meth:`write`, but succeed a file that an editor has just renamed to a backup name."""
         return Replacements(self._context).put(self.principal, path, spec, source, self.recheck)
 
-    def copy_file(self, source: str, path: str, spec: WriteSpec) -> Operation[Written]:
+    def copy_file(self, source: str, path: str, spec: WriteSpec, share: bool = False) -> Operation[Written]:
         """Copy a file on the server. See :func:`callfs.fs.copies.copy_file.copy_file`."""
-        return copy_file(self._context, self.principal, source, path, spec)
+        return copy_file(self._context, self.principal, source, path, spec, share)
 
     def copy(self, request: Replacement, shallow: bool = False) -> Operation[None]:
         """

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from array import array
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 
 from callfs.errors import Conflict, FileNotFound, InvalidPath, NotADirectory, NotAFile, PermissionDenied
 from callfs.fs.context import FileContext
@@ -14,6 +14,8 @@ from callfs.model import Inode, Principal
 from callfs.paths import is_hidden, is_too_long, parent
 from callfs.permissions import may_read_entry
 from callfs.storage.context import microseconds
+
+Filter = Callable[[Inode], Awaitable[bool]]
 
 _MAX_CLOCK_SKEW = microseconds(300)
 """How far the clock of a node that moves an entry may be behind this node's."""
@@ -27,11 +29,15 @@ class TreeReader:
     so the iteration fails with :class:`callfs.errors.Conflict` if a move may have hidden an entry from it. It fails
     with :class:`callfs.errors.InvalidPath` if entries are too deep to address. The caller closes the readers.
 
+    :param includes: a condition that each descendant must meet too. The others count as unreadable.
     :ivar unreadable: the number of files and directories whose content the principal may not read.
     """
 
-    def __init__(self, context: FileContext, principal: Principal, path: str) -> None:
+    def __init__(
+        self, context: FileContext, principal: Principal, path: str, includes: Filter | None = None
+    ) -> None:
         self._context = context
+        self._includes = includes
         self._principal = principal
         self._path = path
         self._visited = array("q")
@@ -45,7 +51,7 @@ class TreeReader:
                 top = page.directory
                 yield await self._directory(top)
             for inode in page.entries:
-                entry = await (self._directory(inode) if inode.is_directory else self._open(inode))
+                entry = await self._entry(inode)
                 self._visited.append(_identity(entry.inode if isinstance(entry, OpenFile) else inode))
                 if entry is not None:
                     yield entry
@@ -56,6 +62,21 @@ class TreeReader:
 
     async def _pages(self) -> AsyncIterator[Page]:
         return (await open_listing(self._context, self._principal, self._path, recursive=True)).pages()
+
+    async def _entry(self, inode: Inode) -> Inode | OpenFile | None:
+        read = self._directory if inode.is_directory else self._open
+        if self._includes is None:
+            return await read(inode)
+        if not await self._includes(inode):
+            await self._check_in_place(inode.id, inode.path)
+            self.unreadable += 1
+            return None
+        entry = await read(inode)
+        # The file may have been replaced since it was listed.
+        if isinstance(entry, OpenFile) and entry.inode != inode:
+            entry.reader.close()
+            return await self._entry(entry.inode)
+        return entry
 
     async def _directory(self, inode: Inode) -> Inode:
         metadata = self._context.metadata

@@ -3,10 +3,12 @@
 import secrets
 from urllib.parse import urlsplit
 
+import pytest
 from playwright.sync_api import expect
 
 from tests.support.accessibility import assert_accessible
 from tests.support.browser import PHONE, button, dialog, entry, select, sign_in, window
+from tests.support.waiting import eventually
 
 
 def share(page, name):
@@ -94,3 +96,39 @@ def test_reader_is_offered_only_short_links(page, bob, nobody, home):
     assert page.get_by_label("Expires in").locator("option").all_inner_texts() == ["1 hour", "1 day"]
     assert dialog(page).get_by_role("button").all_text_contents() == ["Close", "Create link"]
     assert nobody.request("GET", f"{create_link(page)}/a.txt").body == b"text"
+
+
+def test_the_dialog_lists_links_of_other_users_and_of_ancestors(page, alice, admin, home):
+    alice.stored(f"{home}/a.txt", b"text")
+    admin.share(home)
+    share(page, "a.txt")
+    access = page.get_by_label("Access", exact=True)
+    expect(access).to_contain_text(f"Anyone with carol's link to {home}Can view")
+    expect(access).to_contain_text("AdministratorsCan manage")
+    create_link(page)
+    expect(access).to_contain_text("Anyone with alice's linkCan view")
+
+
+@pytest.mark.parametrize(("answer", "status"), [("Share it", 200), ("Keep it private", 404)])
+def test_a_copy_into_a_share_asks(page, alice, bob, admin, home, answer, status):
+    admin.create_share(f"{home}/team", {"user:alice": "write", "user:bob": "write"})
+    alice.stored(f"{home}/own/box/a.txt")
+    alice.patch(f"{home}/own", mode="0700")
+    entry(page, "own").click()
+    select(page, "box")
+    button(page, "Copy").click()
+    page.go_back()
+    entry(page, "team").click()
+    page.wait_for_url("**/team*")
+    button(page, "Copy here").click()
+    expect(dialog(page)).to_contain_text("shared with bob")
+    button(dialog(page), answer).click()
+    page.wait_for_selector("text=Copied box.")
+    assert bob.get(f"{home}/team/box/a.txt").status == status
+
+    select(page, "box")
+    button(page, "Copy").click()
+    button(page, "Copy here").click()
+    page.wait_for_selector('[role=option]:has-text("box (copy)")')
+    eventually(lambda: alice.exists(f"{home}/team/box (copy)/a.txt"))
+    assert bob.get(f"{home}/team/box (copy)/a.txt").status == status

@@ -55,7 +55,10 @@ def test_home_server(https_node):
     node.run("export CURL_CA_BUNDLE=/etc/callfs/server.crt")
     node.run(f"""curl -fsS -d '{{"user": "alice", "password": "correct horse battery"}}' {URL}/v1/login""")
     assert node.run(f"curl -fsS -u alice:{key} {URL}/dav/shared/photos/cat.jpg {link}/cat.jpg") == "cat\ncat\n"
-    assert node.run(f"curl -fsS {link}/dog.jpg") == "dog\n", "the guide warns that the link shows private files"
+    assert node.run(f"curl -fsS {link}/dog.jpg") == "dog\n", "it belongs to the link's creator"
+    node.run("callfs chown bob /shared/photos/dog.jpg")
+    assert node.attempt(f"curl -fsS {link}/dog.jpg")
+    assert "download link to /shared/photos from admin" in node.run("callfs access /shared/photos/cat.jpg")
     assert node.attempt(f"curl -fsS -u alice:{key} {URL}/dav/shared/photos/dog.jpg")
     node.run(block("home-server", "chmod -R"))
     assert node.run(f"curl -fsS -u alice:{key} {URL}/dav/shared/photos/dog.jpg") == "dog\n"

@@ -39,7 +39,7 @@ def test_set_up_a_team(new_machine):
 
 def test_permissions(node):
     node.run('echo "$KEY" | callfs login "$BASE"; callfs user add bob --restricted; callfs group add team bob')
-    node.run("call -X POST $BASE/v1/files/{project,projects}/")
+    node.run("call -X POST $BASE/v1/files/projects/")
     for each in blocks("sharing"):
         output = node.run(each)
         if "--user bob" in each:

@@ -26,13 +26,16 @@ from callfs.client import DirectoryNotEmpty, FileAlreadyExists, FileNotFound, Re
 @click.argument("target", required=False, metavar="[NAME:]TARGET")
 @click.option("-r", "-R", "--recursive", is_flag=True, help="Copy directories recursively.")
 @click.option("-f", "--force", is_flag=True, help="Overwrite existing files.")
+@click.option(
+    "--share", is_flag=True, help="Give the copies the readers of TARGET. New copies of private files stay private."
+)
 @jobs_option
-def cp(sources: tuple[str, ...], target: str | None, recursive: bool, force: bool, jobs: int) -> None:
+def cp(sources: tuple[str, ...], target: str | None, recursive: bool, force: bool, share: bool, jobs: int) -> None:
     """
     Copy files on a server, or from one server to another.
 
     If TARGET is a directory or ends with '/', the sources are copied into it. Otherwise TARGET is the new name. The
-    copy of a private file or directory, or of anything in a private directory, is private.
+    copy of a private file or directory is private, and so is a copy that leaves a private directory.
     """
     exit_on_signals("cp")
     with report_failures("cp") as failures:
@@ -48,9 +51,10 @@ def cp(sources: tuple[str, ...], target: str | None, recursive: bool, force: boo
                         raise UsageFailure(f"{source.path} is a directory; use -r to copy it")
                     if root.is_directory and _is_inside(servers, destination, source):
                         raise UsageFailure(f"cannot copy {source.path} into itself")
-                    copier = RemoteCopier(tree, servers.target_tree(destination), force)
-                    Synchronizer(copier, pool, SyncOptions(skip_unchanged=False)).run(
-                        root, hidden=servers.is_hidden(source), merge=destination.path.endswith("/")
+                    hidden = not share and servers.is_copy_private(source, destination)
+                    copier = RemoteCopier(tree, servers.target_tree(destination), force, share)
+                    Synchronizer(copier, pool, SyncOptions(skip_unchanged=False, keep_readers=share)).run(
+                        root, hidden=hidden, merge=destination.path.endswith("/")
                     )
 
 

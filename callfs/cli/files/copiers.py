@@ -115,11 +115,13 @@ class RemoteCopier:
     A copier on one server, or from one server to another.
 
     :param overwrite: whether to replace existing files.
+    :param share: whether a file that is not private itself gets the readers of its new directory.
     """
 
     source: RemoteTree
     target: RemoteTree
     overwrite: bool
+    share: bool = False
 
     def copy(self, item: Item, path: str, progress: Progress, *, private: bool | None, is_new: bool) -> bool:
         """See :meth:`Copier.copy`."""
@@ -149,6 +151,8 @@ class RemoteCopier:
                 with suppress(FileNotFound):
                     if not (existing := self.target.stat(path)).is_directory:
                         self.target.restrict(existing)
-            client.copy(source, target, overwrite=self.overwrite, if_private=if_private)
+            # A new private directory protects its entries, and one chmod can share all of them later.
+            share = not private and (self.share or if_private in self.target.new_private_directories)
+            client.copy(source, target, overwrite=self.overwrite, if_private=if_private, share=share)
             progress(item.size)
             return private

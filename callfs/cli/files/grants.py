@@ -9,7 +9,7 @@ from urllib.parse import quote
 
 import click
 
-from callfs.cli.files.common import json_option, print_json, printable
+from callfs.cli.files.common import json_option, local_time, print_json, printable, utc_time
 from callfs.cli.files.failures import STATUS_HELP, UsageFailure, report_failures
 from callfs.cli.files.remote_paths import Servers, parse
 from callfs.cli.output import table
@@ -62,7 +62,7 @@ def revoke(path: str, subject: str) -> None:
     with report_failures("revoke") as failures:
         remote, subject = parse(path), _subject(subject)
         client = Servers().client(remote)
-        before = client.access(remote.path)
+        before = client.access(remote.path, links=False)
         has_grant = any((each.subject, each.directory) == (subject, before.path) for each in before.grants)
         after = client.set_grants(remote.path, {subject: None}) if has_grant else before
         for each in _inherited(after, subject):
@@ -81,12 +81,14 @@ def _remaining_access(client: Client, after: Access, subject: str) -> str | None
     if kind == "user":
         # The user may have been removed, and the caller may have revoked their own grant.
         with suppress(BadRequest, PermissionDenied, FileNotFound):
-            found = client.access(after.path, user=name)
+            found = client.access(after.path, user=name, links=False)
             if found.level == "none":
                 return None
             is_open = any(reason.startswith("other users") for reason in found.reasons)
             why = "; ".join(found.reasons) + (f", and {name} is not restricted{advice}" if is_open else "")
             return f"{name} still has {found.level} on {after.path}: {why}"
+    elif subject == _ANYONE and after.others_level != "none":
+        return f"unrestricted users can still read {after.path}, because it is not private{advice}"
     elif kind == "group":
         if any(each.subject == _ANYONE and each.blocked_by is None for each in after.grants):
             return f"the members of {name} can still read {after.path}, because it is published to anyone"
@@ -129,7 +131,11 @@ def access(path: str | None, user: str | None, as_json: bool) -> None:
         if path is None:
             _print_shared(client.shared(user=user), as_json)
         elif as_json:
-            print_json(**asdict(client.access(remote.path, user=user)))
+            fields = asdict(client.access(remote.path, user=user))
+            for link in fields["links"] or ():
+                link["expires_at"] = utc_time(link["expires_at"])
+            del fields["copy_is_private"]
+            print_json(**fields)
         else:
             _print_access(client.access(remote.path, user=user))
 
@@ -145,15 +151,25 @@ def _print_shared(shared: list[SharedDirectory], as_json: bool) -> None:
 
 def _print_access(found: Access) -> None:
     private = "".join(f"{each.path} is private" for each in found.private[:1])
-    owner = (found.owner_level, "owner") if found.owner_level != "none" else ("-", "owner, but only grants count")
+    level = next((each.level for each in found.owners if each.user == found.owner), "-")
+    owner = (found.owner_level, "owner") if found.owner_level != "none" else (level, "owner, but only grants count")
     rows = [("administrators", "manage", "role"), (f"user:{found.owner}", *owner)]
+    for other in found.owners:
+        if other.user != found.owner and other.level != "none":
+            rows.append((f"user:{other.user}", other.level, f"owner of the private directory {other.path}"))
     for each in found.grants:
-        why = f"grant on {each.directory}"
+        why = f"grant on {each.directory}" + (", without signing in" if each.subject == _ANYONE else "")
         if each.blocked_by is None:
             rows.append((each.subject, each.level, why))
         else:
             blocker = f"{each.blocked_by.path} is private to {each.blocked_by.owner}"
             rows.append((each.subject, "none", f"{each.level} {why}, but {blocker}"))
+    for link in found.links or ():
+        why = f"{link.kind} link to {link.path} from {link.created_by}, until {local_time(link.expires_at)}"
+        level = "append" if link.kind == "upload" else "read"
+        rows.append(("link holders", level, why + (", with a password" if link.has_password else "")))
+    if found.links is None:
+        rows.append(("link holders", "unknown", "the server is too old to report links"))
     rows.append(("other users", found.others_level, private or "not private; excludes restricted users"))
     click.echo("\n".join(table(("WHO", "LEVEL", "WHY"), rows)))
     click.echo("\n" + printable(f"{found.user} has {found.level}: {'; '.join(found.reasons)}"))

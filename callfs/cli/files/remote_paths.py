@@ -16,7 +16,7 @@ import click
 from callfs.cli.files import servers
 from callfs.cli.files.failures import Failures, UsageFailure
 from callfs.cli.files.remote_tree import RemoteTree
-from callfs.client import Client, Entry, FileNotFound, InvalidPath, NotADirectory, PermissionDenied
+from callfs.client import Client, Entry, FileNotFound, InvalidPath, NotADirectory, NotFound, PermissionDenied
 
 
 @dataclass(frozen=True)
@@ -129,6 +129,15 @@ class Servers:
     def is_hidden(self, remote: RemotePath) -> bool:
         """Return whether an ancestor of an existing path is private."""
         return any(self._private_ancestors(remote))
+
+    def is_copy_private(self, source: RemotePath, target: RemotePath) -> bool:
+        """Return whether the server wants a copy to be private. On another server, any private ancestor counts."""
+        client = self.client(source)
+        if client is self.client(target) and self.is_hidden(source):
+            # An older server has no answer, and a directory that only leads to a grant has no report.
+            with suppress(NotFound, PermissionDenied):
+                return client.access(source.path, links=False, copy_to=target.path).copy_is_private is not False
+        return self.is_hidden(source)
 
     def target_tree(self, remote: RemotePath) -> RemoteTree:
         """Return a tree to copy into. It need not exist yet."""

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import posixpath
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from itertools import islice
 
 from callfs.cli.files.failures import ChangedSinceListing
 from callfs.cli.files.trees import Item, Kind, Tree, join, parent
-from callfs.client import Client, Entry, PreconditionFailed, Retention
+from callfs.client import Client, Entry, NotFound, PermissionDenied, PreconditionFailed, Retention
 from callfs.client.base import PAGE_ENTRIES
 from callfs.client.files import MAX_DEPTH
 from callfs.client.values import from_microseconds, to_microseconds
@@ -24,12 +25,16 @@ class RemoteTree(Tree):
     :param root: the absolute path of the root. A trailing slash requires it to be a directory.
     :ivar retained: the deletions that can be undone.
     :ivar private_directories: the absolute paths of the directories that were found or made private.
+    :ivar new_private_directories: those of them that this tree created.
     """
 
     def __init__(self, client: Client, root: str) -> None:
         self.client = client
         self.retained: list[Retention] = []
         self.private_directories: set[str] = set()
+        self.new_private_directories: set[str] = set()
+        self._made_private: set[str] = set()
+        self._readers: dict[str, list[str]] = {}
         self._root = root
         # A leading ".." is kept, so that the server rejects it.
         normalized = posixpath.normpath(root.lstrip("/"))
@@ -47,6 +52,22 @@ class RemoteTree(Tree):
         while ancestor and ancestor not in self.private_directories:
             ancestor = parent(ancestor)
         return ancestor or None
+
+    def is_in_private(self, path: str) -> bool:
+        ancestor = parent(self._absolute(path))
+        while ancestor and (ancestor not in self.private_directories or ancestor in self._made_private):
+            ancestor = parent(ancestor)
+        return bool(ancestor)
+
+    def excluded_readers(self, path: str) -> Sequence[str]:
+        directory = parent(self._absolute(path)) or "/"
+        if directory not in self._readers:
+            self._readers[directory] = []
+            with suppress(NotFound, PermissionDenied):  # an older server, or a key for this entry alone
+                found = self.client.access(directory, links=False)
+                subjects = {each.subject for each in found.grants if each.blocked_by is None}
+                self._readers[directory] = sorted(subjects - {f"user:{found.user}"})
+        return self._readers[directory]
 
     def _absolute(self, path: str) -> str:
         return (self._prefix + path).rstrip("/")
@@ -103,6 +124,7 @@ class RemoteTree(Tree):
     def mkdir(self, path: str, private: bool) -> None:
         is_created = self.client.mkdir(self.locate(path), private=private, if_private=self.private_above(path))
         if is_created and private:
+            self.new_private_directories.add(self._absolute(path))
             self.private_directories.add(self._absolute(path))
 
     def restrict(self, item: Item) -> bool:
@@ -111,6 +133,7 @@ class RemoteTree(Tree):
         # A new directory is usually private already, and an append key could not change it.
         if not item.private and (item.entry is not None or not self.client.stat(self.locate(item.path)).is_private):
             self.client.change(self.locate(item.path), mode=0o700 if item.is_directory else 0o600)
+            self._made_private.add(self._absolute(item.path))
         if item.is_directory:
             self.private_directories.add(self._absolute(item.path))
         return True

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import shlex
 import threading
 from collections import Counter
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import NoReturn
@@ -34,6 +36,8 @@ class SyncOptions:
     :param dry_run: whether to only report what would be done.
     :param skip_unchanged: whether to leave identical files alone instead of copying them.
     :param keep_private: whether the copy of a private entry is made private.
+    :param keep_readers: whether an existing entry inside a private directory of the target keeps its mode. The
+        source may be a download of it, which is private whoever can read the original.
     :param excludes: the entries that are neither copied nor deleted.
     :param conflict_hint: the advice for a path that is a file in one tree and a directory in the other.
     """
@@ -43,6 +47,7 @@ class SyncOptions:
     dry_run: bool = False
     skip_unchanged: bool = True
     keep_private: bool = True
+    keep_readers: bool = False
     excludes: Excludes = field(default_factory=Excludes)
     conflict_hint: str = "remove or rename it first"
 
@@ -94,6 +99,7 @@ class Synchronizer:
         self._has_files = False
         self._is_incomplete = False
         """Whether an existing target directory could not be compared, so that it may have entries to delete."""
+        self._has_warned = False
         self.totals = SyncTotals()
 
     def run(self, source: Item, destination: str = "", *, hidden: bool = False, merge: bool = False) -> None:
@@ -106,7 +112,11 @@ class Synchronizer:
         :param merge: whether only the contents of the source are copied, so that the target keeps its mode.
         """
         if not source.is_directory:
-            self._copy(Pair(source, None, destination, must_be_private=hidden), is_new=False)
+            existing = None
+            if source.private and self._options.keep_readers and self._target.is_in_private(destination):
+                with suppress(FileNotFound):
+                    existing = self._target.stat(destination)
+            self._copy(Pair(source, existing, destination, must_be_private=hidden), is_new=False)
             return
         try:
             target = self._target.stat(destination)
@@ -200,6 +210,8 @@ class Synchronizer:
         is_exposed = private and (keeps_mode or not self._restrict(directory))
         if private and not is_exposed and directory.restrictable:
             self._report_chmod(directory)
+        if private and not is_exposed and not directory.private:
+            self._warn_if_unshared(pair.destination)
         targets = [] if pair.target is None else self._target.children(pair.target)
         pairs, extraneous = pair_entries(sources, targets, self._target, pair.destination)
         for item in extraneous if self._options.delete else ():
@@ -256,13 +268,16 @@ class Synchronizer:
     def _transfer(self, pair: Pair, is_new: bool, progress: Progress) -> None:
         private = self._is_private(pair)
         if not self._options.dry_run:
-            wanted = None if self._options.keep_private and not private else private
+            follows_source = self._options.keep_private and not private and not self._keeps_readers(pair)
+            wanted = None if follows_source else private
             private = self._copier.copy(pair.source, pair.destination, progress, private=wanted, is_new=is_new)
         self.totals.add("copied", pair.source.size)
         # Check the result: a local file system may have no modes, and an old server ignores a source's ancestors.
         is_private = private and (self._options.dry_run or self._restrict(self._target.stat(pair.destination)))
         if is_private and pair.target is not None and pair.target.restrictable:
             self._report_chmod(pair.target)
+        if is_private:
+            self._warn_if_unshared(pair.destination)
 
     def _reconcile(self, pair: Pair, target: Item, progress: Progress) -> None:
         """Synchronize a file whose counterpart has the same size but another modification time or mode."""
@@ -280,7 +295,21 @@ class Synchronizer:
         self.totals.add("same")
 
     def _is_private(self, pair: Pair) -> bool:
-        return self._options.keep_private and (pair.source.private or pair.must_be_private)
+        is_wanted = self._options.keep_private and (pair.source.private or pair.must_be_private)
+        return is_wanted and not self._keeps_readers(pair)
+
+    def _keeps_readers(self, pair: Pair) -> bool:
+        is_readable = pair.target is not None and not pair.target.private
+        return self._options.keep_readers and is_readable and self._target.is_in_private(pair.destination)
+
+    def _warn_if_unshared(self, path: str) -> None:
+        """Name the first private copy of the run that the other users of its directory cannot read."""
+        if not (self._has_warned or self._options.dry_run) and (readers := self._target.excluded_readers(path)):
+            self._has_warned, full = True, self._target.locate(path)
+            self._pool.note(
+                f"{full} is private, so {', '.join(readers)} cannot read it; "
+                f"'callfs chmod o+r {shlex.quote(full)}' shares it"
+            )
 
     def _restrict(self, item: Item) -> bool:
         """Make a target entry private. Return whether it is private now."""

@@ -138,7 +138,7 @@ def put(
     name. A SOURCE of '-' means standard input.
 
     If a directory of the same name already exists, the upload continues into it and skips unchanged files. Other
-    existing files are overwritten.
+    existing files are overwritten. Inside a private directory, such as a home or a share, they keep their readers.
     """
     exit_on_signals("put")
     with report_failures("put") as failures:
@@ -158,7 +158,7 @@ def put(
         check_unique_names(path.name for path in names)
         if len(names) > 1:
             remote = RemotePath(remote.server, _as_directory(remote.path))
-        options = SyncOptions(keep_private=not default_modes)
+        options = SyncOptions(keep_private=not default_modes, keep_readers=True)
         with TransferPool(jobs, failures) as pool:
             for path, source in names.items():
                 if source == STDIO:
@@ -262,6 +262,7 @@ def sync(
             allow_empty=allow_empty,
             dry_run=dry_run,
             keep_private=not default_modes,
+            keep_readers=not is_remote(source),
             excludes=Excludes(excludes),
             conflict_hint="use --delete to replace it",
         )

@@ -148,6 +148,14 @@ class Tree(ABC):
         """Return whether an entry may also be reachable under its name in another case."""
         return False
 
+    def is_in_private(self, path: str) -> bool:
+        """Return whether an entry is in a directory that was private already, so that its downloads are private."""
+        return False
+
+    def excluded_readers(self, path: str) -> Sequence[str]:
+        """Return the users and groups who could read a private entry if it were not private."""
+        return ()
+
     @abstractmethod
     def sha256(self, item: Item) -> bytes | None:
         """Return the digest of a file's content, if it is known."""

@@ -111,7 +111,7 @@ class BatchJob:
             if entry.path and parent(entry.path) not in exposed:
                 continue
             results[entry.path] = existing
-            mode = plan.mode_for(entry, bool(entry.path) and exposed[parent(entry.path)])
+            mode = self._mode(entry, existing, bool(entry.path) and exposed[parent(entry.path)])
             try:
                 operation, exposed[entry.path] = plan.plan_directory(
                     run.target(entry), existing, run.owner(entry), mode, bool(entry.path) and mode == entry.mode
@@ -141,6 +141,13 @@ class BatchJob:
             if run.options.dry_run and result is None and index >= self._batch.inherited:
                 run.announce("would create", paths.subtree_start(run.target(entry)))
 
+    def _mode(self, entry: SourceEntry, existing: Existing | None, is_exposed: bool) -> int | None:
+        """Return the mode of an entry's copy, or ``None`` if an existing one keeps its readers."""
+        is_readable = existing is not None and not plan.is_private(existing.mode)
+        return (
+            None if is_readable and self._run.keeps_readers and not is_exposed else plan.mode_for(entry, is_exposed)
+        )
+
     def _skip_directory(self, entry: SourceEntry, error: object) -> None:
         """Record that a directory's entries are skipped. Several batches may fail on it, but one reports that."""
         run = self._run
@@ -156,7 +163,7 @@ class BatchJob:
             return
         if existing.size == entry.size and existing.mtime != entry.mtime:
             entry = run.source.with_exact_mtime(entry)
-        wanted = replace(entry, mode=plan.mode_for(entry, directory.is_exposed))
+        wanted = replace(entry, mode=self._mode(entry, existing, directory.is_exposed))
         if plan.must_copy(path, wanted, existing, origin, run.owner(entry), run.options, lambda: self._hash(entry)):
             self._copy(entry, existing, directory, origin)
             return
@@ -180,7 +187,7 @@ class BatchJob:
             raise verified
         run.count(unchanged=1)
         run.meter.add_bytes(entry.size)
-        wanted = replace(entry, mode=plan.mode_for(entry, directory.is_exposed))
+        wanted = replace(entry, mode=self._mode(entry, existing, directory.is_exposed))
         self._announce_restriction(path, wanted.mode, existing)
         update = plan.plan_update(path, wanted, existing, run.origin(entry), run.options.move)
         if update is None or run.options.dry_run:
@@ -202,7 +209,7 @@ class BatchJob:
         self, entry: SourceEntry, existing: Existing | None, directory: _Directory, origin: bytes | None
     ) -> None:
         run, path = self._run, self._run.target(entry)
-        self._announce_restriction(path, plan.mode_for(entry, directory.is_exposed), existing)
+        self._announce_restriction(path, self._mode(entry, existing, directory.is_exposed), existing)
         if run.options.dry_run:
             run.source.check_readable(entry)
             action = ("move to" if run.options.move else "copy to") if existing is None else "replace"
@@ -217,7 +224,7 @@ class BatchJob:
             operation = Store(
                 path,
                 owner,
-                plan.mode_for(entry, directory.is_exposed),
+                self._mode(entry, existing, directory.is_exposed),
                 entry.mtime,
                 content.content_type or content_type_of(path),
                 content.headers,

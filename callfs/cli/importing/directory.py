@@ -37,6 +37,7 @@ class DirectorySource(Source):
     :param protected: the node's own files and directories, which mounts or hard links may bring into the tree.
     """
 
+    may_be_download = True
     batch_size = 256
 
     def __init__(self, root: str, protected: Collection[Identity] = ()) -> None:

@@ -20,7 +20,7 @@ from callfs.cli.importing.batch_job import BatchJob
 from callfs.cli.importing.batches import Batch, batches
 from callfs.cli.importing.directory import DirectorySource
 from callfs.cli.importing.node import Node
-from callfs.cli.importing.plan import ImportOptions
+from callfs.cli.importing.plan import ImportOptions, is_private
 from callfs.cli.importing.run import ImportRun
 from callfs.cli.importing.source import Source, SourceEntry
 from callfs.cli.output import count_text, size_text
@@ -52,11 +52,12 @@ def import_tree(
     if root.mtime is not None and not is_representable(root.mtime):
         raise UsageFailure(f"the modification time of {source.locate('')} is outside the years 1 to 9999")
     with closing(Node(config)) as node, administrator_client(config) as client:
-        path, default_owner = _resolve_destination(node, source, root, destination)
+        path, default_owner, is_in_private = _resolve_destination(node, source, root, destination)
         users = {ROOT_USER, *(user.id for user in client.users())}
         if options.owner is not None and options.owner not in users:
             raise UsageFailure(f"there is no user {options.owner}; `callfs user list` shows the users")
-        run = ImportRun(source, node, path, default_owner, options, failures, ProgressMeter(), users)
+        keeps_readers = is_in_private and source.may_be_download
+        run = ImportRun(source, node, path, default_owner, options, failures, ProgressMeter(), users, keeps_readers)
         run.meter.shows_partial_totals = False  # the walk is only a few batches ahead
         is_complete = False
         try:
@@ -77,8 +78,8 @@ def import_tree(
             failures.note(f"{text}: {', '.join(sorted(owners)[:_MAX_LISTED_OWNERS])}{more}")
 
 
-def _resolve_destination(node: Node, source: Source, root: SourceEntry, destination: str) -> tuple[str, str]:
-    """Return the path of the root's copy, and the owner of the nearest directory that exists."""
+def _resolve_destination(node: Node, source: Source, root: SourceEntry, destination: str) -> tuple[str, str, bool]:
+    """Return the path of the root's copy, its nearest directory's owner, and whether it is in a private one."""
     try:
         path = paths.canonical(destination)
         lineage = [*paths.ancestors(path), path]
@@ -91,7 +92,8 @@ def _resolve_destination(node: Node, source: Source, root: SourceEntry, destinat
         raise UsageFailure(f"cannot import to {destination}: {error.message}") from None
     if entry.etag is not None and (root.is_directory or deepest != path):
         raise UsageFailure(f"cannot import to {destination}: {deepest} is a file, not a directory")
-    return path, next(entry.owner for _, entry in reversed(found) if entry.etag is None)
+    directories = [entry for _, entry in found if entry.etag is None]
+    return path, directories[-1].owner, any(is_private(entry.mode) for entry in directories)
 
 
 def _import(run: ImportRun, root: SourceEntry) -> None:

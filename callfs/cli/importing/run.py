@@ -34,6 +34,7 @@ class ImportRun:
     :param destination: the canonical path of the copy of the source's root.
     :param default_owner: the owner of entries for which neither the options nor the source name one.
     :param users: the users of the node.
+    :param keeps_readers: whether existing entries keep their modes, as they do for ``callfs put``.
     :param totals: the ``copied``, ``replaced``, ``unchanged`` and ``removed`` files, ``bytes`` and ``errors``.
     :param failed_directories: the directories that could not be created, by path in the source.
     :param reported: the paths in the source that errors were reported for.
@@ -49,6 +50,7 @@ class ImportRun:
     failures: Failures
     meter: ProgressMeter
     users: set[str]
+    keeps_readers: bool
     totals: Counter[str] = field(default_factory=Counter)
     failed_directories: set[str] = field(default_factory=set)
     reported: set[str] = field(default_factory=set)

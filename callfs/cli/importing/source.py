@@ -82,12 +82,14 @@ class Source(ABC):
     :ivar batch_size: the number of small files that one thread reads in sequence.
     :ivar may_be_destination: whether the source could be a mount of the node's own tree.
     :ivar has_foreign_owners: whether the owners are another server's users, whose names may be impossible here.
+    :ivar may_be_download: whether an entry may be private only because it was downloaded from a private directory.
     """
 
     verb = "Imported"
     batch_size = 16
     may_be_destination = False
     has_foreign_owners = False
+    may_be_download = False
 
     @abstractmethod
     def locate(self, path: str) -> str:

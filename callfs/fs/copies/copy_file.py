@@ -20,17 +20,16 @@ from callfs.metadata.storage.layout import location_of
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.metadata.system_attributes import of_content
 from callfs.model import FILE_MODE, BlobRef, Inode, Principal
-from callfs.paths import is_within
-from callfs.permissions import OTHERS_MAY_READ
+from callfs.permissions import PRIVATE_FILE_MODE, is_copy_private
 from callfs.storage.content.read import require_blob
 from callfs.storage.discard import discard
 from callfs.storage.marks import log_corrupt
 from callfs.storage.placement.rules import backend_type
 
-_PRIVATE_MODE = 0o600
 
-
-async def copy_file(context: FileContext, principal: Principal, source: str, path: str, spec: WriteSpec) -> Written:
+async def copy_file(
+    context: FileContext, principal: Principal, source: str, path: str, spec: WriteSpec, share: bool = False
+) -> Written:
     """
     Copy a file's content and its stored headers.
 
@@ -38,18 +37,19 @@ async def copy_file(context: FileContext, principal: Principal, source: str, pat
     users cannot read the source, because of its mode or an ancestor's, they cannot read a new copy.
 
     :param spec: the options of the write. Those that describe the content are taken from the source.
+    :param share: see :func:`callfs.permissions.is_copy_private`.
     """
     inode = await stat(context, principal, source)
     # A native copy is unverified, so it could inherit damage that another copy does not have.
     if (blob := require_blob(inode)).stored_blobs() and not blob.replicas:
-        write = Write(context, principal, path, await _spec_of_copy(context, inode, path, spec))
+        write = Write(context, principal, path, await _spec_of_copy(context, inode, path, spec, share))
         if (written := await write.adopt(partial(_copy_natively, context, inode))) is not None:
             context.metrics.file_operation("read", backend_type(inode))
             return written
     opened = await open_file(context, principal, source)
     inode = opened.inode
     with closing(opened.reader):
-        write = Write(context, principal, path, await _spec_of_copy(context, inode, path, spec))
+        write = Write(context, principal, path, await _spec_of_copy(context, inode, path, spec, share))
         try:
             async with aclosing(opened.chunks()) as body:
                 return await write.store(Source(body, inode.size))
@@ -77,8 +77,8 @@ async def _copy_natively(context: FileContext, inode: Inode, locations: Collecti
     return None
 
 
-async def _spec_of_copy(context: FileContext, source: Inode, path: str, spec: WriteSpec) -> WriteSpec:
-    mode = await _mode_of_copy(context, source, path)
+async def _spec_of_copy(context: FileContext, source: Inode, path: str, spec: WriteSpec, share: bool) -> WriteSpec:
+    mode = source.mode & (PRIVATE_FILE_MODE if await must_be_private(context, source, path, share) else FILE_MODE)
     return replace(
         spec,
         size=source.size,
@@ -90,18 +90,11 @@ async def _spec_of_copy(context: FileContext, source: Inode, path: str, spec: Wr
     )
 
 
-async def loses_protection(context: FileContext, source: Inode, path: str) -> bool:
+async def must_be_private(context: FileContext, source: Inode, path: str, share: bool = False) -> bool:
     """
-    Return whether a private directory contains the source but not ``path``.
+    Apply :func:`callfs.permissions.is_copy_private` to the current ancestors of a source.
 
-    If the source has moved or its mode has changed since it was looked up, assume so.
+    If the source has moved or its mode has changed since it was looked up, return true.
     """
-    *ancestors, last = await context.metadata.get_chain(source.path)
-    return (last.id, last.mode) != (source.id, source.mode) or any(
-        not each.mode & OTHERS_MAY_READ and not is_within(path, each.path) for each in ancestors
-    )
-
-
-async def _mode_of_copy(context: FileContext, source: Inode, path: str) -> int:
-    """Return a mode that denies the copy at ``path`` to the users who cannot read the source."""
-    return source.mode & (_PRIVATE_MODE if await loses_protection(context, source, path) else FILE_MODE)
+    chain = await context.metadata.get_chain(source.path)
+    return (chain[-1].id, chain[-1].mode) != (source.id, source.mode) or is_copy_private(chain, path, share)

@@ -11,7 +11,7 @@ from callfs.errors import Conflict, FileNotFound, InvalidPath, PermissionDenied,
 from callfs.fs import namespace
 from callfs.fs.access import check_may_change_new
 from callfs.fs.context import FileContext
-from callfs.fs.copies.copy_file import copy_file, loses_protection
+from callfs.fs.copies.copy_file import copy_file, must_be_private
 from callfs.fs.copies.unfinished import CopyDirectory, UnfinishedCopies
 from callfs.fs.replace import OWNER_BITS, inherited, move_request, restricted
 from callfs.fs.tree_reader import TreeReader
@@ -27,7 +27,7 @@ from callfs.permissions import OTHERS_MAY_READ, owns
 
 async def mode_of_copy(context: FileContext, source: Inode, path: str) -> int:
     """Return the source's mode, made private if a copy at ``path`` would otherwise gain readers."""
-    is_exposing = source.mode & OTHERS_MAY_READ and await loses_protection(context, source, path)
+    is_exposing = source.mode & OTHERS_MAY_READ and await must_be_private(context, source, path)
     return source.mode & OWNER_BITS if is_exposing else source.mode
 
 

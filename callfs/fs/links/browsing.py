@@ -1,4 +1,8 @@
-"""Lookups and listings below the directory of a download link. They reveal only what its creator can read."""
+"""
+Lookups and listings below the directory of a download link.
+
+They reveal only what its creator can read, and never other users' private entries.
+"""
 
 from __future__ import annotations
 
@@ -7,11 +11,12 @@ from collections.abc import Sequence
 from callfs import paths
 from callfs.errors import FileNotFound, NotADirectory, PermissionDenied
 from callfs.fs.context import FileContext
+from callfs.fs.links.creator import is_foreign_private
 from callfs.fs.listing import list_page
 from callfs.fs.read import open_with_retry
 from callfs.fs.types import FoundLink, OpenFile
 from callfs.metadata.interfaces import StoredFile
-from callfs.model import Inode, Level
+from callfs.model import Inode, Level, Principal
 from callfs.permissions import Access
 from callfs.storage.content.read import require_blob
 
@@ -29,13 +34,23 @@ async def locate(context: FileContext, found: FoundLink, relative: str) -> Seque
     chain = await context.metadata.get_chain(path)
     # Another directory may have taken the path since the link was looked up.
     is_inside = any(each.id == found.inode.id for each in chain)
-    if not is_inside or not _may_read(found, chain, path):
+    if not is_inside or not shows(found.creator, found.inode, chain, path):
         raise FileNotFound(f"{relative} does not exist")
     return chain
 
 
-def _may_read(found: FoundLink, chain: Sequence[Inode], path: str) -> bool:
-    return Access.along(found.creator, chain).level_at(path) >= Level.READ
+def shows(creator: Principal, target: Inode, chain: Sequence[Inode], path: str) -> bool:
+    """Return whether a link to ``target`` shows the entry at a path within it, given the path's inodes."""
+    below = chain[paths.depth(target.path) + 1 :]
+    if any(is_foreign_private(creator, each) for each in below):
+        return False
+    return Access.along(creator, chain).level_at(path) >= Level.READ
+
+
+async def has_entry(context: FileContext, found: FoundLink, inode: Inode) -> bool:
+    """Return whether a link shows an inode that was read with its creator's permissions."""
+    chain = await context.metadata.get_chain(inode.path)
+    return chain[-1].id == inode.id and shows(found.creator, found.inode, (*chain[:-1], inode), inode.path)
 
 
 async def list_entries(
@@ -56,7 +71,7 @@ async def list_entries(
             page = None
         if page is None or page.directory.id != directory.id:
             raise FileNotFound("the directory has been moved or closed")
-        entries += (each for each in page.entries if _may_read(found, (*chain, each), each.path))
+        entries += (each for each in page.entries if shows(found.creator, found.inode, (*chain, each), each.path))
         position = page.after
     return entries[:limit]
 

@@ -23,7 +23,7 @@ from callfs.model import (
     Principal,
 )
 from callfs.paths import is_reachable
-from callfs.permissions import Access
+from callfs.permissions import OTHERS_MAY_READ, Access
 from callfs.storage.context import microseconds
 
 
@@ -35,6 +35,11 @@ def is_lasting(terms: LinkTerms, lifetime: int) -> bool:
 def without_admin(principal: Principal) -> Principal:
     """Return the principal without administrator permissions. Its groups, quota and key stay the same."""
     return replace(principal, is_admin=False, is_limited_admin=False)
+
+
+def is_foreign_private(creator: Principal, inode: Inode) -> bool:
+    """Return whether an entry is private to another user than a link's creator."""
+    return not inode.mode & OTHERS_MAY_READ and inode.owner != creator.user
 
 
 async def creator_of(context: FileContext, link: Link) -> Principal | None:

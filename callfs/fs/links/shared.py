@@ -31,6 +31,7 @@ from callfs.model import (
     InodeType,
     Level,
     Link,
+    LinkKind,
     LinkTerms,
     Principal,
 )
@@ -198,6 +199,24 @@ class SharedLinks:
     async def list_entries(self, found: FoundLink, chain: Sequence[Inode], after: str, limit: int) -> list[Inode]:
         """See :func:`callfs.fs.links.browsing.list_entries`."""
         return await browsing.list_entries(self._context, found, chain, after, limit)
+
+    async def has_entry(self, found: FoundLink, inode: Inode) -> bool:
+        """See :func:`callfs.fs.links.browsing.has_entry`."""
+        return await browsing.has_entry(self._context, found, inode)
+
+    async def reaching(self, chain: Sequence[Inode]) -> AsyncIterator[ListedLink]:
+        """Yield the working links of all users that give access to the last inode of a chain, ordered by expiry."""
+        targets, inode = {each.id: each for each in chain}, chain[-1]
+        async for link in self._unexpired(ANY_CREATOR):
+            if (target := targets.get(link.inode_id)) is None:
+                continue
+            try:
+                creator, _ = await links.authorize(self._context, link, target)
+            except LinkNotFound:
+                continue
+            is_upload = link.terms.kind is LinkKind.UPLOAD
+            if target is inode or (not is_upload and browsing.shows(creator, target, chain, inode.path)):
+                yield ListedLink(link, self.lifetime.end_of(link), target.type, target.path)
 
     async def open_entry(self, found: FoundLink, relative: str) -> OpenFile:
         """Open a file below the link's directory, as :meth:`open` opens the link's own file."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -96,9 +97,15 @@ class LinkTransfers:
         return self._track_use(response, use, delivery.has_last_byte)
 
     async def _archive(self, request: Request, found: FoundLink, directory: Inode) -> Response:
-        """Return an archive of the files that the link's creator may read."""
+        """Return an archive of the files that the link shows."""
         response = await archive_response(
-            self._filesystem, request, found.creator, directory.path, directory.id, Closed.UNNAMED
+            self._filesystem,
+            request,
+            found.creator,
+            directory.path,
+            directory.id,
+            Closed.UNNAMED,
+            includes=partial(self._links.has_entry, found),
         )
         if isinstance(response.body, AsyncGenerator):
             return replace(response, body=_with_masked_errors(response.body))

@@ -3,24 +3,30 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Annotated
+from typing import Annotated, Literal
 
 from klein import Klein
 from msgspec import Meta, Struct
 
+from callfs import paths
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.grants import Explanation
+from callfs.fs.links.shared import ListedLink, link_id
 from callfs.grants import MAX_GRANTS_PER_DIRECTORY, parse_level
-from callfs.model import Inode, InodeType, Level
+from callfs.model import Inode, InodeType, Level, LinkKind, Principal
+from callfs.permissions import is_copy_private
 from callfs.web.bodies import JsonBody
 from callfs.web.messages import Request
 from callfs.web.query import Parameter
 from callfs.web.routing import Operation, route
-from callfs.web.schemas import LevelName, documented
+from callfs.web.schemas import DateTime, LevelName, documented
+from callfs.web.semantics.dates import rfc3339
 
 _MAX_SUBJECTS = 2 * MAX_GRANTS_PER_DIRECTORY
 _USER = Parameter("user", "Report this user's level instead of your own. It requires manage.", is_reserved=False)
 _SHARED_WITH = Parameter("user", "List another user's directories. For administrators only.", is_reserved=False)
+_LINKS = Parameter("links", "false: do not look up the links.", bool, is_reserved=False, default=True)
+_COPY_TO = Parameter("copy_to", "Report whether a copy at this path would be private.", is_reserved=False)
 _AnyLevel = Annotated[str, documented(enum=[level.label for level in Level])]
 
 
@@ -50,6 +56,31 @@ class _Grant(Struct):
     blocked_by: _Private | None
 
 
+class _Owner(Struct):
+    """
+    :param path: the entry that the user owns: the path itself, or a private directory above it.
+    :param level: the user's level by all rules.
+    """
+
+    user: str
+    path: str
+    level: _AnyLevel
+
+
+class _Link(Struct):
+    """
+    :param id: identifies the link for DELETE, or null unless you created it or are an administrator.
+    :param path: the target: the path itself, or a directory above it.
+    """
+
+    id: str | None
+    path: str
+    created_by: str
+    kind: Literal["download", "upload"]
+    expires_at: DateTime
+    has_password: bool
+
+
 class Access(Struct):
     """
     The access to a path.
@@ -58,6 +89,8 @@ class Access(Struct):
     :param reasons: the rules that raise or limit the level.
     :param owner_level: the level that ownership gives to the owner.
     :param others_level: the level of unrestricted users without a grant.
+    :param links: the working links of all users that lead to the path, or null with links=false.
+    :param copy_is_private: the answer to copy_to, or null without it.
     """
 
     path: str
@@ -70,6 +103,9 @@ class Access(Struct):
     others_level: _AnyLevel
     private: list[_Private]
     grants: list[_Grant]
+    owners: list[_Owner]
+    links: list[_Link] | None
+    copy_is_private: bool | None
 
 
 class _SharedDirectory(Struct):
@@ -94,19 +130,29 @@ class GrantResource:
 
     def __init__(self, filesystem: Filesystem) -> None:
         self._grants = filesystem.grants
+        self._links = filesystem.links
 
-    @route(router, "/v1/grants/{path}", parameters=(_USER,))
+    @route(router, "/v1/grants/{path}", parameters=(_USER, _LINKS, _COPY_TO))
     @Operation("explainAccess", "directories", errors=(400, 403, 404))
     async def explain(self, request: Request) -> Access:
         """Show who has access to a file or directory, and why."""
-        return _describe(await self._grants.explain(request.principal, request.path, _USER.of(request)))
+        found = await self._grants.explain(request.principal, request.path, _USER.of(request))
+        links = await self._links_to(request.principal, found) if _LINKS.of(request) else None
+        copy = _COPY_TO.of(request)
+        return _describe(
+            found, links, None if copy is None else is_copy_private(found.chain, paths.canonical(copy))
+        )
 
     @route(router, "/v1/grants/{path}", methods=("PATCH",), headers={})
     @Operation("changeGrants", "directories", "The access after the change.", errors=(403, 404, 409, 504, 507))
     async def change(self, request: Request, body: GrantChange) -> Access:
         """Set or revoke grants of a directory."""
         levels = {who: Level.NONE if name is None else parse_level(name) for who, name in body.grants.items()}
-        return _describe(await self._grants.change(request.principal, request.path, levels))
+        found = await self._grants.change(request.principal, request.path, levels)
+        return _describe(found, await self._links_to(request.principal, found))
+
+    async def _links_to(self, caller: Principal, found: Explanation) -> list[_Link]:
+        return [_link(caller, each) async for each in self._links.reaching(found.chain)]
 
     @route(router, "/v1/shared", parameters=(_SHARED_WITH,))
     @Operation("listShared", "directories", errors=(400, 403))
@@ -116,7 +162,19 @@ class GrantResource:
         return _Shared([_SharedDirectory(each.inode.path, each.inode.owner, each.level.label) for each in found])
 
 
-def _describe(found: Explanation) -> Access:
+def _link(caller: Principal, listed: ListedLink) -> _Link:
+    link = listed.link
+    return _Link(
+        id=link_id(link) if caller.is_admin or caller.user == link.created_by else None,
+        path=listed.path or "",
+        created_by=link.created_by,
+        kind="upload" if link.terms.kind is LinkKind.UPLOAD else "download",
+        expires_at=rfc3339(listed.expires_at),
+        has_password=link.terms.password is not None,
+    )
+
+
+def _describe(found: Explanation, links: list[_Link] | None, copy_is_private: bool | None = None) -> Access:
     return Access(
         path=found.inode.path,
         type=found.inode.type,
@@ -136,6 +194,9 @@ def _describe(found: Explanation) -> Access:
             )
             for each in found.grants
         ],
+        owners=[_Owner(each.user, each.path, each.level.label) for each in found.owners],
+        links=links,
+        copy_is_private=copy_is_private,
     )
 
 

@@ -15,6 +15,7 @@ from callfs.metadata.commands import AttributeChanges
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.metadata.system_attributes import RETENTION
 from callfs.model import DEFAULT_CONTENT_TYPE, IN_BUCKET, Inode
+from callfs.permissions import PRIVATE_FILE_MODE, is_copy_private
 from callfs.web import write_options
 from callfs.web.messages import Response
 from callfs.web.s3 import acl, attributes, checksums, keys, lifecycle, versioning
@@ -68,7 +69,7 @@ def source_headers(name: ObjectName, inode: Inode) -> dict[str, str]:
 
 @OPERATIONS.add("CopyObject", "PUT", OBJECT, is_copy=True)
 async def copy_object(request: S3Request) -> Response:
-    """Copy an object. As in Amazon S3, the copy has the permissions of its destination, and a new entity tag."""
+    """Copy an object. The copy has a new entity tag and, unless it is private, its bucket's readers."""
     if _SOURCE + "-range" in request.headers:
         raise S3Error("InvalidRequest", "only UploadPartCopy can copy a range")
     write_options.S3_WITHOUT_BODY.parse(request.headers)
@@ -155,6 +156,7 @@ async def _copy_content(
         digests=() if source.blob is None else (ExpectedDigest("sha256", source.blob.sha256),),
         content_type=new.content_type,
         headers=new.headers,
+        mode=PRIVATE_FILE_MODE if is_copy_private((source,), path, share=True) else None,
     )
     async with aclosing(opened.chunks()) as chunks:
         body, max_size = digests.hashed(chunks, request.services.jobs), request.services.settings.max_upload_bytes

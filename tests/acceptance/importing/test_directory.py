@@ -107,6 +107,18 @@ def test_private_entries_stay_private(node, admin, source, top):
     assert not any(is_readable(node, f"{top}/{name}") for name in local_files(source))
 
 
+def test_a_download_that_is_imported_back_keeps_its_readers(node, admin, source, top):
+    admin.create_share(top, {"user:bob": "write"})
+    for name in ("edited", "same"):
+        admin.write(f"{top}/docs/{name}", b"old")
+    write_tree(source, {"docs/edited": b"new", "docs/same": b"old", "docs/added": b"1", "docs/secret": b"2"})
+    for name in ("docs", "docs/edited", "docs/same", "docs/secret"):
+        (source / name).chmod(0o700)
+    importing(node, "--overwrite", source / "docs", f"{top}/docs")
+    assert {each.name for each in admin.list(top, recursive=True) if each.is_private} == {"secret"}
+    assert admin.read(f"{top}/docs/edited") == b"new"
+
+
 def test_a_private_directory_merges_into_a_public_or_foreign_one(node, admin, source, top):
     write_tree(source, {"f": b"1", "d/f": b"2", "bobs/f": b"3"})
     for directory in (source, source / "bobs"):

@@ -81,6 +81,17 @@ def test_a_copy_source_cannot_leave_its_bucket(s3, raw, bucket):
     assert error_of(answer) == (404, "NoSuchKey")
 
 
+def test_a_copy_has_the_readers_of_its_bucket_unless_it_is_private(s3, alice, bob, bucket):
+    other = new_bucket(s3)
+    call(alice, "PATCH", f"/v1/grants/{bucket}", grants={"user:bob": "read"})
+    for key in ("plain", "private"):
+        s3.put_object(Bucket=other, Key=key, Body=b"x")
+    call(alice, "PATCH", f"/v1/files/{other}/private", mode="0600")
+    for key, status in (("plain", 200), ("private", 403)):
+        s3.copy_object(Bucket=bucket, Key=key, CopySource=f"{other}/{key}")
+        assert bob.get(f"/{bucket}/{key}").status == status
+
+
 def test_a_key_and_its_prefix_cannot_coexist(s3, bucket):
     s3.put_object(Bucket=bucket, Key="d/file")
     with refused(409, "ExistingObjectIsDirectory"):

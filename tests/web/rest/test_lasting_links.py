@@ -145,13 +145,13 @@ class TestLevels(LinkCase):
         assert await self.status(token) == 404
 
     async def test_a_promotion_does_not_extend_links(self):
-        await self.send("PUT", "/v1/files/d/private", b"x", principal=BOB)
-        await self.patch("/d/private", {"mode": "0600"}, principal=BOB)
-        before = await self.token("/d", kind="download")
+        await self.send("PUT", "/v1/files/bobs/file", b"x", principal=BOB)
+        before = await self.token("/bobs/file")
+        await self.patch("/bobs", {"mode": "0700"}, principal=BOB)
         promoted = Principal("alice", is_admin=True)
         self.filesystem.replace_users([promoted, BOB], clean_up=True)
-        after = await self.token("/d", promoted, kind="download")
-        assert [await self.status(each, "/private") for each in (before, after)] == [404, 200]
+        after = await self.token("/bobs/file", promoted)
+        assert [await self.status(each) for each in (before, after)] == [404, 200]
 
     async def test_limited_keys_list_and_revoke_only_what_they_cover(self):
         await self.upload("/e/x")

@@ -400,11 +400,10 @@ class TestCreatorPermissions(TransferCase):
     async def test_a_demoted_administrator(self):
         await self.make_secret()
         carol = Principal("carol", is_admin=True)
-        file, tree = await self.token("/secret/plans", carol), await self.token("/", carol, kind="download")
+        file, tree = await self.token("/secret/plans", carol), await self.token("/secret", carol, kind="download")
         assert "secret/plans" in ZipFile(io.BytesIO((await self.fetch(tree, taken=False)).body)).namelist()
         self.filesystem.replace_users([Principal("carol")], clean_up=True)
-        assert (await self.fetch(file)).status == 404
-        assert "secret/plans" not in ZipFile(io.BytesIO((await self.fetch(tree)).body)).namelist()
+        assert [(await self.fetch(each)).status for each in (file, tree)] == [404, 404]
 
     async def test_target_moved_into_a_private_directory(self):
         """The creator still owns it, but can no longer reach it."""

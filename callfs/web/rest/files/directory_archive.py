@@ -7,7 +7,7 @@ mistakes it for a complete one.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from enum import Enum, auto
 
 from callfs import paths
@@ -81,6 +81,7 @@ async def archive_response(
     inode_id: str | None = None,
     closed: Closed = Closed.NAMED,
     selected: Sequence[str] = (),
+    includes: Callable[[Inode], Awaitable[bool]] | None = None,
 ) -> Response:
     """
     Build the response to a GET or HEAD request for the archive of a directory.
@@ -88,6 +89,7 @@ async def archive_response(
     :param principal: the user whose permissions determine which files are included.
     :param inode_id: the ID that the directory must have, if the caller has already looked it up.
     :param selected: the sorted paths of the entries to include. If empty, the whole directory is included.
+    :param includes: see :func:`archive`.
     :raises callfs.errors.FileNotFound: the path does not exist.
     :raises callfs.errors.NotADirectory: the path is a file.
     """
@@ -104,7 +106,8 @@ async def archive_response(
         "Content-Disposition": attachment(archive_name(path)),
         "Cache-Control": "no-store",
     }
-    body = b"" if request.method == "HEAD" else archive(filesystem, principal, path, closed, list(tops.values()))
+    is_head = request.method == "HEAD"
+    body = b"" if is_head else archive(filesystem, principal, path, closed, list(tops.values()), includes)
     return Response(headers=headers, body=body, policy=Policy.STORED)
 
 
@@ -114,12 +117,14 @@ async def archive(
     directory: str,
     closed: Closed = Closed.NAMED,
     tops: Sequence[Inode] = (),
+    includes: Callable[[Inode], Awaitable[bool]] | None = None,
 ) -> AsyncIterator[bytes]:
     """
     Stream a ZIP archive of everything in a directory that the principal may read.
 
     :param directory: the path of the directory. Its name is the prefix of every name in the archive.
     :param tops: the files and subdirectories to include. If empty, the whole directory is included.
+    :param includes: a further condition on each entry of a directory.
     :raises callfs.errors.FileNotFound: the directory does not exist or was removed during the download.
     :raises callfs.errors.NotADirectory: the path is a file.
     :raises callfs.errors.PeerUnavailable: the content of a file is temporarily unavailable.
@@ -133,7 +138,7 @@ async def archive(
             if not is_directory:
                 yield await filesystem.session(principal).open(path)
                 continue
-            tree, skipped = filesystem.session(principal).read_tree(path), set[str]()
+            tree, skipped = filesystem.session(principal).read_tree(path, includes), set[str]()
             async for entry in tree:
                 inode = entry.inode if isinstance(entry, OpenFile) else entry
                 if skipped and not skipped.isdisjoint(paths.ancestors(inode.path)):

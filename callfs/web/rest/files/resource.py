@@ -67,8 +67,15 @@ READ_PARAMETERS = (
     THUMBNAIL,
     Parameter("manifest", "Return the shard manifest of an erasure-coded file; 400 for any other file.", bool),
 )
+SHARE = Parameter(
+    "share",
+    "With copy_from: give a new copy the readers of its directory, unless the source's own mode is private.",
+    bool,
+    is_reserved=False,
+)
 CREATE_PARAMETERS = (
     Parameter("copy_from", "The path of a file to copy the content from. The request must have no body."),
+    SHARE,
     *write_options.PLACEMENT_PARAMETERS,
 )
 PUT_PARAMETERS = (
@@ -207,7 +214,7 @@ class FileResource:
         await reject_body(request, "a request with copy_from must not have a body")
         if source_path == paths.ROOT or paths.indicates_directory(source):
             raise NotADirectory("copy_from must be the path of a file, without a trailing slash")
-        return self._write_response(await session.copy_file(source_path, path, spec), spec)
+        return self._write_response(await session.copy_file(source_path, path, spec, SHARE.of(request)), spec)
 
     @route(
         router,

@@ -71,7 +71,7 @@ export const createFolder = (path, headers) => request("POST", urlOf(`${path}/`)
 
 /** Return the path of the nearest private folder at or above a path, or undefined. */
 export async function nearestPrivate(path, signal) {
-  const access = await get(urlOf(path, {}, "grants"), signal);
+  const access = await get(urlOf(path, { links: false }, "grants"), signal);
   return access.private.findLast((entry) => access.type === "directory" || entry.path !== access.path)?.path;
 }
 

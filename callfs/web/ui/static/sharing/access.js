@@ -1,6 +1,7 @@
 // Shows and changes who has access to a file or folder.
 
 import { call, get, urlOf } from "../common/api.js";
+import { dateText } from "../common/format.js";
 import { useLoad } from "../common/hooks.js";
 import { html } from "../common/preact.js";
 import { Action, Field, Form } from "../common/widgets.js";
@@ -10,17 +11,17 @@ const GRANTED_LEVELS = Object.entries(LEVELS).slice(1);
 
 export const useAccess = (path) => useLoad((signal) => get(urlOf(path, {}, "grants"), signal), [path]);
 
-function subjectText(subject) {
+export function subjectText(subject) {
   if (subject === "anyone") return "Anyone, without signing in";
   return subject.replace(/^user:/, "").replace(/^group:(.*)/s, "$1 (group)");
 }
 
 const setGrant = (path, subject, level) => call("PATCH", urlOf(path, {}, "grants"), { grants: { [subject]: level } });
 
-/** List the owner, the grants and other users. With `onChanged`, the folder's own grants can be removed. */
+/** List every way in: owners, grants, links and other users. With `onChanged`, the folder's own grants can be removed. */
 export function AccessList({ access, onChanged }) {
-  const line = (who, level, note, button) => html`
-    <li key=${`${who} ${note}`}><span><bdi>${who}</bdi><small>${LEVELS[level]}${note && ` · ${note}`}</small></span>${button}</li>
+  const line = (who, level, note, button, index) => html`
+    <li key=${`${who} ${note} ${index}`}><span><bdi>${who}</bdi><small>${LEVELS[level] ?? "Can upload"}${note && ` · ${note}`}</small></span>${button}</li>
   `;
   function grant({ subject, level, directory, blocked_by: blocked }) {
     const isOwn = directory === access.path;
@@ -29,14 +30,24 @@ export function AccessList({ access, onChanged }) {
     if (blocked) return line(subjectText(subject), "none", `the grant on ${directory} is blocked, because ${blocked.path} is private`);
     return line(subjectText(subject), level, isOwn ? "" : `from ${directory}`, button);
   }
+  function link({ path, created_by: creator, kind, expires_at: expiry, has_password: hasPassword }, index) {
+    const target = path === access.path ? "" : ` to ${path}`;
+    const who = `Anyone with ${creator}'s link${target}${hasPassword ? " and its password" : ""}`;
+    return line(who, kind === "upload" ? "upload" : "read", `until ${dateText(expiry, true)}`, null, index);
+  }
   const [hidden] = access.private;
+  const ownerLevel = access.owners.find((each) => each.user === access.owner)?.level ?? "none";
+  const otherOwners = access.owners.filter((each) => each.user !== access.owner && each.level !== "none");
   // An owner's first grant also records one for the owner.
-  const repeatsOwner = ({ subject, level }) => subject === `user:${access.owner}` && level === access.owner_level;
+  const repeatsOwner = ({ subject, level }) => subject === `user:${access.owner}` && level === ownerLevel;
   return html`
     <ul class="items" aria-label="Access">
-      ${line(access.owner, access.owner_level, "owner")}
+      ${line(access.owner, ownerLevel, "owner")}
+      ${otherOwners.map(({ user, level, path }) => line(user, level, `owner of ${path}`))}
       ${access.grants.filter((each) => !repeatsOwner(each)).map(grant)}
-      ${line("Other users", access.others_level, hidden && (hidden.path === access.path ? "private" : `${hidden.path} is private`))}
+      ${access.links.map(link)}
+      ${line("Administrators", "manage")}
+      ${line("Other users", access.others_level, hidden ? (hidden.path === access.path ? "private" : `${hidden.path} is private`) : "unless they are restricted")}
     </ul>
   `;
 }

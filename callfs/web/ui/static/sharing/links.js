@@ -56,7 +56,7 @@ export function LinksPage() {
 }
 
 /** A form for a new link to an entry, and the caller's existing links to it. */
-export function EntryLinks({ entry }) {
+export function EntryLinks({ entry, onChanged }) {
   const [created, setCreated] = useState();
   const result = useLinks(false);
   const existing = result.data?.filter((link) => link.path === entry.path) ?? [];
@@ -68,10 +68,12 @@ export function EntryLinks({ entry }) {
     const terms = { path: entry.path, kind, expiry_seconds: Number(lifetime), max_uses: Number(count) };
     setCreated(await call("POST", "links/generate", password ? { ...terms, password } : terms));
     result.reload();
+    onChanged();
   }
   function onRevoked() {
     setCreated();
     result.reload();
+    onChanged();
   }
   return html`
     <h3>Link</h3>

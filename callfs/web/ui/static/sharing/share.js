@@ -10,8 +10,7 @@ import { stat } from "../files/stat.js";
 import { AccessList, GrantForm, useAccess } from "./access.js";
 import { EntryLinks } from "./links.js";
 
-function People({ entry }) {
-  const result = useAccess(entry.path);
+function People({ entry, result }) {
   const canGrant = isFolder(entry) && may("manage", entry);
   function onChanged() {
     result.reload();
@@ -34,7 +33,15 @@ function People({ entry }) {
   return html`<h3>People</h3><${Loaded} result=${result}>${content}<//>`;
 }
 
+function Sharing({ entry }) {
+  const access = useAccess(entry.path);
+  return html`
+    <section><${EntryLinks} entry=${entry} onChanged=${access.reload} /></section>
+    <section><${People} entry=${entry} result=${access} /></section>
+  `;
+}
+
 export function share(entry) {
-  const content = () => html`<section><${EntryLinks} entry=${entry} /></section><section><${People} entry=${entry} /></section>`;
+  const content = () => html`<${Sharing} entry=${entry} />`;
   return showDialog(`Share ${entry.name || "all files"}`, content, { class: "two-column" });
 }

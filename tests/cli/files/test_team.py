@@ -1,0 +1,190 @@
+"""Ordinary work in a team's directory keeps its readers, and ``callfs access`` lists every way in."""
+
+import io
+import json
+import os
+import secrets
+import zipfile
+from contextlib import ExitStack
+from types import SimpleNamespace
+from urllib.parse import urlsplit
+
+import pytest
+
+from callfs.client import Client, FileNotFound, PermissionDenied
+from tests.cli.files.conftest import create
+from tests.cli.files.test_privacy import local_private, remote_private, usual_umask
+
+__all__ = ["usual_umask"]
+
+
+@pytest.fixture
+def team(daemon, run, monkeypatch):
+    """A share with ``docs/plan``, and the clients of an administrator and of the restricted members Ann and Ben."""
+    name = secrets.token_hex(4)
+    with ExitStack() as stack:
+        admin = stack.enter_context(Client(daemon.origin, daemon.keys["carol"]))
+        team = SimpleNamespace(admin=admin, share=f"/share-{name}", group=f"group:{name}", home=f"/home/ann-{name}")
+        for user in ("ann", "ben"):
+            monkeypatch.setitem(daemon.keys, user, admin.add_user(f"{user}-{name}", restricted=True).key)
+            admin.add_to_group(name, [f"{user}-{name}"])
+            setattr(team, user, stack.enter_context(Client(daemon.origin, daemon.keys[user])))
+        run("mkdir", team.share, "--share-with", team.group, user="carol")
+        team.ann.write(f"{team.share}/docs/plan", b"plan")
+        yield team
+
+
+@pytest.mark.parametrize("user", ["ann", "ben"])
+def test_get_edit_and_put(run, team, folder, user):
+    run("get", f"{team.share}/docs/plan", user=user)
+    assert local_private(folder) == {"plan"}
+    (folder / "plan").write_text("edited")
+    assert run("put", "plan", f"{team.share}/docs/", user=user).stderr == ""
+    assert team.ann.read(f"{team.share}/docs/plan") == team.ben.read(f"{team.share}/docs/plan") == b"edited"
+
+
+@pytest.mark.parametrize("user", ["ann", "ben"])
+@pytest.mark.parametrize("command", ["sync docs :SHARE/docs", "put docs SHARE/"])
+def test_a_downloaded_directory_is_uploaded_again(run, team, folder, user, command):
+    """An editor has replaced one file by a new one with the mode 0600, and another file is new."""
+    team.ann.write(f"{team.share}/docs/same", b"same")
+    run("sync", f":{team.share}/docs", "docs", user=user)
+    assert local_private(folder) == {"docs"}
+    create(folder / "docs", "new", "plan.tmp")
+    for name in ("plan.tmp", "same"):
+        (folder / "docs" / name).chmod(0o600)
+    os.replace(folder / "docs/plan.tmp", folder / "docs/plan")
+    assert run(*command.replace("SHARE", team.share).split(), user=user).stderr == ""
+    assert remote_private(team.admin, team.share) == set()
+    assert [team.ben.read(f"{team.share}/docs/{name}") for name in ("new", "plan")] == [b"new", b"plan.tmp"]
+
+
+def test_private_files_stay_private_and_the_command_says_so(run, team, folder):
+    team.ann.change(f"{team.share}/docs/plan", mode=0o600)
+    create(folder, "plan", "key", "vault/page")
+    run("put", "plan", f"{team.share}/docs/", user="ann")
+    for name, mode in (("key", 0o600), ("vault", 0o700)):
+        (folder / name).chmod(mode)
+        assert f"so {team.group} cannot read it" in run("put", name, f"{team.share}/", user="ann").stderr
+    assert remote_private(team.admin, team.share) == {"docs/plan", "key", "vault"}
+
+
+def test_a_copy_within_the_share_keeps_its_readers(run, team):
+    team.ann.write(f"{team.share}/docs/own", b"own", private=True)
+    team.ben.write(f"{team.share}/bens", b"old")
+    run("cp", f"{team.share}/docs/plan", f"{team.share}/copy", user="ann")
+    run("cp", "-f", f"{team.share}/docs/plan", f"{team.share}/bens", user="ann")
+    run("cp", "-r", f"{team.share}/docs", f"{team.share}/again", user="ann")
+    assert remote_private(team.admin, team.share) == {"docs/own", "again/own"}
+
+
+def test_a_copy_from_a_home_is_private_until_it_is_shared(run, team):
+    team.ann.write(f"{team.home}/box/draft", b"draft")
+    team.ann.write(f"{team.home}/box/own", b"own", private=True)
+    for source in ("box/draft", "box"):
+        assert "callfs chmod o+r" in run("cp", "-r", f"{team.home}/{source}", team.share, user="ann").stderr
+    run("cp", "-r", "--share", f"{team.home}/box", f"{team.share}/open", user="ann")
+    run("cp", "-f", "--share", f"{team.home}/box/own", f"{team.share}/docs/plan", user="ann")
+    assert remote_private(team.admin, team.share) == {"draft", "box", "box/own", "open/own"}
+    with pytest.raises(FileNotFound):
+        team.ben.read(f"{team.share}/box/draft")
+    run("chmod", "o+r", f"{team.share}/box", user="ann")
+    assert team.ben.read(f"{team.share}/box/draft") == b"draft"
+
+
+def test_a_private_directory_that_merges_into_a_shared_one_exposes_nothing(run, team):
+    team.ann.write(f"{team.home}/docs/draft", b"draft")
+    team.admin.set_grants(f"{team.share}/docs", {team.group: "write"})
+    run("cp", "-r", f"{team.home}/docs", team.share, user="ann")
+    with pytest.raises(PermissionDenied):
+        team.ben.read(f"{team.share}/docs/draft")
+
+
+def link(run, path, *options, user="carol"):
+    return urlsplit(run("share", path, "--uses", "0", *options, user=user).stdout.split()[0]).path
+
+
+def test_a_link_omits_other_users_private_entries(run, team, daemon):
+    for name in ("photo", "album/photo"):
+        team.ann.write(f"{team.share}/{name}", b"photo")
+    team.admin.write(f"{team.share}/own", b"own", private=True)
+    whole, photo, album = (link(run, team.share + name) for name in ("", "/photo", "/album"))
+    stranger, targets = daemon.client(None), (f"{whole}/photo", f"{whole}/album/photo", photo, f"{album}/photo")
+    assert [stranger.request("GET", each).status for each in targets] == [200] * 4
+    run("chmod", "o-r", f"{team.share}/photo", f"{team.share}/album", user="ann")
+    assert [stranger.request("GET", each).status for each in targets] == [404] * 4
+    listing = stranger.request("GET", f"{whole}/").body
+    assert (b"docs" in listing, b"photo" in listing, b"album" in listing) == (True, False, False)
+    archive = zipfile.ZipFile(io.BytesIO(stranger.request("GET", f"{whole}/?archive=zip").body))
+    assert {name.partition("/")[2] for name in archive.namelist()} == {"", "docs/", "docs/plan", "own"}
+    assert team.ann.access(f"{team.share}/photo").links == ()
+    assert stranger.request("GET", link(run, f"{team.share}/photo")).status == 200, "this one is deliberate"
+    stranger.close()
+
+
+def test_access_lists_links_without_their_secrets(run, team):
+    plan = f"{team.share}/docs/plan"
+    tokens = [
+        link(run, team.share),
+        link(run, plan, user="ann"),
+        link(run, f"{team.share}/docs", "--upload", user="ben"),
+    ]
+    text, data = (run("access", plan, *options, user="ben").stdout for options in ((), ("--json",)))
+    assert f"download link to {team.share} from carol" in text
+    assert {(each["path"], each["id"]) for each in json.loads(data)["links"]} == {(team.share, None), (plan, None)}
+    assert not any(part in text + data for each in tokens for part in each.rpartition("/")[2].split("."))
+    assert "upload link" in run("access", f"{team.share}/docs", user="ann").stdout
+    assert all(each.id for each in team.admin.access(plan).links)
+    team.admin.set_grants(team.share, {team.group: None})
+    assert [each.created_by for each in team.admin.access(plan).links] == ["carol"]
+
+
+def test_access_lists_the_owners_whom_privacy_does_not_stop(run, team, files, home):
+    run("put", "-", f"{home}/bobs", user="bob")
+    files.change(home, mode=0o700)
+    assert f"read    owner of the private directory {home}" in run("access", f"{home}/bobs").stdout
+    team.ann.change(f"{team.share}/docs/plan", mode=0o600)
+    assert "write   owner, but only grants count" in run("access", f"{team.share}/docs/plan", user="ann").stdout
+
+
+@pytest.mark.parametrize("restricted", [True, False])
+def test_the_feed_shows_only_changes_since_the_readers_own_grant(team, restricted):
+    ben = team.ben.me().user
+    team.admin.set_user(ben, restricted=restricted)
+    cursor = team.ben.changes("/").cursor
+    team.ann.write(f"{team.home}/secret name", b"")
+    team.ann.remove(f"{team.home}/secret name", permanent=True)
+    team.ann.set_grants(team.home, {f"user:{ben}": "read"})
+    team.ann.write(f"{team.home}/later", b"")
+
+    def seen(client):
+        return {each.path.rpartition("/")[2] for each in client.changes(team.home, cursor=cursor).changes}
+
+    assert seen(team.ben) & {"secret name", "later"} == {"later"}
+    assert seen(team.ann) >= {"secret name", "later"}
+
+
+def test_a_listing_with_many_grants_is_always_current(team):
+    ben, names = f"user:{team.ben.me().user}", [f"{number:02}" for number in range(20)]
+
+    def grant(name, level="read"):
+        team.ann.mkdir(f"{team.home}/{name}")
+        team.ann.set_grants(f"{team.home}/{name}", {ben: level})
+
+    def check(expected):
+        for recursive in (False, True):
+            assert [each.name for each in team.ben.list(team.home, recursive=recursive)] == expected
+
+    team.ann.set_policy(team.home, history={"keep": 3600})
+    for name in names:
+        grant(name)
+    check(names)
+    grant("20")
+    check([*names, "20"])
+    team.ann.move(f"{team.home}/00", f"{team.home}/21")
+    check([*names[1:], "20", "21"])
+    team.ann.remove(f"{team.home}/21")
+    grant("20", None)
+    check(names[1:])
+    team.ann.restore(f"{team.home}/21")
+    check([*names[1:], "21"])
