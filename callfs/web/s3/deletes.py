@@ -96,7 +96,7 @@ async def delete_object(request: S3Request) -> Response:
 @OPERATIONS.add("DeleteObjects", "POST", BUCKET, "delete")
 async def delete_objects(request: S3Request) -> Response:
     """Delete several objects, and report the result for each."""
-    await request.fs.buckets.find(request.principal, request.bucket_path)
+    await request.fs.buckets.find_usable(request.principal, request.bucket_path)
     root = await read_xml(request, "Delete", max_bytes=_MAX_BODY_BYTES, max_elements=6 * MAX_KEYS + 2)
     deletions = [_parse(node) for node in root.only("Object", "Quiet").children("Object")]
     if not 0 < len(deletions) <= MAX_KEYS:

@@ -154,6 +154,11 @@ def _part_elements(part: Inode) -> Xml:
 async def complete_multipart_upload(request: S3Request) -> Response:
     """Join the listed parts into the object."""
     write_options.S3_WITHOUT_BODY.parse(request.headers)
+    try:
+        await _resume(request)
+    except CallFSError:
+        if await _earlier_result(request) is None:
+            raise
     root = await read_xml(
         request,
         "CompleteMultipartUpload",
@@ -162,6 +167,10 @@ async def complete_multipart_upload(request: S3Request) -> Response:
         has_checksum=False,  # a checksum header describes the object
     )
     return await respond_when_done(request, _complete(request, completion.parse_parts(root)), outlives_client=True)
+
+
+async def _earlier_result(request: S3Request) -> Inode | None:
+    return await request.fs.buckets.multipart.result(request.principal, _path(request), request.query["uploadId"])
 
 
 async def _complete(request: S3Request, listed: Sequence[completion.ListedPart]) -> Response:
@@ -173,7 +182,7 @@ async def _complete(request: S3Request, listed: Sequence[completion.ListedPart])
         inode = await uploads.complete(principal, upload, parts, attributes, write_conditions(request.headers))
     except CallFSError:
         # An earlier or concurrent request with the same parts may have succeeded.
-        result = await uploads.result(principal, _path(request), request.query["uploadId"])
+        result = await _earlier_result(request)
         if result is None or etag_of(result) != f'"{completion.joined_etag(listed)}"':
             raise
         inode = result

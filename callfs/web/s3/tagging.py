@@ -52,6 +52,7 @@ async def get_object_tagging(request: S3Request) -> Response:
 @OPERATIONS.add("PutObjectTagging", "PUT", OBJECT, "tagging", parameters=["versionId"])
 async def put_object_tagging(request: S3Request) -> Response:
     """Replace the tags of an object."""
+    await find_object(request)  # authorize the request before its body is parsed
     return Response(headers=await _replace_tags(request, tag_headers(parse_tags(await _read_tag_set(request)))))
 
 
@@ -87,6 +88,7 @@ async def get_bucket_tagging(request: S3Request) -> Response:
 @OPERATIONS.add("PutBucketTagging", "PUT", BUCKET, "tagging")
 async def put_bucket_tagging(request: S3Request) -> Response:
     """Replace the tags of a bucket."""
+    await request.fs.buckets.find(request.principal, request.bucket_path, Level.MANAGE)
     await set_bucket_tags(request, bucket_tags(await _read_tag_set(request)))
     return Response(status=204)
 

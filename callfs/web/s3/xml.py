@@ -6,6 +6,7 @@ import re
 from collections.abc import Mapping
 
 from callfs.errors import BadRequest
+from callfs.paths import MAX_PATH_BYTES
 from callfs.web.messages import Response
 from callfs.web.s3.errors import S3Error
 from callfs.web.semantics.dates import rfc3339
@@ -14,9 +15,14 @@ from callfs.web.webdav import request_xml
 NAMESPACE = "http://s3.amazonaws.com/doc/2006-03-01/"
 DECLARATION = '<?xml version="1.0" encoding="UTF-8"?>\n'
 CONTENT_TYPE = "application/xml"
+MAX_VALUE_CHARACTERS = MAX_PATH_BYTES
+"""The longest text in a request. A key is the longest value that has a use."""
 
 _SPECIAL = re.compile('[&<>"\x00-\x1f\ud800-\udfff\ufffe\uffff]')
 _ENTITIES = {"&": "&amp;", "<": "&lt;", ">": "&gt;", '"': "&quot;"}
+_ESCAPES = {code: f"&#x{code:x};" for code in (*range(0x20), *range(0xD800, 0xE000), 0xFFFE, 0xFFFF)} | {
+    ord(character): entity for character, entity in _ENTITIES.items()
+}
 _INTEGER = re.compile(r"[+-]?[0-9]{1,18}")
 
 
@@ -31,7 +37,7 @@ Content = Xml | str | int | bool | None
 
 def escape(text: str) -> str:
     """Escape text. As Amazon does, this uses references even for the characters that XML 1.0 forbids."""
-    return _SPECIAL.sub(lambda match: _ENTITIES.get(match[0]) or f"&#x{ord(match[0]):x};", text)
+    return text.translate(_ESCAPES) if _SPECIAL.search(text) else text
 
 
 def element(name: str, *children: Content) -> Xml:
@@ -138,7 +144,7 @@ class Node:
 def parse(data: bytes, root_name: str, max_elements: int = request_xml.MAX_ELEMENTS) -> Node:
     """Parse a request document with the limits of :mod:`callfs.web.webdav.request_xml`."""
     try:
-        root = Node(request_xml.parse(data, max_elements))
+        root = Node(request_xml.parse(data, max_elements, MAX_VALUE_CHARACTERS))
     except BadRequest as error:
         raise malformed(error.message) from None
     if root.name != root_name:

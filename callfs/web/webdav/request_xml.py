@@ -19,6 +19,8 @@ MAX_XML_BYTES = 1024 * 1024
 MAX_DEPTH = 32
 MAX_ELEMENTS = 1000
 MAX_ATTRIBUTES = 2000
+MAX_TAG_BYTES = 64 * 1024
+"""The size up to which a tag or comment is always accepted. Expat builds all attributes before it reports a tag."""
 MAX_NAMESPACE_BYTES = 256 * 1024
 """The maximum size of the longest namespace times the number of names, each of which may repeat it."""
 _TEXT_ENTITIES = {"\r": "&#13;"}  # a parser would turn a literal carriage return into a line feed
@@ -54,17 +56,20 @@ class Element:
 class _LimitChecker:
     """A check of the limits on the document as written. Expat expands namespaces before a handler could object."""
 
-    def __init__(self, max_elements: int) -> None:
+    def __init__(self, max_elements: int, max_text: int) -> None:
         self._max_elements = max_elements
+        self._max_text = max_text
+        self._text_lengths: list[int] = []  # of each open element
         # A longer document has the usual namespace on each of its elements.
         self._max_namespace_bytes = MAX_NAMESPACE_BYTES * max(1, max_elements // (4 * MAX_ELEMENTS))
-        self._depth = self._elements = self._attributes = self._prefixed = self._longest_namespace = 0
+        self._elements = self._attributes = self._prefixed = self._longest_namespace = 0
 
     def start(self, _name: str, attributes: dict[str, str]) -> None:
-        self._depth += 1
+        self._text_lengths.append(0)
         self._elements += 1
         self._attributes += len(attributes)
-        if self._elements > self._max_elements or self._attributes > MAX_ATTRIBUTES or self._depth > MAX_DEPTH:
+        depth = len(self._text_lengths)
+        if self._elements > self._max_elements or self._attributes > MAX_ATTRIBUTES or depth > MAX_DEPTH:
             raise BadRequest(
                 f"the XML has more than {self._max_elements} elements, "
                 f"{MAX_ATTRIBUTES} attributes or {MAX_DEPTH} levels"
@@ -78,7 +83,28 @@ class _LimitChecker:
             raise BadRequest("the XML has too many names for the length of its namespaces; send fewer properties")
 
     def end(self, _name: str) -> None:
-        self._depth -= 1
+        self._text_lengths.pop()
+
+    def text(self, text: str) -> None:
+        # The indentation of the root's many children adds up, and is not a value.
+        if len(self._text_lengths) > 1 or not text.isspace():
+            self._text_lengths[-1] += len(text)
+        if self._text_lengths[-1] > self._max_text:
+            raise BadRequest(f"the XML has a value of more than {self._max_text} characters")
+
+    def scan(self, data: bytes, encoding: str | None) -> None:
+        scanner = expat.ParserCreate(encoding)
+        scanner.buffer_text = True
+        scanner.StartElementHandler = self.start
+        scanner.EndElementHandler = self.end
+        scanner.CharacterDataHandler = self.text
+        scanner.StartDoctypeDeclHandler = self.document_type
+        for start in range(0, len(data), MAX_TAG_BYTES):
+            # Expat may look at an incomplete tag again only when its buffer has doubled.
+            if start - scanner.CurrentByteIndex > 2 * MAX_TAG_BYTES:
+                raise BadRequest(f"the XML has a tag of more than {MAX_TAG_BYTES} bytes")
+            scanner.Parse(data[start : start + MAX_TAG_BYTES], False)
+        scanner.Parse(b"", True)
 
     @staticmethod
     def document_type(*_: object) -> None:
@@ -107,22 +133,19 @@ class _TreeBuilder:
         self._open[-1].content.append(text)
 
 
-def parse(data: bytes, max_elements: int = MAX_ELEMENTS) -> Element:
+def parse(data: bytes, max_elements: int = MAX_ELEMENTS, max_text: int = MAX_XML_BYTES) -> Element:
     """
     Parse an XML document.
 
+    :param max_text: the maximum number of characters in the text of one element.
     :raises BadRequest: the document is not well-formed, has a document type declaration, or exceeds a limit.
     """
-    checker, builder = _LimitChecker(max_elements), _TreeBuilder()
+    builder = _TreeBuilder()
     try:
         converted = to_utf8(data)
         # Editors don't update the declaration when they save a file in another encoding.
         encoding = None if converted == data else "utf-8"
-        scanner = expat.ParserCreate(encoding)
-        scanner.StartElementHandler = checker.start
-        scanner.EndElementHandler = checker.end
-        scanner.StartDoctypeDeclHandler = checker.document_type
-        scanner.Parse(converted, True)
+        _LimitChecker(max_elements, max_text).scan(converted, encoding)
         parser = expat.ParserCreate(encoding, _SEPARATOR)
         parser.buffer_text = True
         parser.StartElementHandler = builder.start

@@ -11,7 +11,7 @@ from botocore.credentials import Credentials
 
 from tests import tiers
 from tests.support.mutation import mutate
-from tests.support.s3_api import error_of, form_request, s3_client, s3_endpoint, target_of
+from tests.support.s3_api import RawS3, error_of, form_request, s3_client, s3_endpoint, target_of
 
 ROUNDS = tiers.sized(150, 1000)
 FORGER = ("alice", "not her secret")
@@ -124,3 +124,30 @@ def test_xml_documents(raw, bucket, operation):
         answer = raw(method, target, body)
         if answer.status not in (200, 204):
             assert_refused(answer, body)
+
+
+@pytest.mark.parametrize(
+    "request_line", [*DOCUMENTS, "POST /{}/key?uploadId=UPLOAD", "PUT /{}/key?tagging", "PUT /{}/key?acl"]
+)
+def test_a_body_is_not_parsed_for_a_user_without_access(daemon, s3, bucket, request_line):
+    s3.put_object(Bucket=bucket, Key="key")
+    upload_id = s3.create_multipart_upload(Bucket=bucket, Key="key")["UploadId"]
+    method, target = request_line.format(bucket).replace("UPLOAD", upload_id).split()
+    assert error_of(RawS3(daemon, "bob")(method, target, b"<not XML")) == (403, "AccessDenied")
+
+
+def test_huge_tags_and_values_are_refused_in_little_memory(start_s3):
+    daemon = start_s3()
+    raw, attributes = RawS3(daemon), b"".join(b' a%x=""' % number for number in range(700_000))
+    assert raw("PUT", "/bucket").status == 200
+    for content in (b"<Object%s/>" % attributes, b"<Object><Key>%s</Key></Object>" % (b'"' * 8_000_000)):
+        daemon.forget_peak()
+        before = daemon.resident_bytes()
+        assert error_of(raw("POST", "/bucket?delete", b"<Delete>%s</Delete>" % content)) == (400, "MalformedXML")
+        assert daemon.resident_bytes(peak=True) - before < 48 * 1024**2
+
+
+def test_the_largest_batch_delete_is_accepted(raw, bucket):
+    objects = "".join(f"\n    <Object><Key>{number:04}{'&quot;' * 1020}</Key></Object>" for number in range(1000))
+    answer = raw("POST", f"/{bucket}?delete", f"<Delete>{objects}</Delete>".encode())
+    assert answer.body.count(b"<Deleted>") == 1000
