@@ -68,7 +68,7 @@ async def attributes_from(request: S3Request, path: str, headers: Mapping[str, s
             stored |= tag_headers(_parse_tags(value))
     if metadata:
         stored |= _metadata_headers(metadata)
-    stored |= await object_lock.lock_attributes(request, headers)
+    stored |= await object_lock.lock_attributes(request, path, headers)
     return ObjectAttributes(content_type, {name: value for name, value in stored.items() if value})
 
 

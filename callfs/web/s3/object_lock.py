@@ -131,8 +131,8 @@ def _period(request: S3Request, mode: Mode, name: str, text: str) -> Period:
     return Period(mode, until - until % 1000)
 
 
-async def lock_attributes(request: S3Request, headers: Mapping[str, str]) -> dict[str, str]:
-    """Return the attributes to store for the ``x-amz-object-lock-*`` headers of a write."""
+async def lock_attributes(request: S3Request, path: str, headers: Mapping[str, str]) -> dict[str, str]:
+    """Return the attributes to store for the ``x-amz-object-lock-*`` headers of a write. A lock needs ``write``."""
     mode, until, hold = headers.get(_MODE), headers.get(_UNTIL), headers.get(_HOLD)
     if mode is None and until is None and hold is None:
         return {}
@@ -146,6 +146,8 @@ async def lock_attributes(request: S3Request, headers: Mapping[str, str]) -> dic
     if hold is not None and hold not in _HOLDS:
         raise invalid_argument(_HOLD, hold, "must be ON or OFF")
     period = None if mode is None or until is None else _period(request, _MODES[mode], _UNTIL, until)
+    if period is not None or hold == "ON":
+        await request.fs.buckets.check_missing(request.principal, path, Level.WRITE)
     return {RETENTION: ObjectLock(period, None if hold is None else _HOLDS[hold]).encode()}
 
 

@@ -143,3 +143,28 @@ def test_no_rest_or_webdav_request_destroys_a_locked_version(s3_admin, carol, lo
         answer = carol.request(method, target, None, {} if destination is None else {"Destination": destination})
         assert answer.status == status, (method, target, destination)
         assert s3.get_object(**version)["Body"].read() == b"precious"
+
+
+@pytest.mark.parametrize("limited_by", ["key", "grant"])
+def test_append_cannot_lock_a_new_object(daemon, carol, s3_admin, locked, limited_by):
+    user = f"user-{locked[-8:]}"
+    call(carol, "POST", "/v1/users", user=user, is_restricted=True)
+    call(
+        carol,
+        "PATCH",
+        f"/v1/grants/{locked}",
+        grants={f"user:{user}": "write" if limited_by == "key" else "append"},
+    )
+    key = call(carol, "POST", "/v1/keys", s3=True, user=user, level="append" if limited_by == "key" else "write")
+    client = s3_client(daemon, (key["access_key_id"], key["key"]))
+    configure(s3_admin, locked, Mode="GOVERNANCE", Days=1)
+    client.put_object(Bucket=locked, Key="plain")
+    assert client.head_object(Bucket=locked, Key="plain")["ObjectLockMode"] == "GOVERNANCE"
+    retention = {"ObjectLockMode": "COMPLIANCE", "ObjectLockRetainUntilDate": in_days(3000)}
+    for lock in (retention, {"ObjectLockLegalHoldStatus": "ON"}):
+        with refused(403, "AccessDenied"):
+            client.put_object(Bucket=locked, Key="new", **lock)
+        with refused(403, "AccessDenied"):
+            client.create_multipart_upload(Bucket=locked, Key="new", **lock)
+        with refused(403, "AccessDenied"):
+            client.copy_object(Bucket=locked, Key="new", CopySource=f"{locked}/plain", **lock)
