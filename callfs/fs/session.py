@@ -18,6 +18,7 @@ from callfs.fs.replace import Replacements
 from callfs.fs.search import Criteria, search
 from callfs.fs.tree_reader import Filter, TreeReader
 from callfs.fs.types import MoveRequest, OpenFile, Page, Replacement
+from callfs.fs.write.free_name import FreeNameWrite
 from callfs.fs.write.pipeline import Recheck, Write
 from callfs.fs.write.spec import Source, WriteSpec
 from callfs.metadata.commands import AttributeChanges, Locked, Written
@@ -113,6 +114,10 @@ class Session(msgspec.Struct, frozen=True):
     def write(self, path: str, spec: WriteSpec, source: Source) -> Operation[Written]:
         """Create a file or replace its content. See :class:`callfs.fs.write.pipeline.Write`."""
         return Write(self._context, self.principal, path, spec, self.recheck).store(source)
+
+    def write_under_free_name(self, path: str, spec: WriteSpec, source: Source) -> Operation[Written]:
+        """Create a file, with a number in its name if that is in use. The specification needs ``create_only``."""
+        return FreeNameWrite(self._context, self.principal, path, spec, self.recheck).store(source)
 
     def save(self, path: str, spec: WriteSpec, source: Source) -> Operation[Written]:
         """Like :meth:`write`, but succeed a file that an editor has just renamed to a backup name."""

@@ -5,7 +5,9 @@ from __future__ import annotations
 import base64
 import json
 import re
+import secrets
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
 from threading import Barrier
 from typing import Any
@@ -338,3 +340,22 @@ class TestRates:
                 for number in range(3)
             ]
             assert statuses == [404, expected, expected]
+
+
+@pytest.mark.http1
+@pytest.mark.parametrize("size", [10, 300_000])
+def test_guests_who_send_the_same_name_at_once_each_get_a_free_one(alice, nobody, size):
+    directory = alice.made(f"/inbox-{size}-{secrets.token_hex(4)}")
+    order = json.dumps({"path": directory, "kind": "upload", "expiry_seconds": 600}).encode()
+    token = alice.request("POST", "/v1/links/generate", order).json()["token"]
+    contents = [letter * size for letter in (b"a", b"b", b"c")]
+    with ExitStack() as stack:
+        guests = [stack.enter_context(nobody.connect()) for _ in contents]
+        for guest in guests:
+            headers = {"Content-Length": str(size), "Expect": "100-continue"}
+            guest.send_request("PUT", f"/download/{token}/image.jpg?rename=true", headers)
+            assert guest.read_head().status == 100
+        for guest, content in zip(guests, contents, strict=True):
+            guest.send(content)
+            assert guest.read_answer().status == 201
+    assert [alice.content(f"{directory}/image{number}.jpg") for number in ("", " (2)", " (3)")] == contents

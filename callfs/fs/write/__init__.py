@@ -3,4 +3,5 @@ Writing of files. Every front end, copy and import stores content through this p
 
 - ``spec``: the options of a write, and the source of its content
 - ``pipeline``: the steps of a write, from admission to publication
+- ``free_name``: a write that numbers its name if the name is in use
 """

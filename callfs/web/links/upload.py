@@ -12,13 +12,12 @@ from callfs.errors import (
     BadRequest,
     Conflict,
     FileAlreadyExists,
-    FileNotFound,
     ParentNotADirectory,
     PermissionDenied,
     ResourceLocked,
 )
 from callfs.fs.filesystem import Filesystem
-from callfs.model import LinkKind, Principal
+from callfs.model import LinkKind
 from callfs.telemetry.metrics import Metrics
 from callfs.web import write_options
 from callfs.web.links.gate import TOKEN_AND_PATH, link_cookie
@@ -28,8 +27,6 @@ from callfs.web.parameters import parse_boolean
 from callfs.web.query import Parameter
 from callfs.web.routing import Access, Operation, route
 from callfs.web.schemas import BYTES
-
-_MAX_NAME_SUFFIX = 1000
 
 
 class LinkUploadResource:
@@ -101,8 +98,9 @@ class LinkUploadResource:
         try:
             path = paths.canonical(directory + request.path)
             if parse_boolean("rename", request.query("rename")):
-                path = request.audit.path = await self._unused_path(found.creator, path)
-            await session.write(path, spec, source)
+                request.audit.path = (await session.write_under_free_name(path, spec, source)).inode.path
+            else:
+                await session.write(path, spec, source)
             stored = True
         except FileAlreadyExists:
             # Omit the details that authenticated users get, so that the file's location is not revealed.
@@ -118,17 +116,3 @@ class LinkUploadResource:
                 use.end(completed=stored)
         self._metrics.link_consumed("success")
         return Response(status=201)
-
-    async def _unused_path(self, creator: Principal, path: str) -> str:
-        """Return ``path``, or a numbered variant of it if it already exists."""
-        parent, _, name = path.rpartition("/")
-        stem, dot, extension = name.rpartition(".")
-        if not stem:
-            stem, dot, extension = name, "", ""
-        for number in range(2, _MAX_NAME_SUFFIX):
-            try:
-                await self._filesystem.session(creator).stat(path)
-            except FileNotFound:
-                break
-            path = f"{parent}/{stem} ({number}){dot}{extension}"
-        return path

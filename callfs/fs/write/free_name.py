@@ -1,0 +1,59 @@
+"""A write that numbers its file's name if the name is in use, as in ``image (2).jpg``."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from callfs import paths
+from callfs.errors import FileAlreadyExists
+from callfs.fs.context import FileContext
+from callfs.fs.write.pipeline import Admission, Recheck, Write
+from callfs.fs.write.spec import WriteSpec
+from callfs.metadata.commands import Written
+from callfs.metadata.storage.stored import Goal
+from callfs.model import BlobRef, Principal
+
+_MAX_NUMBER = 999
+
+
+class FreeNameWrite(Write):
+    """
+    A write that moves on to the next name whenever its own is taken, also after the content has been stored.
+
+    The specification must have ``create_only``.
+    """
+
+    def __init__(
+        self, context: FileContext, principal: Principal, path: str, spec: WriteSpec, recheck: Recheck | None
+    ) -> None:
+        super().__init__(context, principal, path, spec, recheck)
+        self._other_paths = _numbered(path)
+
+    async def admit(self) -> Admission:
+        """Admit the write under the first free name."""
+        while True:
+            try:
+                return await super().admit()
+            except FileAlreadyExists as error:
+                self._take_next_name(error)
+
+    async def _apply(self, blob: BlobRef, content: bytes, goal: Goal | None, is_guess: bool) -> Written:
+        while True:
+            try:
+                return await super()._apply(blob, content, goal, is_guess)
+            except FileAlreadyExists as error:
+                self._take_next_name(error)
+            await self.admit()
+
+    def _take_next_name(self, error: FileAlreadyExists) -> None:
+        if (path := next(self._other_paths, None)) is None:
+            raise error
+        self.path = paths.canonical(path)
+
+
+def _numbered(path: str) -> Iterator[str]:
+    parent, _, name = path.rpartition("/")
+    stem, dot, extension = name.rpartition(".")
+    if not stem:
+        stem, dot, extension = name, "", ""
+    return (f"{parent}/{stem} ({number}){dot}{extension}" for number in range(2, _MAX_NUMBER + 1))
