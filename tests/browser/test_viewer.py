@@ -183,6 +183,17 @@ def test_edit_preserves_attributes_and_encoding(page, alice, admin, home):
     expect(page.locator("#viewer pre")).to_have_text("second\nö\n")
 
 
+def test_edit_drops_facts_about_the_old_content(page, alice, home):
+    facts = ("Mtime", "Md5chksum", "S3cmd-Attrs", "Src_last_modified_millis", "Sha256")
+    headers = {f"X-CallFS-Meta-{name}": "1" for name in (*facts, "Hashtag", "Due-Date")}
+    path = store(alice, f"{home}/a.txt", b"first", **headers)
+    start_editing(page, "a.txt", "second")
+    page.keyboard.press("Control+s")
+    expect(dialog(page).get_by_role("status")).to_have_text("Saved")
+    found = alice.get(path)
+    assert [name for name in headers if found.get(name)] == ["X-CallFS-Meta-Hashtag", "X-CallFS-Meta-Due-Date"]
+
+
 def test_edit_conflict(page, alice, home):
     path = store(alice, f"{home}/a.txt", b"first")
     alice.patch(path, mode="0600")

@@ -11,9 +11,14 @@ import { askName, markModified } from "./operations.js";
 import { stat } from "./stat.js";
 import { encodeText, readText } from "./text.js";
 
+// Sync tools record these facts about a file's content as user metadata, and would overwrite an edit that kept them.
+const CONTENT_FACT =
+  /^x-callfs-meta-(.*[-_])?([mc]time|(last[-_]?)?modified(time)?|md5|sha-?\d|crc|checksum|hash|digest|etag|content[-_]length|s3cmd-attrs)(\d|chksum|sum|[-_]|$)/;
+
 // An upload replaces these, so they are sent again. "no-cache" is the default, not a stored value.
 const isPreserved = ([name, value]) =>
-  /^(content-(type|language|disposition)|x-callfs-(tags|meta-.*))$/.test(name) || (name === "cache-control" && value !== "no-cache");
+  (/^(content-(type|language|disposition)|x-callfs-(tags|meta-.*))$/.test(name) && !CONTENT_FACT.test(name)) ||
+  (name === "cache-control" && value !== "no-cache");
 
 function Editor({ original, file, close }) {
   const [saved, setSaved] = useState({ path: original, text: file.text, etag: file.etag });
