@@ -123,7 +123,7 @@ class OwnLink:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UnfinishedUpload:
     """
-    A resumable upload that has not been completed.
+    A resumable upload or S3 multipart upload that has not been completed.
 
     :ivar path: the destination, or ``None`` for a part of a parallel upload.
     :ivar offset: the number of bytes received.

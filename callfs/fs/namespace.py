@@ -8,13 +8,15 @@ The command validates it again when it is applied.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar, cast
 
 from msgspec import UNSET
 
-from callfs.errors import FileNotFound
+from callfs.errors import CallFSError, FileNotFound
 from callfs.fs.access import access_to
+from callfs.fs.buckets.unfinished import UnfinishedMultipart
 from callfs.fs.context import FileContext, locked
 from callfs.fs.history_allowance import check_restore
 from callfs.fs.history_items import Item
@@ -39,7 +41,7 @@ from callfs.metadata.history.items import Kind, item_path
 from callfs.metadata.records import Row
 from callfs.metadata.rolling_upgrade import lower
 from callfs.model import Inode, Preconditions, Principal
-from callfs.paths import is_hidden
+from callfs.paths import depth, is_hidden
 from callfs.permissions import check_scope
 from callfs.runtime.deferreds import returns_deferred
 from callfs.storage.placement.rules import METADATA_ONLY, backend_type
@@ -117,10 +119,18 @@ async def remove(
 
     removed = await context.background.shield(apply_locked(context, path, command))
     context.metrics.file_operation("delete", backend_type(inode))
+    if inode.is_directory and depth(path) == 1:
+        await _end_orphaned_uploads(context)
     item = None if removed.item is None else Item.of(removed.item)
     if item is None or item.retained.kind is Kind.VERSION:
         return None
     return item if item.retained.expires_at > item.retained.at else None
+
+
+async def _end_orphaned_uploads(context: FileContext) -> None:
+    """Remove the multipart uploads of former buckets. After a failure they expire, so it is not reported."""
+    with suppress(CallFSError):
+        await UnfinishedMultipart(context).remove_orphans()
 
 
 async def restore(
@@ -327,6 +337,10 @@ async def _move(context: FileContext, principal: Principal, request: MoveRequest
     context.metrics.file_operation("update" if in_place else "move", backend_type(moved.inode))
     if request.overwrite or request.overwrite_tree:
         context.on_garbage_queued()
+    was_bucket = moved.inode.is_directory and depth(request.source) == 1
+    may_replace_bucket = (request.overwrite or request.overwrite_tree) and depth(request.destination) == 1
+    if not in_place and (was_bucket or may_replace_bucket):
+        await _end_orphaned_uploads(context)
     return moved.inode
 
 

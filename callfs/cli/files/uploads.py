@@ -1,4 +1,4 @@
-"""``callfs upload``: lists and deletes unfinished resumable uploads."""
+"""``callfs upload``: lists and deletes unfinished resumable and multipart uploads."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def _client(name: str) -> Client:
 @_server_option
 @json_option
 def list_uploads(all_users: bool, name: str, as_json: bool) -> None:
-    """List your unfinished uploads. In a cluster, each node lists only the uploads that it stores."""
+    """List your unfinished uploads, also those through S3. A node omits the resumable uploads of other nodes."""
     with report_failures("upload list"):
         with hint(MethodNotAllowed, "this command needs a newer version of the server"):
             uploads = _client(name).uploads(all_users=all_users)

@@ -22,7 +22,7 @@ from callfs.fs.accounts.writer import (
     read_account,
     require_support,
 )
-from callfs.fs.buckets.multipart import MultipartUploads
+from callfs.fs.buckets.unfinished import UnfinishedMultipart
 from callfs.fs.context import FileContext
 from callfs.fs.history_allowance import grace_writes
 from callfs.fs.usage.reader import Accuracy
@@ -180,7 +180,7 @@ class Accounts:
         if self._context.users.configured(name) is None:
             await self._revoke_links(name)
             await self._release_locks(name)
-            await MultipartUploads(self._context).abort_all(user=name)
+            await UnfinishedMultipart(self._context).remove_of_user(name)
         await self._delete(name, lambda user: user.id == user_id)
         self._on_removed()
 
@@ -209,7 +209,7 @@ class Accounts:
                 if stored is None or stored.value.configured_on is not None:
                     await self._delete(name, lambda user: user.configured_on is not None)
                     await self._release_locks(name)
-                    await MultipartUploads(context).abort_all(user=name)
+                    await UnfinishedMultipart(context).remove_of_user(name)
         except CallFSError as error:
             _log.warn(
                 "the stored keys of users who were removed from the configuration could not be deleted: {reason}. "

@@ -10,9 +10,9 @@ the upload ID, so a repeated request finds its result.
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import AsyncGenerator, Awaitable, Sequence
-from contextlib import aclosing, closing, suppress
+from contextlib import aclosing, closing
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
@@ -23,13 +23,15 @@ from twisted.internet.defer import DeferredLock
 
 from callfs import paths
 from callfs.backends.interfaces import prepare_read
-from callfs.errors import BadRequest, ContentLost, NotFound, PeerUnavailable
+from callfs.errors import BadRequest, ContentLost, PeerUnavailable, QuotaExceeded, RateLimited
 from callfs.fs.access import access_to
 from callfs.fs.buckets.keys import check_listable
 from callfs.fs.buckets.pages import KeyPage, KeyRange, read_page, storable_start
+from callfs.fs.buckets.unfinished import UnfinishedMultipart
 from callfs.fs.context import FileContext
 from callfs.fs.quotas import check_size
 from callfs.fs.read import open_with_retry
+from callfs.fs.uploads.unfinished import MAX_OPEN_UPLOADS
 from callfs.fs.write.pipeline import Admission, Write
 from callfs.fs.write.spec import Source, WriteSpec
 from callfs.metadata.buckets.multipart import (
@@ -104,7 +106,15 @@ class _PartWrite(Write):
         # The parts are charged to their user. They must also fit into the object's directory.
         await check_size(context, _without_file_limit(self.principal), (), None, size - hidden[-1].size)
         existing = chain[-1] if chain[-1].path == upload.path else None
-        await check_size(context, replace(self.principal, quota=None), chain, existing, total)
+        reserved = await UnfinishedMultipart(context).reserved(chain, upload.id)
+        try:
+            await check_size(context, replace(self.principal, quota=None), chain, existing, total, reserved)
+        except QuotaExceeded as error:
+            if not reserved:
+                raise
+            raise QuotaExceeded(
+                f"{error.message}; unfinished uploads count too, see 'callfs upload list'"
+            ) from None
         return Admission(hidden[: ITEM_DEPTH + 1], None)
 
     def command(self, **fields: Any) -> PutPart:
@@ -141,11 +151,30 @@ class MultipartUploads:
         self._context = context
         # A client that retries a slow completion must not make this process stage the object several times.
         self._joins = WeakValueDictionary[str, DeferredLock]()
+        self._being_created = Counter[str]()
 
     async def begin(
         self, principal: Principal, path: str, state: UploadState, expiry_seconds: float
     ) -> MultipartUpload:
-        """Create an upload. See :class:`BeginUpload`."""
+        """
+        Create an upload. See :class:`BeginUpload`.
+
+        :raises callfs.errors.RateLimited: the user has too many unfinished uploads.
+        """
+        self._being_created[principal.user] += 1
+        try:
+            starting = self._being_created[principal.user]
+            if starting + await UnfinishedMultipart(self._context).count(principal.user) > MAX_OPEN_UPLOADS:
+                raise RateLimited(
+                    f"you have {MAX_OPEN_UPLOADS} unfinished multipart uploads; complete or abort some first", 60
+                )
+            return await self._begin(principal, path, state, expiry_seconds)
+        finally:
+            self._being_created[principal.user] -= 1
+
+    async def _begin(
+        self, principal: Principal, path: str, state: UploadState, expiry_seconds: float
+    ) -> MultipartUpload:
         context, at = self._context, self._context.now()
         command = BeginUpload(
             at=at,
@@ -257,7 +286,7 @@ class MultipartUploads:
         is_result = access.level_at(path) and access.inode.content_id == _content_id(upload_id)
         return access.inode if is_result else None
 
-    async def abort(self, principal: Principal | None, path: str, upload_id: str) -> None:
+    async def abort(self, principal: Principal, path: str, upload_id: str) -> None:
         """Remove an upload with its parts. See :class:`AbortUpload`."""
         context = self._context
         upload_path(upload_id)  # a command with a malformed ID has no locks
@@ -265,13 +294,6 @@ class MultipartUploads:
             AbortUpload(at=context.now(), principal=principal, path=path, upload_id=upload_id)
         )
         context.on_garbage_queued()
-
-    async def abort_all(self, bucket_id: str = "", user: str | None = None) -> None:
-        """Remove the uploads of a bucket or a user that no longer exists."""
-        async for record in UPLOADS.read_all(self._context.metadata, bucket_id):
-            if user in (None, record.value.owner):
-                with suppress(NotFound):
-                    await self.abort(None, "", paths.name(record.value.path))
 
     async def page(
         self, principal: Principal, bucket: Inode, keys: KeyRange, after_id: str | None

@@ -23,6 +23,7 @@ from callfs.fs.access import Waypoints, access_to, is_waypoint
 from callfs.fs.buckets.keys import KeyListings
 from callfs.fs.buckets.lifecycle import Lifecycles
 from callfs.fs.buckets.multipart import MultipartUploads
+from callfs.fs.buckets.unfinished import UnfinishedMultipart
 from callfs.fs.buckets.versions import Versions
 from callfs.fs.context import FileContext
 from callfs.fs.listing import open_listing
@@ -49,6 +50,7 @@ class Buckets:
 
     :ivar keys: the listings.
     :ivar multipart: the multipart uploads.
+    :ivar unfinished: the same uploads, by user.
     :ivar versions: the versions and their locks.
     :ivar lifecycles: the lifecycle rules.
     """
@@ -57,6 +59,7 @@ class Buckets:
         self._context = context
         self.keys = KeyListings(context)
         self.multipart = MultipartUploads(context)
+        self.unfinished = UnfinishedMultipart(context)
         self.versions = Versions(context)
         self.lifecycles = Lifecycles(context)
 
@@ -162,9 +165,8 @@ class Buckets:
 
     async def delete(self, principal: Principal, path: str) -> None:
         """Remove an empty bucket. Raises the errors of :class:`callfs.metadata.commands.Remove`."""
-        bucket = await self.find(principal, path, Level.MANAGE)
+        await self.find(principal, path, Level.MANAGE)
         await namespace.remove(self._context, principal, path, False, True, NO_PRECONDITIONS)
-        await self.multipart.abort_all(bucket.id)
 
     async def setting(self, bucket: Inode, name: str) -> bytes | None:
         """Return a setting of a bucket, or ``None`` if it is not set. No permissions are checked."""

@@ -203,7 +203,7 @@ class AbortUpload(Command[None], frozen=True, kw_only=True, tag="abort_upload"):
     """
     Remove an upload of the object at ``path``, with its parts.
 
-    :param principal: ``None`` if the upload's user or bucket is gone. ``path`` is then ignored.
+    :param principal: ``None`` if the caller has decided that the upload must go. ``path`` is then ignored.
     :raises callfs.errors.NotFound: the upload does not exist.
     """
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Protocol
+from typing import Literal, Protocol
 from urllib.parse import quote, urlsplit
 
 from msgspec import Struct
@@ -13,6 +13,7 @@ from callfs.errors import (
     BadRequest,
     CallFSError,
     FileNotFound,
+    NotFound,
     PayloadTooLarge,
     PermissionDenied,
     UnsupportedMediaType,
@@ -37,6 +38,7 @@ BLOB_HEADER = "X-CallFS-Blob"
 class Upload(Struct):
     """
     :param id: the last segment of the upload's URL.
+    :param protocol: s3 for a multipart upload, which these routes can only list and delete.
     :param path: the path of the file, or null for a partial upload.
     :param offset: the number of bytes received.
     :param length: the total size in bytes, or null if it is not declared yet.
@@ -48,6 +50,7 @@ class Upload(Struct):
     offset: int
     length: int | None
     expires: DateTime
+    protocol: Literal["tus", "s3"]
 
 
 class RemoteParts(Protocol):
@@ -86,8 +89,8 @@ class LocalUploads:
         return upload.partition(".")[2] == self._filesystem.instance_id
 
     async def describe(self, principal: Principal, of_everyone: bool) -> list[Upload]:
-        """Return the JSON entries of the unfinished uploads."""
-        return [
+        """Return the JSON entries of the unfinished uploads, including the multipart uploads of all nodes."""
+        resumable = [
             Upload(
                 id=f"{progress.id}.{self._filesystem.instance_id}",
                 path=progress.plan.path or None,
@@ -95,9 +98,22 @@ class LocalUploads:
                 offset=progress.offset,
                 length=None if progress.plan.deferred else progress.plan.length,
                 expires=rfc3339(progress.expires_at),
+                protocol="tus",
             )
             for progress in await self._uploads.unfinished(principal, of_everyone)
         ]
+        return resumable + [
+            Upload(each.id, each.path, each.item.owner, each.size, None, rfc3339(each.expires_at), "s3")
+            for each in await self._filesystem.buckets.unfinished.list(principal, of_everyone)
+        ]
+
+    async def remove_multipart(self, request: Request, upload_id: str) -> Response:
+        """Abort a multipart upload of the S3 API."""
+        try:
+            await self._filesystem.buckets.unfinished.remove(request.principal, upload_id)
+        except NotFound:
+            raise FileNotFound("the upload does not exist or has expired") from None
+        return Response(status=204)
 
     async def create(self, request: Request, remote: RemoteParts) -> Response:
         """

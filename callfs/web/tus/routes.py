@@ -19,6 +19,7 @@ from callfs.errors import (
     PreconditionFailed,
 )
 from callfs.fs.filesystem import Filesystem
+from callfs.metadata.history.items import is_version
 from callfs.model import Principal
 from callfs.telemetry import tracing
 from callfs.web import write_options
@@ -63,7 +64,7 @@ _APPEND_HEADERS = (
 
 
 class Uploads(Struct):
-    """The uploads, oldest first."""
+    """The resumable uploads and then the multipart uploads, each oldest first."""
 
     uploads: list[Upload]
 
@@ -103,7 +104,7 @@ class UploadResource:
     )
     @Operation("listUploads", "uploads", errors=(400, 403))
     async def list_uploads(self, request: Request) -> Uploads:
-        """List the caller's unfinished uploads on this node."""
+        """List the caller's unfinished resumable uploads on this node, and their S3 multipart uploads."""
         uploads = await self._local.describe(request.principal, parse_boolean("all", request.query("all")))
         return Uploads(uploads)
 
@@ -157,6 +158,8 @@ class UploadResource:
         start = write_options.range_start(request.headers)
         if method == "PATCH" and start not in (None, parse_integer_or_none(request.header("upload-offset"))):
             raise BadRequest(f"Content-Range starts at byte {start}, but Upload-Offset does not")
+        if method == "DELETE" and is_version(upload):
+            return await tus_response(request, self._local.remove_multipart(request, upload), method)
         uploads = self._local if self._local.is_local(upload) else self._remote
         return await tus_response(request, uploads.handle(request, method, upload), method)
 

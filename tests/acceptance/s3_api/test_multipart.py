@@ -13,10 +13,11 @@ from typing import Any
 from xml.etree import ElementTree
 
 import pytest
-from botocore.exceptions import BotoCoreError, ReadTimeoutError
+from botocore.exceptions import BotoCoreError, ClientError, ReadTimeoutError
 
 from tests.support.cluster import Cluster, at_once, metadata_server
 from tests.support.daemon import callfs
+from tests.support.http import Client
 from tests.support.s3_api import RawS3, error_of, new_bucket, refused, s3_address, s3_client, s3_settings
 from tests.support.waiting import eventually
 from tests.tiers import sized
@@ -367,3 +368,71 @@ def test_a_completion_does_not_recreate_a_private_directory(s3, alice, bucket):
     assert alice.patch(f"/{bucket}/private", destination=f"/{bucket}/renamed").status == 200
     with refused(409, "OperationAborted"):
         upload.complete()
+
+
+def listed_uploads(client, bucket, query=""):
+    uploads = client.request("GET", f"/v1/uploads{query}").json()["uploads"]
+    return [each for each in uploads if each["path"] is None or each["path"].startswith(f"/{bucket}/")]
+
+
+def test_uploads_are_listed_and_deleted_with_resumable_ones(s3, alice, bob, carol, bucket):
+    first, second = (Upload.begin(s3, bucket, key).add(LAST) for key in "ab")
+    listed = listed_uploads(alice, bucket)
+    assert [(each["path"], each["offset"], each["protocol"]) for each in listed] == [
+        (f"/{bucket}/{key}", len(LAST), "s3") for key in "ab"
+    ]
+    assert listed_uploads(carol, bucket, "?all=true") == listed
+    assert listed_uploads(bob, bucket) == listed_uploads(carol, bucket) == []
+    assert bob.request("DELETE", f"/v1/uploads/{listed[0]['id']}").status == 404
+    for client, upload in ((alice, first), (carol, second)):
+        assert client.request("DELETE", f"/v1/uploads/{upload.target['UploadId']}").status == 204
+        with refused(404, "NoSuchUpload"):
+            upload.complete()
+
+
+def test_a_limited_key_sees_only_uploads_that_it_could_write(daemon, s3, alice, bucket):
+    upload_id = Upload.begin(s3, bucket).target["UploadId"]
+    key = alice.request("POST", "/v1/keys", b'{"level": "append"}').json()["key"]
+    with closing(Client(daemon.address, key)) as limited:
+        assert listed_uploads(limited, bucket) == []
+        assert limited.request("DELETE", f"/v1/uploads/{upload_id}").status == 404
+
+
+@pytest.mark.parametrize("ending", ["REST", "WebDAV", "move"])
+def test_uploads_end_with_their_bucket(s3, alice, bucket, ending):
+    upload_id = Upload.begin(s3, bucket).add(LAST).target["UploadId"]
+    if ending == "move":
+        assert alice.patch(f"/{bucket}", destination=f"/{new_bucket(s3)}/inside").status == 200
+    else:
+        assert (
+            alice.request("DELETE", f"/v1/files/{bucket}" if ending == "REST" else f"/dav/{bucket}").status == 204
+        )
+    assert upload_id not in [each["id"] for each in listed_uploads(alice, bucket)]
+
+
+def test_uploads_follow_a_renamed_bucket(s3, alice, bucket):
+    upload = Upload.begin(s3, bucket).add(LAST)
+    assert alice.patch(f"/{bucket}", name=f"{bucket}-2").status == 200
+    assert [each["path"] for each in listed_uploads(alice, f"{bucket}-2")] == [f"/{bucket}-2/key"]
+    replace(upload, target=upload.target | {"Bucket": f"{bucket}-2"}).complete()
+
+
+def test_uploads_count_against_a_directory_quota_together(s3, carol, bucket):
+    assert carol.request("PATCH", f"/v1/policy/{bucket}", b'{"quota": {"bytes": 1000}}').status == 200
+    first, second = Upload.begin(s3, bucket, "a").add(bytes(600)), Upload.begin(s3, bucket, "b")
+    with pytest.raises(ClientError, match="unfinished uploads count too"):
+        second.add(bytes(600))
+    second.add(bytes(400)).complete()
+    first.complete()
+
+
+def test_the_number_of_uploads_is_limited(start_s3):
+    daemon = start_s3()
+    alice, bob = RawS3(daemon), RawS3(daemon, "bob")
+    assert alice("PUT", "/first").status == alice("PUT", "/second").status == bob("PUT", "/third").status == 200
+    for number in range(1000):
+        assert alice("POST", f"/first/{number}?uploads").status == 200
+    assert error_of(alice("POST", "/second/key?uploads")) == (503, "SlowDown")
+    assert bob("POST", "/third/key?uploads").status == 200
+    assert alice("DELETE", "/first").status == 204
+    assert alice("POST", "/second/key?uploads").status == 200

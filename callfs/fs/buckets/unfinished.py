@@ -1,0 +1,127 @@
+"""
+The multipart uploads as the rest of CallFS sees them: listed, limited and removed like resumable uploads.
+
+Uploads are indexed by bucket, so a query for a user reads the records of all uploads. They are few, because each
+user has a limit and an idle upload expires.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Sequence
+from contextlib import suppress
+from typing import NamedTuple
+
+from callfs import paths
+from callfs.errors import NotFound
+from callfs.fs.context import FileContext
+from callfs.metadata.buckets.multipart import AbortUpload, is_own, key_of, no_such_upload, state_of, upload_path
+from callfs.metadata.history.items import UPLOADS, Kind, retained_of
+from callfs.metadata.quotas import quotas_along
+from callfs.model import Inode, Principal
+
+
+class OpenUpload(NamedTuple):
+    """
+    An unfinished multipart upload.
+
+    :param path: the present path of its object, or ``None`` if its bucket is gone.
+    :param item: the directory of its parts.
+    """
+
+    path: str | None
+    item: Inode
+
+    @property
+    def id(self) -> str:
+        """The upload ID."""
+        return paths.name(self.item.path)
+
+    @property
+    def size(self) -> int:
+        """The total size of its parts."""
+        return state_of(self.item).parts.bytes
+
+    @property
+    def expires_at(self) -> int:
+        """When it expires unless another part arrives."""
+        return retained_of(self.item).expires_at
+
+    def is_open_to(self, principal: Principal) -> bool:
+        """Return whether it is the principal's own."""
+        return is_own(principal, self.item, self.path or retained_of(self.item).path)
+
+
+class UnfinishedMultipart:
+    """The queries and removals that are not tied to one object."""
+
+    def __init__(self, context: FileContext) -> None:
+        self._context = context
+
+    async def scan(self, bucket_id: str = "", user: str | None = None) -> AsyncIterator[OpenUpload]:
+        """Yield all uploads, or those of a bucket or a user. No permissions are checked."""
+        buckets: dict[str, str | None] = {}
+        async for record in UPLOADS.read_all(self._context.metadata, bucket_id):
+            if user in (None, record.value.owner):
+                yield await self._locate(record.value, buckets)
+
+    async def _locate(self, item: Inode, buckets: dict[str, str | None]) -> OpenUpload:
+        """:param buckets: a cache of the path of each bucket by its ID."""
+        retained = retained_of(item)
+        if (bucket_id := retained.ancestor_ids[0]) not in buckets:
+            found = await self._context.metadata.get_by_id(bucket_id)
+            is_bucket = found is not None and paths.is_reachable(found.path) and paths.depth(found.path) == 1
+            buckets[bucket_id] = found.path if found is not None and is_bucket else None
+        bucket = buckets[bucket_id]
+        return OpenUpload(bucket and f"{bucket}/{key_of(retained.path)}", item)
+
+    async def count(self, user: str) -> int:
+        """Return the number of a user's uploads."""
+        return sum([record.value.owner == user async for record in UPLOADS.read_all(self._context.metadata)])
+
+    async def list(self, principal: Principal, of_everyone: bool = False) -> Sequence[OpenUpload]:
+        """Return the principal's uploads, oldest first. For an administrator, ``of_everyone`` adds all others."""
+        of_everyone &= principal.is_admin
+        uploads = self.scan(user=None if of_everyone else principal.user)
+        found = [each async for each in uploads if of_everyone or each.is_open_to(principal)]
+        return sorted(found, key=lambda each: each.id)
+
+    async def reserved(self, chain: Sequence[Inode], upload_id: str) -> Sequence[tuple[str, int]]:
+        """Return the paths and sizes of the other uploads that may count against the quotas along a chain."""
+        limited = [part[-1] for part, _ in quotas_along(chain)]
+        if not limited:
+            return ()
+        uploads = self.scan("" if any(each.path == paths.ROOT for each in limited) else chain[1].id)
+        return [
+            (each.path, each.size) async for each in uploads if each.path and each.size and each.id != upload_id
+        ]
+
+    async def remove(self, principal: Principal, upload_id: str) -> None:
+        """
+        Remove an upload of the principal's. An administrator can remove any.
+
+        :raises callfs.errors.NotFound: there is no such upload.
+        """
+        item = await self._context.metadata.get(upload_path(upload_id))
+        if item is None or retained_of(item).kind is not Kind.UPLOAD:
+            raise no_such_upload()
+        if not principal.is_admin and not (await self._locate(item, {})).is_open_to(principal):
+            raise no_such_upload()
+        await self._abort(upload_id)
+
+    async def remove_of_user(self, user: str) -> None:
+        """Remove the uploads of a user who no longer exists."""
+        async for upload in self.scan(user=user):
+            with suppress(NotFound):
+                await self._abort(upload.id)
+
+    async def remove_orphans(self) -> None:
+        """Remove the uploads whose bucket has been deleted, replaced, or moved into another directory."""
+        async for upload in self.scan():
+            if upload.path is None:
+                with suppress(NotFound):
+                    await self._abort(upload.id)
+
+    async def _abort(self, upload_id: str) -> None:
+        context = self._context
+        await context.metadata.apply(AbortUpload(at=context.now(), principal=None, path="", upload_id=upload_id))
+        context.on_garbage_queued()
