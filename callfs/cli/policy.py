@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import asdict, replace
+from typing import Any
 
 import click
 
@@ -216,6 +217,8 @@ def _print_policy(found: Policy) -> None:
         rows.append(
             ("others-may-create", "yes" if found.others_may_create else "no", found.others_may_create_source)
         )
+    if found.s3 is not None:
+        rows += [(name, printable(value), found.s3["source"]) for name, value in _s3_fields(found.s3)]
     click.echo("\n".join(table(("FIELD", "VALUE", "FROM"), rows)))
     if found.held_keep and found.held_until:
         click.echo(
@@ -224,6 +227,26 @@ def _print_policy(found: Policy) -> None:
         )
     for warning in (*found.warnings, *found.history_warnings, *found.quota_warnings):
         click.echo(printable(f"Warning: {warning}."), err=True)
+
+
+def _s3_fields(s3: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+    if s3["versioning"] != "off":
+        yield "s3-versioning", s3["versioning"] + ", with object lock" * s3["object_lock"]
+    for rule in s3["lifecycle"]:
+        actions = {
+            f"expire after {rule['days']}d": rule["days"],
+            f"expire on {(rule['date'] or '')[:10]}": rule["date"],
+            f"expire old versions after {rule['noncurrent_days']}d": rule["noncurrent_days"],
+            f"abort uploads after {rule['upload_days']}d": rule["upload_days"],
+            "remove delete markers": rule["removes_markers"],
+        }
+        keys = f"{rule['prefix']}*" + " by tag or size" * rule["has_conditions"]
+        state = (
+            "stopped, because its key or user is no longer valid"
+            if s3["lifecycle_stopped"]
+            else f"as {s3['lifecycle_user']}"
+        )
+        yield "s3-lifecycle", f"{keys}: {', '.join(text for text, is_set in actions.items() if is_set)} ({state})"
 
 
 def _print_cost(preview: PolicyPreview) -> None:

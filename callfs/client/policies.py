@@ -39,6 +39,7 @@ class Policy:
     :ivar quota_warnings: says so if the directory's own quota is below its usage.
     :ivar held_keep: the earlier firm ``keep`` that still applies after it was reduced, if any.
     :ivar held_until: when that reduction takes effect.
+    :ivar s3: the bucket's versioning, object lock and lifecycle rules in the API's format, if it has any.
     """
 
     path: str
@@ -57,6 +58,7 @@ class Policy:
     held_keep: int | None
     held_until: datetime | None
     quota_warnings: tuple[str, ...] = ()
+    s3: Mapping[str, Any] | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -167,4 +169,5 @@ def _parse(response: Mapping[str, Any]) -> Policy:
         quota_warnings=tuple(response.get("quota_warnings", ())),
         held_keep=held and held["keep"],
         held_until=held and datetime.fromisoformat(held["until"]),
+        s3=response["effective"].get("s3"),
     )

@@ -9,6 +9,7 @@ from typing import NamedTuple
 from callfs import paths
 from callfs.errors import NotFound, PermissionDenied
 from callfs.fs.access import require_level
+from callfs.fs.buckets.summary import bucket_usage
 from callfs.fs.context import FileContext
 from callfs.fs.history.service import History
 from callfs.fs.usage.ledger import ALL_USERS
@@ -110,10 +111,11 @@ class UsageReports:
             reading = await self._read(tree_ids[start : start + _TREES_PER_READ])
             trees |= reading.totals
             is_complete &= reading.accuracy is Accuracy.CURRENT
-        sums = {False: NOTHING, True: NOTHING}
+        of_s3, has_all_versions = await bucket_usage(self._context, principal, path, MAX_HISTORY_ITEMS)
+        sums = {False: NOTHING, True: of_s3}
         for item in page.items:
             sums[item.is_firm] += trees.get(item.inode.id, Totals(1, item.inode.size))
-        return HistoryTotals(sums[False], sums[True], is_complete)
+        return HistoryTotals(sums[False], sums[True], is_complete and has_all_versions)
 
     async def of_user(self, principal: Principal, user: str) -> Report:
         """

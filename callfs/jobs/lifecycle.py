@@ -111,7 +111,8 @@ class LifecycleJob(PeriodicService):
         bucket = await context.metadata.get_by_id(record.name.rpartition("/")[2])
         if bucket is None or not paths.is_reachable(bucket.path) or paths.depth(bucket.path) != 1:
             return  # it has been deleted, or moved into another directory
-        principal = await self._principal(lifecycle)
+        principal_of = self._buckets.lifecycles.principal_of
+        principal = await principal_of(lifecycle)
         step_began_seconds = context.clock.seconds()
 
         async def step() -> None:
@@ -123,25 +124,18 @@ class LifecycleJob(PeriodicService):
             await deferLater(context.clock, min(busy_seconds, 1.0))
             await self._renew()
             current = await context.metadata.get(bucket.path)
-            is_same = (
-                current is not None and current.id == bucket.id and await self._principal(lifecycle) == principal
-            )
+            is_same = current is not None and current.id == bucket.id and await principal_of(lifecycle) == principal
             if not is_same or await BUCKET_SETTINGS.read(context.metadata, record.name) != record:
                 raise _Interrupted
             step_began_seconds = context.clock.seconds()
 
         try:
             if principal is None:
-                raise PermissionDenied(f"the user {lifecycle.user} has been removed or disabled")
+                raise PermissionDenied(f"the user {lifecycle.user} or the key that set them is no longer valid")
             await _BucketPass(self._buckets, bucket, principal, lifecycle.enabled, self._day, step).run()
         except PermissionDenied as error:
-            text = "the lifecycle rules of {path} are not applied: {reason}; set them again as another user"
+            text = "the lifecycle rules of {path} are not applied: {reason}; set them again with another key"
             _log.warn(text, event="lifecycle_denied", path=bucket.path, reason=error.message)
-
-    async def _principal(self, lifecycle: Lifecycle) -> Principal | None:
-        users = self._context.users
-        is_same = lifecycle.account_id in (None, await users.account_id(lifecycle.user))
-        return await users.resolve(lifecycle.user) if is_same else None
 
 
 class _BucketPass:

@@ -10,4 +10,5 @@ the two, the directory is listed as a key until the client repeats the delete.
 - ``multipart``, ``unfinished``: multipart uploads, and their place among a user's unfinished uploads
 - ``versions``, ``version_listing``: versions, delete markers and object lock
 - ``lifecycle``: lifecycle rules, which :mod:`callfs.jobs.lifecycle` applies
+- ``summary``: the settings and versions as part of a directory's policy and usage
 """

@@ -72,12 +72,14 @@ class Lifecycle(msgspec.Struct, frozen=True):
     :param transition_minimum: a setting for transitions, which clients send by default and expect to read back.
     :param user: who set it. The rules apply with this user's current permissions.
     :param account_id: distinguishes a stored user from a later one with the same name.
+    :param key_id: the stored key that set it. The rules stop when it is revoked or expires.
     """
 
     rules: tuple[Rule, ...]
     transition_minimum: str
     user: str
     account_id: str | None
+    key_id: str | None = None
 
     @classmethod
     def decode(cls, data: bytes) -> Lifecycle:
@@ -133,11 +135,17 @@ class Lifecycles:
         """Replace a bucket's rules, or delete them all. See :class:`SetBucketSetting`."""
         context = self._context
         account_id = await context.users.account_id(principal.user)
-        lifecycle = Lifecycle(tuple(rules), transition_minimum, principal.user, account_id)
+        lifecycle = Lifecycle(tuple(rules), transition_minimum, principal.user, account_id, principal.key_id)
         value = zlib.compress(msgspec.msgpack.encode(lifecycle)) if rules else None
         command = SetBucketSetting(at=context.now(), principal=principal, path=path, name=SETTING, value=value)
         await context.background.shield(context.metadata.apply(command))
         self._cached = {}
+
+    async def principal_of(self, lifecycle: Lifecycle) -> Principal | None:
+        """Return the principal that applies the rules, or ``None`` if their user or key is no longer valid."""
+        users = self._context.users
+        is_same = lifecycle.account_id in (None, await users.account_id(lifecycle.user))
+        return await users.resolve(lifecycle.user, lifecycle.key_id) if is_same else None
 
     async def recent_rules(self, path: str) -> Sequence[Rule]:
         """Return a bucket's enabled rules as of the last second, so that most requests need no lookup."""

@@ -23,6 +23,7 @@ from callfs.fs.access import Waypoints, access_to, is_waypoint
 from callfs.fs.buckets.keys import KeyListings
 from callfs.fs.buckets.lifecycle import Lifecycles
 from callfs.fs.buckets.multipart import MultipartUploads
+from callfs.fs.buckets.summary import BucketPolicy, bucket_policy
 from callfs.fs.buckets.unfinished import UnfinishedMultipart
 from callfs.fs.buckets.versions import Versions
 from callfs.fs.context import FileContext
@@ -167,6 +168,10 @@ class Buckets:
         """Remove an empty bucket. Raises the errors of :class:`callfs.metadata.commands.Remove`."""
         await self.find(principal, path, Level.MANAGE)
         await namespace.remove(self._context, principal, path, False, True, NO_PRECONDITIONS)
+
+    async def policy(self, path: str) -> BucketPolicy | None:
+        """See :func:`callfs.fs.buckets.summary.bucket_policy`."""
+        return await bucket_policy(self._context, path)
 
     async def setting(self, bucket: Inode, name: str) -> bytes | None:
         """Return a setting of a bucket, or ``None`` if it is not set. No permissions are checked."""

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from dataclasses import asdict
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 
 import msgspec
 from klein import Klein
 from msgspec import UNSET, Struct, UnsetType
 
 from callfs.errors import BadRequest
+from callfs.fs.buckets.lifecycle import Rule
+from callfs.fs.buckets.summary import BucketPolicy
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.policies import EffectiveValue, PolicyView
 from callfs.fs.policies import PolicyChange as Change
@@ -121,10 +123,47 @@ class _Held(Struct):
     until: DateTime
 
 
+class _LifecycleRule(Struct):
+    """
+    :param prefix: the start of the keys that the rule applies to.
+    :param has_conditions: whether it also selects by tag or size.
+    :param days: the age at which files expire. date is the alternative.
+    :param noncurrent_days: how long noncurrent versions are kept.
+    :param upload_days: the age at which multipart uploads are aborted.
+    :param removes_markers: whether delete markers without versions are removed.
+    """
+
+    id: str
+    prefix: str
+    has_conditions: bool
+    days: int | None
+    date: DateTime | None
+    noncurrent_days: int | None
+    upload_days: int | None
+    removes_markers: bool
+
+
+class _Bucket(Struct):
+    """
+    :param source: the bucket.
+    :param lifecycle: the enabled rules that affect the directory.
+    :param lifecycle_user: the user whose permissions the rules have.
+    :param lifecycle_stopped: whether that user or their key is no longer valid.
+    """
+
+    source: str
+    versioning: Literal["off", "enabled", "suspended"]
+    object_lock: bool
+    lifecycle: list[_LifecycleRule]
+    lifecycle_user: str | None
+    lifecycle_stopped: bool
+
+
 class _Effective(Struct):
     """
     :param quotas: the quotas of the directory and of the ancestors that you may read.
     :param held: a reduction of firm retention that is held back.
+    :param s3: the versioning and lifecycle rules that were set through the S3 API, if any.
     """
 
     storage: _EffectiveStorage
@@ -132,6 +171,7 @@ class _Effective(Struct):
     others_may_create: _Value
     history: _EffectiveHistory
     held: _Held | None
+    s3: _Bucket | None
 
 
 class PolicyEstimate(Struct):
@@ -243,9 +283,8 @@ class PolicyResource:
         return await self._describe(path, view, PolicyEstimate(**page))
 
     async def _describe(self, path: str, view: PolicyView, estimate: PolicyEstimate | UnsetType = UNSET) -> Policy:
-        return _describe(
-            path, view, await self._filesystem.usage.directory_quota_warnings(path, view.quota), estimate
-        )
+        excess = await self._filesystem.usage.directory_quota_warnings(path, view.quota)
+        return _describe(path, view, excess, await self._filesystem.buckets.policy(path), estimate)
 
     async def _apply(self, principal: Principal, path: str, body: PolicyChange) -> PolicyView:
         """Apply the fields that need the most permissions first, so that a refused request changes nothing."""
@@ -266,7 +305,9 @@ def _unset(fields: dict[str, Any]) -> tuple[str, ...]:
     return tuple(name for name, value in fields.items() if value is None)
 
 
-def _describe(path: str, view: PolicyView, excess: list[str], estimate: PolicyEstimate | UnsetType) -> Policy:
+def _describe(
+    path: str, view: PolicyView, excess: list[str], bucket: BucketPolicy | None, estimate: PolicyEstimate | UnsetType
+) -> Policy:
     held = view.history.held
     effective = _Effective(
         storage=_EffectiveStorage(**_values(view.effective)),
@@ -274,10 +315,37 @@ def _describe(path: str, view: PolicyView, excess: list[str], estimate: PolicyEs
         others_may_create=_Value(**asdict(view.others_may_create)),
         history=_EffectiveHistory(**_values(view.history.effective)),
         held=held and _Held(held[0], rfc3339(held[1])),
+        s3=None if bucket is None else _bucket(bucket),
     )
     storage, history = _Storage(**msgspec.to_builtins(view.own)), msgspec.convert(view.history.own, _History)
     quota = Quota.of(view.quota)
     return Policy(path, storage, quota, history, effective, view.warnings, view.history.warnings, excess, estimate)
+
+
+def _bucket(found: BucketPolicy) -> _Bucket:
+    versioning = found.versioning
+    return _Bucket(
+        source=found.bucket,
+        versioning="off" if versioning is None else "suspended" if versioning.is_suspended else "enabled",
+        object_lock=versioning is not None and versioning.has_lock,
+        lifecycle=[_rule(rule) for rule in found.rules],
+        lifecycle_user=found.rules_user,
+        lifecycle_stopped=found.are_rules_stopped,
+    )
+
+
+def _rule(rule: Rule) -> _LifecycleRule:
+    only = rule.filter
+    return _LifecycleRule(
+        id=rule.id,
+        prefix=only.prefix or "",
+        has_conditions=bool(only.tags) or (only.larger_than, only.smaller_than) != (None, None),
+        days=rule.days,
+        date=None if rule.date is None else rfc3339(rule.date),
+        noncurrent_days=rule.noncurrent_days,
+        upload_days=rule.upload_days,
+        removes_markers=bool(rule.removes_markers),
+    )
 
 
 def _values(fields: dict[str, EffectiveValue]) -> dict[str, _Value]:

@@ -1,5 +1,6 @@
 """Lifecycle rules. A day of the shared daemon lasts one second."""
 
+import re
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from email.utils import parsedate_to_datetime
@@ -14,6 +15,7 @@ from callfs.model import ROOT_INODE, InodeType
 from tests.acceptance.conftest import DaemonShare
 from tests.acceptance.test_permission_levels import call
 from tests.support.commands import Commands
+from tests.support.daemon import callfs
 from tests.support.s3_api import new_bucket, refused, s3_client, s3_settings
 from tests.support.waiting import eventually
 from tests.tiers import sized
@@ -181,6 +183,34 @@ def test_the_rules_of_a_removed_user_are_not_applied(daemon, s3, alice, carol, b
     eventually(lambda: any((each.get("event"), each.get("path")) == denied for each in daemon.events()))
     assert keys(s3, bucket) == ["k"]
     s3.delete_bucket_lifecycle(Bucket=bucket)
+
+
+def show_policy(daemon, path):
+    return callfs("policy", "show", path, "-c", str(daemon.config_path)).stdout
+
+
+def test_rules_stop_when_their_key_is_revoked(daemon, s3, alice, bucket):
+    key = call(alice, "POST", "/v1/keys", s3=True, level="manage", path=f"/{bucket}")
+    set_rules(s3_client(daemon, (key["access_key_id"], key["key"])), bucket, {"Expiration": {"Date": PAST}})
+    s3.put_object(Bucket=bucket, Key="before")
+    eventually(lambda: not keys(s3, bucket))
+    assert alice.request("DELETE", f"/v1/keys/{key['id']}").status == 204
+    s3.put_object(Bucket=bucket, Key="after")
+    denied = ("lifecycle_denied", f"/{bucket}")
+    eventually(lambda: any((each.get("event"), each.get("path")) == denied for each in daemon.events()))
+    assert keys(s3, bucket) == ["after"]
+    assert "*: expire on 2020-01-01 (stopped" in show_policy(daemon, f"/{bucket}")
+    s3.delete_bucket_lifecycle(Bucket=bucket)
+
+
+def test_the_policy_shows_versioning_and_the_rules_that_affect_a_directory(daemon, s3, alice, bucket):
+    assert "s3-lifecycle" not in show_policy(daemon, f"/{bucket}")
+    s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
+    set_rules(s3, bucket, {"Filter": {"Prefix": "logs/"}, "Expiration": {"Days": 900}})
+    logs, other = (show_policy(daemon, alice.made(f"/{bucket}/{name}")) for name in ("logs", "log"))
+    assert re.search(rf"s3-lifecycle +logs/\*: expire after 900d \(as alice\) +/{bucket}\n", logs)
+    assert re.search(rf"s3-versioning +enabled +/{bucket}\n", other)
+    assert "s3-lifecycle" not in other
 
 
 def test_many_versions_are_listed_and_expired(s3, alice, bucket):

@@ -276,3 +276,20 @@ def test_fsck_keeps_the_null_version_of_a_lost_file(start_s3):
     assert daemon.fsck().returncode == 0
     daemon.start()
     assert s3_client(daemon).get_object(**name)["Body"].read() == b"intact"
+
+
+def test_the_usage_of_a_path_includes_visible_versions_and_parts(s3, alice, bob, bucket):
+    s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
+    for key, size in (("a/x", 1), ("a/x", 20), ("a/x", 300), ("ab", 4000), ("ab", 0)):
+        s3.put_object(Bucket=bucket, Key=key, Body=bytes(size))
+    upload_id = s3.create_multipart_upload(Bucket=bucket, Key="a/y")["UploadId"]
+    s3.upload_part(Bucket=bucket, Key="a/y", UploadId=upload_id, PartNumber=1, Body=bytes(50_000))
+
+    def firm_bytes(client, path):
+        return client.request("GET", f"/v1/usage{path}").json()["history"]["firm_bytes"]
+
+    assert [firm_bytes(alice, f"/{bucket}{path}") for path in ("", "/a", "/a/x")] == [54_021, 50_021, 21]
+    before = firm_bytes(bob, "/")
+    s3.put_object(Bucket=bucket, Key="a/x", Body=b"")
+    s3.upload_part(Bucket=bucket, Key="a/y", UploadId=upload_id, PartNumber=2, Body=b"more")
+    assert firm_bytes(bob, "/") == before
