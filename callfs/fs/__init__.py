@@ -17,7 +17,7 @@ The users' file operations, built on :mod:`callfs.storage`, the metadata store a
 - ``write_locks``: WebDAV locks
 - ``copies/``: server-side copies
 - ``links/``: share links
-- ``uploads/``: resumable uploads
+- ``uploads/``, ``open_multipart``: resumable uploads, and the multipart uploads of S3 by user
 - ``imports/``: the node's part of ``callfs import``
 - ``buckets/``: the operations that only the S3 API has
 - ``thumbnails/``: thumbnails of images

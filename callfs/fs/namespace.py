@@ -16,10 +16,10 @@ from msgspec import UNSET
 
 from callfs.errors import CallFSError, FileNotFound
 from callfs.fs.access import access_to
-from callfs.fs.buckets.unfinished import UnfinishedMultipart
 from callfs.fs.context import FileContext, locked
 from callfs.fs.history_allowance import check_restore
 from callfs.fs.history_items import Item
+from callfs.fs.open_multipart import UnfinishedMultipart
 from callfs.fs.quotas import apply_with_usage
 from callfs.fs.relocation import Relocation, check_target
 from callfs.fs.types import MoveRequest

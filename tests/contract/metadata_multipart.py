@@ -128,8 +128,10 @@ class MultipartContract(StoreTests):
         for is_streamed in (False, True):
             await fails(self.add_part(begun, 3, bytes(11), alice, is_streamed), QuotaExceeded)
         await self.apply(SetDirectory(at=self.make.tick(), principal=ADMIN, path="/b", quota={"bytes": 95}))
-        await fails(self.add_part(begun, 3, bytes(6), alice, is_streamed=True), QuotaExceeded)
+        for is_streamed in (False, True):
+            await fails(self.add_part(begun, 3, bytes(6), alice, is_streamed), QuotaExceeded)
         assert (await self.complete_upload(begun, alice)).size == 90
+        await self.apply(SetDirectory(at=self.make.tick(), principal=ADMIN, path="/b", quota={"bytes": 100}))
         await self.add_part(await self.begin_upload("/b/other", alice), 1, bytes(10), alice)
 
     async def test_only_its_user_continues_an_upload(self):
@@ -197,7 +199,7 @@ class MultipartContract(StoreTests):
 
     async def test_the_uploads_of_a_removed_user_are_aborted(self):
         kept, _ = await self.begin_upload(), await self.begin_upload(principal=BOB)
-        await self.uploads.abort_all(user="bob")
+        await self.upload_filesystem.buckets.unfinished.remove_of_user("bob")
         assert await self.listed_uploads(ADMIN) == [kept.id]
 
     async def test_an_idle_upload_expires(self):

@@ -22,9 +22,9 @@ from callfs.fs.accounts.writer import (
     read_account,
     require_support,
 )
-from callfs.fs.buckets.unfinished import UnfinishedMultipart
 from callfs.fs.context import FileContext
 from callfs.fs.history_allowance import grace_writes
+from callfs.fs.open_multipart import UnfinishedMultipart
 from callfs.fs.usage.reader import Accuracy
 from callfs.grants import USER
 from callfs.metadata.accounts import IDENTITIES, KEYS, REMOVED_USERS, USERS, Identity, User, check_name, is_name

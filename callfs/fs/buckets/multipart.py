@@ -27,8 +27,8 @@ from callfs.errors import BadRequest, ContentLost, PeerUnavailable, QuotaExceede
 from callfs.fs.access import access_to
 from callfs.fs.buckets.keys import check_listable
 from callfs.fs.buckets.pages import KeyPage, KeyRange, read_page, storable_start
-from callfs.fs.buckets.unfinished import UnfinishedMultipart
 from callfs.fs.context import FileContext
+from callfs.fs.open_multipart import UnfinishedMultipart
 from callfs.fs.quotas import check_size
 from callfs.fs.read import open_with_retry
 from callfs.fs.uploads.unfinished import MAX_OPEN_UPLOADS
@@ -229,6 +229,10 @@ class MultipartUploads:
         path = paths.join(upload.item.path, part_name(number))
         write = _PartWrite(self._context, principal, path, spec)
         write.upload, write.max_total, write.expiry_seconds = upload, max_total, expiry_seconds
+        if isinstance(source.body, bytes):
+            # The pipeline leaves a small body's checks to the command, which does not know directory quotas.
+            write.size = len(source.body)
+            await write.admit()
         return (await write.store(source)).inode
 
     async def complete(

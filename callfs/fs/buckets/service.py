@@ -24,10 +24,10 @@ from callfs.fs.buckets.keys import KeyListings
 from callfs.fs.buckets.lifecycle import Lifecycles
 from callfs.fs.buckets.multipart import MultipartUploads
 from callfs.fs.buckets.summary import BucketPolicy, bucket_policy
-from callfs.fs.buckets.unfinished import UnfinishedMultipart
 from callfs.fs.buckets.versions import Versions
 from callfs.fs.context import FileContext
 from callfs.fs.listing import open_listing
+from callfs.fs.open_multipart import UnfinishedMultipart
 from callfs.grants import ANYONE, settings_of
 from callfs.metadata.buckets.directories import (
     CreateBucket,

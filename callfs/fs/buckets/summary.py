@@ -8,8 +8,8 @@ from typing import NamedTuple
 from callfs import paths
 from callfs.fs.access import access_to
 from callfs.fs.buckets.lifecycle import Lifecycles, Rule
-from callfs.fs.buckets.unfinished import UnfinishedMultipart
 from callfs.fs.context import FileContext
+from callfs.fs.open_multipart import UnfinishedMultipart
 from callfs.metadata.buckets.multipart import may_inspect, state_of
 from callfs.metadata.buckets.versioning import VERSIONS, Versioning, access_as_live, versioning_of
 from callfs.metadata.quotas import NOTHING, Totals

@@ -306,7 +306,11 @@ def _unset(fields: dict[str, Any]) -> tuple[str, ...]:
 
 
 def _describe(
-    path: str, view: PolicyView, excess: list[str], bucket: BucketPolicy | None, estimate: PolicyEstimate | UnsetType
+    path: str,
+    view: PolicyView,
+    excess: list[str],
+    bucket: BucketPolicy | None,
+    estimate: PolicyEstimate | UnsetType,
 ) -> Policy:
     held = view.history.held
     effective = _Effective(
