@@ -93,7 +93,7 @@ from callfs.client.errors import (
     UriTooLong,
 )
 from callfs.client.grants import Access, AccessLink, Grant, Owner, PrivateEntry, SharedDirectory
-from callfs.client.history import HistoryItem, Purged, Restored, Retention, Rollback, RollbackStep
+from callfs.client.history import HistoryItem, Loss, Purged, Restored, Retention, Rollback, RollbackStep
 from callfs.client.policies import Policy, PolicyPreview
 from callfs.client.sign_in import Login
 from callfs.client.usage import HistoryUsage, Usage, UsageByUser
@@ -137,6 +137,7 @@ __all__ = [
     "LinkNotFound",
     "LinkUsed",
     "Login",
+    "Loss",
     "Me",
     "MetadataUnavailable",
     "MethodNotAllowed",

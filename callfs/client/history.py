@@ -61,6 +61,23 @@ class HistoryItem:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Loss:
+    """
+    An item of the history, or an entry of a deleted tree, that was purged before it expired. Times are in UTC.
+
+    :ivar path: the path that it had. The name ``?`` stands for files that were purged for a full metadata store.
+    :ivar kind: see :class:`HistoryItem`.
+    """
+
+    path: str
+    is_directory: bool
+    size: int
+    kind: str
+    retained_at: datetime
+    purged_at: datetime
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Restored:
     """
     The result of a restore.
@@ -137,6 +154,17 @@ class HistoryMethods(BaseClient, ABC):
         """
         query = _query(recursive=recursive, kind=",".join(kinds) or None)
         return map(_parse_item, self._pages(_target(HISTORY, path), query, "items"))
+
+    def losses(self, path: ServerPath = "/", *, recursive: bool = False) -> Iterator[Loss]:
+        """Yield what :meth:`history` lacks because it was purged early, until it would have expired."""
+        query = _query(recursive=recursive, limit="1")
+        while True:
+            target = f"{_target(HISTORY, path)}?{urlencode(query)}"
+            page = self._json(Request(method="GET", target=target, repeatable=True))
+            yield from map(_parse_loss, page.get("purged", ()))
+            if "next_purged_cursor" not in page:
+                return
+            query["purged_cursor"] = page["next_purged_cursor"]
 
     def list_version(self, path: ServerPath, version: str) -> Iterator[Entry]:
         """Yield the entries of a directory in the history, with their former paths."""
@@ -252,6 +280,17 @@ def _parse_item(item: Mapping[str, Any]) -> HistoryItem:
         expires_at=datetime.fromisoformat(item["expires_at"]),
         is_firm=item["firm"],
         is_partial=item["partial"],
+    )
+
+
+def _parse_loss(loss: Mapping[str, Any]) -> Loss:
+    return Loss(
+        path=loss["path"],
+        is_directory=loss["type"] == "directory",
+        size=loss["size"],
+        kind=loss["kind"],
+        retained_at=datetime.fromisoformat(loss["retained_at"]),
+        purged_at=datetime.fromisoformat(loss["purged_at"]),
     )
 
 

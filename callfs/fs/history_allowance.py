@@ -21,14 +21,11 @@ from callfs.fs.context import FileContext
 from callfs.fs.usage.reader import Accuracy
 from callfs.fs.usage.records import UserTotals
 from callfs.grants import USER, settings_of
-from callfs.metadata.history.policy import SECOND, rule_of
+from callfs.metadata.history.policy import rule_of
 from callfs.metadata.quotas import NO_QUOTA, NOTHING, Totals, charged_user, limits_of, user_account
 from callfs.metadata.records import DropRecords, RecordKind, SetRecord, key_part, key_range
 from callfs.model import Inode, Level, Principal, Quota
 from callfs.permissions import OTHERS_MAY_READ
-
-FRESH_PERIOD = 86_400 * SECOND
-"""How long history counts as fresh."""
 
 
 class Grace(msgspec.Struct, frozen=True):

@@ -281,7 +281,8 @@ class Remove(Command[Removed], frozen=True, kw_only=True, tag="remove"):
         return Feature.FORMAT_1 if self.permanent is self.is_scratch is msgspec.UNSET else Feature.FORMAT_3
 
     def locks(self) -> tuple[str, ...]:
-        return (self.path,)
+        # The permanent removals in a directory all change one trace.
+        return (self.path, f"traces in {self.path.rpartition('/')[0]}") if self.permanent is True else (self.path,)
 
 
 class Purged(msgspec.Struct, frozen=True):
@@ -960,6 +961,7 @@ class Purge(Command[Destroyed], omit_defaults=True, frozen=True, kw_only=True, t
     :param paths: at most :data:`MAX_PURGE_PATHS` hidden paths of items or of entries in them. A directory becomes a
         removed tree; see :class:`callfs.metadata.commands.TakeApart`.
     :param principal: who requests the purge, for :attr:`PurgeReason.REQUESTED`.
+    :param shortage: ``disk``, ``metadata`` or ``quota``, for :attr:`PurgeReason.EARLY`.
     :raises callfs.errors.BadRequest: there are too many paths, or one is not in an item.
     """
 
@@ -967,11 +969,16 @@ class Purge(Command[Destroyed], omit_defaults=True, frozen=True, kw_only=True, t
     garbage_not_before_at: int
     reason: PurgeReason
     principal: Principal | None = None
+    shortage: str | None = None
 
     since = Feature.FORMAT_3
 
+    def required_feature(self) -> Feature:
+        return self.since if self.shortage is None else Feature.FORMAT_4
+
     def locks(self) -> tuple[str, ...]:
-        return tuple(dict.fromkeys(map(item_path, self.paths)))
+        items = tuple(dict.fromkeys(map(item_path, self.paths)))
+        return items if self.reason is PurgeReason.EXPIRED else (*items, "traces of purges")
 
 
 class PostponeExpiry(Command[None], frozen=True, kw_only=True, tag="postpone_expiry"):

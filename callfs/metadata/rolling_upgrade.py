@@ -32,6 +32,7 @@ from callfs.metadata.commands import (
     MarkDraining,
     Move,
     NoteCopy,
+    Purge,
     Purged,
     PutFile,
     RegisterInstance,
@@ -144,6 +145,8 @@ def require_attributes(store: IMetadataStore, headers: Mapping[str, str] | None,
 
 def _to_format_3(command: Command[Any]) -> Command[Any]:
     """Return a command without the fields of format 4 that it can do without."""
+    if isinstance(command, Purge) and command.shortage is not None:
+        return replace(command, shortage=None)  # the purge is only logged
     if isinstance(command, Move) and command.destination_inside is not None:
         return replace(command, destination_inside=None)
     return command

@@ -11,6 +11,7 @@ from callfs.client import BadRequest, Client, QuotaExceeded
 from tests.support.daemon import callfs
 from tests.support.manual import block
 from tests.support.raftcluster import running_raft_cluster
+from tests.support.waiting import eventually
 from tests.support.websocket import WebSocket, websocket_target
 
 MIB = 1 << 20
@@ -169,3 +170,26 @@ def test_every_front_end_protects_fresh_history(start_daemon):
             assert connection.receive_all()[1] == 1008
         run(node, "callfs trash empty /d --yes", user="alice")
         client.write("/d/f", b"x")
+
+
+def test_an_early_purge_is_reported(start_daemon):
+    node = start_daemon({"metadata_store": {"initial_keep": "7d"}})
+    run(node, "callfs user set alice --quota-files 1")
+    with Client(node.origin, node.keys["alice"]) as alice:
+        for number in range(9):
+            alice.write(f"/d/{number}", b"x")
+            alice.remove(f"/d/{number}")
+        node.restart()
+    eventually(lambda: "/d/6" in run(node, "callfs trash ls /d --purged", user="alice"), what="the purge")
+    listed = run(node, "callfs trash ls /d --json", user="alice").splitlines()
+    assert [json.loads(line)["path"] for line in listed[:2]] == ["/d/7", "/d/8"]
+    assert re.fullmatch("callfs trash ls: /d/0, deleted .*, was purged before it expired", listed[2])
+    assert "--purged" in listed[-1]
+    assert "was purged" in run(node, "callfs versions /d/0", user="alice")
+    losses = run(node, "callfs trash ls /d --purged --json", user="alice").splitlines()
+    assert [json.loads(line)["path"] for line in losses] == [f"/d/{number}" for number in range(7)]
+    assert len(node.client().request("GET", "/v1/history/d?recursive=true").json()["purged"]) == 7
+    assert "7 files (7 B) purged early" in run(node, "callfs status", 1)
+    assert "quota_purge" in [
+        each["alarm"] for each in node.client("carol").request("GET", "/v1/status").json()["findings"]
+    ]

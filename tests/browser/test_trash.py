@@ -1,10 +1,13 @@
 """Undo, the trash and versions in the web UI."""
 
+import secrets
+
 import pytest
 from playwright.sync_api import expect
 
 from tests.support.accessibility import assert_accessible
 from tests.support.browser import PHONE, button, dialog, entry, select, sign_in
+from tests.support.waiting import eventually
 
 WEEK = 7 * 86_400
 
@@ -80,6 +83,20 @@ def test_trash(page, alice, home):
     page.wait_for_selector("text=The trash is empty.")
     contents = {name: alice.content(f"{home}/{name}") for name in alice.names(home)}
     assert contents == {"a.txt": b"a.txt", "taken.txt": b"new", "taken (restored).txt": b"taken.txt"}
+
+
+def test_purged_items_are_named(page, daemon, admin):
+    name = f"full-{secrets.token_hex(4)}"
+    user = daemon.client()
+    user.key = admin.add_user(name, quota={"files": 1}).key
+    for number in range(3):
+        user.delete(user.stored(f"/home/{name}/{number}.txt"))
+    admin.grant(f"/home/{name}", "user:alice", "write")
+    eventually(lambda: list(admin.losses(f"/home/{name}", recursive=True)), within_seconds=30)
+    open_trash(page, f"/home/{name}")
+    page.get_by_text("1 item purged early").click()
+    expect(row(page, f"/home/{name}/0.txt")).to_be_visible()
+    assert_accessible(page)
 
 
 def test_restore_one_file_of_a_deleted_folder(page, alice, home):

@@ -6,6 +6,7 @@ from twisted.internet.defer import DeferredList
 from callfs.errors import BadRequest, Conflict, FileAlreadyExists, FileNotFound, LinkNotFound, PermissionDenied
 from callfs.metadata.commands import (
     BeginImport,
+    ChargeFiles,
     FinishImport,
     ImportRecords,
     PurgeReason,
@@ -15,9 +16,12 @@ from callfs.metadata.commands import (
 from callfs.metadata.decisions.namespace.grants import SetAccess
 from callfs.metadata.export.copy_store import export_metadata
 from callfs.metadata.export.reader import ExportReader
+from callfs.metadata.history.early_purges import EARLY_PURGES
 from callfs.metadata.history.items import Kind, retained_of
 from callfs.metadata.history.policy import own_history
+from callfs.metadata.history.traces import TRACE_ENDS, TRACES
 from callfs.metadata.postgres.store import PostgresStore
+from callfs.metadata.quotas import writer_of
 from callfs.metadata.redis.store import RedisStore
 from callfs.metadata.storage.policy import StoragePolicy, policy_of
 from callfs.model import FIRM_ID, HISTORY_ID, ROOT_INODE_ID, Level, Principal
@@ -81,6 +85,35 @@ class HistoryContract(StoreTests):
         assert outcomes == {True, False}
         assert await self.store.verify() == []
         await check_indexes(self.store)
+
+    async def test_concurrent_losses_are_all_recorded(self):
+        other = await self.open_other() if isinstance(self.store, PostgresStore | RedisStore) else self.store
+        await self.keep()
+        commands = []
+        for number in range(48):
+            await self.apply(self.make.create(f"/d/{number}", **self.make.small(b"x")))
+            if number % 2:
+                item = await self.deleted(f"/d/{number}")
+                commands.append(replace(purge(self.make, item.path, reason=PurgeReason.EARLY), shortage="metadata"))
+            else:
+                commands.append(self.make.remove(f"/d/{number}", principal=ADMIN, permanent=True))
+        applying = [(self.store, other)[number // 2 % 2].apply(each) for number, each in enumerate(commands)]
+        assert all(succeeded for succeeded, _ in await DeferredList(applying))
+        traces = sorted((each.value.cause.value, each.value.size) for each in await TRACES.read_page(self.store))
+        assert traces == [("erased", 24), ("purged", 24)]
+        assert len(await TRACE_ENDS.read_page(self.store)) == 2
+        assert (await EARLY_PURGES.read(self.store, "metadata")).value.files == 24
+
+    async def test_moved_files_are_charged(self):
+        for name in ("d/in", "out"):
+            await self.apply(self.make.create(f"/{name}"))
+        top, at = await self.store.get("/d"), self.make.tick()
+        await self.apply(self.make.create("/d/later"))
+        named = ("/d/in", "/d/later", "/d/missing", "/out")
+        await self.apply(
+            ChargeFiles(at=self.make.tick(), paths=named, directory_id=top.id, user="eve", moved_at=at)
+        )
+        assert [each.path for each in await self.store.walk("/") if writer_of(each) == "eve"] == ["/d/in"]
 
     async def test_a_tree_returns_with_its_attributes_grants_and_links(self):
         await self.keep()

@@ -8,6 +8,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from datetime import datetime
+from itertools import islice
 from pathlib import Path
 from posixpath import normpath
 
@@ -18,9 +19,19 @@ from callfs.cli.files.failures import STATUS_HELP, Failures, UsageFailure, hint,
 from callfs.cli.files.find import parse_time
 from callfs.cli.files.remote_paths import RemotePath, Servers, parse
 from callfs.cli.output import count_text, size_text, table
-from callfs.client import CallFSError, Client, Entry, FileAlreadyExists, HistoryItem, PermissionDenied, RollbackStep
+from callfs.client import (
+    CallFSError,
+    Client,
+    Entry,
+    FileAlreadyExists,
+    HistoryItem,
+    Loss,
+    PermissionDenied,
+    RollbackStep,
+)
 
 _TRASH_KINDS = ("deleted", "replaced")
+_MAX_NOTED_LOSSES = 5
 _COLUMNS = ("VERSION", "KIND", "WHEN", "BY", "EXPIRES", "SIZE", "PATH")
 
 
@@ -45,14 +56,21 @@ def trash() -> None:
 @click.argument("path", default="/", metavar="[[NAME:]PATH]")
 @click.option("-a", "--all", "all_kinds", is_flag=True, help="Include the versions of overwritten files.")
 @click.option("--version", metavar="ID", help="List the contents of this version of the directory PATH.")
+@click.option("--purged", is_flag=True, help="List the entries and versions that were purged before they expired.")
 @json_option
-def list_command(path: str, all_kinds: bool, version: str | None, as_json: bool) -> None:
+def list_command(path: str, all_kinds: bool, version: str | None, purged: bool, as_json: bool) -> None:
     """List the entries that were deleted or replaced at and below PATH, which defaults to the root."""
     with _connected("trash ls", path) as (client, remote, failures):
+        if purged:
+            if version is not None:
+                raise UsageFailure("specify either --purged or --version, not both")
+            _print_losses(client.losses(remote.path, recursive=True), as_json)
+            return
         if version is None:
             items = client.history(remote.path, recursive=True, kinds=() if all_kinds else _TRASH_KINDS)
             if not _print_items(items, as_json):
                 failures.note(f"the trash has nothing at or below {remote.path} that you may restore")
+            _note_losses(client.losses(remote.path, recursive=True), failures)
             return
         if all_kinds:
             raise UsageFailure("specify either --all or --version, not both")
@@ -160,12 +178,14 @@ def versions(
             _restore(client, remote.path, restore_version, None, True, as_json)
         elif get_version is not None:
             _download(client, remote, get_version, output)
-        elif not _print_items(client.history(remote.path), as_json):
-            client.stat(remote.path)
-            failures.note(
-                f"{remote.path} has no earlier versions that you may restore; they are kept only if its "
-                "directory's policy has keep and overwrites"
-            )
+        else:
+            has_items = _print_items(client.history(remote.path), as_json)
+            if not _note_losses(client.losses(remote.path), failures) and not has_items:
+                client.stat(remote.path)
+                failures.note(
+                    f"{remote.path} has no earlier versions that you may restore; they are kept only if its "
+                    "directory's policy has keep and overwrites"
+                )
 
 
 def _download(client: Client, remote: RemotePath, version: str, output: str | None) -> None:
@@ -200,6 +220,36 @@ def _print_items(items: Iterator[HistoryItem], as_json: bool) -> bool:
     if rows:
         click.echo("\n".join(table(_COLUMNS, rows, right={_COLUMNS.index("SIZE")})))
     return has_items
+
+
+def _note_losses(losses: Iterator[Loss], failures: Failures) -> bool:
+    """Warn about the first losses. Return whether there are any."""
+    first = list(islice(losses, _MAX_NOTED_LOSSES + 1))
+    for loss in first[:_MAX_NOTED_LOSSES]:
+        failures.note(f"{loss.path}, {loss.kind} {_exact_time(loss.retained_at)}, was purged before it expired")
+    if len(first) > _MAX_NOTED_LOSSES:
+        failures.note("more entries were purged; list them with 'callfs trash ls --purged'")
+    return bool(first)
+
+
+def _print_losses(losses: Iterator[Loss], as_json: bool) -> None:
+    rows = []
+    for loss in losses:
+        times = loss.retained_at, loss.purged_at
+        if as_json:
+            print_json(
+                path=loss.path,
+                type="directory" if loss.is_directory else "file",
+                size=loss.size,
+                kind=loss.kind,
+                retained_at=utc_time(loss.retained_at),
+                purged_at=utc_time(loss.purged_at),
+            )
+        else:
+            size = "" if loss.is_directory else size_text(loss.size)
+            rows.append((loss.kind, *map(_exact_time, times), size, loss.path + "/" * loss.is_directory))
+    if rows:
+        click.echo("\n".join(table(("KIND", "WHEN", "PURGED", "SIZE", "PATH"), rows, right={3})))
 
 
 def _row(item: HistoryItem) -> Sequence[str]:

@@ -22,6 +22,7 @@ from callfs.metadata.commands import Purge, PurgeReason, Restored
 from callfs.metadata.features import Feature, require
 from callfs.metadata.history.access import access_to_item
 from callfs.metadata.history.items import Kind
+from callfs.metadata.history.traces import Cause, Trace
 from callfs.metadata.interfaces import StoredFile
 from callfs.model import Level, Principal
 from callfs.permissions import Access, check_scope
@@ -35,6 +36,7 @@ MAX_SECONDS = 5.0
 _PURGE_BATCH_SIZE = 20
 """This keeps each command as short as a few writes."""
 _MAX_STEPS = 1000
+_TRACES_PER_PAGE = 500
 
 
 @dataclass(frozen=True)
@@ -104,6 +106,22 @@ class History:
             reader, path, recursive, kinds, self._cursors.decode(request, cursor), limit
         )
         return ItemPage(items, self._cursors.encode(request, position))
+
+    async def losses(
+        self, principal: Principal, path: str, recursive: bool, cursor: str | None = None
+    ) -> tuple[Sequence[tuple[Trace, Item]], str | None]:
+        """Return a page of the items that :meth:`list` lacks because of an early purge, and the next cursor."""
+        if recursive and paths.is_within(principal.scope, path):
+            path = principal.scope
+        request, reader, found = f"losses {path}", self._reader(principal, path), []
+        (after,), remaining = self._cursors.decode(request, cursor) or ("",), _TRACES_PER_PAGE
+        async with aclosing(reader.traces(path, recursive, after)) as traces:
+            async for position, each in traces:
+                if each is not None and each[0].cause is Cause.PURGED:
+                    found.append(each)
+                if not (remaining := remaining - 1):
+                    return found, self._cursors.encode(request, (position,))
+        return found, None
 
     async def find(self, principal: Principal, path: str, version: str) -> Item:
         """Return a version of a path that the principal may read."""

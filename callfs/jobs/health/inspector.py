@@ -16,6 +16,7 @@ from callfs.cluster.interfaces import ClusterStatus
 from callfs.errors import CallFSError, PeerUnavailable
 from callfs.jobs.health import redundancy
 from callfs.jobs.health.backups import check_backups
+from callfs.jobs.health.early_purges import check_early_purges
 from callfs.jobs.health.last_backup import LastBackup
 from callfs.jobs.health.store import (
     RetentionWatch,
@@ -219,6 +220,7 @@ class Inspector:
     async def _check_store(self, seen: _Round) -> list[Finding]:
         context = self._context
         found = await self._retention.check() + await read_alarm(context, CORRUPTION, CORRUPTION_SECONDS)
+        found += await check_early_purges(context.metadata, context.now())
         if not seen.in_background:  # this cannot find a problem
             found += await describe_history(context.metadata, context.clock, context.now())
         return found

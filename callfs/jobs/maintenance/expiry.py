@@ -1,17 +1,21 @@
-"""Purges expired items. All nodes may do so concurrently, because a purge skips what no longer exists."""
+"""Deletes expired items and traces. All nodes may do so concurrently, because what no longer exists is skipped."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
 from callfs import paths
-from callfs.metadata.commands import PostponeExpiry, Purge, PurgeReason
+from callfs.errors import Conflict
+from callfs.metadata.commands import PostponeExpiry, Purge, PurgeReason, WriteRecords
 from callfs.metadata.history.items import BY_EXPIRY, FIRM_PATH, retained_of
 from callfs.metadata.history.policy import SECOND, own_history
+from callfs.metadata.history.traces import TRACE_ENDS, TRACES
 from callfs.metadata.interfaces import IMetadataStore
+from callfs.metadata.records import DropRecords, SetRecord, key_range
 from callfs.model import Inode
 
 BATCH_SIZE = 20
@@ -49,7 +53,28 @@ class Expiry:
         self._step_began_seconds = 0.0
 
     async def run(self) -> None:
-        """Purge everything that has expired."""
+        """Delete everything that has expired."""
+        await self._purge_items()
+        await self._delete_traces()
+
+    async def _delete_traces(self) -> None:
+        while not self._stopping():
+            self._step_began_seconds = self._clock.seconds()
+            page, now = await TRACE_ENDS.read_page(self._metadata, limit=_WALK_PAGE_SIZE), self._earliest()
+            if not (due := [record for record in page if int(record.name[:16], 16) <= now]):
+                return
+            traces = [
+                DropRecords(*key_range(TRACES.prefix + name)) for name in sorted({each.value for each in due})
+            ]
+            writes: tuple[SetRecord | DropRecords, ...] = (*(record.delete() for record in due), *traces)
+            with suppress(Conflict):  # another node was faster, or a trace has been extended
+                await self._metadata.apply(WriteRecords(at=self._now(), lock="traces", writes=writes))
+            self._on_purged()
+            if len(due) < _WALK_PAGE_SIZE:
+                return
+            await self._pause()
+
+    async def _purge_items(self) -> None:
         after = None
         while not self._stopping():
             self._step_began_seconds = self._clock.seconds()

@@ -5,8 +5,6 @@ from __future__ import annotations
 import enum
 from collections.abc import Callable, Mapping, Sequence
 
-from msgspec import UNSET
-
 from callfs.backends.interfaces import IBlobBackend
 from callfs.errors import BadRequest
 from callfs.ids import UploadCount
@@ -15,7 +13,6 @@ from callfs.jobs.maintenance.orphans import Verdict, check_orphan_ratio, condemn
 from callfs.metadata.buckets.versioning import version_id_of, versioning_of
 from callfs.metadata.buckets.versions import DeleteObject, fingerprint
 from callfs.metadata.commands import MarkDamaged, Purge, PurgeReason, Relocate, Remove
-from callfs.metadata.history.policy import rule_of
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import ROOT_USER, Inode, Preconditions, Principal
 from callfs.paths import is_addressable, is_hidden
@@ -150,14 +147,14 @@ class Repair:
         return Removed.FILE
 
     async def _remove_live(self, file: Inode, principal: Principal, at: int) -> Inode | None:
-        """Remove a file, and return it in the history if its directory forbids a permanent removal."""
+        """Remove a file, and return it if it is now in the history. Purging it there records the loss."""
         assert file.etag is not None
         if not is_addressable(file.path):
             raise BadRequest(
                 f"{file.path} is nested too deeply; move one of its parent directories closer to the root and retry"
             )
         chain = await self._metadata.get_chain(file.path)
-        rule, versioning = rule_of(chain, at), versioning_of(chain)
+        versioning = versioning_of(chain)
         if versioning is not None and versioning.is_suspended:
             # A delete marker would replace the version null, which may be intact.
             delete = DeleteObject(
@@ -178,6 +175,5 @@ class Repair:
             path=file.path,
             garbage_not_before_at=at,
             preconditions=Preconditions(if_match=(file.etag,)),
-            permanent=True if rule.keep and not rule.is_firm and versioning is None else UNSET,
         )
         return (await self._metadata.apply(remove)).item

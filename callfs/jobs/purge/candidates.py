@@ -275,7 +275,13 @@ class Candidates:
         at = self._context.now()
         # Running downloads need the delay. Only a disk gains from skipping it.
         not_before_at = at if self._reason == "disk" else self._context.garbage_not_before(at)
-        command = Purge(at=at, paths=tuple(paths), garbage_not_before_at=not_before_at, reason=PurgeReason.EARLY)
+        command = Purge(
+            at=at,
+            paths=tuple(paths),
+            garbage_not_before_at=not_before_at,
+            reason=PurgeReason.EARLY,
+            shortage=self._reason,
+        )
         return await self._context.metadata.apply(command)
 
     async def _has_file(self, tree: Inode, after: str) -> bool:

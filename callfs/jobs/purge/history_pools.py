@@ -5,8 +5,9 @@ from __future__ import annotations
 import enum
 from collections.abc import Callable
 
-from callfs.fs.history_allowance import FRESH_PERIOD, is_shared
+from callfs.fs.history_allowance import is_shared
 from callfs.jobs.purge.candidates import Candidates
+from callfs.metadata.history.early_purges import FRESH_PERIOD
 from callfs.metadata.history.items import retained_of
 from callfs.metadata.quotas import NOTHING, Totals, charged_user
 from callfs.model import ROOT_INODE_ID, Inode

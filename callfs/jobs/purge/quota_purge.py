@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from twisted.internet.task import deferLater
 
 from callfs.errors import Conflict
-from callfs.fs.history_allowance import EXEMPTIONS, FRESH_PERIOD, GRACES, Exempt, Grace, allowance
+from callfs.fs.history_allowance import EXEMPTIONS, GRACES, Exempt, Grace, allowance
 from callfs.fs.usage.ledger import ALL_USERS
 from callfs.fs.usage.reader import Accuracy, UsageReader
 from callfs.fs.usage.records import NO_FILES, STATE_NAME, STATES, UserTotals
@@ -25,6 +25,7 @@ from callfs.jobs.purge.candidates import Candidates
 from callfs.jobs.purge.collector import purge_expired
 from callfs.jobs.purge.history_pools import HistoryPools, Pool
 from callfs.metadata.commands import WriteRecords
+from callfs.metadata.history.early_purges import FRESH_PERIOD
 from callfs.metadata.history.items import retained_of
 from callfs.metadata.history.periods import NEVER
 from callfs.metadata.quotas import NO_QUOTA, USER_PREFIX, Totals, charged_user, limits_of, user_account

@@ -13,5 +13,6 @@ janitor walks the tree and spares the subdirectories that have a longer ``keep``
 - ``items``: the retained inodes in the hidden directories, and their indexes
 - ``traces``: the records of entries that left a path without leaving an item
 - ``access``: who may see an item
+- ``early_purges``: the totals of recent early purges
 - ``periods``: when an item or a live file was the content of its path
 """

@@ -21,7 +21,8 @@ from callfs.metadata.system_attributes import LINEAGE, RESTORED, RETAINED
 from callfs.model import HISTORY_ID, Inode
 
 _KEPT_ATTRIBUTES = (ACCESS_ATTRIBUTE, LINEAGE, RESTORED)
-_NO_NAME = "?"
+NO_NAME = "?"
+"""The name of an erased entry."""
 
 
 class Cause(enum.Enum):
@@ -54,15 +55,18 @@ TRACE_ENDS = RecordKind("trace-end", str)
 """The name of each trace, named by its expiry in 16 hex digits and its version."""
 
 
-def add_trace(cause: Cause, at: int, inode: Inode, retained: Retained) -> tuple[DropRecords | SetRecord, ...]:
+def add_trace(
+    cause: Cause, at: int, inode: Inode, retained: Retained, size: int | None = None
+) -> tuple[DropRecords | SetRecord, ...]:
     """
     Return the effects that record a trace.
 
     :param retained: where and when the inode left its path. The trace ends at its ``expires_at``.
+    :param size: the size, if the inode has no blob.
     """
     headers = with_explicit_periods(inode).headers or {}
     if cause is Cause.ERASED:
-        retained = replace(retained, path=paths.join(paths.parent(retained.path), _NO_NAME))
+        retained = replace(retained, path=paths.join(paths.parent(retained.path), NO_NAME))
     kept = {name: headers[name] for name in _KEPT_ATTRIBUTES if name in headers}
     version = version_of(inode.id, retained.at)
     entry = replace(
@@ -74,7 +78,7 @@ def add_trace(cause: Cause, at: int, inode: Inode, retained: Retained) -> tuple[
         blob=None,
         headers=kept | {RETAINED: retained.encode()},
     )
-    records = _records(Trace(cause, at, entry, inode.size))
+    records = _records(Trace(cause, at, entry, inode.size if size is None else size))
     # An inode can leave twice within one tick of the clock.
     return (*(DropRecords(*key_range(record.key)) for record in records), *records)
 

@@ -31,6 +31,7 @@ from callfs.metadata.decisions.placement.relocate import new_blob_ids
 from callfs.metadata.decisions.root_values import locks_in
 from callfs.metadata.decisions.tree.purge import MAX_DEPTH
 from callfs.metadata.features import LATEST_RULES
+from callfs.metadata.history.items import item_path
 from callfs.metadata.records import Row, SetRecord, key_range
 from callfs.metadata.redis.records import (
     decode_reply,
@@ -207,7 +208,9 @@ def initial_queries(command: Command[object]) -> tuple[FactQuery, ...]:
         case TakeApart():
             return (removed_query(REMOVED_INODE_ID, command.limit),)
         case Purge():
-            return tuple(("chain", path) for path in dict.fromkeys((*command.paths, *command.locks())))
+            return tuple(
+                ("chain", path) for path in dict.fromkeys((*command.paths, *map(item_path, command.paths)))
+            )
         case WriteRecords():
             keys = [each.key for each in command.writes if isinstance(each, SetRecord)]
             return tuple(("records", *key_range(key), "1") for key in keys)

@@ -44,7 +44,8 @@ _DOWNLOAD = Parameter("download", "With version: adds Content-Disposition: attac
 _KIND = Parameter("kind", f"List only these comma-separated kinds: {', '.join(_KINDS)}.", is_reserved=False)
 _TO = Parameter("to", "Required. An RFC 3339 time or UTC date in the past.", is_reserved=False)
 _DRY_RUN = Parameter("dry_run", "Change nothing, and report the steps.", bool, is_reserved=False)
-_READ_PARAMETERS = (_VERSION, _DOWNLOAD, _RECURSIVE, _KIND, LIMIT, CURSOR)
+_PURGED_CURSOR = Parameter("purged_cursor", "List only the next page of the losses.", is_reserved=False)
+_READ_PARAMETERS = (_VERSION, _DOWNLOAD, _RECURSIVE, _KIND, LIMIT, CURSOR, _PURGED_CURSOR)
 _PURGE_PARAMETERS = (_VERSION, _RECURSIVE, CURSOR)
 _ROLLBACK_PARAMETERS = (_TO, _DRY_RUN, CURSOR)
 _NextCursor = Annotated[Cursor, Meta(description="Present if more follows, even after an empty page.")]
@@ -92,13 +93,34 @@ class HistoryItem(Entry, frozen=True, kw_only=True):
     partial: bool
 
 
+class Loss(Struct):
+    """
+    An item, or an entry of a deleted tree, that was purged before it expired.
+
+    :param path: the path that it had. The name ? stands for files that were purged for a full metadata store.
+    """
+
+    path: str
+    type: Literal["file", "directory"]
+    size: Count
+    kind: Annotated[str, documented(enum=list(_KINDS))]
+    retained_at: DateTime
+    purged_at: DateTime
+
+
 class HistoryPage(Struct):
-    """:param count: the number of items in this page."""
+    """
+    :param count: the number of items in this page.
+    :param purged: in the first page of items: the losses of every kind, until they would have expired.
+    :param next_purged_cursor: present if more losses may follow. Pass it as purged_cursor.
+    """
 
     path: str
     count: int
     items: Sequence[Annotated[Any, any_of(HistoryItem, Entry)]]
     next_cursor: _NextCursor | UnsetType = UNSET
+    purged: Sequence[Loss] | UnsetType = UNSET
+    next_purged_cursor: Cursor | UnsetType = UNSET
 
 
 class Purged(Struct):
@@ -177,6 +199,11 @@ class HistoryResource:
         """
         recursive, kinds, as_attachment = _RECURSIVE.of(request), _KIND.of(request), _DOWNLOAD.of(request)
         version = _version(_VERSION.of(request))
+        if (purged_cursor := _PURGED_CURSOR.of(request)) is not None:
+            if version is not None or _cursor(request) is not None:
+                raise BadRequest("purged_cursor can't be combined with version or cursor")
+            listing = await self._with_losses(request, _page(request, (), None), purged_cursor)
+            return json_response(request, listing, headers=NO_STORE)
         if version is None:
             page = await self._history.list(
                 request.principal,
@@ -186,14 +213,31 @@ class HistoryResource:
                 _cursor(request),
                 LIMIT.of(request) or DEFAULT_LIMIT,
             )
-            items = [self._item(item) for item in page.items]
-            return json_response(request, _page(request, items, page.cursor), headers=NO_STORE)
+            listing = _page(request, [self._item(item) for item in page.items], page.cursor)
+            if _cursor(request) is None:
+                listing = await self._with_losses(request, listing, None)
+            return json_response(request, listing, headers=NO_STORE)
         if recursive or kinds is not None:
             raise BadRequest("recursive and kind apply only without version")
         inode = (await self._history.find(request.principal, request.path, version)).inode
         if inode.is_directory:
             return await self._entries(request, inode, version)
         return await self._content(request, _uncacheable(inode), version, as_attachment)
+
+    async def _with_losses(self, request: Request, page: HistoryPage, cursor: str | None) -> HistoryPage:
+        found, cursor = await self._history.losses(request.principal, request.path, _RECURSIVE.of(request), cursor)
+        losses = [
+            Loss(
+                item.path,
+                "directory" if item.inode.is_directory else "file",
+                trace.size,
+                item.retained.kind.value,
+                rfc3339(item.retained.at),
+                rfc3339(trace.at),
+            )
+            for trace, item in found
+        ]
+        return replace(page, purged=losses, next_purged_cursor=cursor or UNSET)
 
     async def _entries(self, request: Request, directory: Inode, version: str) -> Response:
         page = await self._history.children(

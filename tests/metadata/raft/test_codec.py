@@ -46,7 +46,7 @@ from callfs.model import (
 )
 from tests.support.commands import Commands
 
-WIRE_FORMAT = "a3019195c7e9c1fb0b8b3885f5e9f9fc686736b93dfd3cc1df9fba728a2c935c"
+WIRE_FORMAT = "7d1dacafae003f7793ad9acab33c9330cdab74f15a827ef22b8e4fc54a719622"
 """
 Of all kinds and their fields. When it changes, commands in the logs of older nodes mean something else, or can't be
 read. A new command declares ``since``. A new field is omitted while it is unused, and is otherwise reported by

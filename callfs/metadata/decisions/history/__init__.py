@@ -5,4 +5,5 @@ Decisions about the history; see :mod:`callfs.metadata.history`.
 - ``protection``: the rules that keep content inside a protected directory
 - ``versions``: how writes, removals and restores in a versioned bucket add versions and markers
 - ``purge``: destroys items
+- ``losses``: records what is destroyed before it expires
 """

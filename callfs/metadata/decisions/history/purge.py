@@ -12,6 +12,7 @@ from callfs.metadata.buckets.versioning import drop_version
 from callfs.metadata.commands import MAX_PURGE_PATHS, Destroyed, PostponeExpiry, Purge, PurgeReason
 from callfs.metadata.decisions.effects import ChangeInode, Decision, DetachTree, Effect, RemoveInode, Retention
 from callfs.metadata.decisions.facts import Facts
+from callfs.metadata.decisions.history.losses import trace_purge
 from callfs.metadata.decisions.tree import changes
 from callfs.metadata.decisions.tree.foreign_entries import ForeignEntries
 from callfs.metadata.feed import ChangeKind
@@ -53,7 +54,7 @@ def purge(command: Purge, facts: Facts) -> Decision:
     for item in partial.values():
         effects += update_item(item, replace(retained_of(item), is_partial=True))
     result = Destroyed(tuple(chain[-1].path for chain in chains), sum(chain[-1].size for chain in chains))
-    return Decision(result, (*removals, *effects, *entries.effects()))
+    return Decision(result, (*removals, *effects, *entries.effects(), *trace_purge(command, chains, facts)))
 
 
 def _permitted_chains(command: Purge, facts: Facts) -> list[Sequence[Inode]]:

@@ -167,6 +167,27 @@ def retained_at(chain: Sequence[Inode], kind: Kind, at: int, user: str, expires_
     return Retained(inode.path, kind, at, user, expires_at, inode.id, ids, _closed(ancestors))
 
 
+def retained_inside(hidden: Sequence[Inode]) -> Retained:
+    """
+    Return the description that an entry of a retained tree would have if it had been retained by itself.
+
+    :param hidden: the item, followed by the inodes down to the entry.
+    """
+    retained, (*inner, inode) = retained_of(hidden[0]), hidden
+    if not inner:
+        return retained
+    depths = enumerate(inner, paths.depth(retained.path))
+    closed = [(depth, each.owner) for depth, each in depths if not each.mode & OTHERS_MAY_READ]
+    return replace(
+        retained,
+        path=retained.path + inode.path.removeprefix(hidden[0].path),
+        file_id=inode.id,
+        ancestor_ids=(*retained.ancestor_ids, *(each.id for each in inner))[:_MAX_ANCESTORS],
+        closed=(*retained.closed, *closed),
+        is_partial=False,
+    )
+
+
 def _closed(ancestors: Sequence[Inode]) -> tuple[tuple[int, str], ...]:
     """Return the closed ancestors. Of those that are too deep to be recorded, one per owner is enough."""
     found: list[tuple[int, str]] = []

@@ -18,6 +18,7 @@ from callfs.metadata.decisions.effects import (
     TouchDirectory,
 )
 from callfs.metadata.decisions.facts import Facts, FactsForRules1
+from callfs.metadata.decisions.history.losses import trace_removal
 from callfs.metadata.decisions.history.protection import (
     check_guards_no_versions,
     check_not_protected,
@@ -66,6 +67,7 @@ def remove(command: Remove, facts: Facts, deletes_version: bool = False) -> Deci
     if item is None:
         effects += _removal_effects(command, inode, descendants, facts)
         effects += changes.record(facts, ChangeKind.DELETE, at, user, (inode, ancestors), None)
+        effects += trace_removal(facts, at, user, chain) if command.permanent is True else ()
     effects += (TouchDirectory(ancestors[-1].id, at), *entries.effects(), *end_locks(facts, inode))
     return Decision(Removed(descendants + 1, item, marker.id if marker else None), (*effects, *marking))
 

@@ -41,6 +41,36 @@ function useManages(me) {
   return (item) => me.level === "manage" && (me.is_admin || (item.owner === me.user && !me.is_restricted) || isGranted(item));
 }
 
+const MAX_LOSSES = 1000;
+
+async function loadLosses(scope, signal) {
+  const losses = [];
+  let cursor;
+  do {
+    const page = await get(urlOf(scope, { recursive: true, limit: 1, purged_cursor: cursor }, "history"), signal);
+    losses.push(...(page.purged ?? []));
+    cursor = page.next_purged_cursor;
+  } while (cursor && losses.length < MAX_LOSSES);
+  return { losses, isPartial: Boolean(cursor) };
+}
+
+/** The items that were purged before they expired. */
+function Losses({ scope }) {
+  const { losses = [], isPartial } = useLoad((signal) => loadLosses(scope, signal), [scope]).data ?? {};
+  const columns = [
+    ["Path", (loss) => html`<bdi>${loss.path}</bdi>`],
+    ["Size", (loss) => (isFolder(loss) ? "Folder" : sizeText(loss.size))],
+    ["Deleted or overwritten", (loss) => dateText(loss.retained_at, true)],
+    ["Purged", (loss) => dateText(loss.purged_at, true)],
+  ];
+  return losses.length > 0 && html`
+    <details>
+      <summary>${isPartial && "At least "}${countText(losses.length, "item")} purged early. Only a backup can restore them.</summary>
+      <${Table} label="Purged items" columns=${columns} rows=${losses} keyOf=${(loss) => loss.path + loss.retained_at} />
+    </details>
+  `;
+}
+
 export function TrashPage({ me, path, query: { version } }) {
   useTitle("Trash");
   const scope = path === "/" ? me.path : path;
@@ -77,6 +107,7 @@ export function TrashPage({ me, path, query: { version } }) {
     return html`
       <${Table} label="Deleted items" columns=${columns} rows=${rows} keyOf=${(item) => item.path + item.version} empty=${empty} />
       ${rows.length > 0 && html`<p class="hint">${countText(rows.length, "item")}</p>`}
+      ${!version && rows.some((item) => !item.firm) && html`<p class="hint">Items can be purged sooner if a disk or a quota fills up.</p>`}
     `;
   }
   function narrow(event) {
@@ -91,6 +122,7 @@ export function TrashPage({ me, path, query: { version } }) {
           <${Field} key=${scope} label="Deleted from this folder and its subfolders" name="folder" initial=${scope} />
           <button>Show</button>
         </form>
+        <${Losses} scope=${scope} />
       `}
       <${Loaded} result=${result}>${table}<//>
       ${result.more}

@@ -1,0 +1,34 @@
+"""The totals of recent early purges, for the status. Their transactions update them, so no purge is missed."""
+
+from __future__ import annotations
+
+import msgspec
+
+from callfs.metadata.history.policy import SECOND
+from callfs.metadata.records import RecordKind
+
+FRESH_PERIOD = 86_400 * SECOND
+"""How long history counts as fresh."""
+REPORT_PERIOD = 3 * 86_400 * SECOND
+"""How long a purge is reported. The totals start over after this long without one."""
+
+LOST = "lost"
+"""The name for content that was purged because it is lost. The other names are the shortages."""
+
+
+class EarlyPurges(msgspec.Struct, frozen=True):
+    """
+    The files that were purged for one reason from ``first_at`` to ``last_at``.
+
+    :param fresh_at: the time of the last purge that took fresh history, or 0.
+    """
+
+    first_at: int
+    last_at: int = 0
+    fresh_at: int = 0
+    files: int = 0
+    bytes: int = 0
+
+
+EARLY_PURGES = RecordKind("job/purged", EarlyPurges)
+"""They are named by the reason."""
