@@ -7,10 +7,13 @@ does not gain administrator permissions later.
 
 from __future__ import annotations
 
+from itertools import takewhile
+
 from msgspec.structs import replace
 
 from callfs.fs.context import FileContext
 from callfs.fs.read import MAX_LOOKUP_ATTEMPTS
+from callfs.grants import USER, settings_of
 from callfs.model import (
     ROOT_USER,
     SHORT_LINK_SECONDS,
@@ -22,7 +25,7 @@ from callfs.model import (
     LinkTerms,
     Principal,
 )
-from callfs.paths import is_reachable
+from callfs.paths import ROOT, is_reachable, parent
 from callfs.permissions import OTHERS_MAY_READ, Access
 from callfs.storage.context import microseconds
 
@@ -40,6 +43,22 @@ def without_admin(principal: Principal) -> Principal:
 def is_foreign_private(creator: Principal, inode: Inode) -> bool:
     """Return whether an entry is private to another user than a link's creator."""
     return not inode.mode & OTHERS_MAY_READ and inode.owner != creator.user
+
+
+async def may_have_become_private(context: FileContext, creator: Principal, target: Inode, since: int) -> bool:
+    """
+    Return whether another user may have made an administrator's target private after it was linked.
+
+    A link to something that was private already is deliberate. Links do not record that, so any later change of
+    the private entry counts. An entry that is shared does not, and neither does a home above the target.
+    """
+    if not (creator.is_admin or creator.is_limited_admin) or not context.metadata.enforces_mode:
+        return False
+    if not settings_of(target).grants.keys() <= {USER + target.owner}:
+        return False
+    ancestors = await context.metadata.get_chain(parent(target.path)) if target.path != ROOT else ()
+    unshared = takewhile(lambda each: not settings_of(each).grants, reversed(ancestors))
+    return any(is_foreign_private(creator, each) and each.ctime > since for each in (target, *unshared))
 
 
 async def creator_of(context: FileContext, link: Link) -> Principal | None:

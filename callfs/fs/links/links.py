@@ -7,11 +7,17 @@ import msgspec
 from callfs.backends.interfaces import ILazyReader
 from callfs.errors import LinkExpired, LinkNotFound, LinkUsed, PermissionDenied
 from callfs.fs.context import FileContext
-from callfs.fs.links.creator import as_seen_by, creator_of, is_foreign_private, is_lasting, linkable, without_admin
+from callfs.fs.links.creator import (
+    as_seen_by,
+    creator_of,
+    is_lasting,
+    linkable,
+    may_have_become_private,
+    without_admin,
+)
 from callfs.fs.links.tokens import NOT_FOUND, LinkTokens, parse_token, token_hash
 from callfs.fs.read import open_with_retry, stat
 from callfs.fs.types import FoundLink, IssuedLink, OpenFile
-from callfs.grants import USER, settings_of
 from callfs.metadata.accounts import is_session
 from callfs.metadata.commands import ConsumeLink, IssueLink
 from callfs.metadata.interfaces import StoredFile
@@ -95,9 +101,7 @@ async def authorize(context: FileContext, link: Link, inode: Inode) -> tuple[Pri
     readable = None if creator is None else await linkable(context, creator, inode, link.terms, lasting)
     if creator is None or readable is None:
         raise LinkNotFound(NOT_FOUND)
-    # An administrator may link what only its owner can read. If it has changed since, it may have been public then.
-    is_unshared = settings_of(readable).grants.keys() <= {USER + readable.owner}
-    if is_foreign_private(creator, readable) and is_unshared and readable.ctime > link.created_at:
+    if await may_have_become_private(context, creator, readable, link.created_at):
         raise LinkNotFound(NOT_FOUND)
     return without_admin(creator) if link.terms.kind is LinkKind.UPLOAD else creator, readable
 

@@ -108,11 +108,14 @@ def test_a_link_omits_other_users_private_entries(run, team, daemon):
     for name in ("photo", "album/photo"):
         team.ann.write(f"{team.share}/{name}", b"photo")
     team.admin.write(f"{team.share}/own", b"own", private=True)
-    whole, photo, album = (link(run, team.share + name) for name in ("", "/photo", "/album"))
-    stranger, targets = daemon.client(None), (f"{whole}/photo", f"{whole}/album/photo", photo, f"{album}/photo")
-    assert [stranger.request("GET", each).status for each in targets] == [200] * 4
+    whole, photo, album, inner = (link(run, team.share + name) for name in ("", "/photo", "/album", "/album/photo"))
+    stranger, targets = (
+        daemon.client(None),
+        (f"{whole}/photo", f"{whole}/album/photo", photo, f"{album}/photo", inner),
+    )
+    assert [stranger.request("GET", each).status for each in targets] == [200] * 5
     run("chmod", "o-r", f"{team.share}/photo", f"{team.share}/album", user="ann")
-    assert [stranger.request("GET", each).status for each in targets] == [404] * 4
+    assert [stranger.request("GET", each).status for each in targets] == [404] * 5
     listing = stranger.request("GET", f"{whole}/").body
     assert (b"docs" in listing, b"photo" in listing, b"album" in listing) == (True, False, False)
     archive = zipfile.ZipFile(io.BytesIO(stranger.request("GET", f"{whole}/?archive=zip").body))
