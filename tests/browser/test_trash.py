@@ -1,10 +1,12 @@
 """Undo, the trash and versions in the web UI."""
 
 import secrets
+import ssl
 
 import pytest
 from playwright.sync_api import expect
 
+from callfs.client import Client
 from tests.support.accessibility import assert_accessible
 from tests.support.browser import PHONE, button, dialog, entry, select, sign_in
 from tests.support.waiting import eventually
@@ -87,11 +89,13 @@ def test_trash(page, alice, home):
 
 def test_purged_items_are_named(page, daemon, admin):
     name = f"full-{secrets.token_hex(4)}"
-    user = daemon.client()
-    user.key = admin.add_user(name, quota={"files": 1}).key
-    for number in range(3):
-        user.delete(user.stored(f"/home/{name}/{number}.txt"))
-    admin.grant(f"/home/{name}", "user:alice", "write")
+    key = admin.add_user(name, quota={"files": 1}).key
+    admin.set_policy(f"/home/{name}", history={"keep": WEEK})
+    with Client(daemon.origin, key, tls=ssl.create_default_context(cafile=daemon.cert_path)) as user:
+        for number in range(3):
+            user.write(f"/home/{name}/{number}.txt", b"")
+            user.remove(f"/home/{name}/{number}.txt")
+    admin.set_grants(f"/home/{name}", {"user:alice": "write"})
     eventually(lambda: list(admin.losses(f"/home/{name}", recursive=True)), within_seconds=30)
     open_trash(page, f"/home/{name}")
     page.get_by_text("1 item purged early").click()

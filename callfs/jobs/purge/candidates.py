@@ -299,9 +299,8 @@ class Candidates:
                 after = name(item.path)
                 if retained_of(item).at > until_at:
                     return
-                if self._select is not None and not await self._select(item):
-                    scan.positions[after] = _FINISHED
-                async for page in self._descendants(item, scan.positions.get(after, "")):
+                counts = self._select is None or await self._select(item)
+                async for page in self._descendants(item, scan.positions.get(after, "") if counts else _FINISHED):
                     for inode, shared in await self._with_shared(page):
                         size = await self._weigh_descendant(inode)
                         scan.positions[after] = inode.path
@@ -312,7 +311,7 @@ class Candidates:
                 else:
                     scan.positions[after] = _FINISHED
                 if is_new:
-                    yield scan.add(item, _FINISHED, item, self._weigh(item), item_shared)
+                    yield scan.add(item, _FINISHED, item, self._weigh(item) if counts else 0, item_shared)
 
     async def _with_shared(self, page: Sequence[Inode]) -> Iterable[tuple[Inode, int]]:
         return zip(page, await self._timed(partial(self._find_shared, page)), strict=True)

@@ -10,7 +10,7 @@ import anycrc
 import pytest
 
 from tests.acceptance.test_permission_levels import call
-from tests.support.s3_api import error_of, new_bucket, refused
+from tests.support.s3_api import error_of, new_bucket, refused, s3_client
 
 LARGE = os.urandom(700_000)
 SIZES = pytest.mark.parametrize("data", [b"small", LARGE], ids=["small", "large"])
@@ -406,3 +406,18 @@ def test_quotas_apply(s3, carol, bucket):
     call(carol, "PATCH", f"/v1/policy/{bucket}", quota={"bytes": 100})
     with refused(403, "QuotaExceeded"):
         s3.put_object(Bucket=bucket, Key="key", Body=bytes(101))
+
+
+def test_fresh_history_is_protected(start_s3):
+    daemon = start_s3({"metadata_store": {"initial_keep": "7d"}, "limits": {"protect_fresh_history": True}})
+    call(daemon.client("carol"), "PATCH", "/v1/users/alice", quota={"bytes": 100})
+    s3 = s3_client(daemon)
+    s3.create_bucket(Bucket="bucket")
+    for _ in range(2):
+        s3.put_object(Bucket="bucket", Key="key", Body=bytes(100))
+        s3.delete_object(Bucket="bucket", Key="key")
+    upload = s3.create_multipart_upload(Bucket="bucket", Key="key")["UploadId"]
+    with refused(403, "QuotaExceeded"):
+        s3.put_object(Bucket="bucket", Key="key", Body=b"x")
+    with refused(403, "QuotaExceeded"):
+        s3.upload_part(Bucket="bucket", Key="key", UploadId=upload, PartNumber=1, Body=b"x")
