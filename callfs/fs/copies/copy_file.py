@@ -20,7 +20,7 @@ from callfs.metadata.storage.layout import location_of
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.metadata.system_attributes import of_content
 from callfs.model import FILE_MODE, BlobRef, Inode, Principal
-from callfs.permissions import PRIVATE_FILE_MODE, is_copy_private
+from callfs.permissions import OTHERS_MAY_READ, PRIVATE_FILE_MODE, is_copy_private
 from callfs.storage.content.read import require_blob
 from callfs.storage.discard import discard
 from callfs.storage.marks import log_corrupt
@@ -78,7 +78,8 @@ async def _copy_natively(context: FileContext, inode: Inode, locations: Collecti
 
 
 async def _spec_of_copy(context: FileContext, source: Inode, path: str, spec: WriteSpec, share: bool) -> WriteSpec:
-    mode = source.mode & (PRIVATE_FILE_MODE if await must_be_private(context, source, path, share) else FILE_MODE)
+    is_exposing = source.mode & OTHERS_MAY_READ and await must_be_private(context, source, path, share)
+    mode = source.mode & (PRIVATE_FILE_MODE if is_exposing else FILE_MODE)
     return replace(
         spec,
         size=source.size,
