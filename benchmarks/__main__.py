@@ -54,6 +54,7 @@ _BENCHMARKS: Mapping[str, Callable[[Path, Scale], Iterator[Figure]]] = {
     "du": usage.measure,
     "grants": grants.measure,
     "trash": history.measure_trees,
+    "rename": history.measure_renames,
     "purge": history.measure_purges,
     "memory": memory.measure,
     "import": importing.measure,

@@ -1,4 +1,4 @@
-"""Measures what the history costs: deleting and restoring trees, and large purges."""
+"""Measures what the history costs: deleting, restoring and renaming trees, and large purges."""
 
 from __future__ import annotations
 
@@ -51,6 +51,36 @@ def measure_trees(directory: Path, scale: Scale) -> Iterator[Figure]:
         times = interleave_pair(scale.load_rounds, partial(milliseconds, "/0"), partial(milliseconds, "/few"))
         assert client.usage("/0").files == many
     yield compare(f"delete and restore {many:,} files, vs. {_FEW}", times, "ms", "fewer")
+
+
+def measure_renames(directory: Path, scale: Scale) -> Iterator[Figure]:
+    """Compare renaming a directory that has many versions with one that has a few, on one node."""
+    with (
+        daemon(directory / "node", {"backend": _INLINE}) as (node, _),
+        Client(node.origin, node.keys[USER]) as client,
+    ):
+        load, many = LoadGenerator(node), 0
+        _prepare_overwrites(load, "many")
+        while many < scale.directory_entries:
+            load.overwrite("many", 10 * _SECONDS)
+            with contextlib.closing(sqlite3.connect(f"file:{node.database}?mode=ro", uri=True)) as connection:
+                [(many,)] = connection.execute("SELECT count(*) FROM records WHERE key GLOB 'history//many/*'")
+        client.write("/few/file", b"x")
+        client.set_policy("/few", history={"keep": _KEEP, "overwrites": True})
+        for _ in range(_FEW):
+            client.write("/few/file", b"x")
+
+        def milliseconds(path: str) -> float:
+            began = time.perf_counter()
+            for _ in range(_REPEATS):
+                client.move(path, path + "-renamed")
+                client.move(path + "-renamed", path)
+            return (time.perf_counter() - began) * 1000 / (2 * _REPEATS)
+
+        times = interleave_pair(scale.load_rounds, partial(milliseconds, "/many"), partial(milliseconds, "/few"))
+        client.move("/many", "/moved")
+        assert next(client.history("/moved", recursive=True)).entry.path.startswith("/moved/")
+    yield compare(f"rename a directory with {many:,} versions, vs. {_FEW}", times, "ms", "fewer")
 
 
 def measure_purges(directory: Path, scale: Scale) -> Iterator[Figure]:

@@ -109,12 +109,14 @@ class RollbackStep:
     One restore of a rollback.
 
     :ivar problem: why the entry is not, or not completely, as it was. ``None`` means success.
+    :ivar is_move: whether the entry was moved back to the path.
     """
 
     path: str
     is_directory: bool
     version: str | None
     problem: str | None
+    is_move: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -216,6 +218,7 @@ class HistoryMethods(BaseClient, ABC):
         to: datetime,
         *,
         dry_run: bool = False,
+        renames: bool = False,
         on_step: Callable[[RollbackStep], object] | None = None,
     ) -> Rollback:
         """
@@ -225,10 +228,11 @@ class HistoryMethods(BaseClient, ABC):
 
         :param to: a timezone-aware time in the past.
         :param dry_run: whether to only report the steps.
+        :param renames: whether to also undo the renames and moves within the path. Otherwise they are problems.
         :param on_step: called with each step as soon as the server has reported it.
         """
         steps, newer, warnings = list[RollbackStep](), 0, dict[str, None]()
-        query = _query(to=time_text(to, "to"), dry_run=dry_run)
+        query = _query(to=time_text(to, "to"), dry_run=dry_run, renames=renames)
         for page in self._batches("POST", _target(_ROLLBACK, path), query, repeatable=dry_run):
             for step in map(_parse_step, page["steps"]):
                 steps.append(step)
@@ -300,4 +304,5 @@ def _parse_step(step: Mapping[str, Any]) -> RollbackStep:
         is_directory=step["type"] == "directory",
         version=step["version"],
         problem=step["problem"],
+        is_move=step.get("moved", False),
     )

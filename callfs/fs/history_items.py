@@ -1,36 +1,42 @@
-"""Finds the unexpired items of the history that a principal may see."""
+"""Finds the unexpired items and traces of the history that a principal may see."""
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Iterable, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
+from functools import partial
+from typing import TypeVar
 
 from msgspec.structs import replace
 
 from callfs import paths
 from callfs.errors import FileNotFound
-from callfs.metadata.history.access import access_to_item, former_chain
+from callfs.fs.prefetch import Prefetched
+from callfs.metadata.history.access import ItemAccess, access_to_item
 from callfs.metadata.history.items import (
     BY_PATH,
     FIRM_PATH,
     HIDDEN_DIRECTORIES,
     HISTORY_KINDS,
     ITEM_DEPTH,
+    Kind,
     Retained,
     index_name,
     is_version,
     item_path,
     retained_of,
 )
+from callfs.metadata.history.lineage import ARRIVALS, MAX_FORMER_PATHS, known_paths, lineage_of
 from callfs.metadata.history.periods import with_inherited_gaps
+from callfs.metadata.history.places import Place, locate, newest_file
 from callfs.metadata.history.traces import TRACES, Trace
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.metadata.records import truncated
-from callfs.model import ROOT_INODE, Inode, Principal
-from callfs.permissions import Access
+from callfs.metadata.records import RecordKind, Stored, truncated
+from callfs.model import Inode, Principal
 
 Position = tuple[str, ...]
+V = TypeVar("V")
 
 _PAGE_SIZE = 200
 _AT, _BELOW = "at", "below"
@@ -41,7 +47,7 @@ class Item:
     """
     A retained file or tree, or an entry inside a retained tree.
 
-    :param inode: the inode, with its former path.
+    :param inode: the inode, with the path under which it was found.
     :param retained: how it, or the tree around it, was retained.
     """
 
@@ -57,7 +63,7 @@ class Item:
 
     @property
     def path(self) -> str:
-        """The former path."""
+        """The path under which it was found. That is its current place, unless a former path was requested."""
         return self.inode.path
 
     @property
@@ -70,93 +76,199 @@ class Item:
         """Whether nobody may purge it before it expires."""
         return paths.is_within(self.hidden_path, FIRM_PATH)
 
+    @property
+    def is_top(self) -> bool:
+        """Whether it is a whole item, and not an entry in one."""
+        return paths.depth(self.hidden_path) == ITEM_DEPTH
+
+
+@dataclass(frozen=True)
+class FoundItem(Item):
+    """
+    An item with its place.
+
+    :param access: the principal's access, or ``None`` if they may not see it.
+    """
+
+    place: Place
+    access: ItemAccess | None
+
+    def at(self, path: str) -> FoundItem:
+        """Return the item under another of its paths."""
+        return FoundItem(replace(self.inode, path=path), self.hidden_path, self.retained, self.place, self.access)
+
 
 class ItemReader:
-    """One principal's view of the history. It caches permissions, so it serves only one request."""
+    """
+    One principal's view of the history. It caches the tree and its permissions, so it serves only one request.
+
+    An item is found under its current path, and under the one that it had when it was retained.
+    """
 
     def __init__(self, metadata: IMetadataStore, principal: Principal, now: int) -> None:
         self._metadata = metadata
         self._principal = principal
         self._now = now
-        self._chains: dict[str, Sequence[Inode]] = {}
+        self._facts = Prefetched(metadata)
         self._first_pages: dict[str, list[Inode]] = {}
 
-    async def find(self, path: str, version: str) -> tuple[Item, Access]:
+    def forget(self, trees: bool = True) -> None:
         """
-        Return a version of a path as it is stored now, and the access to it.
+        Empty the caches after a change.
+
+        :param trees: false if no directory has entered or left the history.
+        """
+        self._facts.forget()
+        if trees:
+            self._first_pages.clear()
+
+    async def find(self, path: str, version: str) -> FoundItem:
+        """
+        Return a version of a path as it is stored now.
 
         :raises callfs.errors.FileNotFound: there is none that the principal may see.
         """
         for directory in HIDDEN_DIRECTORIES if is_version(version) else ():
             top = await self._metadata.get(paths.join(directory, version))
-            if top is not None and (found := await self._judge(top, path)) is not None:
-                return found
+            if top is None or (whole := await self._entry(top, "")) is None:
+                continue
+            for base in dict.fromkeys(self._paths_of(whole)):
+                item = await self._entry(top, path[len(base) :]) if paths.is_within(path, base) else None
+                if item is not None and item.access is not None:
+                    return item.at(path)
         raise FileNotFound(f"the history of {path} has no version {version[:32]!r}; it may have expired")
 
-    async def inside(self, item: Item, path: str) -> Item | None:
-        """Return the entry of a retained tree that had a path."""
-        top = await self._metadata.get(item_path(item.hidden_path))
-        return None if top is None else await self._visible(top, path)
+    async def at_hidden_path(self, hidden_path: str) -> FoundItem | None:
+        """Return the item or the entry of a retained tree that has a hidden path, if it is visible."""
+        top = await self._metadata.get(item_path(hidden_path))
+        item = None if top is None else await self._entry(top, hidden_path[len(top.path) :])
+        return None if item is None or item.access is None else item
+
+    async def newest_file(self, item: Item) -> Inode | None:
+        """Return the newest file of an item's document, with its actual path, unless it is gone."""
+        return await self._facts.run(partial(newest_file, self._facts, item.inode, item.retained.file_id))
 
     async def scan(
-        self, path: str, recursive: bool, after: Position = ()
-    ) -> AsyncGenerator[tuple[Position, Item | None], None]:
+        self, path: str, recursive: bool, after: Position = (), with_hidden: bool = False
+    ) -> AsyncGenerator[tuple[Position, FoundItem | None], None]:
         """
         Yield each position with its item, if that is visible.
 
         The path's own versions come first, newest first. With ``recursive``, those of the paths below it follow, in
-        the same form and with each directory before its entries.
+        the order of the paths that they had when they were retained.
+
+        :param with_hidden: whether to include the items below the path that the principal may not see.
         """
         part, last = after or (_AT, "")
         if part == _AT:
-            async with aclosing(self._tops(path, last)) as tops:
-                async for top in tops:
-                    yield (_AT, paths.name(top.path)), await self._visible(top, path)
+            async with aclosing(self._tops(path, (), last)) as tops:
+                async for top, relative in tops:
+                    yield (_AT, paths.name(top.path)), await self._version_of(path, top, relative)
             last = ""
-        prefix = truncated(paths.subtree_start(path))
-        while recursive and (page := await BY_PATH.read_page(self._metadata, prefix, last or None, _PAGE_SIZE)):
-            for record in page:
-                former, last = retained_of(record.value).path, record.name
-                is_below = former != path and paths.is_within(former, path)  # long paths share their prefix
-                yield (_BELOW, last), await self._visible(record.value, former) if is_below else None
+        async with aclosing(
+            self._records(BY_PATH, await self._prefixes_below(path) if recursive else (), last)
+        ) as below:
+            async for record in below:
+                item = await self._below(path, record.value)
+                yield (_BELOW, record.name), item if item and (item.access or with_hidden) else None
 
     async def traces(
-        self, path: str, recursive: bool, after: str = ""
-    ) -> AsyncGenerator[tuple[str, tuple[Trace, Item] | None], None]:
+        self, path: str, recursive: bool, after: str = "", with_hidden: bool = False
+    ) -> AsyncGenerator[tuple[str, tuple[Trace, FoundItem] | None], None]:
         """Yield the position of each trace at or below a path, with the trace and its entry if that is visible."""
-        async for record in TRACES.read_all(self._metadata, truncated(path)):
-            former = retained_of(record.value.entry).path
-            if record.name > after and (former == path or (recursive and paths.is_within(former, path))):
-                item = await self._visible(record.value.entry, former)
-                yield record.name, None if item is None else (record.value, item)
+        prefixes = [index_name(each) for each in known_paths(await self._chain(path), path)]
+        prefixes += await self._prefixes_below(path) if recursive else ()
+        async with aclosing(self._records(TRACES, prefixes, after)) as records:
+            async for record in records:
+                entry = record.value.entry
+                item = await self._below(path, entry) if recursive else None
+                if item is None and (item := await self._entry(entry, "")) is not None:
+                    item = item.at(path) if path in self._paths_of(item) else None
+                yield record.name, (record.value, item) if item and (item.access or with_hidden) else None
 
-    async def versions_since(self, path: str, at: int) -> AsyncGenerator[Item, None]:
-        """Yield the versions of a path that were retained after a time, newest first."""
-        async with aclosing(self._tops(path, "")) as tops:
-            async for top in tops:
+    async def versions_since(self, path: str, at: int, also: Sequence[str] = ()) -> AsyncGenerator[FoundItem, None]:
+        """
+        Yield the versions of a path that were retained after a time, newest first.
+
+        :param also: further paths under which some of them are known to be indexed.
+        """
+        async with aclosing(self._tops(path, also, "")) as tops:
+            async for top, relative in tops:
                 if retained_of(top).at <= at:
                     return
-                if (item := await self._visible(top, path)) is not None:
+                if (item := await self._version_of(path, top, relative)) is not None:
                     yield item
 
-    async def _tops(self, path: str, before_version: str) -> AsyncGenerator[Inode, None]:
-        """Yield the items at a path and at its ancestors, newest first."""
+    async def _version_of(self, path: str, top: Inode, relative: str) -> FoundItem | None:
+        item = await self._entry(top, relative)
+        return item.at(path) if item and item.access and path in self._paths_of(item) else None
+
+    async def _below(self, directory: str, top: Inode) -> FoundItem | None:
+        """Return an item under its best path within a directory, unless it is a version of the directory's path."""
+        item = await self._entry(top, "")
+        if item is None or directory in self._paths_of(item):
+            return None
+        return next((item.at(each) for each in self._paths_of(item) if paths.is_within(each, directory)), None)
+
+    def _paths_of(self, item: FoundItem) -> Sequence[str]:
+        # During a rolling upgrade, a restore accepts only the former path.
+        return item.place.all_paths if self._metadata.rules >= 4 else item.place.former_paths
+
+    async def _entry(self, top: Inode, relative: str) -> FoundItem | None:
+        """Return an unexpired item, or its entry at a relative path, whether or not the principal may see it."""
+        retained = retained_of(top)
+        if retained.kind not in HISTORY_KINDS or retained.expires_at <= self._now:
+            return None
+        hidden: Sequence[Inode] = (top,)
+        if relative:
+            hidden = (await self._metadata.get_chain(top.path + relative))[ITEM_DEPTH:] if top.is_directory else ()
+        if not hidden or hidden[-1].path != top.path + relative:
+            return None
+        place = await self._facts.run(partial(locate, self._facts, hidden))
+        inode = with_inherited_gaps(place.chain[-1], hidden[:-1])
+        return FoundItem(inode, hidden[-1].path, retained, place, access_to_item(self._principal, place))
+
+    async def _chain(self, path: str) -> Sequence[Inode]:
+        return await self._facts.run(partial(self._facts.chain, path))
+
+    async def _known_paths(self, path: str, also: Sequence[str], pages: dict[str, list[Inode]]) -> list[str]:
+        """Return the paths under which a path's history can be indexed, and add their first pages to ``pages``."""
+        found = list(dict.fromkeys((*known_paths(await self._chain(path), path), *also)))
+        for known in found:
+            for each in _with_ancestors(known):
+                if each not in pages:
+                    pages[each] = await self._page(each, "", may_cache=each != known)
+                # A deleted file or ancestor remembers its own former paths.
+                for top in pages[each] if len(found) < 2 * MAX_FORMER_PATHS else ():
+                    if (former := lineage_of(top).paths) and retained_of(top).kind is not Kind.OVERWRITTEN:
+                        found += [new for old in former if (new := old + known[len(each) :]) not in found]
+        return found
+
+    async def _tops(
+        self, path: str, also: Sequence[str], before_version: str
+    ) -> AsyncGenerator[tuple[Inode, str], None]:
+        """Yield the items that can be or contain a version of a path, newest first, with its path inside them."""
+        pages: dict[str, list[Inode]] = {}
+        inner = {
+            (each, known[len(each) :])
+            for known in await self._known_paths(path, also, pages)
+            for each in _with_ancestors(known)
+        }
         while True:
-            pages = [
-                await self._page(each, before_version, each != path) for each in (*paths.ancestors(path), path)
-            ]
+            if before_version:
+                pages = {each: await self._page(each, before_version, may_cache=False) for each in pages}
             # A full page ends the part of the merged sequence that is known.
-            last = max((paths.name(page[-1].path) for page in pages if len(page) == _PAGE_SIZE), default="")
-            for top in sorted((top for page in pages for top in page), key=_version_of, reverse=True):
-                if _version_of(top) >= last:
-                    yield top
+            last = max(
+                (paths.name(page[-1].path) for page in pages.values() if len(page) == _PAGE_SIZE), default=""
+            )
+            tops = [(top, relative) for each, relative in sorted(inner) for top in pages[each]]
+            for top, relative in sorted(tops, key=lambda each: paths.name(each[0].path), reverse=True):
+                if paths.name(top.path) >= last:
+                    yield top, relative
             if not (before_version := last):
                 return
 
     async def _page(self, path: str, before_version: str, may_cache: bool) -> list[Inode]:
-        if path == paths.ROOT:
-            return []
-        may_cache = may_cache and not before_version
         if may_cache and path in self._first_pages:
             return self._first_pages[path]
         after = index_name(path, before_version) if before_version else None
@@ -165,36 +277,37 @@ class ItemReader:
             self._first_pages[path] = page
         return page
 
-    async def _visible(self, top: Inode, path: str) -> Item | None:
-        found = await self._judge(top, path)
-        return None if found is None else found[0]
+    async def _prefixes_below(self, directory: str) -> list[str]:
+        """Return the prefixes of the indexes that can hold the history below a directory."""
+        trees, prefixes = set[str](), list[str]()
+        pending = [directory] if directory == paths.ROOT else await self._known_paths(directory, (), {})
+        while pending:
+            if not trees.isdisjoint((*paths.ancestors(tree := pending.pop()), tree)):
+                continue
+            trees.add(tree)
+            prefixes.append(prefix := truncated(paths.subtree_start(tree)))
+            if tree != paths.ROOT:
+                sources = [record.value[0] async for record in ARRIVALS.read_all(self._metadata, prefix)]
+                prefixes += map(index_name, sources)
+                pending += sources
+        return prefixes
 
-    async def _judge(self, top: Inode, path: str) -> tuple[Item, Access] | None:
-        """Return the item itself, or its entry that had a path, if the principal may see it."""
-        retained = retained_of(top)
-        is_available = retained.kind in HISTORY_KINDS and retained.expires_at > self._now
-        if not is_available or not paths.is_within(path, retained.path):
-            return None
-        hidden: Sequence[Inode] = (top,)
-        hidden_path = top.path + path.removeprefix(retained.path)
-        if hidden_path != top.path:
-            hidden = (await self._metadata.get_chain(hidden_path))[ITEM_DEPTH:] if top.is_directory else ()
-        if not hidden or hidden[-1].path != hidden_path:
-            return None
-        access = access_to_item(
-            self._principal, former_chain(await self._live(paths.parent(retained.path)), hidden)
-        )
-        if access is None:
-            return None
-        return Item(with_inherited_gaps(access.inode, hidden[:-1]), hidden_path, retained), access
-
-    async def _live(self, directory: str) -> Sequence[Inode]:
-        if self._principal.is_admin:
-            return (ROOT_INODE,)
-        if directory not in self._chains:
-            self._chains[directory] = await self._metadata.get_chain(directory)
-        return self._chains[directory]
+    async def _records(
+        self, kind: RecordKind[V], prefixes: Iterable[str], after: str
+    ) -> AsyncGenerator[Stored[V], None]:
+        """Yield the records that have one of some prefixes, in order and only once each."""
+        covering = None
+        for prefix in sorted(prefixes):
+            if (covering is None or not prefix.startswith(covering)) and after[: len(prefix)] <= prefix:
+                covering = prefix
+                while page := await kind.read_page(self._metadata, prefix, after or None, _PAGE_SIZE):
+                    for record in page:
+                        yield record
+                    after = page[-1].name
+                    if len(page) < _PAGE_SIZE:
+                        break
 
 
-def _version_of(top: Inode) -> str:
-    return paths.name(top.path)
+def _with_ancestors(path: str) -> list[str]:
+    """Return a path and its ancestors, without the root, which is never retained."""
+    return [each for each in (*paths.ancestors(path), path) if each != paths.ROOT]

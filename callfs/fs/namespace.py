@@ -7,10 +7,10 @@ The command validates it again when it is applied.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar, cast
+from typing import TypeVar, cast
 
 from msgspec import UNSET
 
@@ -20,6 +20,7 @@ from callfs.fs.context import FileContext, locked
 from callfs.fs.history_allowance import check_restore
 from callfs.fs.history_items import Item
 from callfs.fs.open_multipart import UnfinishedMultipart
+from callfs.fs.prefetch import Prefetched
 from callfs.fs.quotas import apply_with_usage
 from callfs.fs.relocation import Relocation, check_target
 from callfs.fs.types import MoveRequest
@@ -38,7 +39,7 @@ from callfs.metadata.decisions.namespace.rename import move as decide_move
 from callfs.metadata.decisions.tree.lookup import check_may_write, existing_entry
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.metadata.history.items import Kind, item_path
-from callfs.metadata.records import Row
+from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.rolling_upgrade import lower
 from callfs.model import Inode, Preconditions, Principal
 from callfs.paths import depth, is_hidden
@@ -178,50 +179,17 @@ async def apply_locked(context: FileContext, path: str, command: Callable[[int],
 _PAGE_SIZE = 1000
 
 
-class _NotPrefetched(Exception):
-    """The decision needs a fact that was not prefetched. The arguments are the store's method and its arguments."""
-
-
-class _PrefetchedFacts:
-    """The subset of facts that the decision for a move needs, read in advance."""
+class _MoveFacts(Prefetched):
+    """The subset of facts that the decision for a move needs."""
 
     counts_foreign = False
 
-    def __init__(
-        self,
-        rules: int,
-        enforces_mode: bool,
-        chains: dict[str, Sequence[Inode]],
-        with_children: set[str],
-        longest: int,
-    ) -> None:
-        self.rules = rules
-        self.enforces_mode = enforces_mode
-        self._facts: dict[tuple[Any, ...], Any] = {("get_chain", path): chain for path, chain in chains.items()}
+    def __init__(self, metadata: IMetadataStore, with_children: set[str], longest: int) -> None:
+        super().__init__(metadata)
+        self.rules = metadata.rules
+        self.enforces_mode = metadata.enforces_mode
         self._with_children = with_children
         self._longest = longest
-
-    def chain(self, path: str) -> Sequence[Inode]:
-        return cast(Sequence[Inode], self._fact("get_chain", path))
-
-    def records(self, start: str, end: str, limit: int) -> Sequence[Row]:
-        return cast(Sequence[Row], self._fact("records", start, end, limit))
-
-    def _fact(self, *query: Any) -> Any:
-        if query not in self._facts:
-            raise _NotPrefetched(*query)
-        return self._facts[query]
-
-    async def decide(self, context: FileContext, decision: Callable[[Facts], object]) -> None:
-        """Run a decision for its errors, fetching the facts that it turns out to need."""
-        while True:
-            try:
-                decision(cast(Facts, self))
-            except _NotPrefetched as missing:
-                method, *arguments = missing.args
-                self._facts[missing.args] = await getattr(context.metadata, method)(*arguments)
-            else:
-                return
 
     def has_children(self, directory_id: str) -> bool:
         return directory_id in self._with_children
@@ -244,29 +212,22 @@ async def check_move(context: FileContext, command: Move) -> None:
     prefetched = await _prefetch_facts(context, command)
     facts = cast(Facts, prefetched)
     if command.destination != command.source or command.attributes.any():
-        await apply_with_usage(
-            context, command, lambda each: prefetched.decide(context, partial(decide_move, each))
-        )
+        await apply_with_usage(context, command, lambda each: prefetched.run(partial(decide_move, each, facts)))
         return
-    access = existing_entry(facts, command.source, command.principal, command.directory_expected)
+    access = await prefetched.run(
+        partial(existing_entry, facts, command.source, command.principal, command.directory_expected)
+    )
     check_may_write(access)
     check_preconditions(access.inode, command.preconditions)
 
 
-async def _prefetch_facts(context: FileContext, command: Move) -> _PrefetchedFacts:
-    chains = {path: await context.metadata.get_chain(path) for path in (command.source, command.destination)}
-    source, destination = (chains[path][-1] for path in (command.source, command.destination))
-    with_children: set[str] = set()
-    if destination.is_directory and await context.metadata.list_children(destination.id, limit=1):
+async def _prefetch_facts(context: FileContext, command: Move) -> _MoveFacts:
+    metadata, with_children = context.metadata, set[str]()
+    source, destination = [(await metadata.get_chain(path))[-1] for path in (command.source, command.destination)]
+    if destination.is_directory and await metadata.list_children(destination.id, limit=1):
         with_children.add(destination.id)
-    rules = context.metadata.rules
-    return _PrefetchedFacts(
-        rules,
-        context.metadata.enforces_mode,
-        chains,
-        with_children,
-        await _longest_path_bytes(context, source) if rules == 1 else 0,
-    )
+    longest = await _longest_path_bytes(context, source) if metadata.rules == 1 else 0
+    return _MoveFacts(metadata, with_children, longest)
 
 
 async def _longest_path_bytes(context: FileContext, directory: Inode) -> int:
@@ -362,4 +323,5 @@ def _move_command(context: FileContext, principal: Principal, request: MoveReque
         succeeds=request.succeeds,
         destination_if_match=request.destination_if_match,
         destination_inside=request.destination_inside,
+        min_keep=request.min_keep,
     )

@@ -52,6 +52,7 @@ class MoveRequest:
     succeeds: str | None = None
     destination_if_match: tuple[str, ...] | None = None
     destination_inside: str | None = None
+    min_keep: int = 0
 
 
 class Replacement(msgspec.Struct, frozen=True):

@@ -111,6 +111,11 @@ class Written(msgspec.Struct, frozen=True):
     created: bool
 
 
+def _with_predecessor(path: str, succeeds: str | None) -> str:
+    """Return the path to lock for a new file. Its predecessor is in the same directory, and changes too."""
+    return path if succeeds is None else paths.parent(path)
+
+
 class CreateFile(Command[Written], omit_defaults=True, frozen=True, kw_only=True, tag="create_file"):
     """
     Create a file. Missing parent directories are created and owned by the principal.
@@ -159,7 +164,7 @@ class CreateFile(Command[Written], omit_defaults=True, frozen=True, kw_only=True
         return _feature_of_write(self)
 
     def locks(self) -> tuple[str, ...]:
-        return (self.path,)
+        return (_with_predecessor(self.path, self.succeeds),)
 
 
 class PutFile(Command[Written], omit_defaults=True, frozen=True, kw_only=True, tag="put_file"):
@@ -206,7 +211,7 @@ class PutFile(Command[Written], omit_defaults=True, frozen=True, kw_only=True, t
         return _feature_of_write(self)
 
     def locks(self) -> tuple[str, ...]:
-        return (self.path,)
+        return (_with_predecessor(self.path, self.succeeds),)
 
 
 class CreateDirectory(Command[Written], frozen=True, kw_only=True, tag="create_directory"):
@@ -343,6 +348,7 @@ class Move(Command[Moved], omit_defaults=True, frozen=True, kw_only=True, tag="m
         that it actually overwrites pass instead.
     :param destination_if_match: entity tags, one of which the overwritten file must have.
     :param destination_inside: the ID of a directory that must be an ancestor of the destination.
+    :param min_keep: the shortest time in seconds for which a replaced entry is retained, whatever the policy.
     :param usage: see :class:`CreateFile`.
     :raises callfs.errors.Conflict: the source would leave a protected directory or replace one, either path
         is in a versioned bucket, or ``destination_inside`` does not hold.
@@ -376,9 +382,10 @@ class Move(Command[Moved], omit_defaults=True, frozen=True, kw_only=True, tag="m
     destination_if_match: tuple[str, ...] | None = None
     usage: Usage | None = None
     destination_inside: str | None = None
+    min_keep: int = 0
 
     def required_feature(self) -> Feature:
-        if self.destination_inside is not None:
+        if self.destination_inside is not None or self.min_keep:
             return Feature.FORMAT_4
         if self.succeeds is not None or self.destination_if_match is not None or self.usage is not None:
             return Feature.FORMAT_3
@@ -386,7 +393,7 @@ class Move(Command[Moved], omit_defaults=True, frozen=True, kw_only=True, tag="m
         return max(of_overwrite, _feature_of_headers(self.attributes.headers))
 
     def locks(self) -> tuple[str, ...]:
-        return (self.source, self.destination)
+        return (self.source, _with_predecessor(self.destination, None if self.overwrite_tree else self.succeeds))
 
 
 class WriteLock(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

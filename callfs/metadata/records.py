@@ -9,6 +9,7 @@ A store implements only a range read, a compare-and-set, a range delete and an a
 ===============================  ========  ==================================================================
 Key                              Exported  Value
 ===============================  ========  ==================================================================
+``arrival/<path>``, ``fate/``    yes       The former paths and the successors by which the history follows files
 ``bucket/<setting>/<ID>``        yes       A bucket's CORS rules, lifecycle rules or tags
 ``change/<position>``            no        An entry of the change feed
 ``copy/<inode ID>``              yes       The lease of a directory copy in progress
@@ -171,6 +172,10 @@ class RecordKind(Generic[V]):
     def create(self, name: str, value: V) -> SetRecord:
         """Return the effect that creates a record, unless it exists."""
         return SetRecord(self.prefix + name, None, _encode(value))
+
+    def put(self, name: str, value: V) -> tuple[DropRecords, SetRecord]:
+        """Return the effects that create a record, or replace it whatever its value."""
+        return DropRecords(*key_range(self.prefix + name)), self.create(name, value)
 
     def get(self, facts: _Facts, name: str) -> Stored[V] | None:
         """Return the record with this name."""

@@ -5,6 +5,7 @@ from twisted.internet.defer import DeferredList
 
 from callfs.errors import BadRequest, Conflict, FileAlreadyExists, FileNotFound, LinkNotFound, PermissionDenied
 from callfs.metadata.commands import (
+    AttributeChanges,
     BeginImport,
     ChargeFiles,
     FinishImport,
@@ -18,6 +19,7 @@ from callfs.metadata.export.copy_store import export_metadata
 from callfs.metadata.export.reader import ExportReader
 from callfs.metadata.history.early_purges import EARLY_PURGES
 from callfs.metadata.history.items import Kind, retained_of
+from callfs.metadata.history.lineage import ARRIVALS
 from callfs.metadata.history.policy import own_history
 from callfs.metadata.history.traces import TRACE_ENDS, TRACES
 from callfs.metadata.postgres.store import PostgresStore
@@ -54,6 +56,36 @@ class HistoryContract(StoreTests):
         run = Run(self.store, self.make, seed=0)
         await run.run(sized(150, 1000))
         assert run.applied >= {"PutFile", "Remove", "Move", "Restore", "Purge", "SetDirectory"}
+
+    async def test_the_history_follows_moves_and_saves(self):
+        make = self.make
+        await self.keep(overwrites=True)
+        first = (await self.apply(make.put("/a/d/f", **make.small(b"1")))).inode
+        await self.apply_all(make.put("/a/d/f", **make.small(b"2")), make.move("/a/d/f", "/a/d/f~"))
+        saved = (await self.apply(make.put("/a/d/f", succeeds=first.id, **make.small(b"3")))).inode
+        await self.deleted("/a/d/f~")
+        await self.apply_all(make.move("/a", "/b"), make.move("/b/d", "/c/e", create_parents=True))
+        await self.apply(make.move("/c/e/f", "/c/e/g", attributes=AttributeChanges(mode=0o600)))
+        oldest, newest = await self.store.list_children(HISTORY_ID)
+        restored = await self.apply(restore(make, oldest, "/c/e/g", overwrite=True))
+        assert (restored.inode.path, restored.inode.mode, restored.inode.size) == ("/c/e/g", 0o600, 1)
+        await self.apply(restore(make, await self.store.get_by_id(saved.id), "/c/e/g", overwrite=True))
+        await self.apply(purge(make, newest.path))
+        assert (await self.store.get("/c/e/g")).id == saved.id
+        assert await self.store.verify() == []
+        await check_indexes(self.store)
+
+    async def test_concurrent_moves_between_two_directories(self):
+        other = await self.open_other() if isinstance(self.store, PostgresStore | RedisStore) else self.store
+        await self.keep(overwrites=True)
+        await self.apply(self.make.make_directory("/to"))
+        for number in range(10):
+            names = (f"{number}a", f"{number}b")
+            await self.apply_all(*(self.make.put(f"/from/{name}") for name in names * 2))
+            moves = [self.make.move(f"/from/{name}", f"/to/{name}") for name in names]
+            results = await self.race((self.store, moves[0]), (other, moves[1]), head_start=0)
+            assert [is_success for is_success, _ in results] == [True, True]
+        assert [each.value[0] for each in await ARRIVALS.read_page(self.store)] == ["/from"]
 
     async def test_a_purge_that_races_a_restore_never_deletes_a_restored_file(self):
         # One client of a database server would run the two commands in order.

@@ -163,6 +163,7 @@ class VersionContract(StoreTests):
         await self.apply_all(make.put("/b/old/k"), make.put("/b/d/k"), make.put("/other/k"))
         tree = (await self.apply(make.remove("/b/old", recursive=True))).item
         await self.apply(self.versioning(is_suspended=False))
+        await self.apply_all(make.put("/b/old/k"), make.remove("/b/old/k"), make.remove("/b/old"))
         for command in (
             make.move("/b/d/k", "/k"),
             make.move("/b/d/k", "/b/k"),
@@ -173,6 +174,7 @@ class VersionContract(StoreTests):
             make.remove("/b", recursive=True),
             make.remove("/b/d/k", permanent=True),
             restore(make, tree),
+            restore(make, tree, destination="/b/new"),
         ):
             await self.refused(command, Conflict)
         await self.apply(make.put("/b/empty", **make.small(b"")))

@@ -166,7 +166,7 @@ class TestVisibility(HistoryCase):
         await self.put("/d/mine", principal=BOB)
         await self.grant("/d", "user:bob", Level.MANAGE)
         await self.assert_hidden(BOB, item)
-        assert await self.paths(ALICE) == ["/d/f"]
+        assert await self.paths(ALICE) == ["/renamed/f"]
 
     async def test_a_private_directory_protects_its_history_after_it_is_gone(self):
         await self.put("/team/private/f")

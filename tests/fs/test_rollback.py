@@ -14,17 +14,17 @@ from tests.support.engine import ADMIN, ALICE, BOB, SECOND, START_AT
 from tests.tiers import sized
 
 
-class TestRollback(HistoryCase):
+class RollbackCase(HistoryCase):
     async def moment(self):
         await self.advance(1)
         return self.now()
 
-    async def roll_back(self, path, to, principal=ALICE, dry_run=False):
+    async def roll_back(self, path, to, principal=ALICE, dry_run=False, renames=False):
         """Return the restored paths, the problems by path, the number of newer files, and the warnings."""
         await self.advance(1)
-        pages = [await self.history.rollback(principal, path, to, dry_run)]
+        pages = [await self.history.rollback(principal, path, to, dry_run, None, renames)]
         while pages[-1].cursor:
-            pages.append(await self.history.rollback(principal, path, to, dry_run, pages[-1].cursor))
+            pages.append(await self.history.rollback(principal, path, to, dry_run, pages[-1].cursor, renames))
         steps = [step for page in pages for step in page.steps]
         return (
             [step.path for step in steps if step.problem is None],
@@ -35,8 +35,10 @@ class TestRollback(HistoryCase):
 
     async def state(self, top):
         files = [each.path for each in await self.store.walk(top) if each.blob]
-        return {path: await self.content(path) for path in files}
+        return {path: await self.content(path, ADMIN) for path in files}
 
+
+class TestRollback(RollbackCase):
     async def test_any_history_of_writes_and_deletions(self):
         """Each rollback is itself a part of the history that later ones go through."""
         for seed in range(sized(8, 40)):
@@ -115,6 +117,28 @@ class TestRollback(HistoryCase):
         assert "purged" in problems["/d/tree"]
         assert "in the way" in problems["/d/name"]
         assert sorted(await self.state("/d")) == ["/d/name/new", "/d/tree/g"]
+
+    async def test_early_purges_are_named(self):
+        for path in ("/d/deleted", "/d/overwritten", "/d/tree/f"):
+            await self.put(path)
+        to = await self.moment()
+        await self.put("/d/overwritten")
+        await self.put("/d/newer")
+        for path in ("/d/deleted", "/d/tree", "/d/newer"):
+            await self.remove(path)
+        doomed = tuple(item.hidden_path for item in await self.listed())
+        await self.store.apply(
+            Purge(at=self.now(), paths=doomed, garbage_not_before_at=0, reason=PurgeReason.EARLY)
+        )
+        await self.move("/d", "/e")
+        problems = dict.fromkeys(
+            ("/e/deleted", "/e/overwritten", "/e/tree"), "its content from that time was purged before it expired"
+        )
+        assert (await self.roll_back("/e", to))[:2] == ([], problems)
+        await self.put("/e/tree/f")
+        assert (await self.roll_back("/e/tree/f", to))[3] == [
+            "/e/tree was purged after that time; roll back /e/tree"
+        ]
 
     async def test_a_history_that_cannot_be_complete_gives_a_warning(self):
         await self.put("/d/f")

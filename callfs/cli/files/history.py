@@ -279,35 +279,38 @@ def _exact_time(when: datetime) -> str:
     metavar="TIME",
     help="A time such as 2026-01-31T08:15:00Z, a local date or time, or an age such as 2h.",
 )
+@click.option("--renames", is_flag=True, help="Also undo the renames and moves within PATH.")
 @click.option("-n", "--dry-run", is_flag=True, help="Show what would be restored without changing anything.")
 @click.option("-v", "--verbose", is_flag=True, help="Show each restored entry.")
 @json_option
-def rollback(path: str, time: str, dry_run: bool, verbose: bool, as_json: bool) -> None:
+def rollback(path: str, time: str, renames: bool, dry_run: bool, verbose: bool, as_json: bool) -> None:
     """
     Restore the entries at and below PATH that were deleted or overwritten after a time.
 
-    Newer files stay in place, renames are not undone, and the replaced content goes into the history. The exit
-    status is 1 if an entry cannot be restored or the history may be incomplete. The command can be repeated.
+    Newer files stay in place, and the replaced content goes into the history. The exit status is 1 if an entry is
+    not as it was, or the history may be incomplete. The command can be repeated.
     """
     with _connected("rollback", path) as (client, remote, failures):
         counts = Counter[str]()
 
         def report(step: RollbackStep) -> None:
             kind = "directory" if step.is_directory else "file"
-            counts["problem" if step.problem else kind] += 1
+            action = "move" if step.is_move else "restore"
+            counts["problem" if step.problem else action if step.is_move else kind] += 1
             if as_json:
-                print_json(action="restore", path=step.path, type=kind, version=step.version, problem=step.problem)
+                print_json(action=action, path=step.path, type=kind, version=step.version, problem=step.problem)
             elif not step.problem and (verbose or dry_run):
-                click.echo(f"restore  {printable(step.path)}{'/' * step.is_directory}")
+                click.echo(f"{action:7}  {printable(step.path)}{'/' * step.is_directory}")
             if step.problem:
                 failures.add(CallFSError(step.problem), step.path)
 
-        result = client.rollback(remote.path, parse_time(time), dry_run=dry_run, on_step=report)
+        result = client.rollback(remote.path, parse_time(time), dry_run=dry_run, renames=renames, on_step=report)
         for warning in result.warnings:
             failures.add(CallFSError(warning))
         if as_json:
             restored, warnings = counts["file"] + counts["directory"], result.warnings
             totals = {"restored": restored, "problems": counts["problem"], "newer": result.newer}
+            totals |= {"moved": counts["move"]} if renames else {}
             print_json(action="summary", **totals, warnings=warnings, dry_run=dry_run)
         else:
             click.echo(_summary(counts, result.newer, dry_run))
@@ -317,7 +320,10 @@ def _summary(counts: Counter[str], newer: int, dry_run: bool) -> str:
     text = count_text(counts["file"], "file")
     if counts["directory"]:
         text += f" and {count_text(counts['directory'], 'directory', 'directories')}"
-    text += f" restored, {count_text(newer, 'newer file')} left in place"
+    text += " restored, "
+    if counts["move"]:
+        text += f"{count_text(counts['move'], 'rename')} undone, "
+    text += f"{count_text(newer, 'newer file')} left in place"
     if counts["problem"]:
         text += f", {count_text(counts['problem'], 'problem')}"
     return f"Dry run, nothing was changed. The result would be: {text}." if dry_run else f"{text}."

@@ -5,5 +5,8 @@ The history of deleted and overwritten content; see :mod:`callfs.metadata.histor
 
 - ``service``: lists, downloads, restores and purges items
 - ``cursors``: encrypts positions in the history
+- ``restoring``: the restores that take several commands
 - ``rollback``: returns a directory to an earlier time
+- ``timeline``: determines what a path had at that time
+- ``renames``: undoes or reports a move since that time
 """

@@ -1,47 +1,63 @@
 """
-Returns a directory to its state at an earlier time, by restoring what has been deleted or overwritten since.
+Returns a directory to its state at an earlier time, in these passes:
 
-The first pass visits the history, parents first, and restores each item that was in place at that time. If a
-deleted directory is newer, or its path has been reused, its entries are considered one by one. The second pass
-visits the live files, and reports those that have changed and have no version from that time.
+1. On request, the traces of moves: each entry that has left its name since then is moved back. This runs twice,
+   because one move can block or displace another.
+2. The history, parents first: each item that was in place at that time is restored. If a deleted directory is
+   newer, or its path has been reused, its entries are considered one by one.
+3. All traces: the entries that are still elsewhere, and those that were destroyed, are reported.
+4. The live files: those that have changed and have no version from that time are reported.
 
-Each step is one restore, which retains what it replaces. A rollback can therefore be repeated, resumed and undone.
-It neither undoes renames nor deletes newer files.
+Each step is one restore or move, which retains what it replaces. A rollback can therefore be repeated, resumed and
+undone. It never deletes newer files.
 """
 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import AsyncGenerator, Sequence
-from contextlib import aclosing
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from contextlib import aclosing, suppress
 from dataclasses import dataclass
+from functools import partial
 
 from callfs import paths
-from callfs.errors import BadRequest, Conflict, FileNotFound, PermissionDenied, QuotaExceeded, ResourceLocked
+from callfs.errors import (
+    BadRequest,
+    Conflict,
+    FileNotFound,
+    InvalidPath,
+    PermissionDenied,
+    QuotaExceeded,
+    ResourceLocked,
+)
 from callfs.fs.access import access_to
 from callfs.fs.context import FileContext
-from callfs.fs.history_items import Item, ItemReader, Position
+from callfs.fs.history.renames import Renames
+from callfs.fs.history.timeline import NO_VERSION, Timeline, read_timeline, target_of
+from callfs.fs.history_items import FoundItem, ItemReader, Position
 from callfs.fs.listing import list_page
 from callfs.fs.namespace import restore
-from callfs.metadata.buckets.versioning import VERSIONS
+from callfs.metadata.buckets.versioning import VERSIONS, versioning_of
 from callfs.metadata.decisions.history.protection import check_not_versioned
-from callfs.metadata.history.items import HISTORY_PATH
-from callfs.metadata.history.periods import (
-    NEVER,
-    end_of_period,
-    was_changed_since,
-    was_in_history,
-    with_inherited_gaps,
-)
+from callfs.metadata.decisions.namespace.restore import NEEDS_SINGLE_FILES
+from callfs.metadata.history.items import HISTORY_PATH, Kind
+from callfs.metadata.history.lineage import was_in_place
+from callfs.metadata.history.periods import NEVER, end_of_period, was_changed_since, was_in_history
 from callfs.metadata.history.policy import SECOND, firm_keep, own_history, rule_of
+from callfs.metadata.history.traces import NO_NAME, Cause, Trace
+from callfs.metadata.records import truncated
 from callfs.model import Inode, Level, Principal
+from callfs.permissions import Access, is_in_scope
 
 _PAGE_SIZE = 500
-_HISTORY, _LIVE = "history", "live"
-_NO_VERSION = "it was changed later, and no version from that time is available under this path"
+_REFUSALS = (BadRequest, Conflict, FileNotFound, InvalidPath, PermissionDenied, QuotaExceeded, ResourceLocked)
 _SHORT_KEEP = "its own history does not reach back that far, so deleted files may be missing"
 _VERSIONED = "it can't be rolled back; restore its object versions through S3"
 _PARTIAL = "some of its entries have been purged"
+_PURGED = "its content from that time was purged before it expired"
+_PURGED_INSIDE = "content that it had at that time was purged before it expired"
+_ERASED = "an entry that it had at that time was deleted permanently"
+_HIDDEN = "something in it has changed that you may not restore; its owner or an administrator can"
 
 
 @dataclass(frozen=True)
@@ -51,12 +67,14 @@ class Step:
 
     :param version: the version from that time, if there is one.
     :param problem: why the path is not as it was at that time, or ``None`` if it was restored.
+    :param is_move: whether the entry was moved back to the path.
     """
 
     path: str
     is_directory: bool
     version: str | None = None
     problem: str | None = None
+    is_move: bool = False
 
 
 class Rollback:
@@ -68,7 +86,14 @@ class Rollback:
     """
 
     def __init__(
-        self, context: FileContext, principal: Principal, reader: ItemReader, path: str, to: int, dry_run: bool
+        self,
+        context: FileContext,
+        principal: Principal,
+        reader: ItemReader,
+        path: str,
+        to: int,
+        dry_run: bool,
+        renames: bool,
     ) -> None:
         self._context = context
         self._principal = principal
@@ -76,29 +101,46 @@ class Rollback:
         self._path = path
         self._to = to
         self._dry_run = dry_run
+        self._undoes_renames = renames
         self._settled = self._whole = ""
         """A digest of the last path that was settled, and the version that was restored there."""
         self.steps: list[Step] = []
         self.newer = 0
+
+    async def follow_renames(self) -> None:
+        """Continue at the current path, if the requested one is that of a directory that has been renamed since."""
+        metadata, requested = self._context.metadata, self._path
+        existing = len(await metadata.get_chain(requested))
+        missing = [*paths.ancestors(requested), requested][existing : existing + 1]
+        if not missing or (self._undoes_renames and missing == [requested]):
+            return
+        for trace, entry in await self._traces_at(missing[0]):
+            moved = await metadata.get_by_id(entry.retained.file_id) if trace.cause is Cause.MOVED else None
+            is_directory = moved is not None and moved.is_directory and is_in_scope(self._principal, moved.path)
+            if (
+                moved
+                and is_directory
+                and (await access_to(metadata, self._principal, moved.path)).level_at(moved.path)
+            ):
+                self._path = moved.path + requested[len(entry.path) :]
 
     async def check(self) -> list[str]:
         """Check the request, and return the reasons why the history may lack something that was deleted."""
         path, now = self._path, self._context.now()
         if self._to > now:
             raise BadRequest("the time to roll back to is in the future")
-        access, warnings = await access_to(self._context.metadata, self._principal, path), []
+        access = await access_to(self._context.metadata, self._principal, path)
+        warnings = await self._check_ancestors(access)
         if access.inode.path != path:
             async with aclosing(self._reader.versions_since(path, self._to)) as versions:
                 is_known = await anext(versions, None) is not None
-            if not is_known:
+            if not is_known and not await self._traces_at(path):
                 raise FileNotFound(f"{path} does not exist, and the history has nothing for it since that time")
         elif access.level < (Level.APPEND if access.inode.is_directory else Level.WRITE):
             raise access.refusal(Level.WRITE, path, f"{path} belongs to another user")
         elif access.level < Level.WRITE:
             warnings.append(f"you have no write permission for {path}, so only your own entries are rolled back")
-        check_not_versioned(access.chain, _VERSIONED)
-        if path == paths.ROOT and await VERSIONS.read_page(self._context.metadata, limit=1):
-            warnings.append("the object versions of buckets with S3 versioning are not rolled back")
+        warnings += await self._check_versioning(access.chain)
         rule, began = rule_of(access.chain, now), await self._context.metadata.get(HISTORY_PATH)
         if began is None or not rule.keep:
             warnings.append(f"{path} keeps no history, so files that were deleted there can't be detected")
@@ -107,135 +149,246 @@ class Rollback:
             warnings.append(f"the history of {path} does not reach back that far, so deleted files may be missing")
         return warnings
 
+    async def _check_ancestors(self, access: Access) -> list[str]:
+        """Return warnings if the path, or an ancestor, is newer and may replace something that is out of reach."""
+        old = {each.path for each in access.chain if each.created_at <= self._to}
+        newer = [each for each in (*paths.ancestors(self._path), self._path) if each not in old]
+        if not newer or (await self._timeline(self._path)).in_place() is not None:
+            return []
+        warnings = [
+            f"{each} was {'moved' if trace.cause is Cause.MOVED else 'purged'} after that time; roll back {each}"
+            for each in newer[:-1]
+            for trace, _ in await self._traces_at(each)
+        ]
+        if await self._traces_at(paths.join(parent := paths.parent(newer[0]), NO_NAME)):
+            warnings.append(f"an entry of {parent} was deleted permanently after that time; it may be {newer[0]}")
+        return warnings
+
+    async def _check_versioning(self, chain: Sequence[Inode]) -> list[str]:
+        """Refuse a versioned bucket, unless the history has something from the time."""
+        if versioning_of(chain) is not None:
+            async with aclosing(self._reader.scan(self._path, True)) as scan:
+                async for _, item in scan:
+                    if item is not None and end_of_period(item.inode, item.retained.at, self._to):
+                        break
+                else:
+                    check_not_versioned(chain, _VERSIONED)
+        elif self._path != paths.ROOT:
+            return []
+        async for record in VERSIONS.read_all(self._context.metadata, truncated(self._path)):
+            if record.value.at > self._to and paths.is_within(record.value.path, self._path):
+                return ["the object versions of buckets with S3 versioning are not rolled back"]
+        return []
+
     def _reaches(self, keep: int) -> bool:
         return self._to > self._context.now() - keep * SECOND
 
     async def run(self, after: Position) -> AsyncGenerator[Position, None]:
         """Take the steps that follow a position, and yield each position that is reached."""
-        part, *rest = after or (_HISTORY, "", "", "", "")
-        if part == _HISTORY:
-            self._settled, self._whole, version, entry, *scanned = rest
-            async with aclosing(self._restore_items(version, entry, tuple(scanned))) as positions:
+        renames = Renames(self._context, self._principal, self._reader, self._path, self._to, self._restore_parents)
+        undo = partial(self._visit_traces, partial(self._undo_move, renames))
+        passes = [undo] * (2 if self._undoes_renames and not self._dry_run else 0)
+        passes += [partial(self._restore_items), partial(self._visit_traces, partial(self._check_trace, renames))]
+        passes.append(partial(self._check_live_entries))
+        first, *start = after or ("0",)
+        for number in range(int(first), len(passes)):
+            async with aclosing(passes[number](tuple(start) if number == int(first) else ())) as positions:
                 async for position in positions:
-                    yield (_HISTORY, self._settled, self._whole, *position)
-        async with aclosing(self._check_live_entries(rest[0] if part == _LIVE else "")) as checked:
-            async for path in checked:
-                yield _LIVE, path
+                    yield (str(number), *position)
 
-    async def _restore_items(self, version: str, entry: str, after: Position) -> AsyncGenerator[Position, None]:
-        """
-        Run the first pass.
+    async def _visit_traces(
+        self, visit: Callable[[Trace, FoundItem], Awaitable[None]], start: Position
+    ) -> AsyncGenerator[Position, None]:
+        self._settled, last = start or ("", "")
+        async with aclosing(self._reader.traces(self._path, True, last, with_hidden=True)) as traces:
+            async for last, found in traces:
+                if found is not None and self._concerns(*found):
+                    await visit(*found)
+                yield self._settled, last
 
-        :param version: the tree whose entries were being restored, and ``entry`` the last of them.
-        :param after: the position in the history before that tree.
+    def _concerns(self, trace: Trace, entry: FoundItem) -> bool:
+        """Return whether a trace is that of something that was within the rollback's path at its time."""
+        return self._is_of_the_time(trace, entry) and paths.is_within(target_of(entry, self._to), self._path)
+
+    def _is_of_the_time(self, trace: Trace, entry: FoundItem) -> bool:
+        inode, left_at = entry.inode, entry.retained.at
+        if left_at <= self._to or was_in_history(inode, self._to):
+            return False
+        if trace.cause is Cause.MOVED:
+            return was_in_place(inode, self._to)
+        is_changed = was_changed_since(inode, self._to) and entry.retained.kind is not Kind.OVERWRITTEN
+        return is_changed or end_of_period(inode, left_at, self._to) is not None
+
+    async def _traces_at(self, path: str) -> list[tuple[Trace, FoundItem]]:
+        return [
+            found async for _, found in self._reader.traces(path, False) if found and self._is_of_the_time(*found)
+        ]
+
+    async def _undo_move(self, renames: Renames, trace: Trace, entry: FoundItem) -> None:
+        if trace.cause is Cause.MOVED and entry.access is not None:
+            with suppress(*_REFUSALS):  # the last pass over the traces reports it
+                if await renames.undo(entry, dry_run=False):
+                    self.steps.append(Step(entry.place.slot_path, entry.inode.is_directory, is_move=True))
+
+    async def _check_trace(self, renames: Renames, trace: Trace, entry: FoundItem) -> None:
+        if entry.access is None:
+            await self._report_hidden(entry)
+        elif trace.cause is not Cause.MOVED:
+            await self._visit_loss(trace, entry)
+        else:
+            step = partial(Step, entry.place.slot_path, entry.inode.is_directory)
+            try:
+                is_moved = self._undoes_renames and await renames.undo(entry, self._dry_run)
+                problem = await renames.problem(entry, is_moved and self._dry_run, self._undoes_renames)
+                if is_moved and not self._dry_run:
+                    problem = problem or "it was moved back after other entries were checked; run this again"
+            except _REFUSALS as error:
+                is_moved, problem = False, f"it can't be moved back: {error.message}"
+            if problem is not None or is_moved:
+                self.steps.append(step(problem=problem, is_move=problem is None))
+
+    async def _visit_loss(self, trace: Trace, entry: FoundItem) -> None:
+        path = target_of(entry, self._to)
+        if paths.name(entry.retained.path) == NO_NAME:
+            problem = _ERASED if trace.cause is Cause.ERASED else _PURGED_INSIDE
+            self._report_once(Step(paths.parent(path), True, None, problem))
+        elif not was_changed_since(entry.inode, self._to) or (await self._timeline(path)).in_place() is None:
+            self._report_once(Step(path, entry.inode.is_directory, None, _PURGED))
+
+    async def _report_hidden(self, entry: FoundItem) -> None:
+        """Report an item or a trace that the principal may not see, by the nearest directory that they can."""
+        parent = paths.parent(target_of(entry, self._to))
+        visible = (await access_to(self._context.metadata, self._principal, parent)).inode
+        path = visible.path if visible.is_directory and paths.is_within(visible.path, self._path) else self._path
+        self._report_once(Step(path, True, None, _HIDDEN))
+
+    def _report_once(self, step: Step) -> None:
+        if self._is_new(step.path, str(step.problem)):
+            self.steps.append(step)
+
+    def _is_new(self, *key: str) -> bool:
+        """Return whether a key differs from the previous one. The indexes keep equal keys together."""
+        previous, self._settled = self._settled, hashlib.sha256("\0".join(key).encode()).hexdigest()
+        return previous != self._settled
+
+    async def _restore_items(self, start: Position) -> AsyncGenerator[Position, None]:
         """
-        async with aclosing(self._reader.scan(self._path, True, after)) as scan:
+        Restore the items.
+
+        A position names the tree whose entries are being restored and the last of them, followed by the position in
+        the history before that tree.
+        """
+        self._settled, self._whole, version, entry, *scanned = start or ("", "", "", "")
+        after = tuple(scanned)
+        async with aclosing(self._reader.scan(self._path, True, after, with_hidden=True)) as scan:
             async for position, item in scan:
-                if item is not None and item.retained.at > self._to:
-                    await self._visit_path(item.path)
+                if item is not None and await self._visit_item(item):
                     last = entry if item.version == version else ""
-                    has_entries_left = item.inode.is_directory and item.version != self._whole
-                    while has_entries_left:
-                        page = await self._context.metadata.walk_below(item.inode.id, last, _PAGE_SIZE)
+                    while page := await self._context.metadata.walk_below(item.inode.id, last, _PAGE_SIZE):
                         for inode in page:
                             last = inode.path
                             await self._visit_entry(item, inode)
-                            yield (item.version, last, *after)
-                        has_entries_left = len(page) == _PAGE_SIZE
+                            yield (self._settled, self._whole, item.version, last, *after)
                 after = position
-                yield ("", "", *after)
+                yield (self._settled, self._whole, "", "", *after)
 
-    async def _visit_path(self, path: str) -> None:
-        """Settle a path at its first item. A directory is then back before any entries are restored into it."""
-        if (digest := hashlib.sha256(path.encode()).hexdigest()) != self._settled:
-            live, versions = await self._inodes_at(path)
+    async def _visit_item(self, item: FoundItem) -> bool:
+        """Settle a path at its first item, and return whether the item's entries must be visited one by one."""
+        path, former = target_of(item, self._to), item.place.former_paths[0]
+        if item.retained.at <= self._to or not paths.is_within(path, self._path):
+            return False
+        if item.access is None:
+            if end_of_period(item.inode, item.retained.at, self._to):
+                await self._report_hidden(item)
+            return False
+        if self._is_new(path, former):
+            await self._restore_parents(path)
+            timeline = await self._timeline(path, former)
             # The entries of deleted ancestors are visited with their trees, unless those are outside the rollback.
-            own = [each for each in versions if path in (self._path, each.retained.path)]
-            self._settled, self._whole = digest, await self._settle(own, live, versions)
+            own = [
+                each
+                for each in timeline.versions
+                if each.place.former_paths[0] == former and (each.is_top or path == self._path)
+            ]
+            self._whole = await self._settle(own, timeline)
+        is_retained = item.inode.is_directory and await self._context.metadata.get(item.hidden_path) is not None
+        return is_retained and item.version != self._whole
 
-    async def _visit_entry(self, tree: Item, inode: Inode) -> None:
+    async def _restore_parents(self, path: str) -> None:
+        """Restore the deleted ancestors of a path. After a rename, the history can list them behind it."""
+        if self._dry_run:
+            return
+        existing = len(await self._context.metadata.get_chain(paths.parent(path)))
+        for parent in tuple(paths.ancestors(path))[existing:]:
+            if paths.is_within(parent, self._path):
+                timeline, known = await self._timeline(parent), len(self.steps)
+                await self._settle([each for each in timeline.versions if each.inode.is_directory], timeline)
+                # An item that is still in the history gets its own step.
+                self.steps[known:] = [each for each in self.steps[known:] if each.problem in (None, _PARTIAL)]
+
+    async def _visit_entry(self, tree: FoundItem, inode: Inode) -> None:
         """Settle the path of an entry of a tree, unless the step for its parent includes it."""
-        path, retained_at = tree.path + inode.path.removeprefix(paths.ELLIPSIS), tree.retained.at
+        relative, retained_at = inode.path.removeprefix(paths.ELLIPSIS), tree.retained.at
         if end_of_period(inode, retained_at, self._to) is None and not was_changed_since(inode, self._to):
             return
+        path = tree.place.path + relative
         live_parent = await self._context.metadata.get(paths.parent(path))
-        if live_parent is None or not live_parent.is_directory:
-            parent = await self._reader.inside(tree, paths.parent(path))
+        if (live_parent is None or not live_parent.is_directory) and not await self._is_versioned(path):
+            parent = await self._reader.at_hidden_path(paths.parent(tree.hidden_path + relative))
             if parent is not None and end_of_period(parent.inode, retained_at, self._to):
                 return
-        live, versions = await self._inodes_at(path)
-        await self._settle([each for each in versions if each.version == tree.version], live, versions)
+        timeline = await self._timeline(path, tree.place.former_paths[0] + relative)
+        await self._settle([each for each in timeline.versions if each.version == tree.version], timeline)
 
-    async def _inodes_at(self, path: str) -> tuple[Inode | None, list[Item]]:
-        """Return the live inode at a path, and its versions since the time."""
-        chain = await self._context.metadata.get_chain(path)
-        live = with_inherited_gaps(chain[-1], chain[:-1]) if chain[-1].path == path else None
-        return live, await self._versions(path)
+    async def _is_versioned(self, path: str) -> bool:
+        return versioning_of(await self._context.metadata.get_chain(path)) is not None
 
-    async def _versions(self, path: str) -> list[Item]:
-        """Return the versions of a path that tell something about the time. There may be very many others."""
-        found, has_changed = [], False
-        async for item in self._reader.versions_since(path, self._to):
-            inode, is_changed = item.inode, was_changed_since(item.inode, self._to)
-            is_relevant = end_of_period(inode, item.retained.at, self._to) or was_in_history(inode, self._to)
-            if is_relevant or (is_changed and not has_changed):
-                found.append(item)
-            has_changed |= is_changed
-        return found
+    async def _timeline(self, path: str, *also: str) -> Timeline:
+        return await read_timeline(self._context.metadata, self._reader, path, self._to, also)
 
-    async def _settle(self, candidates: Sequence[Item], live: Inode | None, versions: Sequence[Item]) -> str:
+    async def _settle(self, candidates: Sequence[FoundItem], timeline: Timeline) -> str:
         """
         Take the step for a path, if it concerns one of the candidates. Each path thus gets only one step.
 
         :return: the version that the step restores as a whole, or an empty string.
         """
-        in_place = self._in_place(versions, live)
-        decisive = in_place or self._witness_of_loss(versions, live)
+        in_place, live = timeline.in_place(), timeline.live
+        decisive = in_place or timeline.witness_of_loss()
         item = next((each for each in candidates if each.inode is decisive), None)
         if item is None:
             return ""
         is_directory = item.inode.is_directory
         if in_place is None:
-            self.steps.append(Step(item.path, is_directory, None, _NO_VERSION))
+            await self._report_no_version(item.path)
             return ""
-        is_merged = is_directory and live is not None and live.is_directory
-        problem = None if is_merged else await self._restore(item, live)
-        if is_directory and item.retained.is_partial and item.path in (self._path, item.retained.path):
+        is_merged, problem = is_directory and live is not None and live.is_directory, None
+        try:
+            if not is_merged:
+                await self._restore(item, live)
+        except _REFUSALS as error:
+            is_merged = NEEDS_SINGLE_FILES in error.details
+            problem = None if is_merged else error.message
+        if is_directory and item.retained.is_partial and (item.is_top or item.path == self._path):
             problem = problem or _PARTIAL
         if problem is not None or not is_merged:
             self.steps.append(Step(item.path, is_directory, item.version, problem))
         return "" if is_merged else item.version
 
-    def _in_place(self, versions: Sequence[Item], live: Inode | None) -> Inode | None:
-        """Return the inode that was at a path at the time."""
-        candidates = [(each.inode, each.retained.at) for each in versions] + ([(live, NEVER)] if live else [])
-        ends = [(end_of_period(inode, ended_at, self._to), inode) for inode, ended_at in candidates]
-        return min(((end, inode) for end, inode in ends if end), key=lambda each: each[0], default=(0, None))[1]
-
-    def _witness_of_loss(self, versions: Sequence[Item], live: Inode | None) -> Inode | None:
-        """Return the newest sign that a path had a file at the time, although no inode was in place."""
-        inodes = ([live] if live else []) + [each.inode for each in versions]
-        if any(was_in_history(inode, self._to) for inode in inodes):
-            return None  # the file had been deleted
-        return next((inode for inode in inodes if was_changed_since(inode, self._to)), None)
-
-    async def _restore(self, item: Item, live: Inode | None) -> str | None:
-        """Restore an item, and return the problem if there is one."""
+    async def _restore(self, item: FoundItem, live: Inode | None) -> None:
         if live is not None and live.type is not item.inode.type:
-            return (
+            raise Conflict(
                 f"another entry is in the way, and it is not a {item.inode.type.value}; move it, and run this again"
             )
-        try:
-            if self._path == paths.ROOT:
-                check_not_versioned(await self._context.metadata.get_chain(item.path), _VERSIONED)
-            if not self._dry_run:
-                await restore(self._context, self._principal, item, None, overwrite=not item.inode.is_directory)
-        except (BadRequest, Conflict, FileNotFound, PermissionDenied, QuotaExceeded, ResourceLocked) as error:
-            return error.message
-        return None
+        if not self._dry_run:
+            await restore(self._context, self._principal, item, None, overwrite=not item.inode.is_directory)
+            self._reader.forget(trees=item.inode.is_directory)
 
-    async def _check_live_entries(self, after: str | None) -> AsyncGenerator[str, None]:
-        """Run the second pass."""
+    async def _report_no_version(self, path: str) -> None:
+        if not any(trace.cause is Cause.PURGED for trace, _ in await self._traces_at(path)):
+            self.steps.append(Step(path, False, None, NO_VERSION))
+
+    async def _check_live_entries(self, start: Position) -> AsyncGenerator[Position, None]:
+        """Report the changed files that have no version, and count the newer ones."""
         context, principal, path = self._context, self._principal, self._path
         access = await access_to(context.metadata, principal, path)
         if not access.level_at(path):
@@ -243,6 +396,7 @@ class Rollback:
         if not access.inode.is_directory:
             await self._check_live_file(access.inode)
             return
+        after: str | None = start[0] if start else ""
         while after is not None:
             page = await list_page(context, principal, path, True, None, after, _PAGE_SIZE)
             for inode in page.entries:
@@ -250,7 +404,7 @@ class Rollback:
                     await self._check_live_file(inode)
                 elif (keep := own_history(inode).keep) is not None and not self._reaches(keep):
                     await self._check_short_keep(inode)
-                yield inode.path
+                yield (inode.path,)
             after = page.after
 
     async def _check_short_keep(self, directory: Inode) -> None:
@@ -261,10 +415,10 @@ class Rollback:
     async def _check_live_file(self, file: Inode) -> None:
         if end_of_period(file, NEVER, self._to) is not None:
             return
-        versions = await self._versions(file.path)
-        if self._in_place(versions, None) is not None:
-            return  # the first pass has reported it
-        if self._witness_of_loss(versions, file) is file:
-            self.steps.append(Step(file.path, False, None, _NO_VERSION))
+        timeline = await self._timeline(file.path)
+        if timeline.in_place() is not None:
+            return  # the pass over the history has reported it
+        if timeline.live is not None and timeline.witness_of_loss() is timeline.live:
+            await self._report_no_version(file.path)
         else:
             self.newer += 1

@@ -13,9 +13,9 @@ from callfs import paths
 from callfs.errors import BadRequest, FileNotFound, NotADirectory, PermissionDenied
 from callfs.fs.context import FileContext
 from callfs.fs.history.cursors import Cursors
+from callfs.fs.history.restoring import Restoring
 from callfs.fs.history.rollback import Rollback, Step
-from callfs.fs.history_items import Item, ItemReader, Position
-from callfs.fs.namespace import restore
+from callfs.fs.history_items import FoundItem, Item, ItemReader, Position
 from callfs.fs.read import open_with_retry
 from callfs.fs.types import OpenFile
 from callfs.metadata.commands import Purge, PurgeReason, Restored
@@ -25,7 +25,7 @@ from callfs.metadata.history.items import Kind
 from callfs.metadata.history.traces import Cause, Trace
 from callfs.metadata.interfaces import StoredFile
 from callfs.model import Level, Principal
-from callfs.permissions import Access, check_scope
+from callfs.permissions import OTHERS_MAY_READ, check_scope
 from callfs.storage.placement.rules import backend_type
 
 MAX_EXAMINED = 10_000
@@ -125,7 +125,7 @@ class History:
 
     async def find(self, principal: Principal, path: str, version: str) -> Item:
         """Return a version of a path that the principal may read."""
-        return (await self._readable(principal, path, version))[0]
+        return await self._readable(principal, path, version)
 
     async def open(self, principal: Principal, path: str, version: str) -> OpenFile:
         """Open a version of a file. Raises the errors of :func:`callfs.fs.read.open_with_retry`."""
@@ -141,7 +141,7 @@ class History:
         self, principal: Principal, path: str, version: str, cursor: str | None = None, limit: int = 1000
     ) -> ItemPage:
         """Return a page of the entries of a deleted directory, sorted by name."""
-        directory, access = await self._readable(principal, path, version)
+        directory = await self._readable(principal, path, version)
         if not directory.inode.is_directory:
             raise NotADirectory(f"this version of {path} is a file")
         request = f"children {version} {path}"
@@ -150,7 +150,7 @@ class History:
         items = []
         for child in page[:limit]:
             former = replace(child, path=paths.join(path, paths.name(child.path)))
-            if access_to_item(principal, (*access.chain, former)) is not None:
+            if access_to_item(principal, directory.place.child(child)) is not None:
                 items.append(Item(former, child.path, directory.retained))
         position = (paths.name(page[limit - 1].path),) if len(page) > limit else None
         return ItemPage(items, self._cursors.encode(request, position))
@@ -169,17 +169,14 @@ class History:
         Raises the errors of :class:`callfs.metadata.commands.Restore`.
         """
         reader = self._reader(principal, path)
+        restoring = Restoring(self._context, principal, reader)
         if version is not None:
-            return await restore(
-                self._context, principal, (await reader.find(path, version))[0], destination, overwrite
-            )
+            return await restoring.restore(await reader.find(path, version), destination, overwrite)
         async with aclosing(reader.scan(path, recursive=False)) as scan:
             async for _, item in scan:
                 if item is not None:
-                    return await restore(self._context, principal, item, destination, overwrite)
-        raise FileNotFound(
-            f"the history has nothing for {path}: it has expired, was not kept, or was deleted under another path"
-        )
+                    return await restoring.restore(item, destination, overwrite)
+        raise FileNotFound(f"the history has nothing for {path}: it has expired, was purged or was not kept")
 
     async def purge(
         self,
@@ -195,7 +192,7 @@ class History:
         if version is not None:
             if recursive or cursor:
                 raise BadRequest("a version can't be combined with recursive or a cursor")
-            item, _ = await self._reader(principal, path).find(path, version)
+            item = await self._reader(principal, path).find(path, version)
             return await self._destroy(principal, ItemPage([item], None), _NOTHING_PURGED)
         clock, result = self._context.clock, _NOTHING_PURGED
         deadline = clock.seconds() + MAX_SECONDS
@@ -229,17 +226,27 @@ class History:
         )
 
     async def rollback(
-        self, principal: Principal, path: str, to: int, dry_run: bool = False, cursor: str | None = None
+        self,
+        principal: Principal,
+        path: str,
+        to: int,
+        dry_run: bool = False,
+        cursor: str | None = None,
+        renames: bool = False,
     ) -> RollbackPage:
         """
         Continue to return a directory or file to its state at the timestamp ``to``.
 
+        :param renames: whether to also undo the renames and moves within it.
         :raises callfs.errors.BadRequest: the time is in the future.
         :raises callfs.errors.FileNotFound: the path has neither an entry nor a history since that time.
         """
-        context, request = self._context, f"rollback {to} {dry_run} {path}"
-        rollback = Rollback(context, principal, self._reader(principal, path), path, to, dry_run)
+        context, request = self._context, f"rollback {to} {dry_run} {renames} {path}"
+        rollback = Rollback(context, principal, self._reader(principal, path), path, to, dry_run, renames)
+        if renames:
+            require(context.metadata, Feature.FORMAT_4, "undoing renames")
         after = self._cursors.decode(request, cursor)
+        await rollback.follow_renames()
         warnings = [] if after else await rollback.check()
         deadline, examined, position = context.clock.seconds() + MAX_SECONDS, 0, None
         async with aclosing(rollback.run(after)) as positions:
@@ -261,11 +268,12 @@ class History:
             raise PermissionDenied(f"this key allows only {principal.level.label}, and the history needs write")
         return ItemReader(self._context.metadata, principal, self._context.now())
 
-    async def _readable(self, principal: Principal, path: str, version: str) -> tuple[Item, Access]:
-        item, access = await self._reader(principal, path).find(path, version)
-        if access.level < Level.WRITE:
-            raise PermissionDenied(f"this version of {path} is private to {item.inode.owner}")
-        return item, access
+    async def _readable(self, principal: Principal, path: str, version: str) -> FoundItem:
+        item = await self._reader(principal, path).find(path, version)
+        if item.access is None or item.access.level < Level.WRITE:
+            private = item.place.file[-1] if item.place.file and item.inode.mode & OTHERS_MAY_READ else item.inode
+            raise PermissionDenied(f"this version of {path} is private to {private.owner}")
+        return item
 
     async def _collect(
         self,

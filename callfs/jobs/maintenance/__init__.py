@@ -3,6 +3,7 @@ Cleanup jobs and the consistency check.
 
 - ``janitor``: schedules the cleanup jobs, and removes the remains of interrupted copies
 - ``expiry``: purges expired history
+- ``lineages``: deletes the records by which the history followed files
 - ``garbage``: deletes the blobs in the garbage queue
 - ``orphans``: finds and quarantines orphaned blobs
 - ``fsck``: the consistency check

@@ -18,6 +18,7 @@ from callfs.fs import write_locks
 from callfs.fs.copies.unfinished import has_temporary_name
 from callfs.jobs.maintenance.expiry import Expiry
 from callfs.jobs.maintenance.garbage import GarbageQueue
+from callfs.jobs.maintenance.lineages import delete_unused_lineages
 from callfs.jobs.maintenance.orphans import Sweep
 from callfs.locks.interfaces import ILockService
 from callfs.metadata.commands import NoteCopy, PurgeLinks, Remove, TakeApart
@@ -37,6 +38,7 @@ from callfs.telemetry.metrics import Metrics
 _log = Logger()
 T = TypeVar("T")
 
+_LINEAGE_INTERVAL_SECONDS = 86_400.0
 _LINK_PURGE_BATCH_SIZE = 1000
 _TREE_PURGE_BATCH_SIZE = 25
 """Number of inodes purged per command. This keeps the store's writer busy for less than 10 ms."""
@@ -104,6 +106,7 @@ class Janitor(Service):
             lambda: self._history.should_stop(),
         )
         self._history: PeriodicJob = self._job("history", expiry.run, settings.garbage_interval_seconds)
+        self._lineages: PeriodicJob = self._job("lineages", self._delete_unused_lineages, _LINEAGE_INTERVAL_SECONDS)
         self._garbage = [self._garbage_job(name, backend) for name, backend in backends.items()]
         self._staging = [self._staging_job(name, backend) for name, backend in backends.items()]
         sweeps = [
@@ -121,7 +124,7 @@ class Janitor(Service):
         Service.startService(self)
         for job in (self._history, self._removed_trees, *self._garbage, *self._restores, self._statistics):
             job.start(immediately=True)
-        for job in (self._links, self._copies, self._write_locks, *self._staging, *self._sweeps):
+        for job in (self._links, self._copies, self._write_locks, self._lineages, *self._staging, *self._sweeps):
             job.start()
 
     @returns_deferred
@@ -131,7 +134,7 @@ class Janitor(Service):
             return
         Service.stopService(self)
         jobs = (self._removed_trees, *self._garbage, *self._restores, self._statistics, self._links)
-        jobs += (self._history, self._copies, self._write_locks, *self._staging, *self._sweeps)
+        jobs += (self._history, self._lineages, self._copies, self._write_locks, *self._staging, *self._sweeps)
         stopped = [job.stop() for job in jobs]
         for pending in list(self._cancellable):
             pending.cancel()
@@ -274,6 +277,9 @@ class Janitor(Service):
         delay = microseconds(self._settings.garbage_delay_seconds)
         if await remove_abandoned(self._metadata, self._now, self._earliest(), delay):
             self.kick()
+
+    async def _delete_unused_lineages(self) -> None:
+        await delete_unused_lineages(self._metadata, self._now, self._lineages.should_stop)
 
     async def _delete_expired_locks(self) -> None:
         await write_locks.delete_expired(self._metadata, self._earliest())

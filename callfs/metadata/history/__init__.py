@@ -12,6 +12,8 @@ janitor walks the tree and spares the subdirectories that have a longer ``keep``
 - ``policy``: what a directory retains, and for how long
 - ``items``: the retained inodes in the hidden directories, and their indexes
 - ``traces``: the records of entries that left a path without leaving an item
+- ``lineage``: the former paths and the predecessors of a file or directory
+- ``places``: where an item belongs after renames
 - ``access``: who may see an item
 - ``early_purges``: the totals of recent early purges
 - ``periods``: when an item or a live file was the content of its path

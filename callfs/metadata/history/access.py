@@ -1,33 +1,81 @@
 """
 The permissions on retained items.
 
-An item is judged as if it were still in place. Its former ancestors count with their current permissions for as
-long as they are on its path. A closed ancestor that has since been moved or removed admits only its former owner. A
-path that another user reuses therefore reveals nothing, and a revoked grant no longer applies.
+An item is judged as if it were still in place, by the current permissions of its ancestors, wherever they are now.
+A revoked grant therefore no longer applies, and a path that another user reuses reveals nothing. Three rules narrow
+that:
+
+- A closed ancestor that is gone admits only its former owner.
+- A move reveals no history: an item is also judged by its former ancestors, with their current permissions.
+- An earlier version can be read only by those who can read its file.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
+import msgspec
 from msgspec.structs import replace
 
 from callfs import paths
 from callfs.metadata.history.items import retained_of
+from callfs.metadata.history.places import CLOSED_MODE, Lookups, Place, locate
 from callfs.model import ROOT_INODE, Inode, Level, Principal
 from callfs.permissions import Access
 
-_CLOSED_MODE = 0o700
 
-
-def former_chain(live: Sequence[Inode], hidden: Sequence[Inode]) -> list[Inode]:
+class ItemAccess(msgspec.Struct, frozen=True):
     """
-    Return the inodes that decide the permissions on an item or an entry in it, with their former paths.
+    A principal's access to an item, or to an entry in it.
 
-    :param live: the existing inodes along the item's former path, root first.
+    :param now: the access at the entry's current place.
+    :param then: the access among its former ancestors, or ``now`` if they are the same.
+    :param level: the level that results from all rules. Reading the entry needs ``WRITE``.
+    """
+
+    place: Place
+    now: Access
+    then: Access
+    level: Level
+
+    def may_destroy(self, foreign_entries: int) -> bool:
+        """Return whether the principal may purge the entry."""
+        return self.now.may_destroy(foreign_entries) and self.then.may_destroy(foreign_entries)
+
+
+def access_to_item(principal: Principal, place: Place) -> ItemAccess | None:
+    """
+    Return the access to the entry at a place, or ``None`` if the principal may not see it.
+
+    A principal sees what they could change or delete. Only the first permits reading it.
+    """
+    chain = place.chain
+    now = Access.along(principal, chain)
+    then = now if place.origin is None else Access.along(principal, (*place.origin, chain[-1]))
+    if not all(_reaches(each) and (each.level >= Level.WRITE or each.may_delete()) for each in (now, then)):
+        return None
+    if place.file is not None and not (file := Access.along(principal, place.file)).level_at(place.path):
+        return ItemAccess(place, now, then, Level.NONE) if _reaches(file) and file.may_delete() else None
+    return ItemAccess(place, now, then, min(now.level, then.level))
+
+
+def _reaches(access: Access) -> bool:
+    return len(access.chain) == len(access.whole_chain)
+
+
+def place_by_rules(lookups: Lookups, rules: int, hidden: Sequence[Inode]) -> Place:
+    """
+    Return the place by which a decision judges an item or an entry in it.
+
+    Before rules version 4, the entry belongs at its former path, and ancestors count only while they are on it.
+
     :param hidden: the item, followed by the inodes down to the entry.
     """
-    retained, chain = retained_of(hidden[0]), [live[0]]
+    if rules >= 4:
+        return locate(lookups, hidden)
+    retained = retained_of(hidden[0])
+    live = lookups.chain(paths.parent(retained.path))
+    chain = [live[0]]
     for ancestor, former_id in zip(live[1:], retained.ancestor_ids, strict=False):
         if ancestor.id != former_id:
             break
@@ -35,18 +83,8 @@ def former_chain(live: Sequence[Inode], hidden: Sequence[Inode]) -> list[Inode]:
     if gone := [(depth, owner) for depth, owner in retained.closed if depth >= len(chain)]:
         names = tuple(paths.ancestors(retained.path))
         chain += [
-            replace(ROOT_INODE, id="", path=names[depth], mode=_CLOSED_MODE, owner=owner) for depth, owner in gone
+            replace(ROOT_INODE, id="", path=names[depth], mode=CLOSED_MODE, owner=owner) for depth, owner in gone
         ]
     start = len(hidden[0].path)
-    return chain + [replace(inode, path=retained.path + inode.path[start:]) for inode in hidden]
-
-
-def access_to_item(principal: Principal, chain: Sequence[Inode]) -> Access | None:
-    """
-    Return the access to the last inode of a :func:`former_chain`, or ``None`` if the principal may not see it.
-
-    A principal sees what they could change or delete. Only the first permits reading it.
-    """
-    access = Access.along(principal, chain)
-    is_visible = len(access.chain) == len(chain) and (access.level >= Level.WRITE or access.may_delete())
-    return access if is_visible else None
+    chain += [replace(inode, path=retained.path + inode.path[start:]) for inode in hidden]
+    return Place((chain[-1].path,), chain)

@@ -12,6 +12,7 @@ from collections.abc import Sequence
 
 import msgspec
 
+from callfs.metadata.history.lineage import stay_of
 from callfs.metadata.storage.stored import written_at
 from callfs.metadata.system_attributes import RESTORED, with_attribute
 from callfs.model import Inode
@@ -36,13 +37,15 @@ def end_of_period(inode: Inode, ended_at: int, at: int) -> int | None:
     """
     Return the end of the period that includes ``at``, or ``None`` if there is none.
 
-    Periods of different inodes overlap during an upload, and if one was moved to the path. The one that ends first
-    is the one that was in place.
-
     :param ended_at: when the inode was retained, or :data:`NEVER`.
     """
     bounds = _bounds(inode, ended_at)
     return next((end for start, end in zip(bounds[::2], bounds[1::2], strict=True) if start <= at < end), None)
+
+
+def first_since(file: Inode) -> int:
+    """Return when a file's content was written."""
+    return _bounds(file, NEVER)[0]
 
 
 def current_since(file: Inode) -> int:
@@ -51,8 +54,8 @@ def current_since(file: Inode) -> int:
 
 
 def was_changed_since(file: Inode, at: int) -> bool:
-    """Return whether a file had been created by a time, but got this content only later."""
-    return file.created_at <= at < _bounds(file, NEVER)[0]
+    """Return whether a file or its predecessor existed at a time, but got this content only later."""
+    return min(file.created_at, stay_of(file).document_since) <= at < first_since(file)
 
 
 def was_in_history(inode: Inode, at: int) -> bool:

@@ -29,7 +29,7 @@ class Cause(enum.Enum):
     """Why there is no item. The values are stored."""
 
     MOVED = "moved"
-    """The entry was renamed or moved, or restored to another path."""
+    """The entry was renamed or moved, or its item was restored."""
     PURGED = "purged"
     """The item was destroyed before it expired, although no user asked for that."""
     ERASED = "erased"
@@ -74,7 +74,6 @@ def add_trace(
         path=paths.join(HISTORY_PATH, version),
         parent_id=HISTORY_ID,
         content_type=None,
-        content_id=None,
         blob=None,
         headers=kept | {RETAINED: retained.encode()},
     )

@@ -33,7 +33,7 @@ from callfs.web.semantics.dates import rfc3339
 from callfs.web.semantics.representation import JSON, Entry, common_headers, entry
 
 _PATTERN = "/v1/history/{path}"
-_FORMER_PATH = {"path": "The percent-encoded path that the entry had. Slashes are not encoded."}
+_FORMER_PATH = {"path": "The percent-encoded path of the entry, current or former. Slashes are not encoded."}
 _KINDS = {kind.value: kind for kind in HISTORY_KINDS}
 
 _RECURSIVE = Parameter("recursive", "Include the items that were below the path.", bool)
@@ -44,10 +44,11 @@ _DOWNLOAD = Parameter("download", "With version: adds Content-Disposition: attac
 _KIND = Parameter("kind", f"List only these comma-separated kinds: {', '.join(_KINDS)}.", is_reserved=False)
 _TO = Parameter("to", "Required. An RFC 3339 time or UTC date in the past.", is_reserved=False)
 _DRY_RUN = Parameter("dry_run", "Change nothing, and report the steps.", bool, is_reserved=False)
+_RENAMES = Parameter("renames", "Also undo the renames and moves within the path.", bool, is_reserved=False)
 _PURGED_CURSOR = Parameter("purged_cursor", "List only the next page of the losses.", is_reserved=False)
 _READ_PARAMETERS = (_VERSION, _DOWNLOAD, _RECURSIVE, _KIND, LIMIT, CURSOR, _PURGED_CURSOR)
 _PURGE_PARAMETERS = (_VERSION, _RECURSIVE, CURSOR)
-_ROLLBACK_PARAMETERS = (_TO, _DRY_RUN, CURSOR)
+_ROLLBACK_PARAMETERS = (_TO, _DRY_RUN, _RENAMES, CURSOR)
 _NextCursor = Annotated[Cursor, Meta(description="Present if more follows, even after an empty page.")]
 
 
@@ -139,12 +140,16 @@ class Purged(Struct):
 
 
 class _Step(Struct):
-    """:param problem: why the entry is not as it was."""
+    """
+    :param problem: why the entry is not as it was.
+    :param moved: present if the entry was moved back to the path.
+    """
 
     path: str
     type: Literal["file", "directory"]
     version: str | None
     problem: str | None
+    moved: bool | UnsetType = UNSET
 
 
 class RollbackPage(Struct):
@@ -297,9 +302,17 @@ class HistoryResource:
         """
         await _check_query_only(request, _ROLLBACK_PARAMETERS)
         to, dry_run = parse_time("to", _TO.of(request) or ""), _DRY_RUN.of(request)
-        page = await self._history.rollback(request.principal, request.path, to, dry_run, _cursor(request))
+        page = await self._history.rollback(
+            request.principal, request.path, to, dry_run, _cursor(request), _RENAMES.of(request)
+        )
         steps = [
-            _Step(step.path, "directory" if step.is_directory else "file", step.version, step.problem)
+            _Step(
+                step.path,
+                "directory" if step.is_directory else "file",
+                step.version,
+                step.problem,
+                step.is_move or UNSET,
+            )
             for step in page.steps
         ]
         return RollbackPage(steps, page.newer, page.warnings, page.cursor or UNSET)

@@ -9,6 +9,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
+from callfs import client as api
 from tests.acceptance.test_permission_levels import call
 from tests.support.s3_api import error_of, new_bucket, refused, s3_client
 
@@ -207,6 +208,31 @@ def test_a_rollback_leaves_versioned_buckets_alone(start_s3):
     assert read(s3, bucket) == b"new"
     assert carol.request("POST", f"/v1/history/{bucket}/k", b'{"overwrite": true}').status in (200, 201)
     assert [read(s3, bucket, VersionId=version) for _, version, _ in listed(s3, bucket)] == [b"old", b"new"]
+
+
+def test_enabling_versioning_leaves_earlier_history_restorable(start_s3):
+    daemon = start_s3()
+    s3, bucket = s3_client(daemon), new_bucket(s3_client(daemon))
+    keys = ["file", "tree/a/k", "shadowed/k", "merged/k", "merged/l"]
+    with api.Client(daemon.origin, daemon.keys["carol"]) as admin:
+        admin.set_policy(f"/{bucket}", history={"keep": 86400, "firm": True})
+        for key in keys:
+            s3.put_object(Bucket=bucket, Key=key, Body=key.encode())
+        before = datetime.now(UTC)
+        admin.write(f"/{bucket}/file", b"encrypted")
+        for name in ("tree", "shadowed", "merged"):
+            admin.remove(f"/{bucket}/{name}", recursive=True)
+        set_versioning(s3, bucket)
+        for key in ("shadowed/k", "merged/k"):
+            s3.put_object(Bucket=bucket, Key=key, Body=b"junk")
+            s3.delete_object(Bucket=bucket, Key=key)
+        [merged] = (each for each in admin.history(f"/{bucket}/merged/l"))
+        admin.restore(f"/{bucket}/merged", merged.version)
+        result = admin.rollback(f"/{bucket}", before)
+        assert [step for step in result.steps if step.problem] == []
+        assert [admin.read(f"/{bucket}/{key}").decode() for key in keys] == keys
+    versions = s3.list_object_versions(Bucket=bucket, Prefix="shadowed/k")["Versions"]
+    assert [each["Size"] for each in versions] == [len("shadowed/k"), len("junk")]
 
 
 def test_fsck_removes_lost_versions(start_s3):

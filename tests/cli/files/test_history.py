@@ -141,6 +141,30 @@ def test_rollback(run, files, kept):
     assert tree(files, kept) == {f"{kept}/a": b"good", f"{kept}/b": b"good", f"{kept}/new": b"new"}
 
 
+def test_a_rollback_names_renames_or_undoes_them(run, files, kept):
+    files.write(f"{kept}/a", b"good")
+    before = f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%S.%fZ}"
+    files.move(f"{kept}/a", f"{kept}/b")
+    files.write(f"{kept}/a", b"junk")
+    result = run("rollback", kept, "--to", before, status=1)
+    assert f"{kept}/a: it was moved to {kept}/b; roll back with --renames" in result.stderr
+    result = run("rollback", kept, "--to", before, "--renames", "--verbose")
+    assert result.stdout == f"move     {kept}/a\n0 files restored, 1 rename undone, 0 newer files left in place.\n"
+    assert files.read(f"{kept}/a") == b"good"
+
+
+def test_a_rollback_names_what_was_deleted_permanently(run, files, kept):
+    for name in ("a", "b"):
+        files.write(f"{kept}/{name}/secret", b"content")
+    before = f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%S.%fZ}"
+    files.remove(f"{kept}/a/secret", permanent=True)
+    files.remove(f"{kept}/b/secret")
+    files.purge(f"{kept}/b", recursive=True)
+    result = run("rollback", kept, "--to", before, status=1)
+    assert all(f"{kept}/{name}: an entry that it had at that time was deleted" in result.stderr for name in "ab")
+    assert "secret" not in result.stdout + result.stderr
+
+
 def test_a_rollback_warns_if_overwrites_were_not_kept(run, files, home):
     run("policy", "set", home, "--keep", "1d")
     files.write(f"{home}/a", b"good")

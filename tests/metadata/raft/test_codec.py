@@ -46,7 +46,7 @@ from callfs.model import (
 )
 from tests.support.commands import Commands
 
-WIRE_FORMAT = "7d1dacafae003f7793ad9acab33c9330cdab74f15a827ef22b8e4fc54a719622"
+WIRE_FORMAT = "9d16be70a480aec77825dbe8e7f6173e1bf631dca3878cac14c0546d6cc19629"
 """
 Of all kinds and their fields. When it changes, commands in the logs of older nodes mean something else, or can't be
 read. A new command declares ``since``. A new field is omitted while it is unused, and is otherwise reported by

@@ -96,7 +96,7 @@ class _NamelessTraces:
         # Without a lineage and as a deleted entry, it cannot be connected to a file that still has the name.
         retained = replace(retained, path=paths.join(directory, NO_NAME), kind=Kind.DELETED, is_partial=False)
         grants = {name: value for name, value in (inode.headers or {}).items() if name == ACCESS_ATTRIBUTE}
-        entry = replace(inode, blob=None, headers=grants | {RETAINED: retained.encode()})
+        entry = replace(inode, blob=None, content_id=None, headers=grants | {RETAINED: retained.encode()})
         key, size = _likeness(entry), inode.size
         if (other := self._traces.get(key) or self._take_stored(key, retained.path)) is not None:
             earlier, size = retained_of(other.entry), size + other.size

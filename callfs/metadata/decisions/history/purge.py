@@ -16,7 +16,7 @@ from callfs.metadata.decisions.history.losses import trace_purge
 from callfs.metadata.decisions.tree import changes
 from callfs.metadata.decisions.tree.foreign_entries import ForeignEntries
 from callfs.metadata.feed import ChangeKind
-from callfs.metadata.history.access import access_to_item, former_chain
+from callfs.metadata.history.access import access_to_item, place_by_rules
 from callfs.metadata.history.items import (
     HIDDEN_DIRECTORIES,
     ITEM_DEPTH,
@@ -83,8 +83,8 @@ def _is_permitted(command: Purge, chain: Sequence[Inode], facts: Facts) -> bool:
         return False
     if command.reason is not PurgeReason.REQUESTED:
         return True
-    chain = former_chain(facts.chain(paths.parent(retained.path)), chain[ITEM_DEPTH:])
-    access = None if command.principal is None else access_to_item(command.principal, chain)
+    place = place_by_rules(facts, facts.rules, chain[ITEM_DEPTH:])
+    access = None if command.principal is None else access_to_item(command.principal, place)
     return access is not None and access.may_destroy(facts.foreign_entries(inode.id) if inode.is_directory else 0)
 
 

@@ -35,8 +35,10 @@ from callfs.metadata.history.items import (
     retained_of,
     version_of,
 )
-from callfs.metadata.history.periods import NEVER, with_inherited_gaps
+from callfs.metadata.history.lineage import SAVE_SECONDS, Backup, Lineage, lineage_of, with_lineage
+from callfs.metadata.history.periods import NEVER, with_inherited_gaps, with_new_period
 from callfs.metadata.history.policy import SECOND, Rule, rule_of
+from callfs.metadata.history.traces import Cause, add_trace
 from callfs.metadata.storage.policy import NO_POLICY, policy_of, with_policy
 from callfs.metadata.storage.topology import NO_TOPOLOGY, topology_of
 from callfs.metadata.system_attributes import (
@@ -77,7 +79,10 @@ def retain_entry(
     ):
         return None, []
     updated, goal_effects = moved_goals(facts, inode, ancestors, ancestors, at)
-    item, index = _as_item(facts, updated, inode.id, ancestors, rule, kind, at, user)
+    if (backup := _superseded(inode, kind, at)) is None:
+        item, index = _as_item(facts, updated, inode.id, ancestors, rule, kind, at, user)
+    else:
+        item, index = _backup_as_version(facts, (*ancestors, updated), backup, rule, at, user)
     return item, [
         *([MoveTree(inode.path, item.path)] if inode.is_directory else []),
         ChangeInode(item),
@@ -85,6 +90,29 @@ def retain_entry(
         *index,
         *changes.record(facts, ChangeKind.MOVE, at, user, (inode, ancestors), (item, ())),
     ]
+
+
+def _superseded(inode: Inode, kind: Kind, at: int) -> Backup | None:
+    """Return the state of an editor's backup, if the editor is now deleting it or replacing it with the next."""
+    backup = lineage_of(inode).backup
+    if backup is None or backup.content_id != inode.content_id:
+        return None
+    is_editor = kind is Kind.REPLACED or (kind is Kind.DELETED and at < backup.at + SAVE_SECONDS * SECOND)
+    return backup if is_editor else None
+
+
+def _backup_as_version(
+    facts: Facts, chain: Sequence[Inode], backup: Backup, rule: Rule, at: int, user: str
+) -> tuple[Inode, Sequence[Effect]]:
+    """Return the item for an editor's backup, as if the save had overwritten its content."""
+    file, lineage = chain[-1], lineage_of(chain[-1])
+    named = replace(backup, name=paths.name(file.path))
+    version = with_lineage(file, Lineage(lineage.earlier_stay, None, lineage.paths, backup.document_id, named))
+    version = replace(version, path=paths.join(paths.parent(file.path), backup.name))
+    longer = rule._replace(keep=rule.keep - (backup.at - at) // SECOND)  # the period starts only now
+    item, index = _as_item(facts, version, file.id, chain[:-1], longer, Kind.OVERWRITTEN, backup.at, user)
+    retained = retained_at(chain, Kind.DELETED, at, user, retained_of(item).expires_at)
+    return item, (*index, *add_trace(Cause.MOVED, at, file, retained))
 
 
 def retain_content(
@@ -111,6 +139,8 @@ def demote_version(facts: Facts, at: int, user: str, item: Inode, ancestors: Seq
     """Return the effects that turn a noncurrent version into a deleted file. Without a ``keep``, it has expired."""
     retained = retained_of(item)
     former = replace(item, id=retained.file_id, path=retained.path)
+    if facts.rules >= 4:
+        former = with_new_period(former, retained.at, at)  # it has not been the content of its path since then
     deleted, index = _as_item(facts, former, item.id, ancestors, rule_of(ancestors, at), Kind.DELETED, at, user)
     moved = changes.record(facts, ChangeKind.MOVE, at, user, (item, ()), (deleted, ()))
     return [ChangeInode(deleted), *drop_version(retained.path, retained.position), *index, *moved]

@@ -22,7 +22,7 @@ from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.history.protection import check_may_regulate
 from callfs.metadata.decisions.history.retention import retain_content
 from callfs.metadata.decisions.history.versions import with_new_version
-from callfs.metadata.decisions.namespace.succession import pass_links
+from callfs.metadata.decisions.namespace.succession import succeed_renamed
 from callfs.metadata.decisions.placement.goals import with_written_goal
 from callfs.metadata.decisions.placement.index import reindex
 from callfs.metadata.decisions.placement.relocate import replication_effects
@@ -153,7 +153,7 @@ def _new_file(command: CreateFile | PutFile, lookup: PathLookup, facts: Facts) -
     inode = with_written_goal(command, inode, None, lookup.ancestors)
     inode, versioned = _versioned(command, inode, lookup, facts)
     replication = replication_effects(command.blob.id, inode.id, command.replicate, command.at)
-    links = () if command.succeeds is None else pass_links(facts, command.principal, command.succeeds, inode)
+    inode, links = _succeeding(command, inode, lookup, facts)
     return _creation(
         command,
         inode,
@@ -186,11 +186,19 @@ def _replace_content(command: PutFile, old: Inode, old_blob: BlobRef, lookup: Pa
             facts, command.at, command.principal.user, lookup.chain, rule, command.inode_id
         )
     replaced = ReplaceBlob(inode.id, old_blob, command.blob, retention, command.content, heir)
-    links = () if command.succeeds is None else pass_links(facts, command.principal, command.succeeds, inode)
+    inode, links = _succeeding(command, inode, lookup, facts)
     before, after = (old, lookup.ancestors), (inode, lookup.ancestors)
     appends = changes.record(facts, ChangeKind.WRITE, command.at, command.principal.user, before, after)
     effects = (ChangeInode(inode), replaced, *replication, *links, *reindex(old, inode), *appends, *retaining)
     return Decision(Written(inode, created=False), (*effects, *versioned))
+
+
+def _succeeding(
+    command: CreateFile | PutFile, inode: Inode, lookup: PathLookup, facts: Facts
+) -> tuple[Inode, Sequence[Effect]]:
+    if command.succeeds is None:
+        return inode, ()
+    return succeed_renamed(facts, command.at, command.principal, command.succeeds, (*lookup.ancestors, inode))
 
 
 def _versioned(

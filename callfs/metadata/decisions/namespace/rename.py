@@ -41,7 +41,8 @@ from callfs.metadata.decisions.history.protection import (
     check_stays_inside,
 )
 from callfs.metadata.decisions.history.retention import retain_entry
-from callfs.metadata.decisions.namespace.succession import moved_links, pass_links
+from callfs.metadata.decisions.history.tracking import trace_departure, track_move, track_privacy, track_save
+from callfs.metadata.decisions.namespace.succession import moved_links, succeed_renamed
 from callfs.metadata.decisions.placement.goals import moved_goals
 from callfs.metadata.decisions.tree import changes, lock_records
 from callfs.metadata.decisions.tree.charges import charge_mover
@@ -63,6 +64,7 @@ from callfs.metadata.decisions.tree.quotas import charged_after_move, check_move
 from callfs.metadata.decisions.tree.write_locks import check_locks, end_locks
 from callfs.metadata.feed import ChangeKind
 from callfs.metadata.history.items import Kind
+from callfs.metadata.history.lineage import with_lineage
 from callfs.model import Inode, Level, Preconditions
 from callfs.permissions import Access, may_change_owner
 
@@ -90,7 +92,8 @@ def move(command: Move, facts: Facts) -> Decision:
             entries.recount(changed)
             entries.change(ancestors, was_foreign, entries.is_foreign(changed, ancestors[-1]))
         appends = _record(command, facts, ChangeKind.ATTRIBUTES, (inode, ancestors), (changed, ancestors))
-        return Decision(Moved(changed), (ChangeInode(changed), *entries.effects(), *appends))
+        privacy = track_privacy(facts, inode, changed, ancestors)
+        return Decision(Moved(changed), (ChangeInode(changed), *entries.effects(), *appends, *privacy))
     if inode.is_directory and paths.is_within(command.destination, inode.path):
         raise BadRequest("a directory can't be moved into itself")
     lookup = resolve_path(facts, command.destination, command.principal)
@@ -105,8 +108,11 @@ def move(command: Move, facts: Facts) -> Decision:
     check_destination_locks(command, lookup, facts)
     check_move_fits(command, inode, lookup.inode, ancestors, lookup.ancestors)
     inode, charges = charge_mover(command, inode, ancestors, lookup.ancestors, facts)
-    moved, effects = move_effects(command, inode, ancestors, lookup, facts)
-    return Decision(Moved(moved), (*charges, *effects))
+    lineage, tracking = track_move(facts, command.at, access.chain, command.destination, lookup.ancestors)
+    moved, effects = move_effects(command, with_lineage(inode, lineage), ancestors, lookup, facts)
+    departure = trace_departure(facts, command.at, command.principal.user, access.chain)
+    privacy = track_privacy(facts, inode, moved, lookup.ancestors)
+    return Decision(Moved(moved), (*charges, *effects, *tracking, *departure, *privacy))
 
 
 def check_destination_locks(command: Move, lookup: PathLookup, facts: Facts) -> None:
@@ -217,24 +223,27 @@ def move_effects(
     ancestors: Sequence[Inode],
     lookup: PathLookup,
     facts: Facts,
-    min_keep: int = 0,
     replaced_as: Kind | None = None,
 ) -> tuple[Inode, tuple[Effect, ...]]:
     """
     Return the moved inode and the effects of a move that has been checked.
 
-    :param min_keep: the shortest time in seconds for which a replaced entry is retained.
-    :param replaced_as: the kind of item that it becomes, if not the usual one.
+    :param replaced_as: the kind of item that a replaced entry becomes, if not the usual one.
     """
     parents, parent_id = new_parents(facts, lookup, command.parent_ids, command.principal.user, command.at)
     moved, effects = _move_locks(command, inode, _updated_inode(command, inode, parent_id), lookup, facts)
     moved, goal_effects = moved_goals(facts, moved, ancestors, lookup.ancestors, command.at)
     if _succeeds_replaced(command, inode, lookup):
-        effects += moved_links(facts.links_of(cast(Inode, lookup.inode).id), moved)
+        effects += moved_links(facts.links_of(lookup.chain[-1].id), moved)
+        if not paths.is_hidden(inode.path):
+            moved, tracking = track_save(facts, command.at, lookup.chain[-1], moved, lookup.ancestors)
+            effects += tracking
     elif not (command.overwrite or command.overwrite_tree):
-        effects += pass_links(facts, command.principal, command.succeeds, moved)
+        chain = (*lookup.ancestors, moved)
+        moved, succession = succeed_renamed(facts, command.at, command.principal, command.succeeds, chain)
+        effects += succession
     if lookup.inode is not None:
-        effects += _replacement_effects(command, inode, lookup, facts, min_keep, replaced_as)
+        effects += _replacement_effects(command, inode, lookup, facts, replaced_as)
     effects += parents
     effects += changes.record_created(facts, command.at, command.principal.user, parents, lookup.ancestors)
     if inode.is_directory:
@@ -247,12 +256,12 @@ def move_effects(
 
 
 def _replacement_effects(
-    command: Move, inode: Inode, lookup: PathLookup, facts: Facts, min_keep: int, kind: Kind | None
+    command: Move, inode: Inode, lookup: PathLookup, facts: Facts, kind: Kind | None
 ) -> list[Effect]:
     """Return the effects that retain or remove the entry at the destination."""
     replaced = lookup.chain[-1]
     kind = kind or (Kind.OVERWRITTEN if _succeeds_replaced(command, inode, lookup) else Kind.REPLACED)
-    item, effects = retain_entry(facts, command.at, command.principal.user, lookup.chain, kind, min_keep)
+    item, effects = retain_entry(facts, command.at, command.principal.user, lookup.chain, kind, command.min_keep)
     if item is not None:
         return effects
     is_tree = replaced.is_directory and facts.has_children(replaced.id)

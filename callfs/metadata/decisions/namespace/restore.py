@@ -10,10 +10,19 @@ from callfs import paths
 from callfs.errors import Conflict, FileAlreadyExists, FileNotFound
 from callfs.metadata.buckets.versioning import outlives_replacement
 from callfs.metadata.commands import Move, Restore, Restored
-from callfs.metadata.decisions.effects import ChangeInode, Decision, Effect, RemoveInode, ReplaceBlob, Retention
+from callfs.metadata.decisions.effects import (
+    AddInode,
+    ChangeInode,
+    Decision,
+    Effect,
+    RemoveInode,
+    ReplaceBlob,
+    Retention,
+)
 from callfs.metadata.decisions.facts import Facts
-from callfs.metadata.decisions.history.protection import check_not_versioned, check_stays_inside
-from callfs.metadata.decisions.history.retention import retain_content
+from callfs.metadata.decisions.history.protection import check_not_versioned, check_stays_inside, has_versions_below
+from callfs.metadata.decisions.history.retention import retain_content, retained_inside
+from callfs.metadata.decisions.history.tracking import record_fate, track_move
 from callfs.metadata.decisions.history.versions import with_new_version
 from callfs.metadata.decisions.namespace.rename import check_destination, check_destination_locks, move_effects
 from callfs.metadata.decisions.placement.goals import with_current_goal
@@ -23,35 +32,43 @@ from callfs.metadata.decisions.tree.lookup import PathLookup, check_may_delete, 
 from callfs.metadata.decisions.tree.quotas import check_move_fits
 from callfs.metadata.decisions.tree.write_locks import check_locks
 from callfs.metadata.feed import ChangeKind
-from callfs.metadata.history.access import access_to_item, former_chain
+from callfs.metadata.history.access import ItemAccess, access_to_item, place_by_rules
 from callfs.metadata.history.items import HISTORY_KINDS, ITEM_DEPTH, Kind, Retained, retained_of, unindex_item
-from callfs.metadata.history.periods import with_inherited_gaps, with_new_period
+from callfs.metadata.history.lineage import Lineage, Stay, document_id, lineage_of, stay_of, with_lineage
+from callfs.metadata.history.periods import first_since, with_inherited_gaps, with_new_period
+from callfs.metadata.history.places import Place
 from callfs.metadata.history.policy import SECOND, rule_of
+from callfs.metadata.history.traces import Cause, add_trace
 from callfs.metadata.quotas import charged_to, writer_of
 from callfs.metadata.storage.policy import policy_of
 from callfs.metadata.storage.topology import NO_TOPOLOGY, topology_of
-from callfs.metadata.system_attributes import INHERITED_STORAGE, LOCKED, RETAINED, with_attribute
+from callfs.metadata.system_attributes import INHERITED_STORAGE, LINEAGE, LOCKED, RETAINED, with_attribute
 from callfs.model import FIRM_ID, NO_PRECONDITIONS, Inode, Level
 from callfs.permissions import OTHERS_MAY_READ, Access
 
+NEEDS_COPY = "needs_copy"
+NEEDS_SINGLE_FILES = "needs_single_files"
+"""The details of a ``Conflict`` that :mod:`callfs.fs.history.restoring` resolves with several commands."""
+
 
 def restore(command: Restore, facts: Facts) -> Decision:
-    """Decide :class:`Restore`. It is checked as a move from the former path."""
+    """Decide :class:`Restore`. It is checked as a move from the item's place."""
     hidden, retained, access = _find(command, facts)
-    check_may_delete(access)
+    place = access.place
+    check_may_delete(access.now)
     destination, live = command.destination or command.path, facts.chain(command.path)
     if hidden[1].id == FIRM_ID:
         check_stays_inside(live, destination, command.at)
-    if command.destination is None:
-        _check_still_private(access, live)
-    lookup = resolve_path(facts, destination, command.principal)
-    if lookup.inode is not None and not (command.overwrite and lookup.inode.type is hidden[-1].type):
-        raise FileAlreadyExists(
-            f"a {lookup.inode.type.value} already exists at {destination}; nothing was restored",
-            existing_path=destination,
+    if command.destination is None and (private := lost_private_ancestor(place, live)) is not None:
+        raise Conflict(
+            f"{command.path} was in the private directory {private.path}, which is no longer there; "
+            "restore that directory first, or give a destination"
         )
+    lookup, is_in_place = resolve_path(facts, destination, command.principal), destination in place.all_paths
+    if not hidden[-1].is_directory or facts.rules < 4 or not is_in_place:
+        _check_free(command, hidden[-1], lookup)
     inode = with_attribute(with_attribute(hidden[-1], RETAINED, None), INHERITED_STORAGE, None)
-    if destination == command.path:
+    if is_in_place:
         inode = with_new_period(with_inherited_gaps(inode, hidden[:-1]), retained.at, command.at)
     versioned: Sequence[Effect] = ()
     if not inode.is_directory:
@@ -59,8 +76,8 @@ def restore(command: Restore, facts: Facts) -> Decision:
             facts, command.at, command.principal, lookup.chain, replace(inode, path=destination)
         )
         inode = replace(new, path=inode.path)
-    else:  # even an empty directory, whose grants would apply to the versions below its path
-        check_not_versioned(lookup.chain, "a directory can't be restored into it; restore single files instead")
+    else:
+        _check_directory(command, facts, inode, lookup, is_in_place)
     move = Move(
         at=command.at,
         principal=command.principal,
@@ -71,63 +88,142 @@ def restore(command: Restore, facts: Facts) -> Decision:
         overwrite=command.overwrite,
         create_parents=True,
         usage=command.usage,
+        # Replaced content is retained even if the policy has since been turned off.
+        min_keep=max(1, (retained.expires_at - retained.at) // SECOND),
     )
-    # Replaced content is retained even if the policy has since been turned off.
-    min_keep = max(1, (retained.expires_at - retained.at) // SECOND)
-    if (file := _file_to_rewrite(access, retained, lookup)) is not None:
+    file = _file_to_succeed(facts, access, retained, lookup)
+    if file is not None and facts.rules >= 4 and file.id != retained.file_id:
+        # One inode must not get the content of another that existed at the same time. A rollback needs both.
+        move = replace(move, succeeds=file.id)
+    elif file is not None:
         check_locks(facts, lookup.chain, destination, command.at, command.principal, NO_PRECONDITIONS)
         check_move_fits(move, inode, file, hidden[:-1], lookup.ancestors)
         new = _with_content(file, inode, retained, command.at)
-        return Decision(Restored(new), (*_rewrite(command, hidden, new, lookup, facts, min_keep), *versioned))
-    check_destination(move, access, lookup, facts)
+        return Decision(Restored(new), (*_rewrite(command, hidden, new, lookup, facts, move.min_keep), *versioned))
+    check_destination(move, access.now, lookup, facts)
     check_destination_locks(move, lookup, facts)
+    if facts.rules >= 4 and not is_in_place:
+        _check_stays_kept(command, facts, access, hidden[-1], lookup)
     check_move_fits(move, inode, lookup.inode, hidden[:-1], lookup.ancestors)
     kind = Kind.VERSION if lookup.inode and outlives_replacement(lookup.chain, lookup.inode) else None
-    moved, effects = move_effects(move, inode, hidden[:-1], lookup, facts, min_keep, kind)
+    inode, tracking = _tracked(command, facts, inode, hidden, place, lookup) if facts.rules >= 4 else (inode, ())
+    moved, effects = move_effects(move, inode, hidden[:-1], lookup, facts, kind)
+    if facts.rules >= 4 and is_in_place:
+        effects = tuple(map(_as_stand_in, effects))
     unindex = unindex_item(hidden[-1]) if len(hidden) == ITEM_DEPTH + 1 else []
-    return Decision(Restored(moved, retained.is_partial and moved.is_directory), (*effects, *unindex, *versioned))
+    result = Restored(moved, retained.is_partial and moved.is_directory)
+    return Decision(result, (*effects, *unindex, *versioned, *tracking))
 
 
-def _find(command: Restore, facts: Facts) -> tuple[Sequence[Inode], Retained, Access]:
+def _find(command: Restore, facts: Facts) -> tuple[Sequence[Inode], Retained, ItemAccess]:
     """Return the chain that leads to the entry in its hidden directory, its item's attribute, and the access."""
     missing = FileNotFound(f"the history of {command.path} has no such version; it may have expired")
     hidden = facts.chain(command.item)
     if not paths.is_hidden(command.item) or len(hidden) != ITEM_DEPTH + 1 or hidden[-1].path != command.item:
         raise missing
     retained = retained_of(hidden[-1])
-    is_available = retained.kind in HISTORY_KINDS and retained.expires_at > command.at
-    if not is_available or not paths.is_within(command.path, retained.path):
+    if retained.kind not in HISTORY_KINDS or retained.expires_at <= command.at:
         raise missing
-    hidden = facts.chain(source := command.item + command.path.removeprefix(retained.path))
-    access = access_to_item(command.principal, former_chain(facts.chain(command.path), hidden[ITEM_DEPTH:]))
-    if hidden[-1].path != source or access is None:
-        raise missing
-    return hidden, retained, access
+    for base in place_by_rules(facts, facts.rules, hidden[ITEM_DEPTH:]).all_paths:
+        source = command.item + command.path.removeprefix(base)
+        if paths.is_within(command.path, base) and (hidden := facts.chain(source))[-1].path == source:
+            place = place_by_rules(facts, facts.rules, hidden[ITEM_DEPTH:])
+            if (access := access_to_item(command.principal, place)) is not None:
+                return hidden, retained, access
+    raise missing
 
 
-def _check_still_private(former: Access, live: Sequence[Inode]) -> None:
-    """Refuse to return an entry to a path on which other users could read it, because a closed ancestor is gone."""
+def lost_private_ancestor(place: Place, live: Sequence[Inode]) -> Inode | None:
+    """
+    Return a closed ancestor of an entry that is missing from a path, so that other users could read it there.
+
+    :param live: the existing inodes along that path.
+    """
     current = {inode.path: inode for inode in live}
-    for ancestor in former.chain[1:-1]:
+    for ancestor in place.chain[1:-1]:
         successor = current.get(ancestor.path)
         is_closed = successor is not None and not successor.mode & OTHERS_MAY_READ
         if not ancestor.mode & OTHERS_MAY_READ and not (
             successor and is_closed and successor.owner == ancestor.owner
         ):
-            raise Conflict(
-                f"{former.inode.path} was in the private directory {ancestor.path}, which is no longer there; "
-                "restore that directory first, or give a destination"
-            )
+            return ancestor
+    return None
 
 
-def _file_to_rewrite(access: Access, retained: Retained, lookup: PathLookup) -> Inode | None:
-    """Return the existing file if it can take the restored content, instead of being replaced as a whole."""
-    file = lookup.inode
+def _check_free(command: Restore, inode: Inode, lookup: PathLookup) -> None:
+    if lookup.inode is not None and not (command.overwrite and lookup.inode.type is inode.type):
+        raise FileAlreadyExists(
+            f"a {lookup.inode.type.value} already exists at {lookup.path}; nothing was restored",
+            existing_path=lookup.path,
+        )
+
+
+def _check_directory(command: Restore, facts: Facts, inode: Inode, lookup: PathLookup, is_in_place: bool) -> None:
+    """
+    Check that a directory can return as a whole.
+
+    In a versioned bucket, its files would have no version IDs, and its grants would apply to the versions below its
+    path. That is harmless only if it was there before, and there are none.
+    """
+    if facts.rules < 4 or not is_in_place:
+        check_not_versioned(lookup.chain, "a directory can't be restored into it; restore single files instead")
+    elif has_versions_below(facts, (*lookup.ancestors, replace(inode, path=lookup.path))):
+        raise Conflict(f"{lookup.path} has S3 object versions; restore single files", **{NEEDS_SINGLE_FILES: True})
+    else:
+        _check_free(command, inode, lookup)
+
+
+def _check_stays_kept(command: Restore, facts: Facts, access: ItemAccess, inode: Inode, lookup: PathLookup) -> None:
+    """Refuse to let a principal who may not purge an item move it to where they could get rid of it."""
+    foreign = facts.foreign_entries(inode.id) if inode.is_directory else 0
+    if access.may_destroy(foreign):
+        return
+    user = replace(command.principal, level=Level.MANAGE, scope=paths.ROOT)  # they may have another key
+    at_source = access_to_item(user, access.place)
+    at_destination = Access.along(user, (*lookup.ancestors, replace(inode, path=lookup.path)))
+    gains = at_destination.may_destroy(foreign) and not (at_source and at_source.may_destroy(foreign))
+    if gains or rule_of(lookup.ancestors, command.at).keep < rule_of(access.place.slot[:-1], command.at).keep:
+        raise Conflict(f"{command.path} must stay in the history; copy it instead", **{NEEDS_COPY: True})
+
+
+def _tracked(
+    command: Restore, facts: Facts, inode: Inode, hidden: Sequence[Inode], place: Place, lookup: PathLookup
+) -> tuple[Inode, Sequence[Effect]]:
+    """
+    Return an inode as it leaves the history as a whole, and the effects by which its own history follows it.
+
+    Even at its former path, it starts a new stay. A trace replaces the item as the record of the earlier one.
+    """
+    retained, former = retained_inside(hidden[ITEM_DEPTH:]), with_inherited_gaps(hidden[-1], hidden[:-1])
+    if retained.kind is not Kind.OVERWRITTEN:
+        lineage, effects = track_move(facts, command.at, place.slot, lookup.path, lookup.ancestors)
+        return with_lineage(inode, lineage), (*effects, *add_trace(Cause.MOVED, command.at, former, retained))
+    since = max(stay_of(former).since, first_since(former))  # the file's earlier content has items of its own
+    former = with_lineage(former, Lineage(Stay(since, since), document_id=command.inode_id))
+    effects = add_trace(Cause.MOVED, command.at, former, replace(retained, kind=Kind.DELETED, file_id=former.id))
+    file, stay = None if place.file is None else place.file[-1], Stay(command.at, command.at)
+    if file is not None and not file.mode & OTHERS_MAY_READ:
+        inode = replace(inode, mode=file.mode)  # an earlier version is never more readable than its file
+    if file is None or lookup.inode is None or lookup.inode.id != file.id:
+        return with_lineage(inode, Lineage(stay, document_id=command.inode_id)), effects
+    inode = with_lineage(inode, Lineage(stay, None, lineage_of(file).paths, document_id(file)))
+    return inode, (*effects, *record_fate(document_id(file), replace(inode, path=lookup.path), lookup.ancestors))
+
+
+def _as_stand_in(effect: Effect) -> Effect:
+    return AddInode(with_lineage(effect.inode, Lineage(is_stand_in=True))) if type(effect) is AddInode else effect
+
+
+def _file_to_succeed(facts: Facts, access: ItemAccess, retained: Retained, lookup: PathLookup) -> Inode | None:
+    """Return the existing file if its links and locks are to apply to the restored content."""
+    file, source = lookup.inode, access.now.inode
     if file is None or file.is_directory or min(access.level, lookup.access.level) < Level.WRITE:
         return None
+    if facts.rules >= 4 and retained.kind is Kind.OVERWRITTEN and access.place.file is not None:
+        return file if file.id == access.place.file[-1].id else None
     # The links of an unrelated file must not serve this content. An editor's save passes them to a successor.
-    is_predecessor = retained.kind is Kind.OVERWRITTEN and access.inode.id == retained.file_id
-    return file if file.id == retained.file_id or (is_predecessor and file.owner == access.inode.owner) else None
+    is_predecessor = retained.kind is Kind.OVERWRITTEN and source.id == retained.file_id
+    return file if file.id == retained.file_id or (is_predecessor and file.owner == source.owner) else None
 
 
 def _with_content(file: Inode, source: Inode, retained: Retained, at: int) -> Inode:
@@ -144,7 +240,8 @@ def _with_content(file: Inode, source: Inode, retained: Retained, at: int) -> In
         created_at=file.created_at,
         generation=file.generation + 1,
     )
-    rewritten = with_attribute(rewritten, LOCKED, (file.headers or {}).get(LOCKED))
+    for name in (LOCKED, LINEAGE):
+        rewritten = with_attribute(rewritten, name, (file.headers or {}).get(name))
     return charged_to(rewritten, writer_of(source) or source.owner)
 
 

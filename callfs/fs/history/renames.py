@@ -1,0 +1,175 @@
+"""The part of a rollback that undoes or reports the move of one entry."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import aclosing
+from itertools import count
+
+from callfs import paths
+from callfs.errors import Conflict
+from callfs.fs import namespace
+from callfs.fs.access import access_to
+from callfs.fs.context import FileContext
+from callfs.fs.history.timeline import NO_VERSION, Timeline, read_timeline
+from callfs.fs.history_items import FoundItem, ItemReader
+from callfs.fs.types import MoveRequest
+from callfs.metadata.history.items import Kind
+from callfs.metadata.history.lineage import document_id, was_in_place
+from callfs.metadata.history.periods import end_of_period
+from callfs.metadata.history.policy import SECOND
+from callfs.model import Inode, Principal
+from callfs.permissions import is_in_scope
+
+_MAX_STEM_BYTES = 200
+
+
+class Renames:
+    """
+    The moves of one rollback.
+
+    :param directory: the path that is rolled back.
+    :param restore_parents: restores the deleted ancestors of a path.
+    """
+
+    def __init__(
+        self,
+        context: FileContext,
+        principal: Principal,
+        reader: ItemReader,
+        directory: str,
+        to: int,
+        restore_parents: Callable[[str], Awaitable[None]],
+    ) -> None:
+        self._context = context
+        self._principal = principal
+        self._reader = reader
+        self._directory = directory
+        self._to = to
+        self._restore_parents = restore_parents
+
+    async def undo(self, departure: FoundItem, dry_run: bool) -> bool:
+        """Put back an entry that has been moved within the directory, and return whether that was needed."""
+        path, moved = departure.place.slot_path, await self._current(departure)
+        timeline = await self._timeline(path)
+        if moved is None or not self._is_inside(path, moved):
+            return False
+        if await self._is_covered(departure, timeline):
+            # The content from that time is there, or is about to be restored. Only a live file is worth moving.
+            if timeline.in_place() is timeline.live or isinstance(moved, FoundItem) or moved.path == path:
+                return False
+        elif isinstance(moved, Inode) and moved.path == path:
+            return False
+        if not dry_run:
+            await self._put_back(departure, path)
+        return True
+
+    async def problem(self, departure: FoundItem, is_planned: bool, was_undoing: bool) -> str | None:
+        """
+        Return why the path that an entry has left is not as it was, if it is not.
+
+        :param is_planned: whether a dry run has counted on moving the entry back.
+        :param was_undoing: whether the rollback undoes renames.
+        """
+        path, moved = departure.place.slot_path, await self._current(departure)
+        if await self._is_covered(departure, await self._timeline(path)):
+            return None
+        if moved is None:
+            return "it was moved, and then destroyed or put where you have no access"
+        if is_planned and (await self._timeline(moved.path)).in_place() is not None:
+            return None
+        if is_planned or moved.path == path:
+            return NO_VERSION
+        where = f"it was moved to {moved.path}{'' if isinstance(moved, Inode) else ' and deleted there'}"
+        if not self._is_inside(path, moved):
+            return f"{where}, outside {self._directory}"
+        return f"{where}; run this again" if was_undoing else f"{where}; roll back with --renames to undo that"
+
+    def _is_inside(self, path: str, moved: Inode | FoundItem) -> bool:
+        return path == self._directory or paths.is_within(moved.path, self._directory)
+
+    async def _is_covered(self, departure: FoundItem, timeline: Timeline) -> bool:
+        """Return whether a path has the entry of that time, or an item that the rollback restores there."""
+        entry, in_place = departure.inode, timeline.in_place()
+        if in_place is None or entry.is_directory or in_place.is_directory:
+            return in_place is not None and in_place.id == entry.id
+        if end_of_period(entry, departure.retained.at, self._to):
+            return in_place.content_id == entry.content_id
+        if was_in_place(in_place, self._to) or document_id(in_place) == document_id(entry):
+            return True
+        # The content from that time was an item. If that has been restored as a file of its own, it left a trace.
+        async with aclosing(self._reader.traces(departure.place.slot_path, False)) as traces:
+            async for _, found in traces:
+                if (
+                    found
+                    and found[1].inode.content_id == in_place.content_id
+                    and was_in_place(found[1].inode, self._to)
+                ):
+                    return True
+        return False
+
+    async def _timeline(self, path: str) -> Timeline:
+        return await read_timeline(self._context.metadata, self._reader, path, self._to)
+
+    async def _current(self, departure: FoundItem) -> Inode | FoundItem | None:
+        """Return the live or retained entry that a moved one has become, if the principal can see it."""
+        inode = await self._context.metadata.get_by_id(departure.inode.id)
+        item = await self._retained(inode)
+        is_saved_over = item is not None and item.retained.kind is Kind.OVERWRITTEN
+        if not departure.inode.is_directory and (
+            inode is None
+            or inode.created_at > self._to
+            or (is_saved_over and document_id(inode) == document_id(departure.inode))
+        ):
+            newest = await self._reader.newest_file(departure)
+            if newest is not None and (inode is None or newest.created_at > self._to):
+                inode, item = newest, await self._retained(newest)
+        if inode is None or not inode.path.startswith(paths.ROOT) or not is_in_scope(self._principal, inode.path):
+            return item
+        access = await access_to(self._context.metadata, self._principal, inode.path)
+        return inode if access.inode.id == inode.id else None
+
+    async def _retained(self, inode: Inode | None) -> FoundItem | None:
+        return await self._reader.at_hidden_path(inode.path) if inode and paths.is_hidden(inode.path) else None
+
+    async def _put_back(self, departure: FoundItem, path: str) -> None:
+        """Move or restore an entry to its path. A newer file there is retained, and anything else moves aside."""
+        moved = await self._current(departure)
+        if isinstance(moved, Inode) and paths.is_within(path, moved.path):
+            if any(each.id == moved.id for each in departure.place.slot[:-1]):
+                return  # its former parent is inside it, and has to return first
+            await self._move_aside(moved.path)  # it has taken the name of its former parent
+        await self._restore_parents(path)
+        occupant, moved = await self._context.metadata.get(path), await self._current(departure)
+        if occupant is not None and isinstance(moved, Inode) and moved.id == occupant.id:
+            return  # it has returned with its parent
+        overwrite = False
+        if occupant is not None:
+            is_file = not occupant.is_directory and not departure.inode.is_directory
+            if not (overwrite := is_file and occupant.created_at > self._to):
+                await self._move_aside(path)
+                moved = await self._current(departure)
+        if isinstance(moved, Inode):
+            keep = max(1, (departure.retained.expires_at - departure.retained.at) // SECOND)
+            await self._move(
+                MoveRequest(
+                    source=moved.path, destination=path, overwrite=overwrite, create_parents=True, min_keep=keep
+                )
+            )
+        elif moved is not None:
+            await namespace.restore(self._context, self._principal, moved, path, overwrite)
+            self._reader.forget()
+        else:
+            raise Conflict("it was moved again during the rollback; run this again")
+
+    async def _move(self, request: MoveRequest) -> None:
+        await namespace.move(self._context, self._principal, request)
+        self._reader.forget()
+
+    async def _move_aside(self, path: str) -> None:
+        stem = paths.name(path).encode()[:_MAX_STEM_BYTES].decode(errors="ignore")
+        for number in count(1):
+            free = paths.join(paths.parent(path), f"{stem}.displaced-{number}")
+            if await self._context.metadata.get(free) is None:
+                await self._move(MoveRequest(source=path, destination=free))
+                return

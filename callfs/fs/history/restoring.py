@@ -1,0 +1,193 @@
+"""
+Restores an item on request. That is usually one command, but three cases take several:
+
+- A directory is merged with the stand-in that an earlier restore has created at its path.
+- A directory returns to a bucket with S3 versions file by file, so that each file becomes a version.
+- An item that the principal may not destroy is copied to a destination where they could destroy it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import aclosing, closing
+
+from callfs import paths
+from callfs.errors import CallFSError, Conflict, FileAlreadyExists, FileNotFound, PermissionDenied
+from callfs.fs import namespace
+from callfs.fs.context import FileContext
+from callfs.fs.history_items import FoundItem, ItemReader
+from callfs.fs.read import open_with_retry
+from callfs.fs.types import MoveRequest
+from callfs.fs.write.pipeline import Write
+from callfs.fs.write.spec import ExpectedDigest, Source, WriteSpec
+from callfs.metadata.commands import Restored
+from callfs.metadata.decisions.namespace.restore import NEEDS_COPY, NEEDS_SINGLE_FILES, lost_private_ancestor
+from callfs.metadata.history.lineage import lineage_of
+from callfs.metadata.interfaces import StoredFile
+from callfs.metadata.system_attributes import of_content
+from callfs.model import NO_PRECONDITIONS, Inode, Level, Principal
+from callfs.permissions import Access
+from callfs.storage.content.read import require_blob
+
+_PAGE_SIZE = 500
+
+
+class Restoring:
+    """The restores of one request. All methods raise the errors of :class:`callfs.metadata.commands.Restore`."""
+
+    def __init__(self, context: FileContext, principal: Principal, reader: ItemReader) -> None:
+        self._context = context
+        self._principal = principal
+        self._reader = reader
+
+    async def restore(self, item: FoundItem, destination: str | None, overwrite: bool) -> Restored:
+        """Restore an item to a destination, or else to the path under which it was found."""
+        if destination is None:
+            live = await self._context.metadata.get_chain(item.path)
+            if item.path != item.place.path and not self._may_return(item, live):
+                item = item.at(item.place.path)
+                live = await self._context.metadata.get_chain(item.path)
+            if item.inode.is_directory and is_stand_in(live, item.path):
+                return await self.merge(item, live[-1])
+        try:
+            return await self._apply(item, destination, overwrite)
+        except Conflict as conflict:
+            if NEEDS_COPY in conflict.details:
+                return await self._copy(item, destination or item.path, overwrite)
+            if NEEDS_SINGLE_FILES not in conflict.details:
+                raise
+        return await self._restore_files(item, overwrite)
+
+    def _may_return(self, item: FoundItem, live: Sequence[Inode]) -> bool:
+        """Return whether an item can go to a former path. If its share has been renamed, it cannot."""
+        access = Access.along(self._principal, live)
+        is_allowed = access.level_at(item.path) or access.may_create(item.path)
+        return bool(is_allowed) and lost_private_ancestor(item.place, live) is None
+
+    async def _apply(self, item: FoundItem, destination: str | None, overwrite: bool) -> Restored:
+        return await namespace.restore(self._context, self._principal, item, destination, overwrite)
+
+    async def merge(self, item: FoundItem, stand_in: Inode) -> Restored:
+        """
+        Restore a directory in the place of its stand-in, whose entries move into it.
+
+        The directory keeps its identity and settings, and the time depends only on the entries of the stand-in.
+        """
+        moves, emptied = list[str](), list[str]()
+        await self._plan_merge(item, stand_in, moves, emptied)
+        temporary = paths.join(paths.parent(item.path), f"restoring-{item.version}")
+        restored = await self._apply(item, temporary, overwrite=False)
+        try:
+            for path in moves:
+                await self._move(path, temporary + path[len(item.path) :])
+            for path in emptied:
+                await namespace.remove(
+                    self._context, self._principal, path, False, True, NO_PRECONDITIONS, is_scratch=True
+                )
+            return Restored(await self._move(temporary, item.path), restored.is_partial)
+        except CallFSError as error:
+            raise Conflict(
+                f"{item.path} was restored as {temporary}, but could not be merged: {error.message}"
+            ) from error
+
+    async def _plan_merge(self, item: FoundItem, directory: Inode, moves: list[str], emptied: list[str]) -> None:
+        """Collect the entries to move out of a stand-in, and the stand-ins to remove, deepest first."""
+        metadata, after = self._context.metadata, ""
+        access = Access.along(self._principal, await metadata.get_chain(directory.path))
+        while page := await metadata.list_children(directory.id, after, _PAGE_SIZE):
+            for entry in page:
+                retained = await metadata.get(item.hidden_path + entry.path[len(item.path) :])
+                if retained is None and access.child(entry).may_delete():
+                    moves.append(entry.path)
+                elif retained is not None and retained.is_directory and lineage_of(entry).is_stand_in:
+                    await self._plan_merge(item, entry, moves, emptied)
+                else:
+                    raise _in_the_way(entry.path if access.level >= Level.READ else item.path)
+            after = paths.name(page[-1].path)
+        if not access.level_at(directory.path) or not access.may_delete():
+            raise _in_the_way(item.path)
+        emptied.append(directory.path)
+
+    async def _move(self, source: str, destination: str) -> Inode:
+        return await namespace.move(
+            self._context, self._principal, MoveRequest(source=source, destination=destination)
+        )
+
+    async def _entries(self, item: FoundItem) -> AsyncGenerator[FoundItem, None]:
+        """Yield an item and everything in it, parents first, if the principal may read all of that."""
+        yield _readable(item, item.path)
+        after = ""
+        while item.inode.is_directory and (
+            page := await self._context.metadata.walk_below(item.inode.id, after, _PAGE_SIZE)
+        ):
+            for inode in page:
+                relative = inode.path.removeprefix(paths.ELLIPSIS)
+                entry = await self._reader.at_hidden_path(item.hidden_path + relative)
+                yield _readable(entry, item.path).at(item.path + relative)
+            after = page[-1].path
+
+    async def _check_readable(self, item: FoundItem) -> None:
+        async for _ in self._entries(item):
+            pass
+
+    async def _restore_files(self, item: FoundItem, overwrite: bool) -> Restored:
+        await self._check_readable(item)
+        async for entry in self._entries(item):
+            if not entry.inode.is_directory:
+                await self._apply(entry, None, overwrite)
+        written = await namespace.create_directory(self._context, self._principal, item.path, NO_PRECONDITIONS)
+        return Restored(written.inode, item.retained.is_partial)
+
+    async def _copy(self, item: FoundItem, destination: str, overwrite: bool) -> Restored:
+        await self._check_readable(item)
+        top = None
+        async for entry in self._entries(item):
+            path = destination + entry.path[len(item.path) :]
+            if entry.inode.is_directory:
+                written = await namespace.create_directory(
+                    self._context, self._principal, path, NO_PRECONDITIONS, mode=entry.inode.mode
+                )
+                top = top or written.inode
+            else:
+                copy = await self._copy_file(entry, path, overwrite)
+                top = top or copy
+        assert top is not None
+        return Restored(top, item.retained.is_partial and top.is_directory)
+
+    async def _copy_file(self, file: FoundItem, path: str, overwrite: bool) -> Inode:
+        async def find() -> StoredFile:
+            if (found := await self._reader.at_hidden_path(file.hidden_path)) is None:
+                raise FileNotFound(f"this version of {file.path} has left the history")
+            return StoredFile(found.inode)
+
+        opened = await open_with_retry(self._context, find)
+        inode = opened.inode
+        spec = WriteSpec(
+            create_only=not overwrite,
+            size=inode.size,
+            digests=(ExpectedDigest("sha256", require_blob(inode).sha256),),
+            content_type=inode.content_type,
+            headers=of_content(inode.headers),
+            mode=inode.mode,
+            mtime=inode.mtime,
+        )
+        with closing(opened.reader):
+            async with aclosing(opened.chunks()) as body:
+                return (
+                    await Write(self._context, self._principal, path, spec).store(Source(body, inode.size))
+                ).inode
+
+
+def is_stand_in(chain: Sequence[Inode], path: str) -> bool:
+    """Return whether the directory at a path was created only as the missing parent of a restored entry."""
+    return chain[-1].path == path and lineage_of(chain[-1]).is_stand_in
+
+
+def _readable(entry: FoundItem | None, top: str) -> FoundItem:
+    if entry is None or entry.access is None or entry.access.level < Level.WRITE:
+        raise PermissionDenied(f"this version of {top} is or contains a private entry; nothing was restored")
+    return entry
+
+
+def _in_the_way(path: str) -> FileAlreadyExists:
+    return FileAlreadyExists(f"{path} is in the way; nothing was restored", existing_path=path)

@@ -1,0 +1,95 @@
+"""Determines which item or live entry a path had at the time of a rollback."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import aclosing
+from dataclasses import dataclass
+
+from callfs.fs.history_items import FoundItem, ItemReader
+from callfs.metadata.history.lineage import document_id, was_in_place
+from callfs.metadata.history.periods import (
+    NEVER,
+    end_of_period,
+    was_changed_since,
+    was_in_history,
+    with_inherited_gaps,
+)
+from callfs.metadata.interfaces import IMetadataStore
+from callfs.model import Inode
+
+NO_VERSION = "it was changed later, and no version from that time is available"
+
+
+@dataclass(frozen=True)
+class Timeline:
+    """
+    The inodes that tell what a path had at a time.
+
+    :param live: the inode at the path now.
+    :param versions: the relevant items that were retained since, newest first.
+    """
+
+    at: int
+    live: Inode | None
+    versions: Sequence[FoundItem]
+
+    def in_place(self) -> Inode | None:
+        """
+        Return the inode with the content of that time, preferably one that had this name, or else the live file's.
+
+        Periods overlap during an upload, and after a move. The one that ends first is the one that was in place.
+        """
+        candidates = [(each.inode, each.retained.at, each.retained.file_id) for each in self.versions]
+        candidates += [(self.live, NEVER, self.live.id)] if self.live else []
+        ranked = []
+        for inode, ended_at, file_id in candidates:
+            if end := end_of_period(inode, ended_at, self.at):
+                ranked.append(((self._remoteness(inode, file_id), end), inode))
+        return min(ranked, key=lambda each: each[0], default=(0, None))[1]
+
+    def _remoteness(self, inode: Inode, file_id: str) -> int:
+        if was_in_place(inode, self.at):
+            return 0
+        if self.live is None or document_id(inode, file_id) != document_id(self.live):
+            return 3
+        return 1 if file_id == self.live.id else 2
+
+    def witness_of_loss(self) -> Inode | None:
+        """Return the newest sign that the path had a file at the time, although no inode is in place."""
+        inodes = ([self.live] if self.live else []) + [each.inode for each in self.versions]
+        if any(was_in_history(inode, self.at) for inode in inodes):
+            return None  # the file had been deleted
+        return next((each for each in inodes if _is_witness(each, self.at)), None)
+
+
+def _is_witness(inode: Inode, at: int) -> bool:
+    """A file that had another name at the time is reported by the trace of its move."""
+    return was_changed_since(inode, at) and was_in_place(inode, at)
+
+
+def target_of(item: FoundItem, at: int) -> str:
+    """Return where a rollback puts an item: under the name that it had at the time, or else where its file is."""
+    return item.place.slot_path if was_in_place(item.inode, at) else item.place.path
+
+
+async def read_timeline(
+    metadata: IMetadataStore, reader: ItemReader, path: str, at: int, also: Sequence[str] = ()
+) -> Timeline:
+    """
+    Return the timeline of a path. It omits the versions that tell nothing about the time, which may be very many.
+
+    :param also: see :meth:`callfs.fs.history_items.ItemReader.versions_since`.
+    """
+    chain = await metadata.get_chain(path)
+    live = with_inherited_gaps(chain[-1], chain[:-1]) if chain[-1].path == path else None
+    found, has_changed = [], False
+    async with aclosing(reader.versions_since(path, at, also)) as versions:
+        async for item in versions:
+            if target_of(item, at) == path:
+                inode, is_changed = item.inode, _is_witness(item.inode, at)
+                is_relevant = end_of_period(inode, item.retained.at, at) or was_in_history(inode, at)
+                if is_relevant or (is_changed and not has_changed):
+                    found.append(item)
+                has_changed |= is_changed
+    return Timeline(at, live, found)

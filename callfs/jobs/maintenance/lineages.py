@@ -1,0 +1,53 @@
+"""Deletes the records by which the history follows files, once there is no history left to follow."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
+from typing import TypeVar
+
+from callfs import paths
+from callfs.errors import Conflict
+from callfs.metadata.commands import WriteRecords
+from callfs.metadata.history.items import BY_PATH, index_name
+from callfs.metadata.history.lineage import ARRIVALS, FATES, Fate
+from callfs.metadata.history.traces import TRACES
+from callfs.metadata.interfaces import IMetadataStore
+from callfs.metadata.records import RecordKind, truncated
+
+V = TypeVar("V")
+
+
+async def delete_unused_lineages(
+    metadata: IMetadataStore, now: Callable[[], int], stopping: Callable[[], bool]
+) -> None:
+    """Delete the unused arrivals and fates. All nodes may do so concurrently."""
+
+    async def sweep(kind: RecordKind[V], is_used: Callable[[V], Awaitable[bool]]) -> None:
+        async for record in kind.read_all(metadata):
+            if stopping():
+                return
+            if not await is_used(record.value):
+                with suppress(Conflict):  # it has just been written again, or another node has deleted it
+                    await metadata.apply(WriteRecords(at=now(), lock=kind.prefix, writes=(record.delete(),)))
+
+    async def is_fate_used(fate: Fate) -> bool:
+        return await metadata.get_by_id(fate.inode_id) is not None or await _has_history(metadata, fate.paths)
+
+    await sweep(ARRIVALS, lambda arrival: _has_history(metadata, arrival[:1], or_arrivals=True))
+    await sweep(FATES, is_fate_used)
+
+
+async def _has_history(metadata: IMetadataStore, candidates: Iterable[str], or_arrivals: bool = False) -> bool:
+    for path in candidates:
+        below = truncated(paths.subtree_start(path))
+        for prefix in (index_name(path), below):
+            if await BY_PATH.read_page(metadata, prefix, limit=1) or await TRACES.read_page(
+                metadata, prefix, limit=1
+            ):
+                return True
+        if or_arrivals and any(
+            each.value[0] != path for each in await ARRIVALS.read_page(metadata, below, limit=1)
+        ):
+            return True
+    return False

@@ -1,0 +1,143 @@
+"""
+The effects by which the history follows a move, a change of privacy and an editor's save.
+
+Their number does not depend on the size of a tree or of its history. See :mod:`callfs.metadata.history.lineage`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from callfs import paths
+from callfs.metadata import user_attributes
+from callfs.metadata.decisions.effects import ChangeInode, Effect
+from callfs.metadata.decisions.facts import Facts
+from callfs.metadata.decisions.history.retention import retained_at
+from callfs.metadata.history.items import BY_PATH, Kind, index_name
+from callfs.metadata.history.lineage import (
+    ARRIVALS,
+    FATES,
+    NO_LINEAGE,
+    SAVE_SECONDS,
+    Backup,
+    Fate,
+    Lineage,
+    Stay,
+    arrival_name,
+    document_id,
+    known_paths,
+    lineage_of,
+    newest_paths,
+    stay_of,
+    with_lineage,
+)
+from callfs.metadata.history.periods import with_inherited_gaps
+from callfs.metadata.history.policy import SECOND, rule_of
+from callfs.metadata.history.traces import TRACES, Cause, add_trace
+from callfs.metadata.records import truncated
+from callfs.model import Inode
+from callfs.permissions import OTHERS_MAY_READ
+
+_MAX_CHECKED_PATHS = 3
+"""The number of the oldest and of the newest paths that one move checks for history. The others are kept."""
+
+
+def trace_departure(facts: Facts, at: int, user: str, chain: Sequence[Inode]) -> Sequence[Effect]:
+    """Return the effects that record that the last inode of a chain is moved away."""
+    if facts.rules < 4 or not (keep := rule_of(chain, at).keep):
+        return ()
+    retained = retained_at(chain, Kind.DELETED, at, user, at + keep * SECOND)
+    return add_trace(Cause.MOVED, at, with_inherited_gaps(chain[-1], chain[:-1]), retained)
+
+
+def track_move(
+    facts: Facts, at: int, chain: Sequence[Inode], destination: str, ancestors: Sequence[Inode]
+) -> tuple[Lineage, Sequence[Effect]]:
+    """
+    Return the lineage that the last inode of a chain has after a move, and the effects that index it.
+
+    :param ancestors: the existing ancestors of the destination, root first.
+    """
+    inode, old = chain[-1], lineage_of(chain[-1])
+    if facts.rules < 4:
+        return old, ()
+    former = _with_history(facts, known_paths(chain, inode.path), inode.is_directory)
+    if not former and old is NO_LINEAGE and not rule_of(chain, at).keep and not rule_of(ancestors, at).keep:
+        return old, ()
+    new = Lineage(Stay(at, at), stay_of(inode), former, old.document_id)
+    return new, _arrivals(at, inode, destination, former)
+
+
+def _with_history(facts: Facts, candidates: Sequence[str], is_directory: bool) -> tuple[str, ...]:
+    checked = {*candidates[:_MAX_CHECKED_PATHS], *candidates[-_MAX_CHECKED_PATHS:]}
+    return newest_paths(
+        each for each in candidates if each not in checked or _has_history(facts, each, is_directory)
+    )
+
+
+def _has_history(facts: Facts, path: str, is_directory: bool) -> bool:
+    if not is_directory:
+        return bool(BY_PATH.scan(facts, index_name(path), 1))
+    prefix = truncated(paths.subtree_start(path))
+    return any(kind.scan(facts, prefix, 1) for kind in (BY_PATH, TRACES, ARRIVALS))
+
+
+def _arrivals(at: int, inode: Inode, destination: str, former: Sequence[str]) -> list[Effect]:
+    directory = paths.parent(destination)
+    outside = [each for each in former if not paths.is_within(each, directory)]
+    # Files share the record of their directory, so that moving many of them does not slow listings down.
+    sources = {each if inode.is_directory or paths.depth(each) == 1 else paths.parent(each) for each in outside}
+    return [
+        effect for each in sorted(sources) for effect in ARRIVALS.put(arrival_name(directory, each), (each, at))
+    ]
+
+
+def track_privacy(facts: Facts, old: Inode, new: Inode, ancestors: Sequence[Inode]) -> Sequence[Effect]:
+    """Return the effects that remember whether an inode with history is closed."""
+    if facts.rules < 4 or not (old.mode ^ new.mode) & OTHERS_MAY_READ:
+        return ()
+    candidates = known_paths((*ancestors, new), new.path)
+    if FATES.get(facts, document_id(new)) is None and not _with_history(facts, candidates, new.is_directory):
+        return ()
+    return record_fate(document_id(new), new, ancestors)
+
+
+def record_fate(document: str, newest: Inode, ancestors: Sequence[Inode]) -> Sequence[Effect]:
+    """Return the effects that record the newest inode of a document or directory."""
+    private_to = None if newest.mode & OTHERS_MAY_READ else newest.owner
+    return FATES.put(
+        document, Fate(newest.id, private_to, newest_paths(known_paths((*ancestors, newest), newest.path)))
+    )
+
+
+def track_save(
+    facts: Facts, at: int, predecessor: Inode, successor: Inode, ancestors: Sequence[Inode]
+) -> tuple[Inode, Sequence[Effect]]:
+    """
+    Return a file that takes the place of another in its document, with the other's tags unless it has its own.
+
+    :param predecessor: the file that is being replaced, or that was renamed within the directory to make way.
+    """
+    is_replaced, own = predecessor.path == successor.path, lineage_of(successor)
+    # A file that has had a life of its own keeps it, and only replaces the other.
+    is_new = not own.paths and own.document_id is None and at < successor.created_at + SAVE_SECONDS * SECOND
+    if facts.rules < 4 or not is_new or predecessor.parent_id != successor.parent_id:
+        return successor, ()
+    if not user_attributes.tags_in(successor.headers):
+        tags = user_attributes.to_headers(user_attributes.tags_in(predecessor.headers), {})
+        successor = replace(successor, headers={**(successor.headers or {}), **tags} or None)
+    old, document = lineage_of(predecessor), document_id(predecessor)
+    if old is NO_LINEAGE and not rule_of(ancestors, at).keep:
+        return successor, ()
+    stay = stay_of(predecessor) if is_replaced else old.earlier_stay or stay_of(predecessor)
+    former = tuple(each for each in old.paths if each != successor.path)
+    successor = with_lineage(successor, Lineage(Stay(at, stay.document_since), None, former, document))
+    effects = [*record_fate(document, successor, ancestors)]
+    if not is_replaced:
+        backup = Backup(paths.name(successor.path), at, document, predecessor.content_id)
+        # From now on, the backup is a document of its own.
+        separate = with_lineage(predecessor, replace(old, document_id=f"{predecessor.id}.{at:x}", backup=backup))
+        effects.append(ChangeInode(replace(separate, generation=predecessor.generation + 1)))
+    return successor, effects

@@ -1,0 +1,195 @@
+"""
+The places where retained entries belong now, after the moves of their files and ancestors.
+
+An item records the IDs of its ancestors, and belongs below the deepest one that still exists. If that one is in the
+history too, the same rule applies to it. An earlier version belongs to the newest file of its document.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Protocol
+
+import msgspec
+from msgspec.structs import replace
+
+from callfs import paths
+from callfs.metadata.history.items import ITEM_DEPTH, Kind, Retained, retained_of
+from callfs.metadata.history.lineage import FATES, document_id, lineage_of
+from callfs.metadata.records import Row
+from callfs.metadata.system_attributes import RETAINED
+from callfs.model import ROOT_INODE, Inode
+from callfs.permissions import OTHERS_MAY_READ
+
+CLOSED_MODE = 0o700
+_MAX_NESTING = 100
+"""The number of retained ancestors or successors after which an inode counts as gone."""
+
+
+class Lookups(Protocol):
+    """The part of :class:`callfs.metadata.decisions.facts.Facts` that finding a place needs."""
+
+    def inode(self, inode_id: str) -> Inode | None: ...
+
+    def chain(self, path: str) -> Sequence[Inode]: ...
+
+    def records(self, start: str, end: str, limit: int) -> Sequence[Row]: ...
+
+
+class Place(msgspec.Struct, frozen=True):
+    """
+    The place of an item, or of an entry in it. The chains omit open ancestors that are gone.
+
+    :param former_paths: the paths that the entry had when it was retained, starting with the indexed one.
+    :param slot: the chain to the entry under its former name in its former directory, wherever that is now.
+    :param file: for an earlier version, the chain to its file as it is now.
+    :param origin: the entry's former ancestors in their current state, if they are no longer its ancestors.
+    """
+
+    former_paths: tuple[str, ...]
+    slot: Sequence[Inode]
+    file: Sequence[Inode] | None = None
+    origin: Sequence[Inode] | None = None
+
+    @property
+    def path(self) -> str:
+        """The path that the entry would have if it were still in place."""
+        return (self.file or self.slot)[-1].path
+
+    @property
+    def slot_path(self) -> str:
+        """The path at the end of ``slot``."""
+        return self.slot[-1].path
+
+    @property
+    def all_paths(self) -> tuple[str, ...]:
+        """The paths by which a request can name the entry, best first."""
+        return self.path, self.slot_path, *self.former_paths
+
+    @property
+    def chain(self) -> Sequence[Inode]:
+        """The chain to the entry at :attr:`path`."""
+        return self.slot if self.file is None else (*self.file[:-1], replace(self.slot[-1], path=self.path))
+
+    def child(self, entry: Inode) -> Place:
+        """Return the place of an entry of this directory."""
+        name, directory = paths.name(entry.path), self.slot[-1]
+        return replace(
+            self,
+            former_paths=(paths.join(self.former_paths[0], name),),
+            slot=(*self.slot, replace(entry, path=paths.join(directory.path, name))),
+            origin=None if self.origin is None else (*self.origin, directory),
+        )
+
+
+def locate(lookups: Lookups, hidden: Sequence[Inode]) -> Place:
+    """
+    Return the place of an item or of an entry in it.
+
+    :param hidden: the item, followed by the inodes down to the entry.
+    """
+    item, retained = hidden[0], retained_of(hidden[0])
+    slot = _slot(lookups, (item,), 0)
+    file = _file(lookups, item, retained, slot) if retained.kind is Kind.OVERWRITTEN else None
+    former_paths, backup = [retained.path], lineage_of(item).backup
+    if backup is not None and backup.document_id == document_id(item):
+        former_paths.append(paths.join(paths.parent(retained.path), backup.name))
+    has_moved = tuple(each.id for each in (file or slot)[1:-1]) != retained.ancestor_ids
+    place = Place(tuple(former_paths), slot, file, _origin(lookups, retained, slot[0]) if has_moved else None)
+    for entry in hidden[1:]:
+        place = place.child(entry)
+    return place
+
+
+def newest_file(lookups: Lookups, inode: Inode, file_id: str) -> Inode | None:
+    """
+    Return the newest file of a retained inode's document. It is live, deleted, or ``None`` if it is gone.
+
+    :param file_id: the ID that the inode had before it was retained.
+    """
+    seen: set[str] = set()
+    while len(seen) < _MAX_NESTING:
+        fate = FATES.get(lookups, document_id(inode, file_id))
+        newest_id = file_id if fate is None else fate.value.inode_id
+        if newest_id in seen or (file := lookups.inode(newest_id)) is None:
+            return None
+        if not _is_earlier_version(file):
+            return file
+        # The file has joined another document by being moved over it, and has been succeeded there.
+        seen.add(newest_id)
+        inode, file_id = file, newest_id
+    return None
+
+
+def current_chain(lookups: Lookups, inode: Inode | None, nesting: int = 0) -> Sequence[Inode] | None:
+    """Return the chain to an inode, as if it were still in place if it is retained."""
+    if inode is None or not inode.path.startswith(paths.ROOT) or nesting == _MAX_NESTING:
+        return None
+    chain = lookups.chain(inode.path)
+    if chain[-1].id != inode.id:
+        return None
+    return _slot(lookups, chain[ITEM_DEPTH:], nesting + 1) if paths.is_hidden(inode.path) else chain
+
+
+def _is_earlier_version(inode: Inode) -> bool:
+    return RETAINED in (inode.headers or ()) and retained_of(inode).kind is Kind.OVERWRITTEN
+
+
+def _slot(lookups: Lookups, hidden: Sequence[Inode], nesting: int) -> Sequence[Inode]:
+    retained = retained_of(hidden[0])
+    ids, former = retained.ancestor_ids, tuple(paths.ancestors(retained.path))
+    live = lookups.chain(former[-1])
+    depth, chain = len(ids), None
+    while chain is None:
+        if not depth or (depth < len(live) and live[depth].id == ids[depth - 1]):
+            chain = live[: depth + 1]
+        elif (chain := current_chain(lookups, lookups.inode(ids[depth - 1]), nesting)) is None:
+            depth -= 1
+    start = len(paths.subtree_start(former[depth]))
+    base = paths.subtree_start(chain[-1].path)
+    gone = [
+        _closed(base + former[each][start:], owner)
+        for each in range(depth + 1, len(former))
+        if (owner := _private_to(lookups, retained, each)) is not None
+    ]
+    path, top = base + retained.path[start:], len(hidden[0].path)
+    return (*chain, *gone, *(replace(inode, path=path + inode.path[top:]) for inode in hidden))
+
+
+def _private_to(lookups: Lookups, retained: Retained, depth: int) -> str | None:
+    """Return the owner of a former ancestor that is gone, if it was closed then or in the end."""
+    owner = dict(retained.closed).get(depth)
+    if owner is None and depth <= len(retained.ancestor_ids):
+        fate = FATES.get(lookups, retained.ancestor_ids[depth - 1])
+        return None if fate is None else fate.value.private_to
+    return owner
+
+
+def _closed(path: str, owner: str) -> Inode:
+    return replace(ROOT_INODE, id="", path=path, mode=CLOSED_MODE, owner=owner)
+
+
+def _file(lookups: Lookups, item: Inode, retained: Retained, slot: Sequence[Inode]) -> Sequence[Inode] | None:
+    document, live = document_id(item, retained.file_id), lookups.chain(slot[-1].path)
+    is_occupied = live[-1].path == slot[-1].path and not live[-1].is_directory
+    if is_occupied and document_id(live[-1]) == document:
+        return live
+    if (chain := current_chain(lookups, newest_file(lookups, item, retained.file_id))) is not None:
+        return chain
+    if (fate := FATES.get(lookups, document)) is not None:
+        owner = fate.value.private_to
+        return None if owner is None else (*slot[:-1], replace(slot[-1], mode=CLOSED_MODE, owner=owner))
+    # Before rules version 4, a save did not record the successor.
+    is_saved = retained.file_id == item.id and is_occupied and not live[-1].mode & OTHERS_MAY_READ
+    return (*slot[:-1], live[-1]) if is_saved else None
+
+
+def _origin(lookups: Lookups, retained: Retained, root: Inode) -> Sequence[Inode]:
+    chain = [root]
+    for depth, path in list(enumerate(paths.ancestors(retained.path)))[1:]:
+        is_recorded = depth <= len(retained.ancestor_ids)
+        if is_recorded and (directory := lookups.inode(retained.ancestor_ids[depth - 1])) is not None:
+            chain.append(directory)
+        elif (owner := _private_to(lookups, retained, depth)) is not None:
+            chain.append(_closed(path, owner))
+    return chain

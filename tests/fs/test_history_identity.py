@@ -1,0 +1,383 @@
+"""The history follows files across renames, moves and editors' saves."""
+
+import contextlib
+import random
+from unittest import mock
+
+import pytest
+
+from callfs.errors import CallFSError, FileAlreadyExists, FileNotFound, PermissionDenied
+from callfs.fs.history import service
+from callfs.fs.types import Replacement
+from callfs.fs.write.spec import Source, WriteSpec
+from callfs.jobs.maintenance.lineages import delete_unused_lineages
+from callfs.metadata import user_attributes
+from callfs.metadata.commands import AttributeChanges, WriteRecords
+from callfs.metadata.history.items import Kind
+from callfs.metadata.history.lineage import ARRIVALS, FATES, MAX_FORMER_PATHS
+from callfs.metadata.history.traces import TRACES
+from callfs.metadata.records import DropRecords, prefix_range
+from callfs.model import Level, Principal
+from tests.fs.test_history import CARL, DAY
+from tests.fs.test_rollback import RollbackCase
+from tests.support.engine import ADMIN, ALICE, BOB
+from tests.tiers import sized
+
+DORA = Principal("dora", is_restricted=True)
+
+
+class IdentityCase(RollbackCase):
+    async def share(self, path, *users, level=Level.WRITE):
+        await self.filesystem.session(ADMIN).create_directory(path)
+        await self.chmod(path, 0o700)
+        for user in users:
+            await self.grant(path, f"user:{user.user}", level)
+
+    async def chmod(self, path, mode):
+        await self.filesystem.session(ADMIN).set_attributes(path, AttributeChanges(mode=mode))
+
+    async def rename(self, source, destination, principal=ALICE):
+        """Move an entry as WebDAV does."""
+        await self.advance(1)
+        request = Replacement(await self.store.get(source), destination, await self.store.get(destination))
+        await self.filesystem.session(principal).replace(request)
+
+    async def save(self, path, content, editor="word", principal=ALICE):
+        directory, session = path.rpartition("/")[0], self.filesystem.session(principal)
+        temporary, backup = f"{directory}/~WRD{self.now()}.tmp", f"{directory}/~WRL{self.now()}.tmp"
+        if editor in ("word", "gedit"):
+            await self.put(temporary, content, principal=principal)
+        if editor != "gedit":
+            await self.rename(path, backup := backup if editor == "word" else path + "~", principal)
+        if editor in ("word", "gedit"):
+            await self.rename(temporary, path, principal)
+        else:
+            await self.advance(1)
+            await session.save(path, WriteSpec(), Source(content, 1000))
+        if editor in ("word", "vim"):
+            await self.remove(backup, principal)
+
+    async def versions(self, path, principal=ALICE):
+        items = await self.listed(principal, path, recursive=False)
+        return [await self.old_content(item, principal) for item in items]
+
+    async def writes(self, path, *contents, **options):
+        for content in contents:
+            await self.put(path, content, **options)
+
+
+class TestFollowing(IdentityCase):
+    async def test_versions_follow_the_file_and_its_ancestors(self):
+        await self.writes("/a/b/f", b"1", b"2")
+        await self.move("/a/b/f", "/a/b/g")
+        await self.put("/a/b/g", b"3")
+        await self.move("/a", "/c")
+        await self.put("/c/b/g", b"4")
+        await self.move("/c/b", "/x/y")
+        assert await self.versions("/x/y/g") == [b"3", b"2", b"1"]
+        for directory in ("/", "/x", "/x/y"):
+            assert await self.paths(ALICE, directory, limit=1) == ["/x/y/g"] * 3
+        assert await self.versions("/a/b/f") == [b"1"]
+        first = (await self.listed(ALICE, "/x/y/g"))[-1]
+        identity = (await self.store.get("/x/y/g")).id
+        assert (await self.history.restore(ALICE, "/x/y/g", first.version, overwrite=True)).inode.id == identity
+        assert await self.content("/x/y/g") == b"1"
+        await self.remove("/x/y/g")
+        assert await self.versions("/x/y/g") == [b"1", b"4", b"3", b"2"]
+
+    async def test_the_members_of_a_renamed_share_find_its_trash_under_both_paths(self):
+        await self.share("/shared", CARL, DORA)
+        for name in "fg":
+            await self.put(f"/shared/d/{name}", principal=CARL)
+            await self.remove(f"/shared/d/{name}", CARL)
+        await self.move("/shared", "/team")
+        assert await self.paths(DORA) == await self.paths(DORA, "/team") == ["/team/d/f", "/team/d/g"]
+        assert await self.paths(DORA, "/shared") == ["/shared/d/f", "/shared/d/g"]
+        assert await self.paths(BOB) == []
+        assert (await self.history.restore(DORA, "/team/d/f")).inode.path == "/team/d/f"
+        assert (await self.history.restore(DORA, "/shared/d/g")).inode.path == "/team/d/g"
+
+    async def test_a_restore_by_the_former_path_returns_there_if_that_reveals_nothing(self):
+        await self.put("/old/f")
+        await self.remove("/old/f")
+        await self.move("/old", "/new")
+        assert (await self.history.restore(ALICE, "/old/f")).inode.path == "/old/f"
+
+    async def test_the_trash_follows_a_directory_into_the_trash(self):
+        await self.put("/a/f")
+        await self.remove("/a/f")
+        await self.move("/a", "/b")
+        await self.remove("/b")
+        assert await self.paths(ALICE, "/b") == ["/b", "/b/f"]
+        assert await self.versions("/b/f") == [b"content"]
+
+    async def test_emptying_the_trash_includes_what_has_moved_in(self):
+        await self.writes("/a/f", b"1", b"2")
+        await self.move("/a/f", "/b/f")
+        assert (await self.history.purge(ALICE, "/b", recursive=True)).purged == 1
+        assert await self.paths() == []
+
+    async def test_only_former_paths_with_history_count_toward_the_limit(self):
+        await self.writes("/d/0", b"1", b"2")
+        for number in range(MAX_FORMER_PATHS + 1):
+            await self.move(f"/d/{number}", f"/d/{number + 1}")
+        assert await self.versions(f"/d/{MAX_FORMER_PATHS + 1}") == [b"1"]
+
+    async def test_the_records_end_with_the_history(self):
+        await self.writes("/a/f", b"1")
+        await self.save("/a/f", b"2")
+        await self.move("/a/f", "/b/f")
+        await self.move("/b", "/c/b")
+        kept = [await kind.read_page(self.store) for kind in (ARRIVALS, FATES)]
+        await delete_unused_lineages(self.store, self.now, lambda: False)
+        assert all(kept)
+        assert [await kind.read_page(self.store) for kind in (ARRIVALS, FATES)] == kept
+        await self.remove("/c")
+        await self.history.purge(ADMIN, "/", recursive=True)
+        await self.store.apply(
+            WriteRecords(at=self.now(), lock="test", writes=(DropRecords(*prefix_range(TRACES.prefix)),))
+        )
+        for _ in range(2):
+            await delete_unused_lineages(self.store, self.now, lambda: False)
+        assert [await kind.read_page(self.store) for kind in (ARRIVALS, FATES)] == [[], []]
+
+
+class TestPrivacy(IdentityCase):
+    async def assert_unreadable(self, principal, item):
+        for path in {item.path, item.retained.path}:
+            with pytest.raises((PermissionDenied, FileNotFound)):
+                await self.history.open(principal, path, item.version)
+
+    async def test_a_version_is_as_private_as_its_file(self):
+        for number, editor in enumerate((None, "word", "vim", "gedit")):
+            await self.put(path := f"/{number}/f", b"secret")
+            await (self.save(path, b"final", editor) if editor else self.put(path, b"final"))
+            await self.chmod(path, 0o600)
+            await self.grant(f"/{number}", "user:carl", Level.WRITE)
+            for step in (self.advance(1), self.move(path, path + "2"), self.remove(path + "2")):
+                await step
+                [version] = await self.listed(ALICE, f"/{number}", kinds=[Kind.OVERWRITTEN])
+                await self.assert_unreadable(CARL, version)
+            [deleted] = await self.listed(ALICE, f"/{number}", kinds=[Kind.DELETED])
+            await self.history.purge(ALICE, deleted.path, version=deleted.version)
+            await delete_unused_lineages(self.store, self.now, lambda: False)
+            [version] = await self.listed(ALICE, f"/{number}")
+            await self.assert_unreadable(CARL, version)
+            assert await self.old_content(version, ALICE) == b"secret"
+
+    async def test_restoring_a_version_of_a_private_file_does_not_reveal_it(self):
+        await self.writes("/team/f", b"secret", b"final")
+        await self.chmod("/team/f", 0o600)
+        await self.grant("/team", "user:carl", Level.WRITE)
+        await self.history.restore(CARL, "/team/f", overwrite=True)
+        await self.refused(PermissionDenied, self.filesystem.session(CARL).open("/team/f"))
+        assert await self.content("/team/f") == b"secret"
+
+    async def test_a_directory_that_became_private_protects_its_history_wherever_it_goes(self):
+        await self.put("/team/d/f")
+        item = await self.remove("/team/d/f")
+        await self.chmod("/team/d", 0o700)
+        await self.grant("/team", "user:carl", Level.WRITE)
+        await self.move("/team/d", "/team/e")
+        await self.assert_unreadable(CARL, item)
+        await self.filesystem.session(ADMIN).remove("/team/e", permanent=True)
+        await self.assert_unreadable(CARL, item)
+        assert await self.paths(CARL) == []
+        assert await self.paths(ALICE) == ["/team/d/f"]
+
+    async def test_a_file_that_moves_to_a_private_directory_takes_its_versions_along(self):
+        await self.share("/team", CARL, DORA)
+        await self.share("/carl", CARL, level=Level.MANAGE)
+        await self.writes("/team/f", b"1", b"2", principal=DORA)
+        await self.rename("/team/f", "/carl/f", CARL)
+        assert await self.paths(DORA) == []
+        assert await self.versions("/carl/f", CARL) == [b"1"]
+        page = await self.history.purge(CARL, "/carl", recursive=True)
+        assert (page.purged, page.denied) == (0, 1)
+
+
+class TestEditors(IdentityCase):
+    async def test_each_predecessor_is_a_version(self):
+        for editor in ("word", "vim", "gedit"):
+            tags = user_attributes.to_headers({"status": "draft"}, {"mtime": "1"})
+            await self.put(path := f"/{editor}/plan.docx", b"1", headers=tags)
+            to = await self.moment()
+            for content in (b"2", b"3"):
+                await self.save(path, content, editor)
+            await self.move(path, renamed := f"/{editor}/final.docx")
+            await self.save(renamed, b"4", editor)
+            assert await self.versions(renamed) == [b"3", b"2", b"1"]
+            assert await self.listed(ALICE, f"/{editor}", kinds=[Kind.DELETED, Kind.REPLACED]) == []
+            headers = (await self.store.get(renamed)).headers
+            assert (user_attributes.tags_in(headers), user_attributes.metadata_in(headers)) == (
+                {"status": "draft"},
+                {},
+            )
+            assert (await self.roll_back(f"/{editor}", to, renames=True))[1:] == ({}, 0, [])
+            assert await self.state(f"/{editor}") == {path: b"1"}
+
+    async def test_a_rollback_undoes_a_colleagues_save(self):
+        await self.share("/team", CARL, DORA)
+        await self.put("/team/plan.docx", b"1", principal=DORA)
+        link = await self.filesystem.links.issue(ADMIN, "/team/plan.docx", 3600)
+        to = await self.moment()
+        await self.save("/team/plan.docx", b"2", principal=CARL)
+        assert await self.roll_back("/team", to, DORA) == (["/team/plan.docx"], {}, 0, [])
+        assert await self.state("/team") == {"/team/plan.docx": b"1"}
+        assert (await self.filesystem.links.find(link.token)).inode.path == "/team/plan.docx"
+
+    async def test_a_backup_that_stays_becomes_a_version_when_the_next_replaces_it(self):
+        await self.put("/d/f", b"1")
+        for content in (b"2", b"3"):
+            await self.save("/d/f", content, "emacs")
+            await self.advance(DAY)
+        assert await self.versions("/d/f") == [b"1"]
+        await self.put("/d/f~", b"notes")
+        await self.remove("/d/f~")
+        assert (await self.versions("/d/f"), await self.versions("/d/f~")) == ([b"1"], [b"notes", b"2"])
+
+    async def test_the_deletion_of_a_backup_can_be_undone(self):
+        await self.put("/d/f", b"1")
+        await self.save("/d/f", b"2", "emacs")
+        item = await self.remove("/d/f~")
+        await self.history.restore(ALICE, "/d/f~", item.version)
+        assert await self.state("/d") == {"/d/f": b"2", "/d/f~": b"1"}
+
+
+class TestRestoring(IdentityCase):
+    async def test_a_share_keeps_what_a_member_restores_to_their_home(self):
+        await self.share("/team", CARL, DORA)
+        await self.share("/carl", CARL, level=Level.MANAGE)
+        await self.writes("/team/f", b"1", b"2", principal=DORA)
+        await self.put("/team/d/e/g", b"3", principal=DORA)
+        await self.remove("/team/d", DORA)
+        for name in "fd":
+            await self.history.restore(CARL, f"/team/{name}", destination=f"/carl/{name}")
+        assert await self.state("/carl") == {"/carl/f": b"1", "/carl/d/e/g": b"3"}
+        assert await self.paths(DORA) == ["/team/d", "/team/f"]
+        await self.history.restore(CARL, "/team/d", destination="/team/e")
+        assert await self.paths(DORA) == ["/team/f"]
+
+    async def test_a_private_entry_is_not_copied_out(self):
+        await self.share("/team", CARL, DORA)
+        await self.share("/carl", CARL, level=Level.MANAGE)
+        await self.put("/team/d/f", principal=DORA, mode=0o600)
+        await self.remove("/team/d", DORA)
+        await self.refused(PermissionDenied, self.history.restore(CARL, "/team/d", destination="/carl/d"))
+        assert await self.store.get("/carl/d") is None
+
+    async def test_a_directory_merges_with_the_parent_that_a_restore_has_created(self):
+        for name in ("e/f", "e/g", "h"):
+            await self.put(f"/top/d/{name}")
+        await self.grant("/top/d", "user:carl", Level.READ)
+        before, identity = await self.state("/top"), (await self.store.get("/top/d")).id
+        await self.remove("/top/d/e/f")
+        await self.remove("/top/d")
+        await self.history.restore(ALICE, "/top/d/e/f")
+        await self.put("/top/d/h", b"new")
+        await self.refused(FileAlreadyExists, self.history.restore(ALICE, "/top/d"))
+        await self.move("/top/d/h", "/top/d/new")
+        assert (await self.history.restore(ALICE, "/top/d")).inode.id == identity
+        assert await self.state("/top") == before | {"/top/d/new": b"new"}
+        assert [each.path for each in await self.store.walk("/top", max_depth=0)] == ["/top/d"]
+        assert await self.paths() == []
+
+
+class TestRenames(IdentityCase):
+    async def test_a_rename_is_named_or_undone(self):
+        await self.put("/d/a", b"good")
+        to = await self.moment()
+        await self.move("/d/a", "/d/b")
+        await self.put("/d/a", b"junk")
+        assert (await self.roll_back("/d", to))[:2] == (
+            [],
+            {"/d/a": "it was moved to /d/b; roll back with --renames to undo that"},
+        )
+        assert await self.roll_back("/d", to, renames=True) == (["/d/a"], {}, 0, [])
+        assert (await self.state("/d"), await self.versions("/d/a")) == ({"/d/a": b"good"}, [b"junk"])
+
+    async def test_an_entry_that_has_left_is_named_without_revealing_where_it_is(self):
+        await self.share("/team", CARL, DORA)
+        await self.share("/carl", CARL)
+        await self.put("/team/f", principal=DORA)
+        to = await self.moment()
+        await self.rename("/team/f", "/carl/secret", CARL)
+        assert "secret" not in (await self.roll_back("/team", to, DORA, renames=True))[1]["/team/f"]
+        problems = (await self.roll_back("/team", to, CARL, renames=True))[1]
+        assert problems == {"/team/f": "it was moved to /carl/secret, outside /team"}
+
+    async def test_an_item_that_was_restored_elsewhere_is_named(self):
+        await self.put("/d/e/f")
+        to = await self.moment()
+        await self.remove("/d/e")
+        await self.history.restore(ALICE, "/d/e/f", destination="/f")
+        assert (await self.roll_back("/d", to))[1] == {"/d/e/f": "it was moved to /f, outside /d"}
+
+    async def test_a_renamed_share_is_rolled_back_by_either_path(self):
+        await self.share("/shared", CARL)
+        await self.put("/shared/d/f", b"1", principal=CARL)
+        to = await self.moment()
+        await self.move("/shared", "/team")
+        for path in ("/team", "/shared", "/shared/d"):
+            await self.put("/team/d/f", b"2", principal=CARL)
+            assert await self.roll_back(path, to, CARL) == (["/team/d/f"], {}, 0, [])
+        assert await self.roll_back("/shared", to, ADMIN, renames=True) == (["/shared"], {}, 0, [])
+
+    async def test_a_private_directory_with_changes_is_named(self):
+        await self.share("/team", CARL, DORA)
+        await self.put("/team/own/secret", principal=DORA)
+        await self.chmod("/team/own", 0o700)
+        to = await self.moment()
+        assert (await self.roll_back("/team", to, CARL))[1] == {}
+        await self.remove("/team/own/secret", DORA)
+        assert list((await self.roll_back("/team", to, CARL))[1]) == ["/team/own"]
+
+    async def test_a_renamed_file_without_a_version_is_reported(self):
+        await self.put("/d/a", b"1")
+        await self.keep("/d", overwrites=False)
+        to = await self.moment()
+        await self.move("/d/a", "/d/b")
+        await self.put("/d/b", b"2")
+        for dry_run in (True, False, False):
+            assert list((await self.roll_back("/d", to, dry_run=dry_run, renames=True))[1]) == ["/d/a"]
+
+    async def test_any_history_with_renames_and_saves(self):
+        await self.grant("/", "user:alice", Level.WRITE)
+        for seed in range(sized(6, 40)):
+            choose, top, states = random.Random(seed), f"/{seed}", {}
+            await self.put(f"{top}/f")
+            # A file that is saved over an unrelated one joins its history. Later rollbacks may then report it.
+            joins = seed % 2
+            for number in range(50):
+                before, draw = await self.state(top), choose.random()
+                if draw < 0.85 or not states:
+                    with contextlib.suppress(CallFSError):
+                        await self.change(choose, top, b"%d" % number, joins)
+                else:
+                    to, renames = choose.choice(list(states)), choose.random() < 0.6
+                    with mock.patch.object(service, "MAX_EXAMINED", choose.choice((1, 3, 1000))):
+                        await self.roll_back(top, to, dry_run=True, renames=renames)
+                        assert await self.state(top) == before
+                        _, problems, _, warnings = await self.roll_back(top, to, renames=renames)
+                    after, case = await self.state(top), (seed, number, problems)
+                    assert not warnings, case
+                    assert joins or not (renames and problems), case
+                    assert problems or after.items() >= states[to].items(), case
+                    assert problems or (await self.roll_back(top, to, renames=renames))[:2] == ([], {}), case
+                states[await self.moment()] = await self.state(top)
+
+    async def change(self, choose, top, content, joins):
+        def directory():
+            return "/".join([top, *choose.choices("de", k=choose.randrange(3))])
+
+        entries, draw = await self.store.walk(top), choose.random()
+        entry = choose.choice(entries) if entries else None
+        if entry is None or draw < 0.3:
+            await self.put(f"{directory()}/{choose.choice('fg')}", content)
+        elif draw < 0.45:
+            await self.remove(entry.path)
+        elif draw < 0.6 and not entry.is_directory:
+            await self.save(entry.path, content, choose.choice(("word", "vim", "gedit")))
+        else:
+            move = self.move if entry.is_directory or draw < 0.8 or not joins else self.rename
+            await move(entry.path, f"{directory()}/{choose.choice('de' if entry.is_directory else 'fg')}")
