@@ -13,6 +13,7 @@ from callfs.fs.write.spec import Source, WriteSpec
 from callfs.jobs.maintenance.lineages import delete_unused_lineages
 from callfs.metadata import user_attributes
 from callfs.metadata.commands import AttributeChanges, WriteRecords
+from callfs.metadata.decisions.namespace.grants import SetAccess
 from callfs.metadata.history.items import Kind
 from callfs.metadata.history.lineage import ARRIVALS, FATES, MAX_FORMER_PATHS
 from callfs.metadata.history.traces import TRACES
@@ -185,6 +186,14 @@ class TestPrivacy(IdentityCase):
         assert await self.paths(CARL) == []
         assert await self.paths(ALICE) == ["/team/d/f"]
 
+    async def test_opening_a_directory_does_not_open_its_history(self):
+        await self.put("/team/d/f", b"secret")
+        await self.grant("/team", "user:carl", Level.WRITE)
+        await self.chmod("/team/d", 0o700)
+        await self.put("/team/d/f", b"public")
+        await self.chmod("/team/d", 0o755)
+        assert (await self.paths(CARL), await self.paths(ALICE)) == ([], ["/team/d/f"])
+
     async def test_a_file_that_moves_to_a_private_directory_takes_its_versions_along(self):
         await self.share("/team", CARL, DORA)
         await self.share("/carl", CARL, level=Level.MANAGE)
@@ -257,6 +266,16 @@ class TestRestoring(IdentityCase):
         assert await self.paths(DORA) == ["/team/d", "/team/f"]
         await self.history.restore(CARL, "/team/d", destination="/team/e")
         assert await self.paths(DORA) == ["/team/f"]
+
+    async def test_only_ones_own_deletion_can_be_undone_without_permission_to_create(self):
+        await self.filesystem.session(ADMIN).create_directory("/home")
+        await self.put("/home/alice/f")
+        await self.store.apply(SetAccess(at=self.now(), principal=ADMIN, path="/home", others_may_create=False))
+        await self.remove("/home/alice", ALICE)
+        await self.refused(PermissionDenied, self.history.restore(ALICE, "/home/alice", destination="/home/bob"))
+        await self.history.restore(ALICE, "/home/alice")
+        await self.remove("/home/alice", ADMIN)
+        await self.refused(PermissionDenied, self.history.restore(ALICE, "/home/alice"))
 
     async def test_a_private_entry_is_not_copied_out(self):
         await self.share("/team", CARL, DORA)
@@ -340,6 +359,15 @@ class TestRenames(IdentityCase):
         await self.put("/d/b", b"2")
         for dry_run in (True, False, False):
             assert list((await self.roll_back("/d", to, dry_run=dry_run, renames=True))[1]) == ["/d/a"]
+
+    async def test_a_restored_version_does_not_hide_lost_content(self):
+        await self.put("/d/f", b"version")
+        await self.keep("/d", overwrites=False)
+        await self.save("/d/f", b"lost")
+        to = await self.moment()
+        await self.put("/d/f", b"later")
+        await self.history.restore(ALICE, "/d/f", overwrite=True)
+        assert list((await self.roll_back("/d", to))[1]) == ["/d/f"]
 
     async def test_any_history_with_renames_and_saves(self):
         await self.grant("/", "user:alice", Level.WRITE)

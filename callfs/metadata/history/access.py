@@ -6,7 +6,7 @@ A revoked grant therefore no longer applies, and a path that another user reuses
 that:
 
 - A closed ancestor that is gone admits only its former owner.
-- A move reveals no history: an item is also judged by its former ancestors, with their current permissions.
+- An item is also judged by its former ancestors, so that neither a move nor opening a directory reveals it.
 - An earlier version can be read only by those who can read its file.
 """
 

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from callfs.metadata.history.lineage import stay_of
+from callfs.metadata.history.lineage import lineage_of, stay_of
 from callfs.metadata.storage.stored import written_at
 from callfs.metadata.system_attributes import RESTORED, with_attribute
 from callfs.model import Inode
@@ -59,8 +59,8 @@ def was_changed_since(file: Inode, at: int) -> bool:
 
 
 def was_in_history(inode: Inode, at: int) -> bool:
-    """Return whether a time lies between the end of a period and a restore."""
-    return any(end <= at < start for end, start in _gaps(inode))
+    """Return whether a time lies between the deletion of an inode and its restore."""
+    return not lineage_of(inode).was_version and any(end <= at < start for end, start in _gaps(inode))
 
 
 def with_inherited_gaps(inode: Inode, ancestors: Sequence[Inode]) -> Inode:

@@ -43,7 +43,8 @@ class Place(msgspec.Struct, frozen=True):
     :param former_paths: the paths that the entry had when it was retained, starting with the indexed one.
     :param slot: the chain to the entry under its former name in its former directory, wherever that is now.
     :param file: for an earlier version, the chain to its file as it is now.
-    :param origin: the entry's former ancestors in their current state, if they are no longer its ancestors.
+    :param origin: the entry's former ancestors, if they differ. They have their current grants, and are closed if
+        they were then.
     """
 
     former_paths: tuple[str, ...]
@@ -94,8 +95,11 @@ def locate(lookups: Lookups, hidden: Sequence[Inode]) -> Place:
     former_paths, backup = [retained.path], lineage_of(item).backup
     if backup is not None and backup.document_id == document_id(item):
         former_paths.append(paths.join(paths.parent(retained.path), backup.name))
-    has_moved = tuple(each.id for each in (file or slot)[1:-1]) != retained.ancestor_ids
-    place = Place(tuple(former_paths), slot, file, _origin(lookups, retained, slot[0]) if has_moved else None)
+    ancestors = (file or slot)[:-1]
+    has_changed = tuple(each.id for each in ancestors[1:]) != retained.ancestor_ids or any(
+        depth >= len(ancestors) or ancestors[depth].mode & OTHERS_MAY_READ for depth, _ in retained.closed
+    )
+    place = Place(tuple(former_paths), slot, file, _origin(lookups, retained, slot[0]) if has_changed else None)
     for entry in hidden[1:]:
         place = place.child(entry)
     return place
@@ -189,7 +193,7 @@ def _origin(lookups: Lookups, retained: Retained, root: Inode) -> Sequence[Inode
     for depth, path in list(enumerate(paths.ancestors(retained.path)))[1:]:
         is_recorded = depth <= len(retained.ancestor_ids)
         if is_recorded and (directory := lookups.inode(retained.ancestor_ids[depth - 1])) is not None:
-            chain.append(directory)
+            chain.append(replace(directory, mode=CLOSED_MODE) if depth in dict(retained.closed) else directory)
         elif (owner := _private_to(lookups, retained, depth)) is not None:
             chain.append(_closed(path, owner))
     return chain

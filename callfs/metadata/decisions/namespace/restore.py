@@ -99,8 +99,11 @@ def restore(command: Restore, facts: Facts) -> Decision:
         check_locks(facts, lookup.chain, destination, command.at, command.principal, NO_PRECONDITIONS)
         check_move_fits(move, inode, file, hidden[:-1], lookup.ancestors)
         new = _with_content(file, inode, retained, command.at)
+        if facts.rules >= 4:
+            new = with_lineage(new, replace(lineage_of(new), was_version=True))
         return Decision(Restored(new), (*_rewrite(command, hidden, new, lookup, facts, move.min_keep), *versioned))
-    check_destination(move, access.now, lookup, facts)
+    if not (facts.rules >= 4 and _undoes_own_deletion(command, retained, place, lookup)):
+        check_destination(move, access.now, lookup, facts)
     check_destination_locks(move, lookup, facts)
     if facts.rules >= 4 and not is_in_place:
         _check_stays_kept(command, facts, access, hidden[-1], lookup)
@@ -148,6 +151,14 @@ def lost_private_ancestor(place: Place, live: Sequence[Inode]) -> Inode | None:
         ):
             return ancestor
     return None
+
+
+def _undoes_own_deletion(command: Restore, retained: Retained, place: Place, lookup: PathLookup) -> bool:
+    """Return whether an owner only puts back what they deleted. They need not be able to create it, as in /home."""
+    entry, user = place.slot[-1], command.principal.user
+    is_own = retained.kind is Kind.DELETED and retained.user == user == entry.owner
+    is_free = lookup.inode is None and not lookup.missing and lookup.nearest_ancestor.id == place.slot[-2].id
+    return is_own and is_free and lookup.path == entry.path
 
 
 def _check_free(command: Restore, inode: Inode, lookup: PathLookup) -> None:
@@ -205,8 +216,8 @@ def _tracked(
     if file is not None and not file.mode & OTHERS_MAY_READ:
         inode = replace(inode, mode=file.mode)  # an earlier version is never more readable than its file
     if file is None or lookup.inode is None or lookup.inode.id != file.id:
-        return with_lineage(inode, Lineage(stay, document_id=command.inode_id)), effects
-    inode = with_lineage(inode, Lineage(stay, None, lineage_of(file).paths, document_id(file)))
+        return with_lineage(inode, Lineage(stay, document_id=command.inode_id, was_version=True)), effects
+    inode = with_lineage(inode, Lineage(stay, None, lineage_of(file).paths, document_id(file), was_version=True))
     return inode, (*effects, *record_fate(document_id(file), replace(inode, path=lookup.path), lookup.ancestors))
 
 
