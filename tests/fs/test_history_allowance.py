@@ -13,6 +13,7 @@ from callfs.jobs.charges import charge_moved_trees
 from callfs.jobs.purge.quota_purge import QuotaPurge
 from callfs.metadata.commands import AttributeChanges, SetDirectory, WriteRecords
 from callfs.metadata.history.policy import HistoryPolicy
+from callfs.metadata.quotas import Totals
 from callfs.model import Level, Principal, Quota
 from callfs.telemetry.metrics import Metrics
 from tests.fs.test_history_usage import HistoryCase
@@ -227,6 +228,14 @@ class TestMoves(AllowanceCase):
         await charge_moved_trees(self.context, lambda: False)
         await self.filesystem.history.restore(ADMIN, "/bob/t")
         assert (await self.used("dave"), await self.used("bob")) == (0, 60)
+
+    async def test_a_restore_to_another_place_is_a_move(self):
+        await self.discard("/shared/f", "/shared/g")
+        await self.filesystem.grants.change(ADMIN, "/shared", {"user:bob": Level.MANAGE})
+        await self.filesystem.history.restore(BOB, "/shared/f", destination="/bob/f")
+        await self.filesystem.history.restore(BOB, "/shared/g")
+        assert (await self.used("dave"), await self.used("bob")) == (50, 50)
+        assert (await self.usage.of_user(BOB, "bob")).history.ordinary == Totals()
 
     async def test_an_administrator_takes_nothing_over(self):
         await self.write("/shared/f", 60, DAVE)

@@ -3,6 +3,7 @@
 from dataclasses import replace
 
 from callfs.fs.history_items import ItemReader
+from callfs.fs.types import MoveRequest
 from callfs.jobs.health.early_purges import check_early_purges
 from callfs.jobs.purge.collector import purge_expired
 from callfs.metadata.commands import AttributeChanges, Purge, PurgeReason
@@ -79,6 +80,39 @@ class TestLosses(AllowanceCase):
         (entry,) = [found[1] async for _, found in ItemReader(self.store, DAVE, self.now()).traces("/dave", True)]
         assert all(end_of_period(entry.inode, entry.retained.at, at) for at in times)
         assert end_of_period(entry.inode, entry.retained.at, times[-1] - 5_000_000) is None
+
+    async def test_a_rollback_reports_every_kind_of_loss(self):
+        names = ("purged", "inside", "coarse", "emptied", "erased")
+        for name in names:
+            await self.write(f"/dave/{name}/sub/f", 1, DAVE)
+        await self.advance(1)
+        before = self.now()
+        await self.advance(1)
+        await self.destroy((await self.remove("/dave/purged/sub/f", DAVE)).hidden_path)
+        tree = (await self.remove("/dave/inside/sub", DAVE)).hidden_path
+        await self.destroy(f"{tree}/f")
+        await self.destroy(tree)
+        await self.destroy((await self.remove("/dave/coarse/sub/f", DAVE)).hidden_path, shortage="metadata")
+        await self.remove("/dave/emptied/sub/f", DAVE)
+        await self.filesystem.history.purge(DAVE, "/dave/emptied", recursive=True)
+        await self.filesystem.session(DAVE).remove("/dave/erased/sub/f", permanent=True)
+        await self.filesystem.session(ADMIN).move(MoveRequest(source="/dave", destination="/renamed"))
+        await self.advance(1)
+        after = self.now()
+        problems = []
+        for name in names:
+            page = await self.filesystem.history.rollback(DAVE, f"/renamed/{name}", before)
+            problems += sorted(step.path.removeprefix("/renamed/") for step in page.steps if step.problem)
+        assert problems == [
+            "purged/sub/f",
+            "inside/sub",
+            "inside/sub/f",
+            "coarse/sub",
+            "emptied/sub",
+            "erased/sub",
+        ]
+        assert not (await self.filesystem.history.rollback(DAVE, "/renamed", after)).steps
+        assert ("/renamed/purged/sub/f", 1) in await self.losses("/renamed", DAVE)
 
     async def test_records_end_when_their_time_has_certainly_come(self):
         await self.write("/d/f", 1)

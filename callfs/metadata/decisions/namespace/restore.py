@@ -28,6 +28,7 @@ from callfs.metadata.decisions.namespace.rename import check_destination, check_
 from callfs.metadata.decisions.placement.goals import with_current_goal
 from callfs.metadata.decisions.placement.index import reindex
 from callfs.metadata.decisions.tree import changes
+from callfs.metadata.decisions.tree.charges import charge_mover
 from callfs.metadata.decisions.tree.lookup import PathLookup, check_may_delete, resolve_path
 from callfs.metadata.decisions.tree.quotas import check_move_fits
 from callfs.metadata.decisions.tree.write_locks import check_locks
@@ -109,13 +110,16 @@ def restore(command: Restore, facts: Facts) -> Decision:
         _check_stays_kept(command, facts, access, hidden[-1], lookup)
     check_move_fits(move, inode, lookup.inode, hidden[:-1], lookup.ancestors)
     kind = Kind.VERSION if lookup.inode and outlives_replacement(lookup.chain, lookup.inode) else None
+    charges: Sequence[Effect] = ()
+    if not is_in_place:
+        inode, charges = charge_mover(move, inode, place.chain[:-1], lookup.ancestors, facts)
     inode, tracking = _tracked(command, facts, inode, hidden, place, lookup) if facts.rules >= 4 else (inode, ())
     moved, effects = move_effects(move, inode, hidden[:-1], lookup, facts, kind)
     if facts.rules >= 4 and is_in_place:
         effects = tuple(map(_as_stand_in, effects))
     unindex = unindex_item(hidden[-1]) if len(hidden) == ITEM_DEPTH + 1 else []
     result = Restored(moved, retained.is_partial and moved.is_directory)
-    return Decision(result, (*effects, *unindex, *versioned, *tracking))
+    return Decision(result, (*charges, *effects, *unindex, *versioned, *tracking))
 
 
 def _find(command: Restore, facts: Facts) -> tuple[Sequence[Inode], Retained, ItemAccess]:
