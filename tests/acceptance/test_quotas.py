@@ -186,6 +186,7 @@ def test_an_early_purge_is_reported(start_daemon):
     assert re.fullmatch("callfs trash ls: /d/0, deleted .*, was purged before it expired", listed[2])
     assert "--purged" in listed[-1]
     assert "was purged" in run(node, "callfs versions /d/0", user="alice")
+    assert "purged before it expired" in run(node, "callfs trash restore /d/0", 3, user="alice")
     losses = run(node, "callfs trash ls /d --purged --json", user="alice").splitlines()
     assert [json.loads(line)["path"] for line in losses] == [f"/d/{number}" for number in range(7)]
     assert len(node.client().request("GET", "/v1/history/d?recursive=true").json()["purged"]) == 7

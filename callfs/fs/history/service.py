@@ -75,6 +75,14 @@ class RollbackPage:
     cursor: str | None
 
 
+async def _newest(reader: ItemReader, path: str) -> FoundItem:
+    async with aclosing(reader.scan(path, recursive=False)) as scan:
+        async for _, item in scan:
+            if item is not None:
+                return item
+    raise FileNotFound(f"the history has nothing for {path}: it has expired, was purged or was not kept")
+
+
 class History:
     """
     The history, as far as a principal may see it; see :mod:`callfs.metadata.history.access`.
@@ -169,14 +177,14 @@ class History:
         Raises the errors of :class:`callfs.metadata.commands.Restore`.
         """
         reader = self._reader(principal, path)
-        restoring = Restoring(self._context, principal, reader)
-        if version is not None:
-            return await restoring.restore(await reader.find(path, version), destination, overwrite)
-        async with aclosing(reader.scan(path, recursive=False)) as scan:
-            async for _, item in scan:
-                if item is not None:
-                    return await restoring.restore(item, destination, overwrite)
-        raise FileNotFound(f"the history has nothing for {path}: it has expired, was purged or was not kept")
+        try:
+            item = await (_newest(reader, path) if version is None else reader.find(path, version))
+        except FileNotFound:
+            losses, _ = await self.losses(principal, path, recursive=False)
+            if any(version in (None, lost.version) for _, lost in losses):
+                raise FileNotFound(f"{path} was purged before it expired; restore it from a backup") from None
+            raise
+        return await Restoring(self._context, principal, reader).restore(item, destination, overwrite)
 
     async def purge(
         self,
