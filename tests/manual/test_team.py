@@ -1,9 +1,14 @@
 """The pages on teams and permissions."""
 
 import pytest
+from playwright.sync_api import expect
 
 from tests.manual.test_cluster_setup import start_on_one_machine
-from tests.support.manual import block, blocks, shown
+from tests.manual.test_quick_starts import https_node
+from tests.support.browser import button, chromium, entry, sign_in, window
+from tests.support.manual import block, blocks, fill, shown
+
+__all__ = ["https_node"]
 
 pytestmark = pytest.mark.timeout(300)
 
@@ -35,6 +40,57 @@ def test_set_up_a_team(new_machine):
     machine.run("as bob rm /shared/erins")
     machine.run("as bob trash restore /shared/erins")
     assert machine.read("node-1/config.yaml") == configuration
+
+
+@pytest.mark.browser
+@pytest.mark.tools
+def test_a_working_day(https_node):
+    """Two people edit one document in turn, the share is renamed, and a rollback restores the morning's state."""
+    node = https_node
+    node.configure(block("home-server", "restrict_new_users"))
+    node.run(block("home-server", "systemctl reload"))
+    node.run(block("home-server", "user add $name"))
+    node.run(block("home-server", "callfs mkdir"))
+    keys = {name: node.read(f"keys/{name}").strip() for name in ("alice", "bob", "erin")}
+
+    def on_computer_of(name, commands):
+        home = f"/computers/{name}"
+        environment = f"HOME={home} XDG_CONFIG_HOME={home}/.config RCLONE_CA_CERT=/etc/callfs/server.crt"
+        return node.run(f"(mkdir -p {home}; cd {home}; export {environment}\n{commands}\n)")
+
+    def plan(directory="/shared"):
+        (text,) = {on_computer_of(name, f"callfs cat {directory}/plan.txt") for name in keys}
+        return text
+
+    for name, key in keys.items():
+        on_computer_of(name, f"echo {key} | {block('home-server', 'callfs login')}")
+    on_computer_of("alice", fill(block("clients", "rclone mount"), key=keys["alice"]).partition("rclone sync")[0])
+    on_computer_of("alice", block("home-server", "Monday"))
+    morning = plan()
+    node.run("MORNING=$(date -u +%Y-%m-%dT%H:%M:%S.%6NZ)")
+
+    on_computer_of("bob", block("home-server", "Tuesday"))
+    assert plan() == morning + "Tuesday: mow the lawn\n"
+    on_computer_of("alice", block("home-server", "Wednesday"))
+    noon = plan()
+    assert noon == morning + "Tuesday: mow the lawn\nWednesday: rest\n"
+    with node.network.entered(), chromium() as browser, window(browser) as page:
+        sign_in(page, "https://127.0.0.1:8443", keys["bob"], "/shared")
+        entry(page, "plan.txt").click()
+        button(page, "Edit").click()
+        expect(page.get_by_label("Content")).to_have_value(noon)
+        page.get_by_label("Content").fill("Cancel everything\n")
+        button(page, "Save").click()
+        expect(page.locator("#editor [role=status]")).to_have_text("Saved")
+    assert plan() == "Cancel everything\n"
+
+    node.run(block("home-server", "callfs mv /shared"))
+    on_computer_of("bob", block("home-server", "old-plan"))
+    rollback = block("home-server", "callfs rollback")
+    assert on_computer_of("alice", rollback) == shown("home-server", rollback)
+    assert plan("/family") == morning
+    assert on_computer_of("erin", "callfs ls /family") == "plan.txt\n"
+    assert len(on_computer_of("bob", "callfs versions /family/plan.txt --json").splitlines()) >= 3
 
 
 def test_permissions(node):

@@ -191,3 +191,13 @@ def test_a_listing_with_many_grants_is_always_current(team):
     check(names[1:])
     team.ann.restore(f"{team.home}/21")
     check([*names[1:], "21"])
+
+
+def test_an_unrestricted_user_restores_her_deleted_home(run, team):
+    team.admin.set_user(team.ann.me().user, restricted=False)
+    team.admin.set_policy("/home", history={"keep": 3600})
+    team.ann.write(f"{team.home}/notes", b"notes")
+    run("rm", "-r", team.home, user="ann")
+    run("trash", "restore", team.home, user="ann")
+    assert team.ann.read(f"{team.home}/notes") == b"notes"
+    assert team.admin.stat(team.home).is_private
