@@ -34,6 +34,7 @@ from callfs.metadata.history.traces import TRACES, Trace
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.records import RecordKind, Stored, truncated
 from callfs.model import Inode, Principal
+from callfs.permissions import Access
 
 Position = tuple[str, ...]
 V = TypeVar("V")
@@ -111,6 +112,7 @@ class ItemReader:
         self._now = now
         self._facts = Prefetched(metadata)
         self._first_pages: dict[str, list[Inode]] = {}
+        self._prefixes: dict[str, list[str]] = {}
 
     def forget(self, trees: bool = True) -> None:
         """
@@ -121,6 +123,7 @@ class ItemReader:
         self._facts.forget()
         if trees:
             self._first_pages.clear()
+            self._prefixes.clear()
 
     async def find(self, path: str, version: str) -> FoundItem:
         """
@@ -173,14 +176,20 @@ class ItemReader:
                 yield (_BELOW, record.name), item if item and (item.access or with_hidden) else None
 
     async def traces(
-        self, path: str, recursive: bool, after: str = "", with_hidden: bool = False
+        self, path: str, recursive: bool, after: str = "", since: int = -1, with_hidden: bool = False
     ) -> AsyncGenerator[tuple[str, tuple[Trace, FoundItem] | None], None]:
-        """Yield the position of each trace at or below a path, with the trace and its entry if that is visible."""
+        """
+        Yield the position of each trace at or below a path, with the trace and its entry if that is visible.
+
+        :param since: the time after which an entry must have left its path.
+        """
         prefixes = [index_name(each) for each in known_paths(await self._chain(path), path)]
         prefixes += await self._prefixes_below(path) if recursive else ()
         async with aclosing(self._records(TRACES, prefixes, after)) as records:
             async for record in records:
-                entry = record.value.entry
+                if retained_of(entry := record.value.entry).at <= since:
+                    yield record.name, None
+                    continue
                 item = await self._below(path, entry) if recursive else None
                 if item is None and (item := await self._entry(entry, "")) is not None:
                     item = item.at(path) if path in self._paths_of(item) else None
@@ -211,8 +220,15 @@ class ItemReader:
         return next((item.at(each) for each in self._paths_of(item) if paths.is_within(each, directory)), None)
 
     def _paths_of(self, item: FoundItem) -> Sequence[str]:
-        # During a rolling upgrade, a restore accepts only the former path.
-        return item.place.all_paths if self._metadata.rules >= 4 else item.place.former_paths
+        place = item.place
+        if self._metadata.rules < 4:
+            return place.former_paths  # a restore accepts no other during a rolling upgrade
+        # The former directory of a file may have moved to where the principal must not learn its name.
+        if place.path != place.slot_path and not Access.along(self._principal, place.slot).level_at(
+            place.slot_path
+        ):
+            return place.path, *place.former_paths
+        return place.all_paths
 
     async def _entry(self, top: Inode, relative: str) -> FoundItem | None:
         """Return an unexpired item, or its entry at a relative path, whether or not the principal may see it."""
@@ -279,6 +295,8 @@ class ItemReader:
 
     async def _prefixes_below(self, directory: str) -> list[str]:
         """Return the prefixes of the indexes that can hold the history below a directory."""
+        if directory in self._prefixes:
+            return self._prefixes[directory]
         trees, prefixes = set[str](), list[str]()
         pending = [directory] if directory == paths.ROOT else await self._known_paths(directory, (), {})
         while pending:
@@ -290,6 +308,7 @@ class ItemReader:
                 sources = [record.value[0] async for record in ARRIVALS.read_all(self._metadata, prefix)]
                 prefixes += map(index_name, sources)
                 pending += sources
+        self._prefixes[directory] = prefixes
         return prefixes
 
     async def _records(

@@ -914,7 +914,7 @@ class Restore(Command[Restored], omit_defaults=True, frozen=True, kw_only=True, 
     Raises the errors of :class:`callfs.metadata.commands.Move`, and also the following.
 
     :param item: the hidden path of the item.
-    :param path: the former path of the item or entry.
+    :param path: the former path of the item or entry. From rules version 4, its current path works too.
     :param destination: where to put it, if not at ``path``.
     :param overwrite: whether to replace an existing file or empty directory, which is then always retained. A
         file that gets one of its own versions keeps its ID, links and locks.

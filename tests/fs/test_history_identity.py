@@ -13,9 +13,10 @@ from callfs.fs.write.spec import Source, WriteSpec
 from callfs.jobs.maintenance.lineages import delete_unused_lineages
 from callfs.metadata import user_attributes
 from callfs.metadata.commands import AttributeChanges, WriteRecords
+from callfs.metadata.decisions.namespace import rename
 from callfs.metadata.decisions.namespace.grants import SetAccess
 from callfs.metadata.history.items import Kind
-from callfs.metadata.history.lineage import ARRIVALS, FATES, MAX_FORMER_PATHS
+from callfs.metadata.history.lineage import ARRIVALS, FATES, MAX_FORMER_PATHS, NO_LINEAGE
 from callfs.metadata.history.traces import TRACES
 from callfs.metadata.records import DropRecords, prefix_range
 from callfs.model import Level, Principal
@@ -204,6 +205,79 @@ class TestPrivacy(IdentityCase):
         page = await self.history.purge(CARL, "/carl", recursive=True)
         assert (page.purged, page.denied) == (0, 1)
 
+    async def test_a_rollback_does_not_publish_what_was_deleted_before_a_directory_was_shared(self):
+        await self.share("/own")
+        await self.share("/team", CARL)
+        await self.put("/own/d/secret", principal=ADMIN)
+        to = await self.moment()
+        await self.remove("/own/d/secret")
+        await self.move("/own/d", "/team/d")
+        assert list((await self.roll_back("/team", to, ADMIN))[1]) == ["/team/d/secret"]
+        assert await self.state("/team") == {}
+
+    async def test_a_rollback_does_not_move_a_file_into_the_open(self):
+        for name in ("first", "second"):
+            await self.share(f"/team/{name}")
+        await self.put("/team/first/f", principal=ADMIN)
+        to = await self.moment()
+        await self.move("/team/first/f", "/team/second/f")
+        await self.filesystem.session(ADMIN).remove("/team/first", permanent=True)
+        assert "private" in (await self.roll_back("/team", to, ADMIN, renames=True))[1]["/team/first/f"]
+        assert list(await self.state("/team")) == ["/team/second/f"]
+
+    async def test_the_owner_of_a_version_cannot_take_over_a_private_file(self):
+        await self.share("/team", CARL, DORA)
+        await self.put("/team/f", b"1", principal=CARL)
+        await self.save("/team/f", b"2", principal=DORA)
+        await self.chmod("/team/f", 0o600)
+        await self.refused(PermissionDenied, self.history.restore(CARL, "/team/f", overwrite=True))
+        await self.refused(PermissionDenied, self.history.restore(CARL, "/team/f", destination="/team/g"))
+
+    async def test_the_content_that_a_private_version_replaces_is_a_version_too(self):
+        await self.share("/team", CARL, DORA)
+        await self.put("/team/f", b"1", principal=DORA, mode=0o600)
+        await self.put("/team/f", b"2", principal=DORA)
+        await self.chmod("/team/f", 0o644)
+        await self.history.restore(CARL, "/team/f", overwrite=True)
+        [replaced] = await self.listed(DORA)
+        await self.assert_unreadable(CARL, replaced)
+
+    async def test_a_copy_of_a_version_is_as_private_as_the_file(self):
+        await self.share("/team", CARL, DORA)
+        await self.share("/other", CARL, DORA)
+        await self.keep("/other", keep=0)
+        await self.writes("/team/f", b"1", b"2", principal=DORA)
+        await self.chmod("/team/f", 0o600)
+        assert (await self.history.restore(DORA, "/team/f", destination="/other/f")).inode.mode == 0o600
+        assert await self.versions("/team/f", DORA) == [b"1"]
+
+    async def test_a_version_does_not_reveal_where_its_former_directory_went(self):
+        await self.share("/team", CARL, DORA)
+        await self.share("/home/carl", CARL)
+        await self.writes("/team/d/f", b"1", b"2", principal=DORA)
+        await self.move("/team/d/f", "/team/f")
+        await self.move("/team/d", "/home/carl/secret")
+        assert (await self.paths(DORA, "/home"), await self.paths(DORA, "/team")) == ([], ["/team/f"])
+
+    async def test_a_key_sees_only_what_was_in_its_directory(self):
+        for path in ("/private/d/secret", "/old/own"):
+            await self.put(path)
+            await self.remove(path)
+        await self.move("/old", "/public")
+        await self.move("/private/d", "/public/d")
+        assert await self.paths(ALICE.with_key("key", Level.WRITE, "/public")) == ["/public/own"]
+
+    async def test_versions_are_as_private_as_an_old_file_that_replaced_theirs(self):
+        await self.put("/team/old")
+        await self.advance(DAY)
+        await self.writes("/team/f", b"1", b"2")
+        await self.rename("/team/old", "/team/f")
+        await self.chmod("/team/f", 0o600)
+        await self.grant("/team", "user:carl", Level.WRITE)
+        first, second = await self.listed(ALICE, "/team/f")
+        await self.assert_unreadable(CARL, first)
+        await self.assert_unreadable(CARL, second)
+
 
 class TestEditors(IdentityCase):
     async def test_each_predecessor_is_a_version(self):
@@ -296,6 +370,9 @@ class TestRestoring(IdentityCase):
         await self.put("/top/d/h", b"new")
         await self.refused(FileAlreadyExists, self.history.restore(ALICE, "/top/d"))
         await self.move("/top/d/h", "/top/d/new")
+        await self.chmod("/top/d", 0o700)
+        await self.refused(FileAlreadyExists, self.history.restore(ALICE, "/top/d"))
+        await self.chmod("/top/d", 0o755)
         assert (await self.history.restore(ALICE, "/top/d")).inode.id == identity
         assert await self.state("/top") == before | {"/top/d/new": b"new"}
         assert [each.path for each in await self.store.walk("/top", max_depth=0)] == ["/top/d"]
@@ -324,6 +401,24 @@ class TestRenames(IdentityCase):
         assert "secret" not in (await self.roll_back("/team", to, DORA, renames=True))[1]["/team/f"]
         problems = (await self.roll_back("/team", to, CARL, renames=True))[1]
         assert problems == {"/team/f": "it was moved to /carl/secret, outside /team"}
+
+    async def test_a_directory_without_history_that_has_left_is_named(self):
+        await self.put("/d/cache/f")
+        await self.keep("/d/cache", keep=0)
+        to = await self.moment()
+        await self.move("/d/cache", "/elsewhere")
+        assert list((await self.roll_back("/d", to))[1]) == ["/d/cache"]
+
+    async def test_after_a_rename_by_an_older_release_the_former_path_is_restored(self):
+        await self.put("/old/f")
+        to = await self.moment()
+        await self.remove("/old/f")
+        with (
+            mock.patch.object(rename, "track_move", return_value=(NO_LINEAGE, ())),
+            mock.patch.object(rename, "trace_departure", return_value=()),
+        ):
+            await self.move("/old", "/new")
+        assert await self.roll_back("/old/f", to) == (["/old/f"], {}, 0, [])
 
     async def test_an_item_that_was_restored_elsewhere_is_named(self):
         await self.put("/d/e/f")
@@ -368,6 +463,16 @@ class TestRenames(IdentityCase):
         await self.put("/d/f", b"later")
         await self.history.restore(ALICE, "/d/f", overwrite=True)
         assert list((await self.roll_back("/d", to))[1]) == ["/d/f"]
+
+    async def test_another_files_time_in_the_trash_does_not_hide_lost_content(self):
+        await self.put("/d/b", b"other")
+        await self.keep("/d", overwrites=False)
+        other = await self.remove("/d/b")
+        await self.put("/d/b", b"lost")
+        to = await self.moment()
+        await self.put("/d/b", b"later")
+        await self.history.restore(ALICE, "/d/b", other.version, overwrite=True)
+        assert list((await self.roll_back("/d", to))[1]) == ["/d/b"]
 
     async def test_any_history_with_renames_and_saves(self):
         await self.grant("/", "user:alice", Level.WRITE)

@@ -11,7 +11,7 @@ from callfs.errors import Conflict
 from callfs.fs import namespace
 from callfs.fs.access import access_to
 from callfs.fs.context import FileContext
-from callfs.fs.history.timeline import NO_VERSION, Timeline, read_timeline
+from callfs.fs.history.timeline import NO_VERSION, Timeline, check_stays_private, read_timeline, target_of
 from callfs.fs.history_items import FoundItem, ItemReader
 from callfs.fs.types import MoveRequest
 from callfs.metadata.history.items import Kind
@@ -50,7 +50,7 @@ class Renames:
 
     async def undo(self, departure: FoundItem, dry_run: bool) -> bool:
         """Put back an entry that has been moved within the directory, and return whether that was needed."""
-        path, moved = departure.place.slot_path, await self._current(departure)
+        path, moved = target_of(departure, self._to), await self._current(departure)
         timeline = await self._timeline(path)
         if moved is None or not self._is_inside(path, moved):
             return False
@@ -71,7 +71,7 @@ class Renames:
         :param is_planned: whether a dry run has counted on moving the entry back.
         :param was_undoing: whether the rollback undoes renames.
         """
-        path, moved = departure.place.slot_path, await self._current(departure)
+        path, moved = target_of(departure, self._to), await self._current(departure)
         if await self._is_covered(departure, await self._timeline(path)):
             return None
         if moved is None:
@@ -98,7 +98,7 @@ class Renames:
         if was_in_place(in_place, self._to) or document_id(in_place) == document_id(entry):
             return True
         # The content from that time was an item. If that has been restored as a file of its own, it left a trace.
-        async with aclosing(self._reader.traces(departure.place.slot_path, False)) as traces:
+        async with aclosing(self._reader.traces(target_of(departure, self._to), False, since=self._to)) as traces:
             async for _, found in traces:
                 if (
                     found
@@ -143,6 +143,7 @@ class Renames:
         occupant, moved = await self._context.metadata.get(path), await self._current(departure)
         if occupant is not None and isinstance(moved, Inode) and moved.id == occupant.id:
             return  # it has returned with its parent
+        check_stays_private(departure, await self._context.metadata.get_chain(paths.parent(path)))
         overwrite = False
         if occupant is not None:
             is_file = not occupant.is_directory and not departure.inode.is_directory

@@ -16,7 +16,7 @@ from callfs.errors import CallFSError, Conflict, FileAlreadyExists, FileNotFound
 from callfs.fs import namespace
 from callfs.fs.context import FileContext
 from callfs.fs.history_items import FoundItem, ItemReader
-from callfs.fs.read import open_with_retry
+from callfs.fs.read import open_with_retry, stat
 from callfs.fs.types import MoveRequest
 from callfs.fs.write.pipeline import Write
 from callfs.fs.write.spec import ExpectedDigest, Source, WriteSpec
@@ -24,9 +24,9 @@ from callfs.metadata.commands import Restored
 from callfs.metadata.decisions.namespace.restore import NEEDS_COPY, NEEDS_SINGLE_FILES, lost_private_ancestor
 from callfs.metadata.history.lineage import lineage_of
 from callfs.metadata.interfaces import StoredFile
-from callfs.metadata.system_attributes import of_content
-from callfs.model import NO_PRECONDITIONS, Inode, Level, Principal
-from callfs.permissions import Access
+from callfs.metadata.system_attributes import IMPLICIT, LINEAGE, of_content
+from callfs.model import DIRECTORY_MODE, NO_PRECONDITIONS, Inode, Level, Principal
+from callfs.permissions import OTHERS_MAY_READ, Access
 from callfs.storage.content.read import require_blob
 
 _PAGE_SIZE = 500
@@ -44,11 +44,12 @@ class Restoring:
         """Restore an item to a destination, or else to the path under which it was found."""
         if destination is None:
             live = await self._context.metadata.get_chain(item.path)
-            if item.path != item.place.path and not self._may_return(item, live):
+            follows = item.path != item.place.path and self._context.metadata.rules >= 4
+            if follows and not self._may_return(item, live):
                 item = item.at(item.place.path)
                 live = await self._context.metadata.get_chain(item.path)
-            if item.inode.is_directory and is_stand_in(live, item.path):
-                return await self.merge(item, live[-1])
+            if item.inode.is_directory and live[-1].path == item.path and _is_stand_in(live[-1]):
+                return await self._merge(item, live[-1])
         try:
             return await self._apply(item, destination, overwrite)
         except Conflict as conflict:
@@ -62,12 +63,12 @@ class Restoring:
         """Return whether an item can go to a former path. If its share has been renamed, it cannot."""
         access = Access.along(self._principal, live)
         is_allowed = access.level_at(item.path) or access.may_create(item.path)
-        return bool(is_allowed) and lost_private_ancestor(item.place, live) is None
+        return bool(is_allowed) and lost_private_ancestor(item.place.chain[:-1], live) is None
 
     async def _apply(self, item: FoundItem, destination: str | None, overwrite: bool) -> Restored:
         return await namespace.restore(self._context, self._principal, item, destination, overwrite)
 
-    async def merge(self, item: FoundItem, stand_in: Inode) -> Restored:
+    async def _merge(self, item: FoundItem, stand_in: Inode) -> Restored:
         """
         Restore a directory in the place of its stand-in, whose entries move into it.
 
@@ -99,7 +100,7 @@ class Restoring:
                 retained = await metadata.get(item.hidden_path + entry.path[len(item.path) :])
                 if retained is None and access.child(entry).may_delete():
                     moves.append(entry.path)
-                elif retained is not None and retained.is_directory and lineage_of(entry).is_stand_in:
+                elif retained is not None and retained.is_directory and _is_stand_in(entry):
                     await self._plan_merge(item, entry, moves, emptied)
                 else:
                     raise _in_the_way(entry.path if access.level >= Level.READ else item.path)
@@ -135,8 +136,9 @@ class Restoring:
         async for entry in self._entries(item):
             if not entry.inode.is_directory:
                 await self._apply(entry, None, overwrite)
-        written = await namespace.create_directory(self._context, self._principal, item.path, NO_PRECONDITIONS)
-        return Restored(written.inode, item.retained.is_partial)
+            elif entry.inode.mode & OTHERS_MAY_READ:
+                await namespace.create_directory(self._context, self._principal, entry.path, NO_PRECONDITIONS)
+        return Restored(await stat(self._context, self._principal, item.path), item.retained.is_partial)
 
     async def _copy(self, item: FoundItem, destination: str, overwrite: bool) -> Restored:
         await self._check_readable(item)
@@ -161,14 +163,14 @@ class Restoring:
             return StoredFile(found.inode)
 
         opened = await open_with_retry(self._context, find)
-        inode = opened.inode
+        inode, current = opened.inode, (file.place.file or file.place.slot)[-1]
         spec = WriteSpec(
             create_only=not overwrite,
             size=inode.size,
             digests=(ExpectedDigest("sha256", require_blob(inode).sha256),),
             content_type=inode.content_type,
             headers=of_content(inode.headers),
-            mode=inode.mode,
+            mode=inode.mode if current.mode & OTHERS_MAY_READ else current.mode,
             mtime=inode.mtime,
         )
         with closing(opened.reader):
@@ -178,9 +180,10 @@ class Restoring:
                 ).inode
 
 
-def is_stand_in(chain: Sequence[Inode], path: str) -> bool:
-    """Return whether the directory at a path was created only as the missing parent of a restored entry."""
-    return chain[-1].path == path and lineage_of(chain[-1]).is_stand_in
+def _is_stand_in(directory: Inode) -> bool:
+    """Return whether a directory was created as the parent of a restored entry, and has no settings to lose."""
+    is_plain = directory.mode == DIRECTORY_MODE and (directory.headers or {}).keys() <= {IMPLICIT, LINEAGE}
+    return is_plain and lineage_of(directory).is_stand_in
 
 
 def _readable(entry: FoundItem | None, top: str) -> FoundItem:

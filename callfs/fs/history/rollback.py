@@ -33,7 +33,7 @@ from callfs.errors import (
 from callfs.fs.access import access_to
 from callfs.fs.context import FileContext
 from callfs.fs.history.renames import Renames
-from callfs.fs.history.timeline import NO_VERSION, Timeline, read_timeline, target_of
+from callfs.fs.history.timeline import NO_VERSION, Timeline, check_stays_private, read_timeline, target_of
 from callfs.fs.history_items import FoundItem, ItemReader, Position
 from callfs.fs.listing import list_page
 from callfs.fs.namespace import restore
@@ -166,19 +166,22 @@ class Rollback:
 
     async def _check_versioning(self, chain: Sequence[Inode]) -> list[str]:
         """Refuse a versioned bucket, unless the history has something from the time."""
-        if versioning_of(chain) is not None:
-            async with aclosing(self._reader.scan(self._path, True)) as scan:
-                async for _, item in scan:
-                    if item is not None and end_of_period(item.inode, item.retained.at, self._to):
-                        break
-                else:
-                    check_not_versioned(chain, _VERSIONED)
-        elif self._path != paths.ROOT:
-            return []
-        async for record in VERSIONS.read_all(self._context.metadata, truncated(self._path)):
-            if record.value.at > self._to and paths.is_within(record.value.path, self._path):
-                return ["the object versions of buckets with S3 versioning are not rolled back"]
+        if versioning_of(chain) is not None and not await self._may_have_items():
+            check_not_versioned(chain, _VERSIONED)
+        prefix = truncated(paths.subtree_start(self._path) if chain[-1].is_directory else self._path)
+        if await VERSIONS.read_page(self._context.metadata, prefix, limit=1):
+            return ["the object versions of buckets with S3 versioning are not rolled back"]
         return []
+
+    async def _may_have_items(self) -> bool:
+        remaining = _PAGE_SIZE
+        async with aclosing(self._reader.scan(self._path, True)) as scan:
+            async for _, item in scan:
+                if not (remaining := remaining - 1) or (
+                    item and end_of_period(item.inode, item.retained.at, self._to)
+                ):
+                    return True
+        return False
 
     def _reaches(self, keep: int) -> bool:
         return self._to > self._context.now() - keep * SECOND
@@ -186,10 +189,11 @@ class Rollback:
     async def run(self, after: Position) -> AsyncGenerator[Position, None]:
         """Take the steps that follow a position, and yield each position that is reached."""
         renames = Renames(self._context, self._principal, self._reader, self._path, self._to, self._restore_parents)
-        undo = partial(self._visit_traces, partial(self._undo_move, renames))
-        passes = [undo] * (2 if self._undoes_renames and not self._dry_run else 0)
-        passes += [partial(self._restore_items), partial(self._visit_traces, partial(self._check_trace, renames))]
-        passes.append(partial(self._check_live_entries))
+        passes: list[Callable[[Position], AsyncGenerator[Position, None]]] = []
+        if self._undoes_renames and not self._dry_run:
+            passes += [partial(self._visit_traces, partial(self._undo_move, renames))] * 2
+        check_traces = partial(self._visit_traces, partial(self._check_trace, renames))
+        passes += (self._restore_items, check_traces, self._check_live_entries)
         first, *start = after or ("0",)
         for number in range(int(first), len(passes)):
             async with aclosing(passes[number](tuple(start) if number == int(first) else ())) as positions:
@@ -200,7 +204,7 @@ class Rollback:
         self, visit: Callable[[Trace, FoundItem], Awaitable[None]], start: Position
     ) -> AsyncGenerator[Position, None]:
         self._settled, last = start or ("", "")
-        async with aclosing(self._reader.traces(self._path, True, last, with_hidden=True)) as traces:
+        async with aclosing(self._reader.traces(self._path, True, last, self._to, with_hidden=True)) as traces:
             async for last, found in traces:
                 if found is not None and self._concerns(*found):
                     await visit(*found)
@@ -221,14 +225,16 @@ class Rollback:
 
     async def _traces_at(self, path: str) -> list[tuple[Trace, FoundItem]]:
         return [
-            found async for _, found in self._reader.traces(path, False) if found and self._is_of_the_time(*found)
+            found
+            async for _, found in self._reader.traces(path, False, since=self._to)
+            if found and self._is_of_the_time(*found)
         ]
 
     async def _undo_move(self, renames: Renames, trace: Trace, entry: FoundItem) -> None:
         if trace.cause is Cause.MOVED and entry.access is not None:
             with suppress(*_REFUSALS):  # the last pass over the traces reports it
                 if await renames.undo(entry, dry_run=False):
-                    self.steps.append(Step(entry.place.slot_path, entry.inode.is_directory, is_move=True))
+                    self.steps.append(Step(target_of(entry, self._to), entry.inode.is_directory, is_move=True))
 
     async def _check_trace(self, renames: Renames, trace: Trace, entry: FoundItem) -> None:
         if entry.access is None:
@@ -236,7 +242,7 @@ class Rollback:
         elif trace.cause is not Cause.MOVED:
             await self._visit_loss(trace, entry)
         else:
-            step = partial(Step, entry.place.slot_path, entry.inode.is_directory)
+            step = partial(Step, target_of(entry, self._to), entry.inode.is_directory)
             try:
                 is_moved = self._undoes_renames and await renames.undo(entry, self._dry_run)
                 problem = await renames.problem(entry, is_moved and self._dry_run, self._undoes_renames)
@@ -331,7 +337,7 @@ class Rollback:
         relative, retained_at = inode.path.removeprefix(paths.ELLIPSIS), tree.retained.at
         if end_of_period(inode, retained_at, self._to) is None and not was_changed_since(inode, self._to):
             return
-        path = tree.place.path + relative
+        path = target_of(tree, self._to) + relative
         live_parent = await self._context.metadata.get(paths.parent(path))
         if (live_parent is None or not live_parent.is_directory) and not await self._is_versioned(path):
             parent = await self._reader.at_hidden_path(paths.parent(tree.hidden_path + relative))
@@ -380,6 +386,8 @@ class Rollback:
                 f"another entry is in the way, and it is not a {item.inode.type.value}; move it, and run this again"
             )
         if not self._dry_run:
+            if item.place.origin is not None and item.path != item.place.former_paths[0]:
+                check_stays_private(item, await self._context.metadata.get_chain(item.path))
             await restore(self._context, self._principal, item, None, overwrite=not item.inode.is_directory)
             self._reader.forget(trees=item.inode.is_directory)
 

@@ -109,7 +109,18 @@ class History:
         """Return a page of the versions of a path, newest first, and with ``recursive`` of the paths below it."""
         if recursive and paths.is_within(principal.scope, path):
             path = principal.scope
-        request, reader = f"list {path}", self._reader(principal, path)
+        return await self._page(self._reader(principal, path), path, recursive, kinds, cursor, limit)
+
+    async def _page(
+        self,
+        reader: ItemReader,
+        path: str,
+        recursive: bool,
+        kinds: Collection[Kind] | None,
+        cursor: str | None,
+        limit: int,
+    ) -> ItemPage:
+        request = f"list {path}"
         items, position = await self._collect(
             reader, path, recursive, kinds, self._cursors.decode(request, cursor), limit
         )
@@ -203,10 +214,12 @@ class History:
             item = await self._reader(principal, path).find(path, version)
             return await self._destroy(principal, ItemPage([item], None), _NOTHING_PURGED)
         clock, result = self._context.clock, _NOTHING_PURGED
-        deadline = clock.seconds() + MAX_SECONDS
+        if recursive and paths.is_within(principal.scope, path):
+            path = principal.scope
+        deadline, reader = clock.seconds() + MAX_SECONDS, self._reader(principal, path)
         while True:
             began_seconds = clock.seconds()
-            page = await self.list(principal, path, recursive, None, cursor, _PURGE_BATCH_SIZE)
+            page = await self._page(reader, path, recursive, None, cursor, _PURGE_BATCH_SIZE)
             result = await self._destroy(principal, page, result)
             if (cursor := page.cursor) is None or clock.seconds() >= deadline:
                 return result

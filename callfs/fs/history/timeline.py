@@ -6,8 +6,10 @@ from collections.abc import Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
 
+from callfs.errors import Conflict
 from callfs.fs.history_items import FoundItem, ItemReader
-from callfs.metadata.history.lineage import document_id, was_in_place
+from callfs.metadata.decisions.namespace.restore import lost_private_ancestor
+from callfs.metadata.history.lineage import document_id, lineage_of, was_in_place
 from callfs.metadata.history.periods import (
     NEVER,
     end_of_period,
@@ -58,9 +60,14 @@ class Timeline:
     def witness_of_loss(self) -> Inode | None:
         """Return the newest sign that the path had a file at the time, although no inode is in place."""
         inodes = ([self.live] if self.live else []) + [each.inode for each in self.versions]
-        if any(was_in_history(inode, self.at) for inode in inodes):
-            return None  # the file had been deleted
-        return next((each for each in inodes if _is_witness(each, self.at)), None)
+        deleted = [each for each in inodes if was_in_history(each, self.at)]
+        witnesses = (each for each in inodes if _is_witness(each, self.at))
+        return next((each for each in witnesses if not any(_is_same_file(each, other) for other in deleted)), None)
+
+
+def _is_same_file(first: Inode, second: Inode) -> bool:
+    """An earlier version has a new ID, but keeps the time of its file's creation."""
+    return first.created_at == second.created_at or document_id(first) == document_id(second)
 
 
 def _is_witness(inode: Inode, at: int) -> bool:
@@ -70,7 +77,24 @@ def _is_witness(inode: Inode, at: int) -> bool:
 
 def target_of(item: FoundItem, at: int) -> str:
     """Return where a rollback puts an item: under the name that it had at the time, or else where its file is."""
+    if item.place.slot_path != (former := item.place.former_paths[0]) and not any(
+        lineage_of(each).stay for each in item.place.slot[:-1]
+    ):
+        return former  # an ancestor was moved before rules version 4, so no trace would report that
     return item.place.slot_path if was_in_place(item.inode, at) else item.place.path
+
+
+def check_stays_private(item: FoundItem, live: Sequence[Inode]) -> None:
+    """
+    Refuse to put an entry back outside a private directory that contained it. Nobody has asked for that entry.
+
+    :param live: the existing inodes along the path to which it would return.
+    """
+    slot = item.place.slot[:-1]
+    ids = {each.id for each in slot}
+    left = [each for each in item.place.origin or () if each.id not in ids]
+    if lost_private_ancestor((*slot, *left), live) is not None:
+        raise Conflict("it was in a private directory that no longer contains this path; restore it by hand")
 
 
 async def read_timeline(

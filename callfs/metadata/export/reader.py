@@ -33,6 +33,7 @@ from callfs.metadata.export_format import (
 )
 from callfs.metadata.features import Feature
 from callfs.metadata.history.items import HIDDEN_DIRECTORIES, retained_of
+from callfs.metadata.history.lineage import lineage_of
 from callfs.metadata.records import EXPORTED_RANGES, key_problem
 from callfs.metadata.system_attributes import RETAINED
 from callfs.model import (
@@ -334,6 +335,10 @@ def _history_problem(record: InodeRecord) -> str | None:
             paths.canonical(retained_of(inode).path, MAX_LINE_BYTES)
     except (msgspec.DecodeError, InvalidPath):
         return "invalid retained item"
+    try:
+        lineage_of(inode)
+    except msgspec.DecodeError:
+        return "invalid lineage"
     return None
 
 

@@ -21,7 +21,7 @@ from callfs import paths
 from callfs.metadata.history.items import retained_of
 from callfs.metadata.history.places import CLOSED_MODE, Lookups, Place, locate
 from callfs.model import ROOT_INODE, Inode, Level, Principal
-from callfs.permissions import Access
+from callfs.permissions import Access, is_in_scope
 
 
 class ItemAccess(msgspec.Struct, frozen=True):
@@ -54,9 +54,19 @@ def access_to_item(principal: Principal, place: Place) -> ItemAccess | None:
     then = now if place.origin is None else Access.along(principal, (*place.origin, chain[-1]))
     if not all(_reaches(each) and (each.level >= Level.WRITE or each.may_delete()) for each in (now, then)):
         return None
+    if not _was_in_scope(principal, place):
+        return None
     if place.file is not None and not (file := Access.along(principal, place.file)).level_at(place.path):
         return ItemAccess(place, now, then, Level.NONE) if _reaches(file) and file.may_delete() else None
     return ItemAccess(place, now, then, min(now.level, then.level))
+
+
+def _was_in_scope(principal: Principal, place: Place) -> bool:
+    """Return whether the entry was covered by the principal's key when it was retained, under any name."""
+    if place.origin is None or principal.scope == paths.ROOT or is_in_scope(principal, place.former_paths[0]):
+        return True
+    top = [each.id for each in place.chain if each.path == principal.scope]
+    return any(each.id in top for each in (*place.origin, place.slot[-1]))
 
 
 def _reaches(access: Access) -> bool:

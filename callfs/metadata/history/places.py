@@ -183,9 +183,12 @@ def _file(lookups: Lookups, item: Inode, retained: Retained, slot: Sequence[Inod
     if (fate := FATES.get(lookups, document)) is not None:
         owner = fate.value.private_to
         return None if owner is None else (*slot[:-1], replace(slot[-1], mode=CLOSED_MODE, owner=owner))
-    # Before rules version 4, a save did not record the successor.
-    is_saved = retained.file_id == item.id and is_occupied and not live[-1].mode & OTHERS_MAY_READ
-    return (*slot[:-1], live[-1]) if is_saved else None
+    # A move over a file does not always record the successor, and never did before rules version 4.
+    if is_occupied and not live[-1].mode & OTHERS_MAY_READ:
+        former = lookups.inode(retained.file_id)
+        if retained.file_id == item.id or (former is not None and _is_earlier_version(former)):
+            return (*slot[:-1], live[-1])
+    return None
 
 
 def _origin(lookups: Lookups, retained: Retained, root: Inode) -> Sequence[Inode]:

@@ -46,7 +46,7 @@ _MAX_CHECKED_PATHS = 3
 
 def trace_departure(facts: Facts, at: int, user: str, chain: Sequence[Inode]) -> Sequence[Effect]:
     """Return the effects that record that the last inode of a chain is moved away."""
-    if facts.rules < 4 or not (keep := rule_of(chain, at).keep):
+    if facts.rules < 4 or not (keep := max(rule_of(chain, at).keep, rule_of(chain[:-1], at).keep)):
         return ()
     retained = retained_at(chain, Kind.DELETED, at, user, at + keep * SECOND)
     return add_trace(Cause.MOVED, at, with_inherited_gaps(chain[-1], chain[:-1]), retained)

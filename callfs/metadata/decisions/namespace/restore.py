@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from callfs import paths
-from callfs.errors import Conflict, FileAlreadyExists, FileNotFound
+from callfs.errors import Conflict, FileAlreadyExists, FileNotFound, PermissionDenied
 from callfs.metadata.buckets.versioning import outlives_replacement
 from callfs.metadata.commands import Move, Restore, Restored
 from callfs.metadata.decisions.effects import (
@@ -57,10 +57,12 @@ def restore(command: Restore, facts: Facts) -> Decision:
     hidden, retained, access = _find(command, facts)
     place = access.place
     check_may_delete(access.now)
+    if access.level < Level.WRITE and place.file is not None and place.file[-1].owner != hidden[-1].owner:
+        raise PermissionDenied(f"{command.path} is private to {place.file[-1].owner}, and so are its versions")
     destination, live = command.destination or command.path, facts.chain(command.path)
     if hidden[1].id == FIRM_ID:
         check_stays_inside(live, destination, command.at)
-    if command.destination is None and (private := lost_private_ancestor(place, live)) is not None:
+    if command.destination is None and (private := lost_private_ancestor(place.chain[:-1], live)) is not None:
         raise Conflict(
             f"{command.path} was in the private directory {private.path}, which is no longer there; "
             "restore that directory first, or give a destination"
@@ -113,6 +115,8 @@ def restore(command: Restore, facts: Facts) -> Decision:
     charges: Sequence[Effect] = ()
     if not is_in_place:
         inode, charges = charge_mover(move, inode, place.chain[:-1], lookup.ancestors, facts)
+    if kind is None and lookup.inode and place.file and lookup.inode.id == place.file[-1].id:
+        kind = Kind.OVERWRITTEN  # it stays a version of its document
     inode, tracking = _tracked(command, facts, inode, hidden, place, lookup) if facts.rules >= 4 else (inode, ())
     moved, effects = move_effects(move, inode, hidden[:-1], lookup, facts, kind)
     if facts.rules >= 4 and is_in_place:
@@ -140,14 +144,14 @@ def _find(command: Restore, facts: Facts) -> tuple[Sequence[Inode], Retained, It
     raise missing
 
 
-def lost_private_ancestor(place: Place, live: Sequence[Inode]) -> Inode | None:
+def lost_private_ancestor(ancestors: Sequence[Inode], live: Sequence[Inode]) -> Inode | None:
     """
     Return a closed ancestor of an entry that is missing from a path, so that other users could read it there.
 
     :param live: the existing inodes along that path.
     """
     current = {inode.path: inode for inode in live}
-    for ancestor in place.chain[1:-1]:
+    for ancestor in ancestors[1:]:
         successor = current.get(ancestor.path)
         is_closed = successor is not None and not successor.mode & OTHERS_MAY_READ
         if not ancestor.mode & OTHERS_MAY_READ and not (
