@@ -56,7 +56,7 @@ from callfs.metadata.history.items import ITEM_DEPTH, UPLOADS, retained_of, uplo
 from callfs.metadata.interfaces import StoredFile
 from callfs.metadata.records import SEPARATOR, prefix_range, truncated
 from callfs.model import Inode, Preconditions, Principal
-from callfs.permissions import Access, check_scope
+from callfs.permissions import OTHERS_MAY_READ, Access, check_scope
 from callfs.storage.content.copy_blob import read_source
 from callfs.storage.content.read import AllCopiesMissing, Unreadable, require_blob
 from callfs.storage.context import microseconds
@@ -255,6 +255,8 @@ class MultipartUploads:
             preconditions=preconditions,
             content_type=state.content_type,
             headers=state.headers | headers,
+            # A part is private if it was copied from a private file.
+            mode=next((part.mode for part in parts if not part.mode & OTHERS_MAY_READ), None),
             content_id=_content_id(upload.id),
         )
         write = _Completion(context, principal, upload.path, spec)

@@ -90,6 +90,11 @@ def test_a_copy_has_the_readers_of_its_bucket_unless_it_is_private(s3, alice, bo
     for key, status in (("plain", 200), ("private", 403)):
         s3.copy_object(Bucket=bucket, Key=key, CopySource=f"{other}/{key}")
         assert bob.get(f"/{bucket}/{key}").status == status
+        target = {"Bucket": bucket, "Key": f"{key}-in-parts"}
+        target["UploadId"] = s3.create_multipart_upload(**target)["UploadId"]
+        etag = s3.upload_part_copy(**target, PartNumber=1, CopySource=f"{other}/{key}")["CopyPartResult"]["ETag"]
+        s3.complete_multipart_upload(**target, MultipartUpload={"Parts": [{"PartNumber": 1, "ETag": etag}]})
+        assert bob.get(f"/{bucket}/{key}-in-parts").status == status
 
 
 def test_a_key_and_its_prefix_cannot_coexist(s3, bucket):

@@ -110,7 +110,7 @@ def put_part(command: PutPart, facts: Facts) -> Decision:
         path=command.path,
         parent_id=item.id,
         type=InodeType.FILE,
-        mode=FILE_MODE,
+        mode=FILE_MODE if command.mode is None or facts.rules < 4 else command.mode,
         owner=item.owner,
         mtime=command.at,
         ctime=command.at,
