@@ -19,6 +19,8 @@ class HistoryUsage:
 
     :ivar firm_bytes: the part of ``bytes`` that is under firm retention. Likewise ``firm_files``.
     :ivar complete: false if the server did not add up all items, so that the figures are lower bounds.
+    :ivar s3_bytes: the further size of a path's noncurrent S3 versions and parts of uploads. Likewise ``s3_files``.
+        For a user and for the whole store, they count as firm.
     """
 
     files: int
@@ -26,6 +28,8 @@ class HistoryUsage:
     firm_files: int
     firm_bytes: int
     complete: bool
+    s3_files: int = 0
+    s3_bytes: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -94,5 +98,6 @@ def _parse(response: Mapping[str, Any]) -> Usage:
         quota_bytes=response["quota"]["bytes"],
         quota_files=response["quota"]["files"],
         accuracy=response["accuracy"],
-        history=history and HistoryUsage(**{field.name: history[field.name] for field in fields(HistoryUsage)}),
+        history=history
+        and HistoryUsage(**{field.name: history.get(field.name, 0) for field in fields(HistoryUsage)}),
     )

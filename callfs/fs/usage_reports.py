@@ -31,11 +31,13 @@ class HistoryTotals(NamedTuple):
     The retained files of a path or user.
 
     :param is_complete: false if the path has too many items to add up, so that the totals are lower bounds.
+    :param of_s3: the S3 versions and parts of a path. For a user and for the whole store, they are in ``firm``.
     """
 
     ordinary: Totals = NOTHING
     firm: Totals = NOTHING
     is_complete: bool = True
+    of_s3: Totals = NOTHING
 
 
 @dataclass(frozen=True)
@@ -112,10 +114,10 @@ class UsageReports:
             trees |= reading.totals
             is_complete &= reading.accuracy is Accuracy.CURRENT
         of_s3, has_all_versions = await bucket_usage(self._context, principal, path, MAX_HISTORY_ITEMS)
-        sums = {False: NOTHING, True: of_s3}
+        sums = {False: NOTHING, True: NOTHING}
         for item in page.items:
             sums[item.is_firm] += trees.get(item.inode.id, Totals(1, item.inode.size))
-        return HistoryTotals(sums[False], sums[True], is_complete and has_all_versions)
+        return HistoryTotals(sums[False], sums[True], is_complete and has_all_versions, of_s3)
 
     async def of_user(self, principal: Principal, user: str) -> Report:
         """

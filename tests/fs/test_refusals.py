@@ -19,7 +19,6 @@ from callfs.errors import (
 )
 from callfs.fs.uploads import unfinished
 from callfs.fs.uploads.plan import UploadPlan
-from callfs.jobs.lifecycle import LifecycleJob
 from callfs.metadata.decisions.buckets import directories
 from callfs.metadata.export.copy_store import Import, ImportMismatch
 from callfs.model import Level, Principal, Quota
@@ -56,7 +55,7 @@ class TestAccounts(EngineCase):
     async def test_lifecycle_rules_do_not_pass_to_a_new_user_of_the_same_name(self):
         await self.filesystem.accounts.add("dora")
         rules = SimpleNamespace(user="dora", account_id="of a removed account")
-        assert await LifecycleJob(self.filesystem.buckets, 1)._principal(rules) is None
+        assert await self.filesystem.buckets.lifecycles.principal_of(rules) is None
 
 
 class TestPermissions(EngineCase):

@@ -90,11 +90,17 @@ def du(
 
 
 def _history_text(history: HistoryUsage | None, size: Callable[[int], str]) -> str:
-    if history is None or (history.complete and not history.files):
+    if history is None:
         return ""
-    bound = "" if history.complete else "at least "
-    firm = f", {size(history.firm_bytes)} firm" if history.firm_files else ""
-    return f"  (history: {bound}{size(history.bytes)} in {count_text(history.files, 'file')}{firm})"
+    bound, text = "" if history.complete else "at least ", ""
+    if history.files or not history.complete:
+        firm = f", {size(history.firm_bytes)} firm" if history.firm_files else ""
+        text = f"  (history: {bound}{size(history.bytes)} in {count_text(history.files, 'file')}{firm})"
+    if history.s3_files:
+        text += (
+            f"  (S3 versions and parts: {bound}{size(history.s3_bytes)} in {count_text(history.s3_files, 'file')})"
+        )
+    return text
 
 
 def _selected_client(servers: Servers, arguments: tuple[str, ...]) -> Client:

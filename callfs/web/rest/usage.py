@@ -74,6 +74,9 @@ class _HistoryUsage(Struct):
     :param firm_files: the number of those that are under firm retention.
     :param firm_bytes: the sum of their sizes.
     :param complete: false if not all items were added up, so that the figures are lower bounds.
+    :param s3_files: the number of further files, if a path has any: noncurrent S3 versions and parts of uploads.
+        For a user and for the whole store, they count as firm.
+    :param s3_bytes: the sum of their sizes.
     """
 
     files: int
@@ -81,6 +84,8 @@ class _HistoryUsage(Struct):
     firm_files: int
     firm_bytes: int
     complete: bool
+    s3_files: int | UnsetType = UNSET
+    s3_bytes: int | UnsetType = UNSET
 
 
 class _Usage(Struct, kw_only=True):
@@ -179,5 +184,6 @@ def _fields(report: Report) -> dict[str, Any]:
 
 
 def _describe_history(history: HistoryTotals) -> _HistoryUsage:
-    total = history.ordinary + history.firm
-    return _HistoryUsage(total.files, total.bytes, history.firm.files, history.firm.bytes, history.is_complete)
+    total, firm = history.ordinary + history.firm, history.firm
+    of_s3 = (history.of_s3.files, history.of_s3.bytes) if history.of_s3.files else (UNSET, UNSET)
+    return _HistoryUsage(total.files, total.bytes, firm.files, firm.bytes, history.is_complete, *of_s3)

@@ -311,11 +311,11 @@ def test_the_usage_of_a_path_includes_visible_versions_and_parts(s3, alice, bob,
     upload_id = s3.create_multipart_upload(Bucket=bucket, Key="a/y")["UploadId"]
     s3.upload_part(Bucket=bucket, Key="a/y", UploadId=upload_id, PartNumber=1, Body=bytes(50_000))
 
-    def firm_bytes(client, path):
-        return client.request("GET", f"/v1/usage{path}").json()["history"]["firm_bytes"]
+    def s3_bytes(client, path):
+        return client.request("GET", f"/v1/usage{path}").json()["history"].get("s3_bytes", 0)
 
-    assert [firm_bytes(alice, f"/{bucket}{path}") for path in ("", "/a", "/a/x")] == [54_021, 50_021, 21]
-    before = firm_bytes(bob, "/")
+    assert [s3_bytes(alice, f"/{bucket}{path}") for path in ("", "/a", "/a/x")] == [54_021, 50_021, 21]
+    before = s3_bytes(bob, "/")
     s3.put_object(Bucket=bucket, Key="a/x", Body=b"")
     s3.upload_part(Bucket=bucket, Key="a/y", UploadId=upload_id, PartNumber=2, Body=b"more")
-    assert firm_bytes(bob, "/") == before
+    assert s3_bytes(bob, "/") == before
