@@ -3,7 +3,8 @@ How much ordinary history a user's quota allows, and the refusal of requests tha
 
 A quota affects only content that its user both wrote and deleted or replaced, so that nobody's quota costs another
 user history. That content forms two *pools*: the *shared* one is from directories in which others may write too,
-and the rest is *private*. Each pool has the same allowance, which is at least the quota.
+and the rest is *private*. Each pool has an allowance of twice the quota. The user's files reduce only that of the
+private pool, and never below the quota.
 
 :mod:`callfs.jobs.purge.quota_purge` purges a pool that exceeds its allowance. With ``limits.protect_fresh_history``
 it spares the history of the last day, and writes are refused instead.
@@ -22,8 +23,8 @@ from callfs.fs.usage.reader import Accuracy
 from callfs.fs.usage.records import UserTotals
 from callfs.grants import USER, settings_of
 from callfs.metadata.history.policy import rule_of
-from callfs.metadata.quotas import NO_QUOTA, NOTHING, Totals, charged_user, limits_of, user_account
-from callfs.metadata.records import DropRecords, RecordKind, SetRecord, key_part, key_range
+from callfs.metadata.quotas import MAX_LIMIT, NO_QUOTA, NOTHING, Totals, charged_user, limits_of, user_account
+from callfs.metadata.records import DropRecords, RecordKind, SetRecord, key_part
 from callfs.model import Inode, Level, Principal, Quota
 from callfs.permissions import OTHERS_MAY_READ
 
@@ -67,6 +68,7 @@ def is_shared(user: str, chain: Iterable[Inode]) -> bool:
     for inode in chain:
         if not inode.mode & OTHERS_MAY_READ and inode.is_directory:
             found = inode.owner != user
+        found |= not inode.is_directory and inode.owner != user
         grants = settings_of(inode).grants
         found |= any(level >= Level.WRITE and subject != USER + user for subject, level in grants.items())
     return found
@@ -89,8 +91,9 @@ async def grace_writes(
     reading = await context.usage.read(context.metadata, context.clock, context.now(), [account])
     if reading.accuracy is Accuracy.CURRENT and reading.users[account].total == NOTHING:
         return ()
-    record = GRACES.create(key_part(user), Grace(context.now(), reading.users[account].total))
-    return DropRecords(*key_range(record.key)), record
+    # Incomplete totals must not lower the allowance. After the first day, the grace follows the real ones.
+    total = reading.users[account].total if reading.accuracy is Accuracy.CURRENT else Totals(MAX_LIMIT, MAX_LIMIT)
+    return GRACES.put(key_part(user), Grace(context.now(), total))
 
 
 async def check_write(
@@ -120,7 +123,7 @@ async def check_write(
     pool, grace = ordinary + -(exempt.shared if in_share else exempt.private), await read_grace(context, user)
     for unit, limit in limits.items():
         grows = getattr(charged + ordinary, unit) > getattr(totals.total, unit)
-        if grows and getattr(pool, unit) > allowance(unit, limit, charged, grace):
+        if grows and getattr(pool, unit) > allowance(unit, limit, NOTHING if in_share else charged, grace):
             who = "ask a manager of the shared directory to empty its trash" if in_share else "empty your trash"
             raise QuotaExceeded(
                 f"the quota of the user {user} would be exceeded: it has no more room for the files that they "
@@ -135,7 +138,8 @@ async def check_restore(context: FileContext, principal: Principal, entry: Inode
 
     A restore may exceed the quota itself, because a rollback returns the originals next to the damaged files.
     """
-    if principal.quota is None or not (entry.is_directory or charged_user(entry) == principal.user):
+    # Another user's tree may hold nothing of the principal's, and its files are not counted by user.
+    if principal.quota is None or (entry.owner if entry.is_directory else charged_user(entry)) != principal.user:
         return
     account = user_account(principal.user)
     reading = await context.usage.read(context.metadata, context.clock, context.now(), [account, entry.id])

@@ -30,7 +30,7 @@ from callfs.metadata.history.items import (
 from callfs.metadata.history.lineage import ARRIVALS, MAX_FORMER_PATHS, known_paths, lineage_of
 from callfs.metadata.history.periods import with_inherited_gaps
 from callfs.metadata.history.places import Place, locate, newest_file
-from callfs.metadata.history.traces import TRACES, Trace
+from callfs.metadata.history.traces import TRACES, Cause, Trace
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.records import RecordKind, Stored, truncated
 from callfs.model import Inode, Principal
@@ -176,18 +176,25 @@ class ItemReader:
                 yield (_BELOW, record.name), item if item and (item.access or with_hidden) else None
 
     async def traces(
-        self, path: str, recursive: bool, after: str = "", since: int = -1, with_hidden: bool = False
+        self,
+        path: str,
+        recursive: bool,
+        after: str = "",
+        since: int = -1,
+        with_hidden: bool = False,
+        cause: Cause | None = None,
     ) -> AsyncGenerator[tuple[str, tuple[Trace, FoundItem] | None], None]:
         """
         Yield the position of each trace at or below a path, with the trace and its entry if that is visible.
 
         :param since: the time after which an entry must have left its path.
+        :param cause: the only cause of interest.
         """
         prefixes = [index_name(each) for each in known_paths(await self._chain(path), path)]
         prefixes += await self._prefixes_below(path) if recursive else ()
         async with aclosing(self._records(TRACES, prefixes, after)) as records:
             async for record in records:
-                if retained_of(entry := record.value.entry).at <= since:
+                if retained_of(entry := record.value.entry).at <= since or cause not in (None, record.value.cause):
                     yield record.name, None
                     continue
                 item = await self._below(path, entry) if recursive else None

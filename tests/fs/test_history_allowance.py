@@ -136,6 +136,12 @@ class TestPurge(AllowanceCase):
         await self.purge()
         assert await self.trash() == ["/dave/1", "/dave/2", "/dave/3", "/dave/4", "/shared/his", "/shared/other"]
 
+    async def test_filling_the_home_does_not_shrink_the_shared_history(self):
+        await self.discard(*(f"/shared/{number}" for number in range(4)))
+        await self.write("/dave/live", 100, DAVE)
+        await self.purge()
+        assert len(await self.trash()) == 4
+
     async def test_shared_history_has_its_own_bound(self):
         await self.discard("/dave/0")
         await self.discard("/shared/0", deleter=BOB)
@@ -164,8 +170,8 @@ class TestProtection(AllowanceCase):
         await self.write("/dave/new", 50, DAVE)
 
     async def test_a_day_later_the_user_can_write_again(self):
-        for directory in ("/dave", "/shared"):
-            await self.discard(*(f"{directory}/{number}" for number in range(4)))
+        for directory, count in (("/dave", 4), ("/shared", 5)):
+            await self.discard(*(f"{directory}/{number}" for number in range(count)))
             await self.purge()
             await self.refused(QuotaExceeded, self.write(f"{directory}/new", 1, DAVE))
             await self.advance(DAY)
@@ -227,6 +233,17 @@ class TestMoves(AllowanceCase):
         await self.remove("/bob/t", ADMIN)
         await charge_moved_trees(self.context, lambda: False)
         await self.filesystem.history.restore(ADMIN, "/bob/t")
+        assert (await self.used("dave"), await self.used("bob")) == (0, 60)
+
+    async def test_entries_that_move_on_before_the_job_runs_are_charged_too(self):
+        for name in ("a", "deep/b"):
+            await self.write(f"/shared/tree/{name}", 30, DAVE)
+        await self.filesystem.grants.change(BOB, "/bob", {"user:bob": Level.MANAGE})
+        await self.move("/shared/tree", "/bob/t", BOB)
+        await self.advance(1)
+        await self.move("/bob/t/a", "/bob/t/renamed", BOB)
+        await self.move("/bob/t/deep", "/bob/deep", BOB)
+        await charge_moved_trees(self.context, lambda: False)
         assert (await self.used("dave"), await self.used("bob")) == (0, 60)
 
     async def test_a_restore_to_another_place_is_a_move(self):

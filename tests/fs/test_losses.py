@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 
+from callfs.errors import Conflict
 from callfs.fs.history_items import ItemReader
 from callfs.fs.types import MoveRequest
 from callfs.jobs.health.early_purges import check_early_purges
@@ -49,6 +50,16 @@ class TestLosses(AllowanceCase):
         await self.destroy(tree)
         assert await self.losses("/shared", BOB) == [("/shared/t", 0), ("/shared/t/open", 7)]
         assert ("/shared/t/closed/f", 7) in await self.losses("/shared", DAVE)
+
+    async def test_an_older_version_is_not_restored_in_place_of_a_purged_one(self):
+        await self.discard("/dave/f", "/dave/f")
+        newer, older = (await self.filesystem.history.list(DAVE, "/dave/f")).items
+        await self.destroy(newer.hidden_path)
+        assert (
+            older.version
+            in (await self.refused(Conflict, self.filesystem.history.restore(DAVE, "/dave/f"))).message
+        )
+        await self.filesystem.history.restore(DAVE, "/dave/f", older.version)
 
     async def test_lost_content_is_reported(self):
         await self.write("/firm/f", 3)

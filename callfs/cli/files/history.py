@@ -47,8 +47,8 @@ def trash() -> None:
     """
     List, restore and permanently delete the entries that were deleted on a server.
 
-    The server keeps them as long as the directory's policy specifies; see `callfs policy show`. Paths are those
-    that the entries had, and cannot contain wildcards.
+    The server keeps them as long as the directory's policy specifies; see `callfs policy show`. Paths follow
+    renames, and cannot contain wildcards.
     """
 
 
@@ -91,8 +91,15 @@ def restore(path: str, version: str | None, target: str | None, overwrite: bool,
     """Restore a deleted file or directory, or an entry inside a deleted directory."""
     with _connected("trash restore", path) as (client, remote, failures):
         destination = None if target is None else _destination(remote, parse(target))
-        if version is None:
-            version = next((item.version for item in client.history(remote.path, kinds=_TRASH_KINDS)), None)
+        if version is None and (newest := next(client.history(remote.path, kinds=_TRASH_KINDS), None)):
+            version = newest.version
+            if any(
+                loss.retained_at > newest.retained_at and loss.kind in _TRASH_KINDS
+                for loss in client.losses(remote.path)
+            ):
+                raise CallFSError(
+                    f"{remote.path} was purged before it expired; to restore an older one, add --version {version}"
+                )
         advice = "use --to for another path" + ("" if overwrite else ", or --overwrite to replace a file")
         with hint(FileAlreadyExists, advice):
             entry = _restore(client, remote.path, version, destination, overwrite, as_json)

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from twisted.internet.task import deferLater
 
 from callfs import paths
-from callfs.errors import BadRequest, FileNotFound, NotADirectory, PermissionDenied
+from callfs.errors import BadRequest, Conflict, FileNotFound, NotADirectory, PermissionDenied
 from callfs.fs.context import FileContext
 from callfs.fs.history.cursors import Cursors
 from callfs.fs.history.restoring import Restoring
@@ -36,7 +36,7 @@ MAX_SECONDS = 5.0
 _PURGE_BATCH_SIZE = 20
 """This keeps each command as short as a few writes."""
 _MAX_STEPS = 1000
-_TRACES_PER_PAGE = 500
+_TRACES_PER_PAGE = 2000
 
 
 @dataclass(frozen=True)
@@ -134,9 +134,9 @@ class History:
             path = principal.scope
         request, reader, found = f"losses {path}", self._reader(principal, path), []
         (after,), remaining = self._cursors.decode(request, cursor) or ("",), _TRACES_PER_PAGE
-        async with aclosing(reader.traces(path, recursive, after)) as traces:
+        async with aclosing(reader.traces(path, recursive, after, cause=Cause.PURGED)) as traces:
             async for position, each in traces:
-                if each is not None and each[0].cause is Cause.PURGED:
+                if each is not None:
                     found.append(each)
                 if not (remaining := remaining - 1):
                     return found, self._cursors.encode(request, (position,))
@@ -195,6 +195,12 @@ class History:
             if any(version in (None, lost.version) for _, lost in losses):
                 raise FileNotFound(f"{path} was purged before it expired; restore it from a backup") from None
             raise
+        losses, _ = await self.losses(principal, path, recursive=False) if version is None else ((), None)
+        if any(lost.retained.at > item.retained.at for _, lost in losses):
+            raise Conflict(
+                f"the newest version of {path} was purged before it expired; to restore an older one, give its "
+                f"version, such as {item.version}"
+            )
         return await Restoring(self._context, principal, reader).restore(item, destination, overwrite)
 
     async def purge(

@@ -28,7 +28,7 @@ from callfs.metadata.commands import WriteRecords
 from callfs.metadata.history.early_purges import FRESH_PERIOD
 from callfs.metadata.history.items import retained_of
 from callfs.metadata.history.periods import NEVER
-from callfs.metadata.quotas import NO_QUOTA, USER_PREFIX, Totals, charged_user, limits_of, user_account
+from callfs.metadata.quotas import NO_QUOTA, NOTHING, USER_PREFIX, Totals, charged_user, limits_of, user_account
 from callfs.metadata.records import SetRecord
 from callfs.model import Inode
 from callfs.storage.context import StorageContext
@@ -154,7 +154,7 @@ class QuotaPurge:
         # The count may include items that are gone, and the totals items that are not counted yet.
         rest = totals.ordinary + -self._pools.size(user, *(each for each in Pool if each is not pool))
         size = cast(int, min(getattr(self._pools.size(user, pool), unit), getattr(rest, unit)))
-        beyond_allowance = size - allowance(unit, limit, totals.charged, grace)
+        beyond_allowance = size - allowance(unit, limit, totals.charged if pool is Pool.PRIVATE else NOTHING, grace)
         beyond_quota = min(size, size + getattr(totals.charged, unit) - limit)
         old = beyond_quota if pool is Pool.PRIVATE else beyond_allowance
         excesses = [] if grace and self._is_new(grace) else [(old, context.earliest() - FRESH_PERIOD)]

@@ -20,7 +20,7 @@ from callfs.metadata.decisions.tree import changes
 from callfs.metadata.decisions.tree.quotas import Demand, check_demands, require_usage
 from callfs.metadata.feed import ChangeKind
 from callfs.metadata.quotas import NOTHING, Totals, charged_to, charged_user, user_account
-from callfs.metadata.records import DropRecords, RecordKind, key_range
+from callfs.metadata.records import RecordKind
 from callfs.model import Inode
 from callfs.permissions import OTHERS_MAY_READ
 
@@ -34,6 +34,7 @@ class Takeover(msgspec.Struct, frozen=True):
 
 TAKEOVERS = RecordKind("takeover", Takeover)
 """They are named by the ID of the tree's top."""
+_MAX_PENDING = 100
 
 
 def charge_mover(
@@ -48,7 +49,9 @@ def charge_mover(
     principal, user = command.principal, command.principal.user
     if facts.rules < 4 or principal.is_admin or principal.is_limited_admin:
         return inode, []
-    if not (inode.is_directory or charged_user(inode) != user) or not _leaves_reach(user, source, destination):
+    if not (inode.is_directory or charged_user(inode) != user):
+        return inode, []
+    if not _leaves_reach(user, source, destination) and not _is_being_charged(facts, user, source):
         return inode, []
     if not inode.is_directory:
         _check_fits(command, inode)
@@ -59,8 +62,13 @@ def charge_mover(
         return inode, []
     if facts.foreign_entries(inode.id) or inode.owner != user:
         _check_fits(command, inode)
-    record = TAKEOVERS.create(inode.id, Takeover(user, command.at))
-    return inode, [DropRecords(*key_range(record.key)), record]
+    return inode, [*TAKEOVERS.put(inode.id, Takeover(user, command.at))]
+
+
+def _is_being_charged(facts: Facts, user: str, ancestors: Sequence[Inode]) -> bool:
+    """Return whether an entry is in a tree that the job has yet to charge to the user, and would then miss."""
+    pending = {each.name for each in TAKEOVERS.scan(facts, limit=_MAX_PENDING) if each.value.user == user}
+    return any(each.id in pending for each in ancestors)
 
 
 def _leaves_reach(user: str, source: Sequence[Inode], destination: Sequence[Inode]) -> bool:
