@@ -225,6 +225,21 @@ class TestPrivacy(IdentityCase):
         assert "private" in (await self.roll_back("/team", to, ADMIN, renames=True))[1]["/team/first/f"]
         assert list(await self.state("/team")) == ["/team/second/f"]
 
+    async def test_a_rollback_moves_only_unchanged_files_out_of_a_private_directory(self):
+        await self.share("/team/drafts")
+        for path in ("/team/changed", "/team/same", "/team/d/f"):
+            await self.put(path, b"public")
+        to = await self.moment()
+        for name in ("changed", "same", "d"):
+            await self.move(f"/team/{name}", f"/team/drafts/{name}")
+        for name in ("changed", "d/new"):
+            await self.put(f"/team/drafts/{name}", b"secret", principal=ADMIN)
+        for dry_run in (True, False):
+            problems = (await self.roll_back("/team", to, ADMIN, dry_run, renames=True))[1]
+            assert sorted(problems) == ["/team/changed", "/team/d"]
+        outside = {path: content for path, content in (await self.state("/team")).items() if "drafts" not in path}
+        assert outside == {"/team/changed": b"public", "/team/same": b"public"}
+
     async def test_the_owner_of_a_version_cannot_take_over_a_private_file(self):
         await self.share("/team", CARL, DORA)
         await self.put("/team/f", b"1", principal=CARL)
@@ -392,6 +407,16 @@ class TestRenames(IdentityCase):
         assert await self.roll_back("/d", to, renames=True) == (["/d/a"], {}, 0, [])
         assert (await self.state("/d"), await self.versions("/d/a")) == ({"/d/a": b"good"}, [b"junk"])
 
+    async def test_a_dry_run_predicts_the_result(self):
+        await self.put("/d/a", b"good")
+        to = await self.moment()
+        await self.put("/d/a", b"junk")
+        await self.move("/d/a", "/d/b")
+        for _ in range(2):
+            plan = await self.roll_back("/d", to, dry_run=True, renames=True)
+            assert plan[1:] == (await self.roll_back("/d", to, renames=True))[1:] == ({}, 0, [])
+            await self.put("/d/a", b"again")
+
     async def test_an_entry_that_has_left_is_named_without_revealing_where_it_is(self):
         await self.share("/team", CARL, DORA)
         await self.share("/carl", CARL)
@@ -489,11 +514,12 @@ class TestRenames(IdentityCase):
                 else:
                     to, renames = choose.choice(list(states)), choose.random() < 0.6
                     with mock.patch.object(service, "MAX_EXAMINED", choose.choice((1, 3, 1000))):
-                        await self.roll_back(top, to, dry_run=True, renames=renames)
+                        plan = await self.roll_back(top, to, dry_run=True, renames=renames)
                         assert await self.state(top) == before
                         _, problems, _, warnings = await self.roll_back(top, to, renames=renames)
                     after, case = await self.state(top), (seed, number, problems)
                     assert not warnings, case
+                    assert renames or joins or bool(plan[1]) == bool(problems), (*case, plan)
                     assert joins or not (renames and problems), case
                     assert problems or after.items() >= states[to].items(), case
                     assert problems or (await self.roll_back(top, to, renames=renames))[:2] == ([], {}), case

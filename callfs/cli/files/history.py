@@ -191,7 +191,7 @@ def versions(
                 client.stat(remote.path)
                 failures.note(
                     f"{remote.path} has no earlier versions that you may restore; they are kept only if its "
-                    "directory's policy has keep and overwrites"
+                    "directory's policy has keep and overwrites, and shown only with write permission"
                 )
 
 

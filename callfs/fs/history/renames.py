@@ -19,7 +19,7 @@ from callfs.metadata.history.lineage import document_id, was_in_place
 from callfs.metadata.history.periods import end_of_period
 from callfs.metadata.history.policy import SECOND
 from callfs.model import Inode, Principal
-from callfs.permissions import is_in_scope
+from callfs.permissions import OTHERS_MAY_READ, is_in_scope
 
 _MAX_STEM_BYTES = 200
 
@@ -60,6 +60,7 @@ class Renames:
                 return False
         elif isinstance(moved, Inode) and moved.path == path:
             return False
+        await self._check_reveals_nothing(departure, moved)
         if not dry_run:
             await self._put_back(departure, path)
         return True
@@ -85,6 +86,19 @@ class Renames:
             return f"{where}, outside {self._directory}"
         return f"{where}; run this again" if was_undoing else f"{where}; roll back with --renames to undo that"
 
+    async def _check_reveals_nothing(self, departure: FoundItem, moved: Inode | FoundItem) -> None:
+        """Refuse to take anything out of a private directory, except the very content that was outside it."""
+        inode = moved if isinstance(moved, Inode) else moved.inode
+        if inode.is_directory or inode.content_id != departure.inode.content_id:
+            chain = (
+                moved.place.chain
+                if isinstance(moved, FoundItem)
+                else await self._context.metadata.get_chain(moved.path)
+            )
+            former = {each.id for each in departure.place.slot}
+            if any(not each.mode & OTHERS_MAY_READ and each.id not in former for each in chain[1:-1]):
+                raise Conflict(f"{moved.path} is in a private directory, and may have new content; move it by hand")
+
     def _is_inside(self, path: str, moved: Inode | FoundItem) -> bool:
         return path == self._directory or paths.is_within(moved.path, self._directory)
 
@@ -95,7 +109,8 @@ class Renames:
             return in_place is not None and in_place.id == entry.id
         if end_of_period(entry, departure.retained.at, self._to):
             return in_place.content_id == entry.content_id
-        if was_in_place(in_place, self._to) or document_id(in_place) == document_id(entry):
+        file_id = next((each.retained.file_id for each in timeline.versions if each.inode is in_place), None)
+        if was_in_place(in_place, self._to) or document_id(in_place, file_id) == document_id(entry):
             return True
         # The content from that time was an item. If that has been restored as a file of its own, it left a trace.
         async with aclosing(self._reader.traces(target_of(departure, self._to), False, since=self._to)) as traces:

@@ -428,5 +428,5 @@ class Rollback:
             return  # the pass over the history has reported it
         if timeline.live is not None and timeline.witness_of_loss() is timeline.live:
             await self._report_no_version(file.path)
-        else:
+        elif not (self._dry_run and self._undoes_renames and file.created_at <= self._to):  # it would move back
             self.newer += 1
