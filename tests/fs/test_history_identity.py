@@ -105,6 +105,13 @@ class TestFollowing(IdentityCase):
         await self.move("/old", "/new")
         assert (await self.history.restore(ALICE, "/old/f")).inode.path == "/old/f"
 
+    async def test_a_restore_goes_to_the_current_path_if_the_former_one_is_out_of_reach(self):
+        await self.put("/old/f")
+        await self.grant("/old", "user:carl", Level.WRITE)
+        await self.remove("/old/f")
+        await self.move("/old", "/new")
+        assert (await self.history.restore(CARL, "/old/f")).inode.path == "/new/f"
+
     async def test_the_trash_follows_a_directory_into_the_trash(self):
         await self.put("/a/f")
         await self.remove("/a/f")
@@ -292,6 +299,45 @@ class TestPrivacy(IdentityCase):
         first, second = await self.listed(ALICE, "/team/f")
         await self.assert_unreadable(CARL, first)
         await self.assert_unreadable(CARL, second)
+
+    async def test_a_rollback_by_a_former_path_does_not_follow_out_of_reach(self):
+        await self.share("/team", CARL)
+        await self.share("/private")
+        for name in "de":
+            await self.put(f"/team/{name}/f", principal=CARL)
+        to = await self.moment()
+        await self.move("/team/d", "/private/secret")
+        await self.move("/team/e", "/outside")
+        key = ADMIN.with_key("key", Level.WRITE, "/team")
+        for path, principal in (("/team/d", CARL), ("/team/e", key)):
+            problems = (await self.roll_back(path, to, principal))[1]
+            assert problems == {path: "it was moved, and then destroyed or put where you have no access"}
+
+    async def test_a_merge_moves_nothing_that_the_user_could_not(self):
+        for name, creator in (("d", ALICE), ("e", BOB)):
+            await self.put(f"/{name}/f", principal=creator)
+            await self.put(f"/{name}/g", principal=ALICE)
+            await self.filesystem.session(ADMIN).set_attributes(f"/{name}", AttributeChanges(owner="alice"))
+            await self.remove(f"/{name}/f")
+            await self.remove(f"/{name}")
+            await self.history.restore(creator, f"/{name}/f")
+        await self.put("/d/other", principal=BOB)
+        await self.remove("/e/f")
+        for path in ("/d", "/e"):
+            await self.refused(FileAlreadyExists, self.history.restore(ALICE, path))
+        assert [each.path for each in await self.store.walk("/")] == ["/d", "/d/f", "/d/other", "/e"]
+
+    async def test_a_manager_cannot_purge_the_versions_of_a_file_that_has_left(self):
+        await self.share("/first", CARL, level=Level.MANAGE)
+        await self.share("/second", CARL)
+        await self.writes("/first/f", b"1", b"2", principal=CARL)
+        await self.move("/first/f", "/second/f")
+        assert (await self.history.purge(CARL, "/second/f")).denied == 1
+
+    async def test_the_author_of_a_version_loses_it_with_the_file(self):
+        await self.writes("/d/f", b"1", b"2")
+        await self.filesystem.session(ADMIN).set_attributes("/d/f", AttributeChanges(mode=0o600, owner="bob"))
+        assert await self.paths(ALICE) == []
 
 
 class TestEditors(IdentityCase):
