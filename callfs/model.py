@@ -406,6 +406,8 @@ class LinkTerms(msgspec.Struct, frozen=True, omit_defaults=True):
     :param resumable: the part of ``interrupted`` from responses that would have ended at the end of the file.
     :param issued_for: the inode ID in the token's signature, if the link has since passed to another file.
     :param key_id: the stored key that created the link. The link has the key's limits, and ends with it.
+    :param closed: the IDs of the target and its ancestors that were private when an administrator created the link.
+        It is ``None`` for other creators, and before format 4.
     """
 
     kind: LinkKind = LinkKind.FILE
@@ -419,6 +421,7 @@ class LinkTerms(msgspec.Struct, frozen=True, omit_defaults=True):
     resumable: int = 0
     issued_for: str | None = None
     key_id: str | None = None
+    closed: tuple[str, ...] | None = None
 
     @property
     def needs_format_3(self) -> bool:

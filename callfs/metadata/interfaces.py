@@ -216,6 +216,9 @@ class IMetadataStore(Interface):
     def get_link(token_hash: bytes) -> Deferred[Link | None]:
         """Return the link with this token hash, even if it is used or expired."""
 
+    def links_to(inode_ids: Sequence[str]) -> Deferred[Sequence[Link]]:
+        """Return all stored links to these inodes, including used and expired ones, in any order."""
+
     def list_links(
         created_by: str, after: tuple[int, bytes] = (0, b""), limit: int = 1000
     ) -> Deferred[Sequence[Link]]:

@@ -144,6 +144,10 @@ class StoreReads(ABC):
         """Return the link with this token hash."""
         return self._inline(self.queries.get_link, token_hash)
 
+    def links_to(self, inode_ids: Sequence[str]) -> Deferred[Sequence[Link]]:
+        """Return all links to these inodes."""
+        return self._threaded(self.queries.links_to, inode_ids)
+
     def list_links(
         self, created_by: str, after: tuple[int, bytes] = (0, b""), limit: int = 1000
     ) -> Deferred[Sequence[Link]]:

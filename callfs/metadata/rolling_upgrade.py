@@ -149,6 +149,8 @@ def _to_format_3(command: Command[Any]) -> Command[Any]:
         return replace(command, shortage=None)  # the purge is only logged
     if isinstance(command, Move) and command.destination_inside is not None:
         return replace(command, destination_inside=None)
+    if isinstance(command, IssueLink) and isinstance(command.more, LinkTerms) and command.more.closed is not None:
+        return replace(command, more=replace(command.more, closed=None))  # it follows the rule for older links
     return command
 
 

@@ -152,6 +152,15 @@ class LinkTermsContract(StoreTests):
         assert found == expected
         assert await self.store.list_links("nobody") == []
 
+    async def test_the_links_to_some_inodes(self) -> None:
+        """They include those of all users, and none to other inodes."""
+        a, b, c = [(await self.apply(self.make.create(path))).inode for path in ("/a", "/b", "/c")]
+        made = [await self.apply(self.make.issue_link(*each)) for each in ((a,), (a, "bob"), (b,), (c,))]
+        found = await self.store.links_to([a.id, b.id])
+        assert len(found) == 3
+        assert all(link in found for link in made[:3])
+        assert await self.store.links_to([]) == []
+
     async def test_a_folder_goes(self) -> None:
         """Its links go with it, alone or with all that is in it."""
         links = []

@@ -7,13 +7,14 @@ does not gain administrator permissions later.
 
 from __future__ import annotations
 
-from itertools import takewhile
+from collections.abc import Sequence
 
 from msgspec.structs import replace
 
 from callfs.fs.context import FileContext
 from callfs.fs.read import MAX_LOOKUP_ATTEMPTS
 from callfs.grants import USER, settings_of
+from callfs.metadata.history.lineage import lineage_of, was_in_place
 from callfs.model import (
     ROOT_USER,
     SHORT_LINK_SECONDS,
@@ -45,20 +46,48 @@ def is_foreign_private(creator: Principal, inode: Inode) -> bool:
     return not inode.mode & OTHERS_MAY_READ and inode.owner != creator.user
 
 
-async def may_have_become_private(context: FileContext, creator: Principal, target: Inode, since: int) -> bool:
-    """
-    Return whether another user may have made an administrator's target private after it was linked.
+async def closed_along(context: FileContext, target: Inode) -> tuple[str, ...]:
+    """Return the IDs of the private entries among an inode and its ancestors."""
+    return tuple(each.id for each in await _chain_to(context, target) if not each.mode & OTHERS_MAY_READ)
 
-    A link to something that was private already is deliberate. Links do not record that, so any later change of
-    the private entry counts. An entry that is shared does not, and neither does a home above the target.
+
+async def has_become_private(context: FileContext, creator: Principal, link: Link, target: Inode) -> bool:
+    """
+    Return whether an administrator's target is behind another user's private entry that it was not linked behind.
+
+    A link to something that was private already is deliberate. Other creators lose their own access instead.
     """
     if not (creator.is_admin or creator.is_limited_admin) or not context.metadata.enforces_mode:
         return False
-    if not settings_of(target).grants.keys() <= {USER + target.owner}:
-        return False
+    chain, closed = await _chain_to(context, target), link.terms.closed
+    if closed is None:
+        return _seems_newly_private(creator, chain, link.created_at)
+    if link.terms.issued_for in closed:
+        closed += (target.id,)  # an editor has replaced the private file
+    return any(is_foreign_private(creator, each) and each.id not in closed for each in chain)
+
+
+def _seems_newly_private(creator: Principal, chain: Sequence[Inode], since: int) -> bool:
+    """
+    Estimate :func:`has_become_private` for a link that does not record what was private.
+
+    A private file counts if it has changed. The ctime of a directory changes with its entries, so an unshared
+    private directory counts only if the path from it to the target has changed.
+    """
+    has_moved = False
+    for each in reversed(chain):
+        is_unshared = settings_of(each).grants.keys() <= {USER + each.owner}
+        has_changed = has_moved if each.is_directory else each.ctime > since
+        if has_changed and is_unshared and is_foreign_private(creator, each):
+            return True
+        # A newer file without a recorded stay is an editor's save, which has inherited the link.
+        has_moved |= (each.is_directory or lineage_of(each).stay is not None) and not was_in_place(each, since)
+    return False
+
+
+async def _chain_to(context: FileContext, target: Inode) -> Sequence[Inode]:
     ancestors = await context.metadata.get_chain(parent(target.path)) if target.path != ROOT else ()
-    unshared = takewhile(lambda each: not settings_of(each).grants, reversed(ancestors))
-    return any(is_foreign_private(creator, each) and each.ctime > since for each in (target, *unshared))
+    return (*ancestors, target)
 
 
 async def creator_of(context: FileContext, link: Link) -> Principal | None:

@@ -9,10 +9,11 @@ from callfs.errors import LinkExpired, LinkNotFound, LinkUsed, PermissionDenied
 from callfs.fs.context import FileContext
 from callfs.fs.links.creator import (
     as_seen_by,
+    closed_along,
     creator_of,
+    has_become_private,
     is_lasting,
     linkable,
-    may_have_become_private,
     without_admin,
 )
 from callfs.fs.links.tokens import NOT_FOUND, LinkTokens, parse_token, token_hash
@@ -43,7 +44,7 @@ async def issue(
     if await linkable(context, principal, inode, terms, is_lasting(terms, microseconds(expiry_seconds))) is None:
         raise PermissionDenied(await _refusal(context, principal, inode, terms))
     if principal.is_admin or principal.is_limited_admin:
-        terms = msgspec.structs.replace(terms, as_admin=True)
+        terms = msgspec.structs.replace(terms, as_admin=True, closed=await closed_along(context, inode))
     if principal.key_id is not None and not is_session(principal.key_id):
         terms = msgspec.structs.replace(terms, key_id=principal.key_id)
     random = tokens.new_random(context.token_bytes)
@@ -101,7 +102,7 @@ async def authorize(context: FileContext, link: Link, inode: Inode) -> tuple[Pri
     readable = None if creator is None else await linkable(context, creator, inode, link.terms, lasting)
     if creator is None or readable is None:
         raise LinkNotFound(NOT_FOUND)
-    if await may_have_become_private(context, creator, readable, link.created_at):
+    if await has_become_private(context, creator, link, readable):
         raise LinkNotFound(NOT_FOUND)
     return without_admin(creator) if link.terms.kind is LinkKind.UPLOAD else creator, readable
 

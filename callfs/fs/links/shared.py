@@ -35,6 +35,7 @@ from callfs.model import (
     LinkTerms,
     Principal,
 )
+from callfs.permissions import Access
 from callfs.runtime.deferreds import returns_deferred
 from callfs.storage.context import microseconds
 from callfs.storage.placement.rules import backend_type
@@ -207,15 +208,20 @@ class SharedLinks:
     async def reaching(self, chain: Sequence[Inode]) -> AsyncIterator[ListedLink]:
         """Yield the working links of all users that give access to the last inode of a chain, ordered by expiry."""
         targets, inode = {each.id: each for each in chain}, chain[-1]
-        async for link in self._unexpired(ANY_CREATOR):
-            if (target := targets.get(link.inode_id)) is None:
+        now, stored = self._context.now(), await self._context.metadata.links_to(list(targets))
+        for link in sorted(stored, key=lambda link: (link.expires_at, link.token_hash)):
+            if link.used_at is not None or now >= self.lifetime.end_of(link):
                 continue
+            target = targets[link.inode_id]
             try:
                 creator, _ = await links.authorize(self._context, link, target)
             except LinkNotFound:
                 continue
-            is_upload = link.terms.kind is LinkKind.UPLOAD
-            if target is inode or (not is_upload and browsing.shows(creator, target, chain, inode.path)):
+            if link.terms.kind is LinkKind.UPLOAD:
+                reaches = inode.is_directory and Access.along(creator, chain).level_at(inode.path) >= Level.APPEND
+            else:
+                reaches = browsing.shows(creator, target, chain, inode.path)
+            if target is inode or reaches:
                 yield ListedLink(link, self.lifetime.end_of(link), target.type, target.path)
 
     async def open_entry(self, found: FoundLink, relative: str) -> OpenFile:

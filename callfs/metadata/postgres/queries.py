@@ -40,6 +40,8 @@ _GARBAGE = """SELECT id, blob_id, size, sha256, kind, instance_id, not_before_at
     ORDER BY instance_id, not_before_at, id LIMIT %s"""
 LINK = adapt_sql(sql.LINK)
 LINKS_OF = adapt_sql(sql.LINKS_OF)
+LINKS_TO = """SELECT token_hash, inode_id, created_by, created_at, expires_at, used_at, terms FROM callfs_links
+    WHERE inode_id = ANY(%s)"""
 GARBAGE_OF_INSTANCE = _GARBAGE.format(instance="instance_id = %s")
 GARBAGE_OF_ALL = _GARBAGE.format(instance="instance_id IS NULL")
 NAMED_BLOBS = f"""SELECT blob_id FROM callfs_blobs WHERE blob_id = ANY(%(ids)s) AND kind <> '{ERASURE_KIND}'
@@ -128,6 +130,11 @@ def get_link(connection: Connection, token_hash: bytes) -> Link | None:
     """Return the link with this token hash."""
     row = connection.execute(LINK, (token_hash,)).fetchone()
     return None if row is None else link_from_row(row)
+
+
+def links_to(connection: Connection, inode_ids: Sequence[str]) -> Sequence[Link]:
+    """Return all links to these inodes."""
+    return [link_from_row(row) for row in connection.execute(LINKS_TO, (list(inode_ids),)).fetchall()]
 
 
 def list_links(connection: Connection, created_by: str, after: tuple[int, bytes], limit: int) -> Sequence[Link]:

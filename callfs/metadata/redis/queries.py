@@ -133,6 +133,11 @@ class RedisQueries:
         (record,) = decode_reply(await self._run_script(POINT, "link", token_hash))
         return link_from(token_hash, record) if record else None
 
+    async def links_to(self, inode_ids: Sequence[str]) -> Sequence[Link]:
+        """Return all links to these inodes."""
+        parts = decode_reply(await self._run_script(POINT, "links_to", *inode_ids))
+        return [link_from(key, record) for key, record in zip(parts[::2], parts[1::2], strict=True)]
+
     async def list_links(self, created_by: str, after: tuple[int, bytes], limit: int) -> Sequence[Link]:
         """Return a page of a user's links."""
         found: list[Link] = []

@@ -276,6 +276,12 @@ def get_link(connection: sqlite3.Connection, token_hash: bytes) -> Link | None:
     return link_from_row(with_inode_id(rows[0])) if rows else None
 
 
+def links_to(connection: sqlite3.Connection, inode_ids: Sequence[str]) -> Sequence[Link]:
+    """Return all links to these inodes."""
+    pages = (connection.execute(sql.LINKS_OF_INODE, (pack_id(each),)).fetchall() for each in inode_ids)
+    return [link_from_row(with_inode_id(row)) for rows in pages for row in rows]
+
+
 def list_links(
     connection: sqlite3.Connection, created_by: str, after: tuple[int, bytes], limit: int
 ) -> Sequence[Link]:

@@ -113,6 +113,11 @@ class TestFormat3(SingleLogBinding, StoreTests, TestCase):
         await self.refused(self.make.move("/f", "/d/f", create_parents=True, destination_inside=inside), Conflict)
         await self.apply(self.make.move("/f", "/e/f", destination_inside=inside))
 
+    async def test_a_link_does_without_its_private_ancestors(self):
+        inode = (await self.apply(self.make.create("/f"))).inode
+        link = await self.apply(self.make.issue_link(inode, more=LinkTerms(as_admin=True, closed=())))
+        assert link.terms == LinkTerms(as_admin=True)
+
     async def test_only_format_4_is_refused(self):
         assert (await self.apply(self.make.put("/f", mtime=7))).inode.mtime == 7
         await self.refused(RepairInline(at=1, inode_id="1", blob_id="1", content=None), ServiceUnavailable)

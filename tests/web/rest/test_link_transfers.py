@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+from unittest import mock
 from urllib.parse import quote, urlencode
 from zipfile import ZipFile
 
@@ -416,6 +417,32 @@ class TestCreatorPermissions(TransferCase):
         listed = (await self.send("GET", "/v1/links")).json()["links"]
         assert [link["path"] for link in listed] == [None] * 3
         assert (await self.send("DELETE", f"/v1/links/{listed[0]['id']}")).status == 204
+
+    async def test_a_link_to_a_private_file_survives_an_editors_save(self):
+        await self.upload("/d/new")
+        for path in ("/d/a <b>.txt", "/d/new"):
+            await self.patch(path, {"mode": "0600"})
+        token, session = await self.token(principal=ADMIN), self.filesystem.session(ALICE)
+        old = await session.stat("/d/a <b>.txt")
+        await session.move(MoveRequest(source=old.path, destination="/d/backup"))
+        await session.move(MoveRequest(source="/d/new", destination=old.path, succeeds=old.id))
+        assert (await self.store.list_links(ADMIN.user))[0].inode_id != old.id
+        assert (await self.fetch(token)).status == 200
+
+    async def test_older_links_of_administrators(self):
+        """They do not record what was private, and must survive unrelated writes."""
+        await self.make_secret()
+        await self.upload("/d/closed")
+        await self.send("PUT", "/v1/files/open/moved", b"x", principal=BOB)
+        tokens = []
+        with mock.patch("callfs.fs.links.links.closed_along", mock.AsyncMock(return_value=None)):
+            for path in ("/secret/plans", "/d/closed", "/open/moved"):
+                tokens.append(await self.token(path, ADMIN))
+        await self.advance(1)
+        await self.send("PUT", "/v1/files/secret/later/other", b"x", principal=BOB)
+        await self.patch("/d/closed", {"mode": "0600"})
+        await self.filesystem.session(BOB).move(MoveRequest(source="/open/moved", destination="/secret/later/f"))
+        assert [(await self.fetch(token)).status for token in tokens] == [200, 404, 404]
 
     async def test_upload_links_never_have_administrator_permissions(self):
         await self.make_secret()

@@ -52,6 +52,18 @@ function reads.link(hash)
   return frame({redis.call('HGET', LINKS, hash) or ''})
 end
 
+-- List the links to some inodes, as alternating hashes and records.
+function reads.links_to(...)
+  local reply = {}
+  for _, id in ipairs({...}) do
+    for _, hash in ipairs(redis.call('SMEMBERS', LINKS_OF .. id)) do
+      reply[#reply + 1] = hash
+      reply[#reply + 1] = redis.call('HGET', LINKS, hash)
+    end
+  end
+  return frame(reply)
+end
+
 -- List a user's links by expiry time, or everyone's if the user is empty. The cursor `start` begins at the expiry time
 -- `from`. Reply: the next cursor (empty at the end), then alternating hashes and records.
 function reads.links_of(user, from, cursor)
