@@ -8,6 +8,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from callfs import paths
 from callfs.backends.interfaces import BlobMissing, ICopyingBackend
 from callfs.errors import ChecksumMismatch, PeerUnavailable
 from callfs.fs.context import FileContext
@@ -99,3 +100,18 @@ async def must_be_private(context: FileContext, source: Inode, path: str, share:
     """
     chain = await context.metadata.get_chain(source.path)
     return (chain[-1].id, chain[-1].mode) != (source.id, source.mode) or is_copy_private(chain, path, share)
+
+
+async def must_be_private_below(
+    context: FileContext, top: str, source: Inode, path: str, version_of: str | None
+) -> bool:
+    """
+    Like :func:`must_be_private`, but ignore the directory ``top`` and its ancestors.
+
+    :param version_of: the path of the file, if the source was selected as one of its versions. It may be deleted.
+    """
+    location = version_of or source.path
+    chain = await context.metadata.get_chain(location)
+    ancestors = [each for each in chain[paths.depth(top) + 1 :] if each.path != location]
+    has_moved = version_of is None and chain[-1].path != location
+    return has_moved or is_copy_private((*ancestors, source), path)

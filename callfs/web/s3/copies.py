@@ -15,7 +15,7 @@ from callfs.metadata.commands import AttributeChanges
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.metadata.system_attributes import RETENTION
 from callfs.model import DEFAULT_CONTENT_TYPE, IN_BUCKET, Inode
-from callfs.permissions import PRIVATE_FILE_MODE, is_copy_private
+from callfs.permissions import PRIVATE_FILE_MODE
 from callfs.web import write_options
 from callfs.web.messages import Response
 from callfs.web.s3 import acl, attributes, checksums, keys, lifecycle, versioning
@@ -61,6 +61,13 @@ async def open_source(request: S3Request) -> tuple[ObjectName, OpenFile]:
     return name, opened
 
 
+async def mode_of_copy(request: S3Request, name: ObjectName, source: Inode, path: str) -> int | None:
+    """Return the mode of a new copy. It is private if its source is, or if it leaves a private part of a bucket."""
+    version_of = None if name.version_id is None else keys.path_of(name.bucket, name.key)
+    is_private = await request.session.is_copy_private(keys.bucket_path(name.bucket), source, path, version_of)
+    return PRIVATE_FILE_MODE if is_private else None
+
+
 def source_headers(name: ObjectName, inode: Inode) -> dict[str, str]:
     """Return the response header that names the version that was copied."""
     version_id = name.version_id or versioning.version_headers(inode).get("x-amz-version-id")
@@ -94,7 +101,7 @@ async def _copy(request: S3Request, path: str) -> Response:
         elif is_in_place and RETENTION not in new.headers and not await _is_versioned(request):
             inode = await _replace_attributes(request, source, new)
         else:
-            inode = await _copy_content(request, path, opened, new, algorithm)
+            inode = await _copy_content(request, path, name, opened, new, algorithm)
     checksum, expiration = checksums.checksum_of(inode), await lifecycle.expiration_headers(request, inode)
     return xml_response(
         "CopyObjectResult",
@@ -147,7 +154,7 @@ async def _replace_attributes(request: S3Request, inode: Inode, new: ObjectAttri
 
 
 async def _copy_content(
-    request: S3Request, path: str, opened: OpenFile, new: ObjectAttributes, algorithm: str | None
+    request: S3Request, path: str, name: ObjectName, opened: OpenFile, new: ObjectAttributes, algorithm: str | None
 ) -> Inode:
     source, checksum = opened.inode, checksums.checksum_of(opened.inode)
     digests = Digests(algorithm or (None if checksum is None else checksum.algorithm))
@@ -156,7 +163,7 @@ async def _copy_content(
         digests=() if source.blob is None else (ExpectedDigest("sha256", source.blob.sha256),),
         content_type=new.content_type,
         headers=new.headers,
-        mode=PRIVATE_FILE_MODE if is_copy_private((source,), path, share=True) else None,
+        mode=await mode_of_copy(request, name, source, path),
     )
     async with aclosing(opened.chunks()) as chunks:
         body, max_size = digests.hashed(chunks, request.services.jobs), request.services.settings.max_upload_bytes

@@ -15,7 +15,6 @@ from callfs.fs.write.spec import Source, WriteSpec
 from callfs.metadata.buckets.multipart import MAX_PARTS, UploadState, no_such_upload, part_number
 from callfs.metadata.buckets.objects import etag_of
 from callfs.model import IN_BUCKET, ByteRange, Inode
-from callfs.permissions import PRIVATE_FILE_MODE, is_copy_private
 from callfs.web import write_options
 from callfs.web.messages import Response
 from callfs.web.s3 import checksums, completion, copies, keys, lifecycle, listing, versioning
@@ -126,8 +125,7 @@ async def _copy_part(request: S3Request, upload: MultipartUpload, number: int) -
             content = Source(
                 digests.hashed(chunks, request.services.jobs), MAX_PUT_BYTES, span.length, digests.attributes
             )
-            is_private = is_copy_private((source.inode,), upload.path, share=True)
-            spec = WriteSpec(mode=PRIVATE_FILE_MODE if is_private else None)
+            spec = WriteSpec(mode=await copies.mode_of_copy(request, name, source.inode, upload.path))
             part = await _put_part(request, upload, number, spec, content)
     return xml_response("CopyPartResult", _part_elements(part), headers=copies.source_headers(name, source.inode))
 

@@ -97,6 +97,24 @@ def test_a_copy_has_the_readers_of_its_bucket_unless_it_is_private(s3, alice, bo
         assert bob.get(f"/{bucket}/{key}-in-parts").status == status
 
 
+def test_a_copy_that_leaves_a_private_directory_is_private(s3, alice, bob, bucket):
+    call(alice, "PATCH", f"/v1/grants/{bucket}", grants={"user:bob": "read"})
+    for key in ("drafts/f", "existing"):
+        s3.put_object(Bucket=bucket, Key=key, Body=b"x")
+    call(alice, "PATCH", f"/v1/files/{bucket}/drafts", mode="0700")
+    source = f"{bucket}/drafts/f"
+    for key in ("new/f", "drafts/g", "existing"):
+        s3.copy_object(Bucket=bucket, Key=key, CopySource=source)
+    s3.copy_object(Bucket=bucket, Key="version", CopySource=f"{source}?versionId=null")
+    target = {"Bucket": bucket, "Key": "parts"}
+    target["UploadId"] = s3.create_multipart_upload(**target)["UploadId"]
+    etag = s3.upload_part_copy(**target, PartNumber=1, CopySource=source)["CopyPartResult"]["ETag"]
+    s3.complete_multipart_upload(**target, MultipartUpload={"Parts": [{"PartNumber": 1, "ETag": etag}]})
+    call(alice, "PATCH", f"/v1/files/{bucket}/drafts", mode="0755")
+    expected = {"new/f": 403, "version": 403, "parts": 403, "drafts/g": 200, "existing": 200}
+    assert {key: bob.get(f"/{bucket}/{key}").status for key in expected} == expected
+
+
 def test_a_key_and_its_prefix_cannot_coexist(s3, bucket):
     s3.put_object(Bucket=bucket, Key="d/file")
     with refused(409, "ExistingObjectIsDirectory"):
