@@ -4,16 +4,26 @@ from __future__ import annotations
 
 import os
 import stat
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass
+from http import HTTPStatus
 from typing import Protocol
 
 from callfs.cli.files.failures import FORCE_HINT, ChangedSinceListing, NameCollision, hint
 from callfs.cli.files.local_tree import LocalTree
 from callfs.cli.files.remote_tree import RemoteTree
 from callfs.cli.files.trees import Item, Tree
-from callfs.client import ChecksumMismatch, ContentChanged, FileAlreadyExists, FileNotFound, PreconditionFailed
+from callfs.client import (
+    ApiError,
+    CallFSError,
+    ChecksumMismatch,
+    ContentChanged,
+    Entry,
+    FileAlreadyExists,
+    FileNotFound,
+    PreconditionFailed,
+)
 from callfs.client.bodies import Progress
 
 
@@ -147,12 +157,41 @@ class RemoteCopier:
             # The server gives a new copy the mode of its source, but a replaced file keeps its own.
             if private is None:
                 private = self.overwrite and self.source.stat(item.path).private
-            if private and self.overwrite:
-                with suppress(FileNotFound):
-                    if not (existing := self.target.stat(path)).is_directory:
-                        self.target.restrict(existing)
             # A new private directory protects its entries, and one chmod can share all of them later.
             share = not private and (self.share or if_private in self.target.new_private_directories)
-            client.copy(source, target, overwrite=self.overwrite, if_private=if_private, share=share)
+            with self._restricting(path) if private and self.overwrite else nullcontext():
+                stored = client.copy(source, target, overwrite=self.overwrite, if_private=if_private, share=share)
+            if share and self.share and stored.created:
+                self._ensure_shared(source, target, stored.etag)
             progress(item.size)
             return private
+
+    @contextmanager
+    def _restricting(self, path: str) -> Iterator[None]:
+        """Make an existing file private before it is overwritten, and undo that if it keeps its content."""
+        old = None
+        with suppress(FileNotFound):
+            if not (existing := self.target.stat(path)).is_directory and not existing.private:
+                self.target.restrict(existing)
+                old = existing.entry
+        try:
+            yield
+        except CallFSError as error:
+            if old is not None and not self._restore_mode(old, error):
+                error.add_note(f"{old.path} was made private for the copy, and still is")
+            raise
+
+    def _restore_mode(self, old: Entry, error: CallFSError) -> bool:
+        # Without a definite answer, the private content may still arrive.
+        if isinstance(error, ApiError) and error.status != HTTPStatus.GATEWAY_TIMEOUT:
+            with suppress(CallFSError):
+                self.target.client.change(old.path, mode=old.mode, if_match=old.etag)
+                return True
+        return False
+
+    def _ensure_shared(self, source: str, target: str, etag: str) -> None:
+        """Open a new copy that a server up to 0.3.0 has made private, because it ignores ``share``."""
+        client = self.target.client
+        if client.stat(target).is_private and not (original := client.stat(source)).is_private:
+            with hint(ApiError, "the copy exists, but is private because the server is too old for --share"):
+                client.change(target, mode=original.mode, if_match=etag)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from contextlib import suppress
 from dataclasses import asdict
 from urllib.parse import quote
@@ -11,7 +10,8 @@ import click
 
 from callfs.cli.files.common import json_option, local_time, print_json, printable, utc_time
 from callfs.cli.files.failures import STATUS_HELP, UsageFailure, report_failures
-from callfs.cli.files.remote_paths import Servers, parse
+from callfs.cli.files.remote_paths import RemotePath, Servers, parse
+from callfs.cli.files.undo import quoted
 from callfs.cli.output import table
 from callfs.client import Access, BadRequest, Client, FileNotFound, Grant, PermissionDenied, SharedDirectory
 
@@ -68,16 +68,17 @@ def revoke(path: str, subject: str) -> None:
         for each in _inherited(after, subject):
             done = "the grant was removed, but " if has_grant else ""
             raise ValueError(f"{done}{subject} still has {each.level} through the grant on {each.directory}")
-        if remaining := _remaining_access(client, after, subject):
+        if remaining := _remaining_access(client, remote.server, after, subject):
             failures.note(f"warning: {remaining}")
         if not has_grant:
             raise FileNotFoundError(f"{before.path} has no grant for {subject}; 'callfs access' lists its grants")
 
 
-def _remaining_access(client: Client, after: Access, subject: str) -> str | None:
+def _remaining_access(client: Client, server: str, after: Access, subject: str) -> str | None:
     """Describe how a subject without a grant can still read a directory."""
     kind, _, name = subject.partition(":")
-    advice = f"; 'callfs chmod o-r {shlex.quote(after.path)}' makes it private" if not after.private else ""
+    command = f"callfs chmod o-r {quoted(RemotePath(server, after.path))}"
+    advice = f"; '{command}' makes it private" if not after.private else ""
     if kind == "user":
         # The user may have been removed, and the caller may have revoked their own grant.
         with suppress(BadRequest, PermissionDenied, FileNotFound):

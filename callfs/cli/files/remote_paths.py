@@ -141,7 +141,7 @@ class Servers:
 
     def target_tree(self, remote: RemotePath) -> RemoteTree:
         """Return a tree to copy into. It need not exist yet."""
-        tree = RemoteTree(self.client(remote), remote.path)
+        tree = RemoteTree(self.client(remote), remote.path, remote.server)
         # A write creates the missing ancestors, or reports the error itself.
         with suppress(FileNotFound, NotADirectory, PermissionDenied, InvalidPath):
             for path in self._private_ancestors(remote):

@@ -28,8 +28,9 @@ class RemoteTree(Tree):
     :ivar new_private_directories: those of them that this tree created.
     """
 
-    def __init__(self, client: Client, root: str) -> None:
+    def __init__(self, client: Client, root: str, server: str = "") -> None:
         self.client = client
+        self.server = server
         self.retained: list[Retention] = []
         self.private_directories: set[str] = set()
         self.new_private_directories: set[str] = set()

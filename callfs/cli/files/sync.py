@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 import threading
 from collections import Counter
 from collections.abc import Callable, Sequence
@@ -16,14 +15,17 @@ from callfs.cli.files.excludes import Excludes
 from callfs.cli.files.failures import ChangedSinceListing, NameCollision, Skipped, UsageFailure, hint, is_fatal
 from callfs.cli.files.local_tree import RENAME_NAME
 from callfs.cli.files.pairing import Pair, pair_entries
+from callfs.cli.files.remote_paths import RemotePath
 from callfs.cli.files.transfer_pool import TransferPool
 from callfs.cli.files.trees import Item, Kind, Tree, parent, walk
+from callfs.cli.files.undo import quoted
 from callfs.client import ApiError, FileNotFound
 from callfs.client.bodies import Progress
 from callfs.client.local_files import PARTIAL_NAME
 
 Report = Callable[[str, Item], object]
 """A callback for each change: ``copy``, ``delete``, ``rename`` or ``chmod``, and the item."""
+PUBLISHED_NOTE = "{readers} can read the new entries in {directory}, although they come from a private directory"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -36,8 +38,10 @@ class SyncOptions:
     :param dry_run: whether to only report what would be done.
     :param skip_unchanged: whether to leave identical files alone instead of copying them.
     :param keep_private: whether the copy of a private entry is made private.
-    :param keep_readers: whether an existing entry inside a private directory of the target keeps its mode. The
-        source may be a download of it, which is private whoever can read the original.
+    :param keep_readers: whether an existing file inside a private directory of the target keeps its mode. An
+        existing directory there always does.
+    :param may_be_download: whether the source may be a download of the target, which is private whoever can read
+        the original. The new entries of such an existing directory then get its readers.
     :param excludes: the entries that are neither copied nor deleted.
     :param conflict_hint: the advice for a path that is a file in one tree and a directory in the other.
     """
@@ -48,6 +52,7 @@ class SyncOptions:
     skip_unchanged: bool = True
     keep_private: bool = True
     keep_readers: bool = False
+    may_be_download: bool = False
     excludes: Excludes = field(default_factory=Excludes)
     conflict_hint: str = "remove or rename it first"
 
@@ -100,6 +105,9 @@ class Synchronizer:
         self._is_incomplete = False
         """Whether an existing target directory could not be compared, so that it may have entries to delete."""
         self._has_warned = False
+        self._merged: set[str] = set()
+        """The existing target directories whose readers get the new entries of a private source directory."""
+        self._has_noted_merge = False
         self.totals = SyncTotals()
 
     def run(self, source: Item, destination: str = "", *, hidden: bool = False, merge: bool = False) -> None:
@@ -201,13 +209,14 @@ class Synchronizer:
     def _visit_directory(self, pair: Pair, keeps_mode: bool) -> Sequence[Pair]:
         # List the source first, so that an unreadable directory does not get an empty copy.
         sources = self._list_source(pair.source)
-        private = self._is_private(pair)
+        is_wanted, is_shared = self._is_source_private(pair), self._is_shared(pair)
+        private = is_wanted and not (is_shared and self._options.may_be_download)
         if pair.target is None:
             self._report("copy", pair.source)
             if not self._options.dry_run:
                 self._target.mkdir(pair.destination, private)
         directory = pair.target or Item(pair.destination, Kind.DIRECTORY)
-        is_exposed = private and (keeps_mode or not self._restrict(directory))
+        is_exposed = private and (keeps_mode or is_shared or not self._restrict(directory))
         if private and not is_exposed and directory.restrictable:
             self._report_chmod(directory)
         if private and not is_exposed and not directory.private:
@@ -217,12 +226,27 @@ class Synchronizer:
         for item in extraneous if self._options.delete else ():
             if self._may_delete(item):
                 self._removals |= self._list_removable(item)
-        return [
+        children = [
             replace(child, must_be_private=True) if is_exposed else child
             for child in pairs
             # An excluded name that resolves to an unidentified entry must still prevent the deletion of that entry.
             if child.source not in self._options.excludes or (child.collides and extraneous)
         ]
+        new = [child for child in children if child.target is None]
+        is_merged = self._options.may_be_download and pair.target is not None and not is_exposed
+        if is_exposed and is_shared and new:
+            self._note_merge(new[0], "{directory} stays readable by {readers}, but its new entries are private")
+        elif is_merged and (is_wanted or parent(pair.destination) in self._merged):
+            self._merged.add(pair.destination)
+            if readable := next((child for child in new if not child.source.private), None):
+                self._note_merge(readable, PUBLISHED_NOTE)
+        return children
+
+    def _note_merge(self, new: Pair, template: str) -> None:
+        """Name the first existing directory with other readers that gets entries from a private one."""
+        if not self._has_noted_merge and (readers := self._target.excluded_readers(new.destination)):
+            self._has_noted_merge, directory = True, self._target.locate(parent(new.destination))
+            self._pool.note(template.format(directory=directory, readers=", ".join(readers)))
 
     def _list_source(self, directory: Item) -> list[Item]:
         """Return the entries of a source directory, without the temporary files of unfinished transfers."""
@@ -277,7 +301,7 @@ class Synchronizer:
         if is_private and pair.target is not None and pair.target.restrictable:
             self._report_chmod(pair.target)
         if is_private:
-            self._warn_if_unshared(pair.destination)
+            self._warn_if_unshared(pair.destination, self._is_shared(pair))
 
     def _reconcile(self, pair: Pair, target: Item, progress: Progress) -> None:
         """Synchronize a file whose counterpart has the same size but another modification time or mode."""
@@ -294,21 +318,27 @@ class Synchronizer:
         progress(source.size)
         self.totals.add("same")
 
+    def _is_source_private(self, pair: Pair) -> bool:
+        return self._options.keep_private and (pair.source.private or pair.must_be_private)
+
     def _is_private(self, pair: Pair) -> bool:
-        is_wanted = self._options.keep_private and (pair.source.private or pair.must_be_private)
-        return is_wanted and not self._keeps_readers(pair)
+        return self._is_source_private(pair) and not self._keeps_readers(pair)
+
+    def _is_shared(self, pair: Pair) -> bool:
+        """Return whether the target exists, and has the readers of a home or share."""
+        return pair.target is not None and not pair.target.private and self._target.is_in_private(pair.destination)
 
     def _keeps_readers(self, pair: Pair) -> bool:
-        is_readable = pair.target is not None and not pair.target.private
-        return self._options.keep_readers and is_readable and self._target.is_in_private(pair.destination)
+        return self._options.keep_readers and self._is_shared(pair)
 
-    def _warn_if_unshared(self, path: str) -> None:
-        """Name the first private copy of the run that the other users of its directory cannot read."""
-        if not (self._has_warned or self._options.dry_run) and (readers := self._target.excluded_readers(path)):
+    def _warn_if_unshared(self, path: str, was_shared: bool = False) -> None:
+        """Name a private copy that others in its directory cannot read, if it is the first or they could before."""
+        is_due = (was_shared or not self._has_warned) and not self._options.dry_run
+        if is_due and (readers := self._target.excluded_readers(path)):
             self._has_warned, full = True, self._target.locate(path)
             self._pool.note(
                 f"{full} is private, so {', '.join(readers)} cannot read it; "
-                f"'callfs chmod o+r {shlex.quote(full)}' shares it"
+                f"'callfs chmod o+r {quoted(RemotePath(self._target.server, full))}' shares it"
             )
 
     def _restrict(self, item: Item) -> bool:

@@ -158,7 +158,7 @@ def put(
         check_unique_names(path.name for path in names)
         if len(names) > 1:
             remote = RemotePath(remote.server, _as_directory(remote.path))
-        options = SyncOptions(keep_private=not default_modes, keep_readers=True)
+        options = SyncOptions(keep_private=not default_modes, keep_readers=True, may_be_download=True)
         with TransferPool(jobs, failures) as pool:
             for path, source in names.items():
                 if source == STDIO:
@@ -263,6 +263,7 @@ def sync(
             dry_run=dry_run,
             keep_private=not default_modes,
             keep_readers=not is_remote(source),
+            may_be_download=not is_remote(source),
             excludes=Excludes(excludes),
             conflict_hint="use --delete to replace it",
         )

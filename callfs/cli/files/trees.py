@@ -124,6 +124,9 @@ def walk(
 class Tree(ABC):
     """A local or remote file or directory with its descendants. All paths are relative to its root."""
 
+    server = ""
+    """The name of a remote tree's server, unless it is the default one."""
+
     @abstractmethod
     def locate(self, path: str) -> str:
         """Return the full path of an entry."""

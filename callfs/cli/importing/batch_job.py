@@ -39,10 +39,14 @@ class _Directory(NamedTuple):
 
     :param is_exposed: see :func:`callfs.cli.importing.plan.mode_for`.
     :param inside: the ID of the nearest private directory, starting with this one.
+    :param keeps_readers: whether its existing entries keep their modes, because it is in a home or share.
+    :param is_merged: whether it existed, and its readers get the new entries of a private source directory.
     """
 
     is_exposed: bool = False
     inside: str | None = None
+    keeps_readers: bool = False
+    is_merged: bool = False
 
 
 class _Copy(NamedTuple):
@@ -59,6 +63,7 @@ class BatchJob:
         self._run = run
         self._batch = batch
         self._directories: dict[str, _Directory] = {}
+        self._above_root = _Directory(keeps_readers=run.keeps_readers)
         self._pending: list[tuple[SourceEntry, Operation]] = []
         self._pending_bytes = 0
         self._copies: list[_Copy] = []
@@ -76,7 +81,7 @@ class BatchJob:
         self._prepare_directories(found[: len(directories)])
         for entry, existing in zip(files, found[len(directories) :], strict=True):
             # A single file as the source has no directory. Otherwise, a missing one has been reported.
-            directory = self._directories.get(parent(entry.path)) if entry.path else _Directory()
+            directory = self._directories.get(parent(entry.path)) if entry.path else self._above_root
             if directory is not None:
                 self._attempt(self._import_file, entry, existing, directory)
             run.meter.finish_file()
@@ -104,21 +109,27 @@ class BatchJob:
 
     def _prepare_directories(self, found: list[Existing | None]) -> None:
         run, entries = self._run, self._batch.directories
-        exposed: dict[str, bool] = {}
+        planned: dict[str, _Directory] = {}
         operations: dict[str, MakeDirectory | Update] = {}
         results: dict[str, Existing | Exception | None] = {}
         for entry, existing in zip(entries, found, strict=True):
-            if entry.path and parent(entry.path) not in exposed:
+            outer = planned.get(parent(entry.path)) if entry.path else self._above_root
+            if outer is None:
                 continue
             results[entry.path] = existing
-            mode = self._mode(entry, existing, bool(entry.path) and exposed[parent(entry.path)])
+            mode = self._mode(entry, existing, outer)
             try:
-                operation, exposed[entry.path] = plan.plan_directory(
+                operation, is_exposed = plan.plan_directory(
                     run.target(entry), existing, run.owner(entry), mode, bool(entry.path) and mode == entry.mode
                 )
             except OSError as error:
                 results[entry.path] = error
                 continue
+            if operation is not None and plan.is_private(operation.mode):
+                run.made_private.add(entry.path)
+            # A directory that keeps its mode protects nothing that its parent exposes.
+            is_exposed |= mode is None and outer.is_exposed
+            planned[entry.path] = self._plan_entries(entry, existing, outer, is_exposed)
             if isinstance(operation, Update):
                 self._announce_restriction(operation.path, operation.mode, existing)
             if operation is not None and not run.options.dry_run:
@@ -126,7 +137,7 @@ class BatchJob:
                 run.owners.add(run.owner(entry))
         results.update(zip(operations, run.node.execute(list(operations.values())), strict=True))
         for index, entry in enumerate(entries):
-            above = self._directories.get(parent(entry.path)) if entry.path else _Directory()
+            above = self._directories.get(parent(entry.path)) if entry.path else self._above_root
             result = results.get(entry.path)
             if above is None or isinstance(result, Exception):
                 self._skip_directory(entry, result if above is not None else None)
@@ -135,18 +146,35 @@ class BatchJob:
             # Another client may have created the directory first.
             is_ours = is_private and result is not None and result.owner == run.owner(entry)
             lost_race = entry.path in operations and not is_ours
-            is_exposed = exposed[entry.path] or (lost_race and plan.is_private(operations[entry.path].mode))
+            is_exposed = planned[entry.path].is_exposed or (
+                lost_race and plan.is_private(operations[entry.path].mode)
+            )
             inside = result.id if result is not None and is_private else above.inside
-            self._directories[entry.path] = _Directory(is_exposed, inside)
+            self._directories[entry.path] = planned[entry.path]._replace(is_exposed=is_exposed, inside=inside)
             if run.options.dry_run and result is None and index >= self._batch.inherited:
                 run.announce("would create", paths.subtree_start(run.target(entry)))
 
-    def _mode(self, entry: SourceEntry, existing: Existing | None, is_exposed: bool) -> int | None:
+    def _plan_entries(
+        self, entry: SourceEntry, existing: Existing | None, outer: _Directory, is_exposed: bool
+    ) -> _Directory:
+        """Return the rules for the entries of a directory."""
+        run = self._run
+        if existing is None:
+            self._record_merge(entry, outer)
+        if existing is None or not run.source.may_be_download:
+            return _Directory(is_exposed)
+        was_private = plan.is_private(existing.mode) and entry.path not in run.made_private
+        is_merged = not is_exposed and (outer.is_merged or plan.is_private(entry.mode))
+        return _Directory(is_exposed, keeps_readers=outer.keeps_readers or was_private, is_merged=is_merged)
+
+    def _record_merge(self, new: SourceEntry, directory: _Directory) -> None:
+        if directory.is_merged and not plan.is_private(new.mode):
+            self._run.merged.add(paths.parent(self._run.target(new)))
+
+    def _mode(self, entry: SourceEntry, existing: Existing | None, directory: _Directory) -> int | None:
         """Return the mode of an entry's copy, or ``None`` if an existing one keeps its readers."""
         is_readable = existing is not None and not plan.is_private(existing.mode)
-        return (
-            None if is_readable and self._run.keeps_readers and not is_exposed else plan.mode_for(entry, is_exposed)
-        )
+        return None if is_readable and directory.keeps_readers else plan.mode_for(entry, directory.is_exposed)
 
     def _skip_directory(self, entry: SourceEntry, error: object) -> None:
         """Record that a directory's entries are skipped. Several batches may fail on it, but one reports that."""
@@ -159,11 +187,12 @@ class BatchJob:
     def _import_file(self, entry: SourceEntry, existing: Existing | None, directory: _Directory) -> None:
         run, path, origin = self._run, self._run.target(entry), self._run.origin(entry)
         if existing is None:
+            self._record_merge(entry, directory)
             self._copy(entry, None, directory, origin)
             return
         if existing.size == entry.size and existing.mtime != entry.mtime:
             entry = run.source.with_exact_mtime(entry)
-        wanted = replace(entry, mode=self._mode(entry, existing, directory.is_exposed))
+        wanted = replace(entry, mode=self._mode(entry, existing, directory))
         if plan.must_copy(path, wanted, existing, origin, run.owner(entry), run.options, lambda: self._hash(entry)):
             self._copy(entry, existing, directory, origin)
             return
@@ -187,7 +216,7 @@ class BatchJob:
             raise verified
         run.count(unchanged=1)
         run.meter.add_bytes(entry.size)
-        wanted = replace(entry, mode=self._mode(entry, existing, directory.is_exposed))
+        wanted = replace(entry, mode=self._mode(entry, existing, directory))
         self._announce_restriction(path, wanted.mode, existing)
         update = plan.plan_update(path, wanted, existing, run.origin(entry), run.options.move)
         if update is None or run.options.dry_run:
@@ -209,7 +238,7 @@ class BatchJob:
         self, entry: SourceEntry, existing: Existing | None, directory: _Directory, origin: bytes | None
     ) -> None:
         run, path = self._run, self._run.target(entry)
-        self._announce_restriction(path, self._mode(entry, existing, directory.is_exposed), existing)
+        self._announce_restriction(path, self._mode(entry, existing, directory), existing)
         if run.options.dry_run:
             run.source.check_readable(entry)
             action = ("move to" if run.options.move else "copy to") if existing is None else "replace"
@@ -224,7 +253,7 @@ class BatchJob:
             operation = Store(
                 path,
                 owner,
-                self._mode(entry, existing, directory.is_exposed),
+                self._mode(entry, existing, directory),
                 entry.mtime,
                 content.content_type or content_type_of(path),
                 content.headers,

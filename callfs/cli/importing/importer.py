@@ -7,7 +7,7 @@ import time
 from collections import deque
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor, wait
-from contextlib import closing
+from contextlib import closing, suppress
 
 import click
 
@@ -16,6 +16,7 @@ from callfs.cli.connect import administrator_client
 from callfs.cli.files.common import printable
 from callfs.cli.files.failures import Failures, UsageFailure, continuing
 from callfs.cli.files.progress import ProgressMeter
+from callfs.cli.files.sync import PUBLISHED_NOTE
 from callfs.cli.importing.batch_job import BatchJob
 from callfs.cli.importing.batches import Batch, batches
 from callfs.cli.importing.directory import DirectorySource
@@ -24,7 +25,7 @@ from callfs.cli.importing.plan import ImportOptions, is_private
 from callfs.cli.importing.run import ImportRun
 from callfs.cli.importing.source import Source, SourceEntry
 from callfs.cli.output import count_text, size_text
-from callfs.client import CallFSError, ContentChanged
+from callfs.client import CallFSError, Client, ContentChanged, FileNotFound
 from callfs.config.schema import Config
 from callfs.errors import InvalidPath
 from callfs.fs.imports.operations import MAX_OPERATIONS, Update
@@ -66,6 +67,7 @@ def import_tree(
             is_complete = True
         finally:
             click.echo(_summary(run, is_complete))
+        _note_merge(run, client)
     for owners, text in (
         (run.owners - users, "some owners are not users of this node; add them with `callfs user add`"),
         (
@@ -76,6 +78,17 @@ def import_tree(
         if owners:
             more = ", ..." if len(owners) > _MAX_LISTED_OWNERS else ""
             failures.note(f"{text}: {', '.join(sorted(owners)[:_MAX_LISTED_OWNERS])}{more}")
+
+
+def _note_merge(run: ImportRun, client: Client) -> None:
+    """Name the first existing directory with other readers that got entries from a private one."""
+    for directory in sorted(run.merged):
+        with suppress(FileNotFound):
+            found = client.access(directory, links=False)
+            subjects = {each.subject for each in found.grants if each.blocked_by is None}
+            if readers := sorted(subjects - {f"user:{run.options.owner or found.owner}"}):
+                run.failures.note(PUBLISHED_NOTE.format(directory=directory, readers=", ".join(readers)))
+                return
 
 
 def _resolve_destination(node: Node, source: Source, root: SourceEntry, destination: str) -> tuple[str, str, bool]:

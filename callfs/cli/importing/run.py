@@ -34,7 +34,10 @@ class ImportRun:
     :param destination: the canonical path of the copy of the source's root.
     :param default_owner: the owner of entries for which neither the options nor the source name one.
     :param users: the users of the node.
-    :param keeps_readers: whether existing entries keep their modes, as they do for ``callfs put``.
+    :param keeps_readers: whether the destination is in a private directory, and existing entries keep their modes
+        there, as they do for ``callfs put``.
+    :param made_private: the directories that this import makes private, by path in the source.
+    :param merged: the existing directories that got readable entries from a private directory.
     :param totals: the ``copied``, ``replaced``, ``unchanged`` and ``removed`` files, ``bytes`` and ``errors``.
     :param failed_directories: the directories that could not be created, by path in the source.
     :param reported: the paths in the source that errors were reported for.
@@ -51,6 +54,8 @@ class ImportRun:
     meter: ProgressMeter
     users: set[str]
     keeps_readers: bool
+    made_private: set[str] = field(default_factory=set)
+    merged: set[str] = field(default_factory=set)
     totals: Counter[str] = field(default_factory=Counter)
     failed_directories: set[str] = field(default_factory=set)
     reported: set[str] = field(default_factory=set)

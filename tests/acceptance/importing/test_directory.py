@@ -119,6 +119,22 @@ def test_a_download_that_is_imported_back_keeps_its_readers(node, admin, source,
     assert admin.read(f"{top}/docs/edited") == b"new"
 
 
+@pytest.mark.parametrize("owner", [(), ("--owner", "alice")])
+@pytest.mark.parametrize("is_nested", [False, True])
+def test_existing_entries_of_any_share_keep_their_modes(node, admin, source, top, owner, is_nested):
+    share, local = (f"{top}/team", source / "team") if is_nested else (top, source)
+    admin.create_share(share, {"user:bob": "write"})
+    for name in ("same", "docs/same"):
+        admin.write(f"{share}/{name}", b"old")
+    write_tree(local, {"same": b"old", "docs/same": b"old", "docs/added": b"1"})
+    for path in (local, local / "same", local / "docs", local / "docs/same"):
+        path.chmod(0o700)
+    notes = importing(node, *owner, source, top).stderr
+    assert all(is_readable(node, f"{share}/{name}") for name in ("same", "docs/same"))
+    assert is_readable(node, f"{share}/docs/added") is (not owner)
+    assert (f"user:bob can read the new entries in {share}/docs" in notes) is (not owner)
+
+
 def test_a_private_directory_merges_into_a_public_or_foreign_one(node, admin, source, top):
     write_tree(source, {"f": b"1", "d/f": b"2", "bobs/f": b"3"})
     for directory in (source, source / "bobs"):

@@ -5,12 +5,13 @@ import json
 import os
 import secrets
 import zipfile
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from types import SimpleNamespace
 from urllib.parse import urlsplit
 
 import pytest
 
+from callfs.cli.files import servers
 from callfs.client import Client, FileNotFound, PermissionDenied
 from tests.cli.files.conftest import create
 from tests.cli.files.test_privacy import local_private, remote_private, usual_umask
@@ -54,7 +55,10 @@ def test_a_downloaded_directory_is_uploaded_again(run, team, folder, user, comma
     for name in ("plan.tmp", "same"):
         (folder / "docs" / name).chmod(0o600)
     os.replace(folder / "docs/plan.tmp", folder / "docs/plan")
-    assert run(*command.replace("SHARE", team.share).split(), user=user).stderr == ""
+    arguments = command.replace("SHARE", team.share).split()
+    (note,) = run(*arguments, user=user).stderr.splitlines()
+    assert f"{team.group} can read the new entries in {team.share}/docs" in note
+    assert run(*arguments, user=user).stderr == "", "nothing is new"
     assert remote_private(team.admin, team.share) == set()
     assert [team.ben.read(f"{team.share}/docs/{name}") for name in ("new", "plan")] == [b"new", b"plan.tmp"]
 
@@ -100,6 +104,58 @@ def test_a_private_directory_that_merges_into_a_shared_one_exposes_nothing(run, 
         team.ben.read(f"{team.share}/docs/draft")
 
 
+def test_new_entries_deep_in_a_downloaded_share_are_reported(run, team, folder):
+    run("sync", f":{team.share}", "all", user="ann")
+    create(folder / "all", "docs/new")
+    assert f"new entries in {team.share}/docs," in run("sync", "all", f":{team.share}", user="ann").stderr
+
+
+@pytest.mark.parametrize("options", [(), ("--share",)])
+def test_a_copy_leaves_an_existing_directory_shared_and_its_new_entries_private(run, team, options):
+    for name in ("docs/draft", "docs/sub/draft"):
+        team.ann.write(f"{team.home}/{name}", b"draft")
+    team.ann.mkdir(f"{team.share}/docs/sub")
+    team.ann.change(f"{team.home}/docs/sub", mode=0o700)
+    assert "stays readable" in run("cp", "-r", *options, f"{team.home}/docs", team.share, user="ann").stderr
+    assert remote_private(team.admin, team.share) == {"docs/sub/draft"} | (set() if options else {"docs/draft"})
+    assert team.ben.read(f"{team.share}/docs/plan") == b"plan"
+
+
+def test_a_failed_overwrite_restores_the_mode(run, team):
+    plan = f"{team.share}/docs/plan"
+    team.ann.write(f"{team.home}/big", bytes(100_000))
+    team.ann.change(plan, mode=0o664)
+    team.admin.set_user(team.ann.me().user, quota={"bytes": 150_000})
+    assert run("cp", "-f", f"{team.home}/big", plan, user="ann", status=None).returncode
+    assert (team.ben.read(plan), team.ben.stat(plan).mode) == (b"plan", 0o664)
+    team.ann.write(f"{team.home}/small", b"secret")
+    assert f"{plan} is private" in run("cp", "-f", f"{team.home}/small", plan, user="ann").stderr
+
+
+def test_share_works_with_a_server_that_ignores_it(run, team, monkeypatch):
+    copy = Client.copy
+    monkeypatch.setattr(Client, "copy", lambda *arguments, share, **options: copy(*arguments, **options))
+    team.ann.write(f"{team.home}/box/draft", b"draft")
+    team.ann.write(f"{team.home}/box/own", b"own", private=True)
+    run("cp", "-r", "--share", f"{team.home}/box", team.share, user="ann")
+    assert remote_private(team.admin, team.share) == {"box/own"}
+
+
+def test_share_is_refused_without_a_source(alice, home):
+    for method, name in (("PUT", "f"), ("POST", "f"), ("POST", "d/")):
+        assert alice.request(method, f"/v1/files{home}/{name}?share=true").status == 400
+
+
+def test_suggested_commands_name_the_server(run, team, folder, files, home, monkeypatch):
+    find = servers.find_server
+    monkeypatch.setattr(servers, "find_server", lambda _, environment: find("", environment))
+    create(folder, "a key").joinpath("a key").chmod(0o600)
+    assert f"chmod o+r 'work:{team.share}/a key'" in run("put", "a key", f"work:{team.share}/", user="ann").stderr
+    files.mkdir(f"{home}/d")
+    run("grant", f"{home}/d", "bob", "write")
+    assert f"chmod o-r work:{home}/d'" in run("revoke", f"work:{home}/d", "bob").stderr
+
+
 def link(run, path, *options, user="carol"):
     return urlsplit(run("share", path, "--uses", "0", *options, user=user).stdout.split()[0]).path
 
@@ -123,6 +179,32 @@ def test_a_link_omits_other_users_private_entries(run, team, daemon):
     assert team.ann.access(f"{team.share}/photo").links == ()
     assert stranger.request("GET", link(run, f"{team.share}/photo")).status == 200, "this one is deliberate"
     stranger.close()
+
+
+def test_an_administrators_link_ends_only_with_new_privacy(run, team, daemon):
+    moved, closed, kept = f"{team.share}/a", f"{team.home}/album/b", f"{team.home}/vault/c"
+    for path in (moved, closed, kept):
+        team.ann.write(path, b"photo")
+    team.ann.set_grants(f"{team.home}/album", {f"user:{team.ann.me().user}": "manage"})
+    team.ann.change(f"{team.home}/vault", mode=0o700)
+    team.ann.change(kept, mode=0o600)
+    targets = [link(run, path) for path in (moved, closed, kept, team.home)]
+    targets[-1] += "/"
+    team.ann.move(moved, f"{team.home}/a")
+    team.ann.change(f"{team.home}/album", mode=0o700)
+    team.ann.write(f"{team.home}/vault/unrelated", b"")
+    team.ann.write(kept, b"edited")
+    with closing(daemon.client(None)) as stranger:
+        assert [stranger.request("GET", each).status for each in targets] == [404, 404, 200, 200]
+
+
+def test_access_lists_an_upload_link_wherever_it_can_add(run, team, daemon):
+    team.ann.mkdir(f"{team.share}/own", private=True)
+    target = link(run, team.share, "--upload", user="ben")
+    with closing(daemon.client(None)) as stranger:
+        for name, can_add in (("docs", True), ("own", False)):
+            assert (stranger.request("PUT", f"{target}/{name}/new", body=b"x").status == 201) is can_add
+            assert bool(team.ann.access(f"{team.share}/{name}").links) is can_add
 
 
 def test_access_lists_links_without_their_secrets(run, team):

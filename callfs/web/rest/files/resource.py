@@ -177,6 +177,7 @@ class FileResource:
     async def _create_directory(self, request: Request) -> Response:
         if "copy_from" in request.parameters:
             raise BadRequest("copy_from creates a file, but the path has a trailing slash")
+        _reject_share(request)
         session = self._filesystem.session(request.principal)
         spec = await write_options.DIRECTORY.read(request, session, request.path)
         await reject_body(request, "a request that creates a directory must not have a body")
@@ -202,6 +203,8 @@ class FileResource:
     async def _write(self, request: Request, create_only: bool) -> Response:
         session, path = self._filesystem.session(request.principal), request.path
         source = request.parameters.get("copy_from")
+        if source is None and request.parameters:
+            _reject_share(request)
         spec = await (write_options.FILE if source is None else write_options.COPY).read(request, session, path)
         if create_only:
             spec = replace(spec, create_only=True)
@@ -352,3 +355,8 @@ class FileResource:
             | download.private_cache_headers(request)
         )
         return Response(headers=headers, body=json_array(listing, self._instance_id))
+
+
+def _reject_share(request: Request) -> None:
+    if SHARE.of(request):
+        raise BadRequest("share applies only to a copy; add copy_from, or remove it")
