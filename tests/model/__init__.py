@@ -8,4 +8,6 @@ The model test of durability. It runs the real engine of several nodes through s
 - ``properties``: the assertions
 - ``clients``, ``faults`` and ``bad_year``: the steps of a history
 - ``history``: chooses the steps
+
+``workday`` is the model test of sharing, history and quotas. ``seeds`` selects the seeds of both.
 """

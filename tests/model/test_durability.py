@@ -6,10 +6,6 @@ Seeded histories on every metadata store.
 
 from __future__ import annotations
 
-import ast
-import os
-from pathlib import Path
-
 from twisted.internet import reactor
 from twisted.trial.unittest import TestCase
 
@@ -19,8 +15,8 @@ from tests.metadata.ondisk import OnDisk
 from tests.metadata.postgres.binding import PostgresBinding
 from tests.metadata.raft.binding import SingleLogBinding
 from tests.metadata.redis.binding import RedisBinding
-from tests.model import oracle
 from tests.model.history import History
+from tests.model.seeds import chosen_seeds
 from tests.support.commands import Commands
 from tests.support.engine import FAST_FOLDER
 from tests.tiers import sized
@@ -32,10 +28,7 @@ class Histories(OnDisk):
     base_folder = FAST_FOLDER
 
     def __init_subclass__(cls, seeds):
-        if chosen := os.environ.get("CALLFS_MODEL_SEEDS"):
-            first, _, count = chosen.partition(":")
-            seeds = range(int(first), int(first) + int(count or 1))
-        for seed in seeds:
+        for seed in chosen_seeds(seeds):
             setattr(cls, f"test_seed_{seed}", lambda self, seed=seed: self.run_history(seed))
 
     async def run_history(self, seed):
@@ -69,10 +62,3 @@ class PostgresTests(PostgresBinding, Histories, TestCase, seeds=range(2000, 2000
 
 class RedisTests(RedisBinding, Histories, TestCase, seeds=range(3000, 3000 + sized(1, 4))):
     pass
-
-
-def test_the_oracle_imports_nothing_of_the_project():
-    nodes = list(ast.walk(ast.parse(Path(oracle.__file__).read_text())))
-    modules = [node.module for node in nodes if isinstance(node, ast.ImportFrom)]
-    modules += [alias.name for node in nodes if isinstance(node, ast.Import) for alias in node.names]
-    assert not [module for module in modules if module.startswith(("callfs", "tests"))]

@@ -1,0 +1,13 @@
+"""Selects the seeds of a model test."""
+
+from __future__ import annotations
+
+import os
+
+
+def chosen_seeds(default):
+    """Return the seeds in ``CALLFS_MODEL_SEEDS``, which is ``SEED`` or ``FIRST:COUNT``, or else the default."""
+    if not (chosen := os.environ.get("CALLFS_MODEL_SEEDS")):
+        return default
+    first, _, count = chosen.partition(":")
+    return range(int(first), int(first) + int(count or 1))

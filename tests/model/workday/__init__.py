@@ -1,0 +1,10 @@
+"""
+The model test of a team's working day. It runs seeded days of ordinary work against a real daemon.
+
+- ``server``: starts the daemon without the waits that a single process does not need
+- ``office``: the users of one day, and the front ends through which they act
+- ``oracle``: the expected tree, readers and history, computed without the product's code
+- ``checks``: compares the server with the oracle
+- ``work``, ``sharing`` and ``recovery``: the steps of a day
+- ``day``: chooses the steps
+"""

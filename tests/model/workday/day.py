@@ -1,0 +1,46 @@
+"""Chooses the steps of one day, and checks the server after each."""
+
+from __future__ import annotations
+
+from tests.model.workday import checks, recovery, sharing, work
+from tests.model.workday.office import NotPossible
+
+STEPS = {**work.STEPS, **sharing.STEPS, **recovery.STEPS}
+"""The steps, with their weights."""
+
+MORNING = (work.make_directory, work.create, work.create)
+LENGTH = 16
+
+
+def run_day(office):
+    office.open()
+    for user in office.users:
+        office.cursors[user] = office.get(user, f"/v1/changes/home/{user}").json()["cursor"]
+    for step in MORNING:
+        take(office, step)
+    # Each day does without some kinds of step, so that the others meet more often.
+    steps = [step for step in STEPS if step is work.create or office.random.random() < 0.7]
+    taken = 0
+    while taken < LENGTH:
+        taken += take(office, *office.random.choices(steps, [STEPS[step] for step in steps]))
+    office.events.append("# the end of the day")
+    checks.check_everything(office, office.users)
+
+
+def take(office, step):
+    """Take a step and check its result. Return whether it was possible."""
+    oracle = office.oracle
+    before = {entry: oracle.readers(entry) for entry in oracle.tree.values()}
+    office.events.append(f"# {office.now()[11:26]} {step.__name__.replace('_', ' ')}")
+    try:
+        expected = before | (step(office) or {})
+    except NotPossible:
+        office.events.pop()
+        return False
+    checks.check_tree(office)
+    checks.check_readers(office, {entry: readers for entry, readers in expected.items() if readers is not None})
+    oracle.learn_names()
+    if files := [entry for entry in oracle.tree.values() if entry.content is not None]:
+        checks.check_file(office, office.pick(files), office.pick(office.users))
+    oracle.remember(office.now())
+    return True

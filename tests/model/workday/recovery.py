@@ -1,0 +1,289 @@
+"""The steps that use or limit the history. See :mod:`tests.model.workday.work` for what a step returns."""
+
+from __future__ import annotations
+
+import itertools
+
+from tests.model.workday import checks, work
+from tests.model.workday.office import ADMIN, KEEP_ALL, NotPossible
+from tests.model.workday.oracle import Content, Entry, is_within
+
+LARGE = 20_000
+
+
+def _pick_old(office, condition):
+    """Return a content in the history, a user who must find it, and its version."""
+    oracle = office.oracle
+    content, user = office.pick(
+        (content, user)
+        for content in oracle.promised()
+        for user in office.users
+        if oracle.must_find_old(user, content) and condition(content, user)
+    )
+    path = content.file.path
+    versions = [
+        item["version"]
+        for item in office.items(user, f"/v1/history{path}?limit=100")
+        if item["size"] == content.size
+    ]
+    assert versions, f"rule 3: {user} does not find the old content {content.size} at {path}"
+    content.payers.add(user)
+    return content, user, versions[0]
+
+
+def restore_a_version(office):
+    content, user, version = _pick_old(office, lambda content, _: content.file.is_live)
+    file = content.file
+    office.cli(user, "versions", file.path, "--restore", version)
+    office.oracle.replace(file, content)
+    # A version that was private may return as it was.
+    return {file: None} if content.pasts[-1].private_to else None
+
+
+def restore_from_the_trash(office):
+    oracle = office.oracle
+    content, user, version = _pick_old(
+        office, lambda content, _: content.file.content is content and content.file.path not in oracle.tree
+    )
+    file = content.file
+    office.cli(user, "trash", "restore", file.path, "--version", version)
+    file.is_deleted = False
+    return {file: oracle.readers(file)}
+
+
+def delete_and_restore_a_directory(office):
+    """Delete a directory, and restore it. A file that was deleted from it earlier may be restored first."""
+    oracle = office.oracle
+    directory, user = office.pick_entry(lambda entry: entry.content is None and entry.parent is not None)
+    entries = oracle.below(directory)
+    if "deleted" not in oracle.keeps[directory.area] or any(user not in oracle.readers(each) for each in entries):
+        raise NotPossible
+    files = [entry for entry in entries if entry.content is not None and entry.parent is directory]
+    deleted = [*office.random.sample(files, min(len(files), office.pick([0, 1]))), directory]
+    for entry in deleted:
+        work.remove(office, user, entry)
+    if directory.is_private:  # its files cannot return before it does, because they would become readable
+        deleted.reverse()
+    for entry in deleted:
+        path = entry.path
+        result = office.cli(user, "trash", "restore", path, check=False)
+        assert result.exit_code == 0, f"rule 4: {user} cannot restore {path}"
+        entry.is_deleted = False
+    office.listed.clear()
+    for entry in entries:
+        if entry.content is not None:
+            entry.content.payers.add(user)
+
+
+def delete_and_restore_a_home(office):
+    user = office.pick(user for user in office.unrestricted if user not in office.homes)
+    if office.cli(user, "rm", "-r", f"/home/{user}", check=False).exit_code == 0:
+        result = office.cli(user, "trash", "restore", f"/home/{user}", check=False)
+        assert result.exit_code == 0, f"rule 4: {user} cannot restore the home"
+
+
+def take_a_version_home(office):
+    """Restore a version from the share to a home, and destroy it there. The share must keep it."""
+    oracle = office.oracle
+    content, user, version = _pick_old(
+        office, lambda content, user: content.file.area is office.share and user in office.homes
+    )
+    file = oracle.add(office.homes[user], office.new_name(".txt"))
+    file.content = Content(content.size, file, {user})
+    office.cli(user, "trash", "restore", content.file.path, "--version", version, "--to", file.path)
+    checks.check_tree(office)
+    oracle.learn_names()
+    office.cli(user, "rm", "--permanent", file.path)
+    oracle.delete(file, permanently=True)
+    checks.check_history(office, [])
+
+
+def delete_permanently(office):
+    file, _ = office.pick_file()
+    manager = next((user for user, home in office.homes.items() if home is file.area), ADMIN)
+    office.cli(manager, "rm", "--permanent", file.path)
+    office.oracle.delete(file, permanently=True)
+
+
+def empty_the_trash(office):
+    oracle = office.oracle
+    directory, _ = office.pick_directory()
+    office.cli(ADMIN, "trash", "empty", directory.path, "--yes")
+    oracle.note("obstacle")
+    for content in oracle.promised():
+        past = content.pasts[-1]
+        is_inside = directory in (*content.file.chain, *past.ancestors) or is_within(past.path, directory.path)
+        if is_inside or not oracle.is_tracked(content.file):
+            content.is_promised = False
+    for entry in oracle.entries:
+        entry.is_destroyed |= not entry.is_live and (directory in entry.chain or not oracle.is_tracked(entry))
+
+
+def change_the_policy(office):
+    options, keeps = office.pick(
+        [
+            (["--keep", "30d", "--overwrites"], KEEP_ALL),
+            (["--keep", "30d", "--no-overwrites"], {"deleted"}),
+            (["--keep", "0"], set()),
+        ]
+        if office.oracle.keeps[office.share] == KEEP_ALL
+        else [(["--keep", "30d", "--overwrites"], KEEP_ALL)]
+    )
+    office.cli(ADMIN, "policy", "set", office.share.path, *options)
+    office.oracle.keeps[office.share] = keeps
+    office.oracle.note("obstacle")
+
+
+def roll_back(office):
+    oracle = office.oracle
+    moment = office.pick(oracle.moments[-8:])
+    directory, user = office.pick_entry(
+        lambda entry: entry.content is None and entry in moment.entries and oracle.is_tracked(entry)
+    )
+    renames = office.random.random() < 0.5
+    return _roll_back(office, office.pick([user, ADMIN]), directory, moment, renames)
+
+
+def _roll_back(office, user, directory, moment, renames):
+    oracle, area, former = office.oracle, directory.area, moment.entries[directory][0]
+    command = ["rollback", directory.path, "--to", moment.time, *["--renames"] * renames]
+    then = {
+        directory.path + path.removeprefix(former): (entry, content, readers)
+        for entry, (path, content, readers) in moment.entries.items()
+        if is_within(path, former) and entry is not directory
+    }
+    if office.random.random() < 0.2:
+        office.cli(user, *command, "--dry-run", check=False)
+        checks.check_tree(office, everywhere=True)
+    result = office.cli(user, *command, check=False)
+    sizes = checks.sizes(checks.listing(office, area))
+    if result.exit_code == 0:
+        for path, (entry, content, readers) in then.items():
+            # A user is not told about entries that are hidden from them.
+            if user == ADMIN or (user in readers and entry.private_to <= {user}):
+                is_back = path in sizes and sizes[path] == (content and content.size)
+                assert is_back, f"rule 5: the rollback succeeded, but {path} is not as it was"
+    else:
+        assert result.exit_code == 1, "rule 5: an incomplete rollback must exit with 1"
+        assert result.stderr, "rule 5: a rollback must name what it cannot bring back"
+        is_hindered = moment.events - ({"rename"} if renames and directory is area else set())
+        is_hindered = is_hindered or not oracle.keeps[area]
+        is_hindered = is_hindered or (user != ADMIN and any(each.private_to - {user} for each in oracle.entries))
+        assert is_hindered, "rule 4: the rollback failed, although the history must have everything"
+    before = {entry: (entry.content, entry.parent) for entry in oracle.below(area)}
+    oracle.adopt(area, sizes, {path: entry for path, (entry, content, _) in then.items() if content is None})
+    office.listed.clear()
+    oracle.note("obstacle")
+    for content in oracle.contents.values():
+        content.payers.add(user)
+    # Readers are open for an entry that has moved or returned, or whose restored version was private.
+    changed = [entry for entry in oracle.below(area) if before.get(entry) != (entry.content, entry.parent)]
+    return {
+        each: None
+        for entry in changed
+        for each in oracle.below(entry)
+        if before.get(entry, (None, None))[1] is not entry.parent
+        or any(past.private_to for past in entry.content.pasts)
+    }
+
+
+def _purge_and_lift_quota(office, user):
+    office.run_purge()
+    office.cli(ADMIN, "user", "set", user, "--quota", "none")
+
+
+def set_a_tiny_quota(office):
+    user = office.pick(office.users[:2])
+    is_exceeded = office.get(user, "/v1/me/usage").json()["bytes"] > 10
+    output = office.cli(ADMIN, "user", "set", user, "--quota", 10).output
+    assert not is_exceeded or "warning" in output.lower(), "rule 4: no warning about a quota below the usage"
+    _purge_and_lift_quota(office, user)
+    checks.check_history(office, [])
+
+
+def suffer_ransomware(office):
+    """
+    Encrypt each file of a directory in a nearly full home, and roll back.
+
+    After one round the originals must survive. Further rounds exceed what a quota spares, so either they are
+    refused, or the rollback must report the loss.
+    """
+    oracle = office.oracle
+    user, home = office.pick(office.homes.items())
+    directory = oracle.add(home, office.new_name())
+    office.cli(user, "mkdir", directory.path)
+    files = [oracle.add(directory, office.new_name(".txt")) for _ in range(4)]
+    for file in files:
+        work.upload(office, user, file, LARGE)
+    checks.check_tree(office)
+    oracle.learn_names()
+    oracle.remember(office.now())
+    quota = office.get(user, "/v1/me/usage").json()["bytes"] + LARGE * 3 // 2
+    office.cli(ADMIN, "user", "set", user, "--quota", quota)
+    rounds = office.pick([1, 5])
+    for file in itertools.islice(files, len(files) * rounds):
+        new = Entry(directory, office.new_name(".txt"), owner=user)
+        answer = office.http(user, "PUT", f"/v1/files{new.path}", oracle.next_content(LARGE).data, check=False)
+        if answer.status >= 300:
+            is_protected = office.is_current and len(files) >= 8
+            assert is_protected, "rule 4: a write within the quota was refused"
+            break
+        oracle.entries.append(new)
+        oracle.write(new, user, LARGE)
+        oracle.learn_names()
+        work.remove(office, user, file)
+        files.append(new)
+    _purge_and_lift_quota(office, user)
+    if not office.is_current and sum(each.size for each in oracle.contents.values() if not each.is_live) > quota:
+        oracle.accept_purge(user, {item["size"] for item in checks.history(office)})
+    checks.check_history(office, [])
+    return _roll_back(office, user, directory, oracle.moments[-1], renames=False)
+
+
+def restore_beyond_the_quota(office):
+    """Upload, delete and restore repeatedly. The files may reach twice the quota, as the manual states."""
+    user, path = office.users[3], f"/{office.group}-{office.new_name()}"
+    office.http(ADMIN, "POST", f"/v1/files{path}/", b"")
+    office.cli(ADMIN, "grant", path, user, "write")
+    quota = office.get(user, "/v1/me/usage").json()["bytes"] + LARGE
+    office.cli(ADMIN, "user", "set", user, "--quota", quota)
+    for number in range(4):
+        if office.http(user, "PUT", f"/v1/files{path}/{number}", bytes(LARGE), check=False).status < 300:
+            office.http(user, "DELETE", f"/v1/files{path}/{number}")
+    for number in range(4):
+        office.http(user, "POST", f"/v1/history{path}/{number}", {}, check=False)
+    used = office.get(user, "/v1/me/usage").json()["bytes"]
+    office.cli(ADMIN, "user", "set", user, "--quota", "none")
+    office.cli(ADMIN, "rm", "-r", "--permanent", path)
+    assert used <= 2 * quota, f"rule 10: {user} stores {used} bytes with a quota of {quota}"
+
+
+def upload_beyond_a_directory_quota(office):
+    """Upload a directory whose files each fit into a quota. The parallel requests must not exceed it together."""
+    local, path = office.folder / office.new_name(), f"/{office.group}-{office.new_name()}"
+    local.mkdir()
+    for number in range(6):
+        (local / str(number)).write_bytes(bytes(LARGE))
+    office.cli(ADMIN, "mkdir", path)
+    office.cli(ADMIN, "policy", "set", path, "--quota", LARGE * 3 // 2)
+    assert office.cli(ADMIN, "put", local, path, check=False).exit_code, "rule 5: put reports no refusal"
+    used = office.get(ADMIN, f"/v1/usage{path}").json()["bytes"]
+    office.cli(ADMIN, "rm", "-r", "--permanent", path)
+    assert used <= LARGE, f"rule 10: {path} has {used} bytes with a quota of {LARGE * 3 // 2}"
+
+
+STEPS = {
+    restore_a_version: 2,
+    restore_from_the_trash: 2,
+    delete_and_restore_a_directory: 1,
+    delete_and_restore_a_home: 0.2,
+    take_a_version_home: 0.7,
+    delete_permanently: 1,
+    empty_the_trash: 0.5,
+    change_the_policy: 0.7,
+    roll_back: 4,
+    set_a_tiny_quota: 0.4,
+    suffer_ransomware: 0.3,
+    restore_beyond_the_quota: 0.1,
+    upload_beyond_a_directory_quota: 0.1,
+}

@@ -1,0 +1,45 @@
+"""
+The daemon of the workday model: ``python -m tests.model.workday.server -c CONFIG``.
+
+It is the ordinary server with two changes of timing. Accounts are not cached, so a change to one needs no wait. The
+early purge runs only on ``SIGUSR1``, so that a seed decides when, and then creates the file ``purged``.
+"""
+
+from __future__ import annotations
+
+import signal
+import sys
+from pathlib import Path
+from unittest import mock
+
+from callfs.cli.server import run_server
+from callfs.jobs.purge.early_purge import EarlyPurge
+
+TIMING = {
+    "callfs.fs.users.TRUST_SECONDS": 0.0,
+    "callfs.fs.accounts.writer.SETTLE_SECONDS": 0.0,
+    "callfs.jobs.purge.early_purge.INTERVAL_SECONDS": 86_400.0,
+    "callfs.jobs.purge.quota_purge._IDLE_PER_BUSY_SECOND": 0,
+}
+
+
+def main():
+    config, start = Path(sys.argv[-1]), EarlyPurge.startService
+
+    def start_on_demand(service):
+        from twisted.internet import reactor
+
+        def purge():
+            service.job.run().addCallback(lambda _: config.with_name("purged").touch())
+
+        signal.signal(signal.SIGUSR1, lambda *_: reactor.callFromThread(purge))
+        start(service)
+
+    EarlyPurge.startService = start_on_demand
+    for name, value in TIMING.items():
+        mock.patch(name, value).start()
+    sys.exit(run_server(config))
+
+
+if __name__ == "__main__":
+    main()
