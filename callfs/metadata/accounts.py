@@ -48,6 +48,7 @@ class User(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         only on nodes whose configuration names the user, and any other record only on nodes where it does not.
     :param is_admin: always false for a user in the configuration, like ``is_disabled`` and ``is_restricted``.
     :param groups: sorted.
+    :param joined_at: when the user joined each group. Memberships from before format 4 have no entry.
     :param keys: the IDs of exactly the user's records in :data:`KEYS`, oldest first.
     :param password: the password hash.
     :param session_epoch: incremented to end all sessions.
@@ -65,6 +66,7 @@ class User(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     password: str | None = None
     identity: Identity | None = None
     session_epoch: int = 0
+    joined_at: dict[str, int] = {}
 
     def without_sessions(self) -> User:
         """Return the record that ends all of the user's sessions."""

@@ -9,7 +9,7 @@ import re
 import signal
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from datetime import datetime
 from functools import partial
 
@@ -228,6 +228,20 @@ def test_a_poll_loses_revoked_access(start_daemon):
         alice.stored("/public")
         assert removed.read_answer().status == 401
         assert [each["path"] for each in demoted.read_answer().json()["changes"]] == ["/public"]
+
+
+def test_a_new_member_of_a_group_sees_no_earlier_changes(start_daemon):
+    daemon = start_daemon()
+    with Client(daemon.origin, daemon.keys["carol"]) as admin, closing(daemon.client("bob")) as bob:
+        assert callfs("group", "add", "team", "alice", "-c", str(daemon.config_path)).returncode == 0
+        cursor = bob.request("GET", "/v1/changes/").json()["cursor"]
+        admin.create_share("/share", {"group:team": "write"})
+        admin.write("/share/earlier", b"")
+        admin.remove("/share/earlier", permanent=True)
+        assert callfs("group", "add", "team", "bob", "-c", str(daemon.config_path)).returncode == 0
+        admin.write("/share/later", b"")
+        changes = bob.request("GET", f"/v1/changes/share?cursor={cursor}").json()["changes"]
+        assert {each["path"] for each in changes} - {"/share"} == {"/share/later"}
 
 
 def test_client_follows_the_feed_across_a_crash(start_daemon):

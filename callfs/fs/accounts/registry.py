@@ -123,7 +123,8 @@ class Accounts:
             # A user who was removed from the configuration while the node was stopped has left these behind.
             await self._revoke_links(name)
             blank = blank_user(context, name)
-            account = Account(name, blank, None) if old is None else Account(name, old.value, old.data)
+            now = context.now()
+            account = Account(name, blank, None, now) if old is None else Account(name, old.value, old.data, now)
             new = first_key(context, name, blank)
             user = replace(settings(blank), keys=(new.id,) if with_key else ())
             await self._check(account, user)
@@ -226,7 +227,7 @@ class Accounts:
             stored = await self._read(name)
             writes: list[Write] = []
             if stored is not None and is_meant(stored.value):
-                writes += Account(name, stored.value, stored.data).replace(None)
+                writes += Account(name, stored.value, stored.data, self._context.now()).replace(None)
             if is_name(name) and await REMOVED_USERS.read(self._context.metadata, name) is None:
                 writes.append(REMOVED_USERS.create(name, self._context.now()))
             return Change(None, writes)

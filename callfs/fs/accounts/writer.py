@@ -46,14 +46,21 @@ class Account:
     A user as read for a change.
 
     :param data: the stored record, or ``None`` for a user in the configuration who has none yet.
+    :param at: the time of the change.
     """
 
     name: str
     user: User
     data: bytes | None
+    at: int
 
     def replace(self, new: User | None) -> Iterator[Write]:
         """Yield the writes that replace or delete the record, and those that the identity and keys then need."""
+        if new is not None and new.groups != self.user.groups:
+            joined_at = self.user.joined_at | dict.fromkeys(set(new.groups) - set(self.user.groups), self.at)
+            new = msgspec.structs.replace(
+                new, joined_at={each: joined_at[each] for each in new.groups if each in joined_at}
+            )
         yield SetRecord(USERS.prefix + self.name, self.data, None if new is None else msgspec.msgpack.encode(new))
         identity, keys = (None, ()) if new is None else (new.identity, new.keys)
         if identity != self.user.identity:
@@ -90,12 +97,12 @@ async def read_account(context: FileContext, name: str) -> Account:
     require_support(context)
     stored = await USERS.read(context.metadata, name) if is_name(name) else None
     if stored is not None and context.users.applies(name, stored.value):
-        return Account(name, stored.value, stored.data)
+        return Account(name, stored.value, stored.data, context.now())
     if name == INTERNAL_USER or context.users.configured(name) is None:
         raise no_such_user(name)
     if stored is not None:
         raise Conflict(f"{name} is both a stored user and a user in the configuration; remove one of them")
-    return Account(name, blank_user(context, name), None)
+    return Account(name, blank_user(context, name), None, context.now())
 
 
 def no_such_user(name: str) -> NotFound:

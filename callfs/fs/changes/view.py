@@ -9,12 +9,12 @@ sees a state only if they may currently list both of these:
 
 A grant replaces the anchors at and above its directory, if its subject had it at the time and the directory is
 still on the path. A restricted user needs such a grant. A later grant does not count for listing an anchor either.
-The subjects of a directory's grants also see its own state.
+The subjects of a directory's grants also see its own state. A group's grants count from when the reader joined it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence, Set
 from dataclasses import dataclass
 from typing import Any
 
@@ -23,7 +23,8 @@ from msgspec.structs import replace
 from callfs.errors import ServiceUnavailable
 from callfs.fs.changes.grant_log import GrantLog
 from callfs.fs.feed_entries import Cursor, Entry, cursor_of
-from callfs.grants import ACCESS_ATTRIBUTE, DirectoryAccess, encode_settings, settings_of, subjects_of
+from callfs.grants import ACCESS_ATTRIBUTE, GROUP, DirectoryAccess, encode_settings, settings_of, subjects_of
+from callfs.metadata.accounts import USERS
 from callfs.metadata.feed import Change, ChangeKind, EntryState
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.system_attributes import with_attribute
@@ -118,6 +119,9 @@ class View:
         self._log: GrantLog | None = None
         self._logged_lookups = 0
         """The value of ``lookups`` when the log last reached the end of the feed."""
+        self._joined_at: Mapping[str, int] | None = None
+        self._joined_later: Set[str] = frozenset()
+        """The groups that the reader joined after the current entry, as subjects."""
         self.lookups = 0
 
     def is_concerned(self, change: Change) -> bool:
@@ -127,6 +131,7 @@ class View:
     async def event(self, entry: Entry) -> Event | None:
         """Return what the reader sees of an entry."""
         change, cursor = entry.value, cursor_of(entry)
+        self._joined_later = await self._groups_joined_after(change.at)
         for state in states(change):
             if (
                 self._is_above(change, state)
@@ -153,6 +158,14 @@ class View:
         """Return whether the reader may list the deepest existing directory on the way to a path."""
         return self._sees_all or self._is_listable(await self._chain(path))
 
+    async def _groups_joined_after(self, at: int) -> Set[str]:
+        if self._sees_all or not self._principal.groups:
+            return frozenset()
+        if self._joined_at is None:
+            stored = await USERS.read(self._metadata, self._principal.user)
+            self._joined_at = {} if stored is None else stored.value.joined_at
+        return {GROUP + group for group, joined_at in self._joined_at.items() if joined_at > at}
+
     def _same_access(self, before: EntryState, after: EntryState) -> bool:
         return self._is_readable(before) == self._is_readable(after)
 
@@ -160,7 +173,7 @@ class View:
         return bool(state.mode & OTHERS_MAY_READ) or owns(self._principal, state.owner) or self._is_granted(state)
 
     def _is_granted(self, state: EntryState) -> bool:
-        return not self._subjects.isdisjoint(state.subjects)
+        return not (self._subjects - self._joined_later).isdisjoint(state.subjects)
 
     def _is_above(self, change: Change, state: EntryState) -> bool:
         return affects_descendants(change) and state.path != self._path and is_within(self._path, state.path)
@@ -196,7 +209,7 @@ class View:
             if own := self._subjects.intersection(grants):
                 if self._log is None or self._logged_lookups != self.lookups:
                     self._log, self._logged_lookups = await self._open_log(), self.lookups
-                if later := own.difference(self._log.subjects(directory, position)):
+                if later := own.difference(self._log.subjects(directory, position)) | (own & self._joined_later):
                     earlier = DirectoryAccess({each: grants[each] for each in own - later})
                     result[index] = with_attribute(directory, ACCESS_ATTRIBUTE, encode_settings(earlier))
         return result
