@@ -4,7 +4,8 @@ Turns an entry of the feed into the change that one reader of one path may see.
 An entry outlives its path, so the path alone cannot decide who may see it. A reader who is not an administrator
 sees a state only if they may currently list both of these:
 
-- its anchors, the ancestors that were closed at the time, wherever those directories are now;
+- its anchors, the ancestors that were closed at the time, wherever those directories are now and as if they were
+  still closed;
 - the deepest existing directory on the way to its path.
 
 A grant replaces the anchors at and above its directory, if its subject had it at the time and the directory is
@@ -93,6 +94,10 @@ def _changes_access(change: Change) -> bool:
         return False
     is_opened_or_closed = bool((before.mode ^ after.mode) & OTHERS_MAY_READ)
     return is_opened_or_closed or before.owner != after.owner or before.subjects != after.subjects
+
+
+def _still_closed(chain: Sequence[Inode]) -> Sequence[Inode]:
+    return (*chain[:-1], replace(chain[-1], mode=chain[-1].mode & ~OTHERS_MAY_READ))
 
 
 class View:
@@ -197,7 +202,7 @@ class View:
                 if anchor_id not in self._anchors:
                     self._anchors[anchor_id] = await self._chain_of_anchor(anchor_id)
                 chain = self._anchors[anchor_id]
-                if not chain or not self._is_listable(await self._as_of(chain, position)):
+                if not chain or not self._is_listable(await self._as_of(_still_closed(chain), position)):
                     return False
         return True
 

@@ -115,6 +115,16 @@ class TestFeed(GrantCase):
         await self.put("/home/shared/later")
         assert await self.events(cursor) == [("deleted", "/home/shared")]
 
+    async def test_opening_a_directory_reveals_no_earlier_names(self):
+        await self.put("/share/drafts/kept")
+        await self.grant("/share", TEAM, "read")
+        await self.chmod("/share/drafts", "0700")
+        start = await latest_cursor(self.store)
+        await self.put("/share/drafts/secret")
+        await self.filesystem.session(ALICE).remove("/share/drafts/secret")
+        await self.chmod("/share/drafts", "0755")
+        assert await self.events(start) == [("rescan", "/share/drafts")]
+
     async def test_a_key_cannot_watch_outside_its_path(self):
         await self.put("/other/file")
         start = await latest_cursor(self.store)
