@@ -264,6 +264,15 @@ class TestPrivacy(IdentityCase):
         [replaced] = await self.listed(DORA)
         await self.assert_unreadable(CARL, replaced)
 
+    async def test_a_restore_leaves_a_private_file_with_its_owner(self):
+        await self.share("/team", CARL, DORA)
+        await self.put("/team/f", b"1", principal=CARL)
+        await self.save("/team/f", b"2", principal=DORA)
+        await self.chmod("/team/f", 0o600)
+        await self.history.restore(DORA, "/team/f", overwrite=True)
+        assert await self.content("/team/f", DORA) == b"1"
+        await self.refused(PermissionDenied, self.filesystem.session(CARL).open("/team/f"))
+
     async def test_a_copy_of_a_version_is_as_private_as_the_file(self):
         await self.share("/team", CARL, DORA)
         await self.share("/other", CARL, DORA)

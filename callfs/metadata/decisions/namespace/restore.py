@@ -222,7 +222,8 @@ def _tracked(
     effects = add_trace(Cause.MOVED, command.at, former, replace(retained, kind=Kind.DELETED, file_id=former.id))
     file, stay = None if place.file is None else place.file[-1], Stay(command.at, command.at)
     if file is not None and not file.mode & OTHERS_MAY_READ:
-        inode = replace(inode, mode=file.mode)  # an earlier version is never more readable than its file
+        # An earlier version has the readers of its private file, whose owner may have changed in a save.
+        inode = charged_to(replace(inode, mode=file.mode, owner=file.owner), writer_of(inode) or inode.owner)
     if file is None or lookup.inode is None or lookup.inode.id != file.id:
         return with_lineage(inode, Lineage(stay, document_id=command.inode_id, was_version=True)), effects
     inode = with_lineage(inode, Lineage(stay, None, lineage_of(file).paths, document_id(file), was_version=True))
