@@ -406,6 +406,8 @@ class Synchronizer:
                 _raise_lookup_error(self._target, item)
             if RENAME_NAME.fullmatch(item.name):
                 raise Skipped("it was left by an interrupted rename; restore its name or delete it yourself")
+            if item.private and item.entry is not None and not item.is_directory:
+                self._target.stat(item.path)  # keep a file that the user could not have downloaded
             found = self._target.children(item)
             included = [child for child in found if self._may_delete(child)]
             if len(included) < len(found):

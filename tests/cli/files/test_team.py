@@ -63,6 +63,15 @@ def test_a_downloaded_directory_is_uploaded_again(run, team, folder, user, comma
     assert [team.ben.read(f"{team.share}/docs/{name}") for name in ("new", "plan")] == [b"new", b"plan.tmp"]
 
 
+def test_a_round_trip_does_not_delete_a_colleagues_private_file(run, team, folder):
+    for user, name in (("ann", "secret"), ("ben", "own")):
+        getattr(team, user).write(f"{team.share}/docs/{name}", b"x")
+        run("chmod", "o-r", f"{team.share}/docs/{name}", user=user)
+    create(folder / "docs", "plan")
+    assert "cannot delete" in run("sync", "--delete", "docs", f":{team.share}/docs", user="ben", status=4).stderr
+    assert [each.name for each in team.ann.list(f"{team.share}/docs")] == ["plan", "secret"]
+
+
 def test_private_files_stay_private_and_the_command_says_so(run, team, folder):
     team.ann.change(f"{team.share}/docs/plan", mode=0o600)
     create(folder, "plan", "key", "vault/page")
