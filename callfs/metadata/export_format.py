@@ -128,6 +128,10 @@ def feature_of(record: Record) -> Feature:
     match record:
         case TableRecord():
             return Feature.FORMAT_3
+        case LinkRecord() if record.link.terms.closed is not None:
+            return Feature.FORMAT_4
+        case InodeRecord(inode=inode) if system_attributes.LINEAGE in (inode.headers or ()):
+            return Feature.FORMAT_4
         case LinkRecord() if record.link.more is not msgspec.UNSET:
             return Feature.FORMAT_3 if record.link.terms.needs_format_3 else Feature.FORMAT_2
         case ReplicationRecord() if isinstance(record.replication.order.target, DamagedShards):

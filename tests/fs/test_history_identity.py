@@ -6,7 +6,7 @@ from unittest import mock
 
 import pytest
 
-from callfs.errors import CallFSError, FileAlreadyExists, FileNotFound, PermissionDenied
+from callfs.errors import CallFSError, Conflict, FileAlreadyExists, FileNotFound, PermissionDenied
 from callfs.fs.history import service
 from callfs.fs.types import Replacement
 from callfs.fs.write.spec import Source, WriteSpec
@@ -272,6 +272,16 @@ class TestPrivacy(IdentityCase):
         await self.history.restore(DORA, "/team/f", overwrite=True)
         assert await self.content("/team/f", DORA) == b"1"
         await self.refused(PermissionDenied, self.filesystem.session(CARL).open("/team/f"))
+
+    async def test_a_private_version_does_not_pass_to_the_next_owner_of_its_file(self):
+        await self.share("/team", CARL, DORA)
+        await self.writes("/team/f", b"secret", b"public", principal=CARL, mode=0o600)
+        await self.chmod("/team/f", 0o644)
+        await self.save("/team/f", b"3", principal=DORA)
+        await self.chmod("/team/f", 0o600)
+        version = (await self.listed(ADMIN, "/team/f"))[-1].version
+        await self.refused(Conflict, self.history.restore(ADMIN, "/team/f", version, overwrite=True))
+        assert (await self.history.restore(ADMIN, "/team/f", version, "/team/g")).inode.owner == "carl"
 
     async def test_a_copy_of_a_version_is_as_private_as_the_file(self):
         await self.share("/team", CARL, DORA)

@@ -183,7 +183,7 @@ class RemoteCopier:
 
     def _restore_mode(self, old: Entry, error: CallFSError) -> bool:
         # Without a definite answer, the private content may still arrive.
-        if isinstance(error, ApiError) and error.status != HTTPStatus.GATEWAY_TIMEOUT:
+        if isinstance(error, ApiError) and error.status in (*range(400, 500), HTTPStatus.INSUFFICIENT_STORAGE):
             with suppress(CallFSError):
                 self.target.client.change(old.path, mode=old.mode, if_match=old.etag)
                 return True

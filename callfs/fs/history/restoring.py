@@ -133,12 +133,28 @@ class Restoring:
 
     async def _restore_files(self, item: FoundItem, overwrite: bool) -> Restored:
         await self._check_readable(item)
-        async for entry in self._entries(item):
-            if not entry.inode.is_directory:
-                await self._apply(entry, None, overwrite)
-            elif entry.inode.mode & OTHERS_MAY_READ:
-                await namespace.create_directory(self._context, self._principal, entry.path, NO_PRECONDITIONS)
+        await self._restore_children(item, overwrite)
+        if await self._context.metadata.get(item.path) is None:
+            await namespace.create_directory(
+                self._context, self._principal, item.path, NO_PRECONDITIONS, mode=item.inode.mode
+            )
         return Restored(await stat(self._context, self._principal, item.path), item.retained.is_partial)
+
+    async def _restore_children(self, directory: FoundItem, overwrite: bool) -> None:
+        """Restore each entry of a directory, as a whole if that is possible."""
+        after = ""
+        while page := await self._context.metadata.list_children(directory.inode.id, after, _PAGE_SIZE):
+            for inode in page:
+                after = paths.name(inode.path)
+                entry = _readable(await self._reader.at_hidden_path(inode.path), directory.path)
+                entry = entry.at(paths.join(directory.path, after))
+                try:
+                    await self._apply(entry, None, overwrite and not inode.is_directory)
+                except Conflict as conflict:
+                    is_blocked = NEEDS_SINGLE_FILES in conflict.details or isinstance(conflict, FileAlreadyExists)
+                    if not (inode.is_directory and is_blocked):
+                        raise
+                    await self._restore_children(entry, overwrite)
 
     async def _copy(self, item: FoundItem, destination: str, overwrite: bool) -> Restored:
         await self._check_readable(item)

@@ -40,7 +40,7 @@ from callfs.fs.namespace import restore
 from callfs.metadata.buckets.versioning import VERSIONS, versioning_of
 from callfs.metadata.decisions.history.protection import check_not_versioned
 from callfs.metadata.decisions.namespace.restore import NEEDS_SINGLE_FILES
-from callfs.metadata.history.items import HISTORY_PATH, Kind
+from callfs.metadata.history.items import HISTORY_PATH, Kind, index_name
 from callfs.metadata.history.lineage import was_in_place
 from callfs.metadata.history.periods import NEVER, end_of_period, was_changed_since, was_in_history
 from callfs.metadata.history.policy import SECOND, firm_keep, own_history, rule_of
@@ -168,7 +168,7 @@ class Rollback:
         """Refuse a versioned bucket, unless the history has something from the time."""
         if versioning_of(chain) is not None and not await self._may_have_items():
             check_not_versioned(chain, _VERSIONED)
-        prefix = truncated(paths.subtree_start(self._path) if chain[-1].is_directory else self._path)
+        prefix = truncated(paths.subtree_start(self._path)) if chain[-1].is_directory else index_name(self._path)
         if await VERSIONS.read_page(self._context.metadata, prefix, limit=1):
             return ["the object versions of buckets with S3 versioning are not rolled back"]
         return []

@@ -213,11 +213,12 @@ def test_a_rollback_leaves_versioned_buckets_alone(start_s3):
 def test_enabling_versioning_leaves_earlier_history_restorable(start_s3):
     daemon = start_s3()
     s3, bucket = s3_client(daemon), new_bucket(s3_client(daemon))
-    keys = ["file", "tree/a/k", "shadowed/k", "merged/k", "merged/l"]
+    keys = ["file", "tree/a/k", "shadowed/k", "merged/k", "merged/l", "merged/private/d/k"]
     with api.Client(daemon.origin, daemon.keys["carol"]) as admin:
         admin.set_policy(f"/{bucket}", history={"keep": 86400, "firm": True})
         for key in keys:
             s3.put_object(Bucket=bucket, Key=key, Body=key.encode())
+        admin.change(f"/{bucket}/merged/private", mode=0o700)
         before = datetime.now(UTC)
         admin.write(f"/{bucket}/file", b"encrypted")
         for name in ("tree", "shadowed", "merged"):
@@ -228,6 +229,7 @@ def test_enabling_versioning_leaves_earlier_history_restorable(start_s3):
             s3.delete_object(Bucket=bucket, Key=key)
         [merged] = (each for each in admin.history(f"/{bucket}/merged/l"))
         admin.restore(f"/{bucket}/merged", merged.version)
+        assert admin.stat(f"/{bucket}/merged/private").is_private
         result = admin.rollback(f"/{bucket}", before)
         assert [step for step in result.steps if step.problem] == []
         assert [admin.read(f"/{bucket}/{key}").decode() for key in keys] == keys

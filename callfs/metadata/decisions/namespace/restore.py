@@ -40,7 +40,7 @@ from callfs.metadata.history.periods import first_since, with_inherited_gaps, wi
 from callfs.metadata.history.places import Place
 from callfs.metadata.history.policy import SECOND, rule_of
 from callfs.metadata.history.traces import Cause, add_trace
-from callfs.metadata.quotas import charged_to, writer_of
+from callfs.metadata.quotas import charged_to, charged_user, writer_of
 from callfs.metadata.storage.policy import policy_of
 from callfs.metadata.storage.topology import NO_TOPOLOGY, topology_of
 from callfs.metadata.system_attributes import INHERITED_STORAGE, LINEAGE, LOCKED, RETAINED, with_attribute
@@ -221,10 +221,13 @@ def _tracked(
     former = with_lineage(former, Lineage(Stay(since, since), document_id=command.inode_id))
     effects = add_trace(Cause.MOVED, command.at, former, replace(retained, kind=Kind.DELETED, file_id=former.id))
     file, stay = None if place.file is None else place.file[-1], Stay(command.at, command.at)
+    is_replacing = file is not None and lookup.inode is not None and lookup.inode.id == file.id
     if file is not None and not file.mode & OTHERS_MAY_READ:
-        # An earlier version has the readers of its private file, whose owner may have changed in a save.
-        inode = charged_to(replace(inode, mode=file.mode, owner=file.owner), writer_of(inode) or inode.owner)
-    if file is None or lookup.inode is None or lookup.inode.id != file.id:
+        if inode.mode & OTHERS_MAY_READ:  # it gets the readers of its file, whose owner may have changed in a save
+            inode = charged_to(replace(inode, mode=file.mode, owner=file.owner), charged_user(inode))
+        elif is_replacing and inode.owner != file.owner:
+            raise Conflict(f"{lookup.path} and this version are private to different users; give a destination")
+    if file is None or not is_replacing:
         return with_lineage(inode, Lineage(stay, document_id=command.inode_id, was_version=True)), effects
     inode = with_lineage(inode, Lineage(stay, None, lineage_of(file).paths, document_id(file), was_version=True))
     return inode, (*effects, *record_fate(document_id(file), replace(inode, path=lookup.path), lookup.ancestors))
