@@ -38,7 +38,7 @@ from callfs.telemetry.metrics import Metrics
 _log = Logger()
 T = TypeVar("T")
 
-_LINEAGE_INTERVAL_SECONDS = 86_400.0
+_LINEAGE_INTERVAL_SECONDS = 6 * 3600.0
 _LINK_PURGE_BATCH_SIZE = 1000
 _TREE_PURGE_BATCH_SIZE = 25
 """Number of inodes purged per command. This keeps the store's writer busy for less than 10 ms."""
@@ -96,7 +96,7 @@ class Janitor(Service):
         self._removed_trees = self._job(
             "removed_trees", self._purge_removed_trees, settings.garbage_interval_seconds
         )
-        expiry = Expiry(
+        self._expiry = Expiry(
             metadata,
             now,
             self._earliest,
@@ -105,8 +105,8 @@ class Janitor(Service):
             self._collect,
             lambda: self._history.should_stop(),
         )
-        self._history: PeriodicJob = self._job("history", expiry.run, settings.garbage_interval_seconds)
-        self._lineages: PeriodicJob = self._job("lineages", self._delete_unused_lineages, _LINEAGE_INTERVAL_SECONDS)
+        self._history: PeriodicJob = self._job("history", self._expire_history, settings.garbage_interval_seconds)
+        self._lineages_due_seconds = clock.seconds() + _LINEAGE_INTERVAL_SECONDS
         self._garbage = [self._garbage_job(name, backend) for name, backend in backends.items()]
         self._staging = [self._staging_job(name, backend) for name, backend in backends.items()]
         sweeps = [
@@ -124,7 +124,7 @@ class Janitor(Service):
         Service.startService(self)
         for job in (self._history, self._removed_trees, *self._garbage, *self._restores, self._statistics):
             job.start(immediately=True)
-        for job in (self._links, self._copies, self._write_locks, self._lineages, *self._staging, *self._sweeps):
+        for job in (self._links, self._copies, self._write_locks, *self._staging, *self._sweeps):
             job.start()
 
     @returns_deferred
@@ -134,7 +134,7 @@ class Janitor(Service):
             return
         Service.stopService(self)
         jobs = (self._removed_trees, *self._garbage, *self._restores, self._statistics, self._links)
-        jobs += (self._history, self._lineages, self._copies, self._write_locks, *self._staging, *self._sweeps)
+        jobs += (self._history, self._copies, self._write_locks, *self._staging, *self._sweeps)
         stopped = [job.stop() for job in jobs]
         for pending in list(self._cancellable):
             pending.cancel()
@@ -278,8 +278,11 @@ class Janitor(Service):
         if await remove_abandoned(self._metadata, self._now, self._earliest(), delay):
             self.kick()
 
-    async def _delete_unused_lineages(self) -> None:
-        await delete_unused_lineages(self._metadata, self._now, self._lineages.should_stop)
+    async def _expire_history(self) -> None:
+        await self._expiry.run()
+        if self._clock.seconds() >= self._lineages_due_seconds:
+            self._lineages_due_seconds = self._clock.seconds() + _LINEAGE_INTERVAL_SECONDS
+            await delete_unused_lineages(self._metadata, self._now, self._history.should_stop)
 
     async def _delete_expired_locks(self) -> None:
         await write_locks.delete_expired(self._metadata, self._earliest())
