@@ -246,6 +246,8 @@ limits:
   #max_link_expiry: 365d
   # The longest time that a policy may keep deleted entries, or that S3 object lock may retain a version
   #max_retention: 3653d
+  # Refuse a write if a user's quota would otherwise purge history of the last day
+  #protect_fresh_history: false
   # Failed authentication attempts per minute before requests get 429
   #auth_failures: 10
   # New connections beyond this limit get 503

@@ -52,7 +52,10 @@ def du(
         if no_history:
             usage = replace(usage, history=None)
         if as_json:
-            print_json(**{kind: name}, **asdict(usage))
+            fields = asdict(usage)
+            if usage.history is not None and not usage.history.s3_files:
+                del fields["history"]["s3_files"], fields["history"]["s3_bytes"]
+            print_json(**{kind: name}, **fields)
             return
         has_quota = usage.quota_bytes is not None or usage.quota_files is not None
         quota = f"  (quota: {quota_text(usage.quota_bytes, usage.quota_files)})" if has_quota else ""
