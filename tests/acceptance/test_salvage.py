@@ -10,6 +10,7 @@ import sqlite3
 import struct
 import sys
 from contextlib import closing
+from types import SimpleNamespace
 
 import pytest
 
@@ -17,8 +18,8 @@ from callfs import paths
 from callfs.cli.options import load_configuration
 from callfs.metadata.accounts import USERS
 from callfs.metadata.export_format import InodeRecord, LinkRecord, TableRecord, has_damaged_content
-from callfs.metadata.history.access import access_to_item, former_chain
-from callfs.metadata.history.items import retained_of
+from callfs.metadata.history.access import access_to_item
+from callfs.metadata.history.places import locate
 from callfs.metadata.history.policy import own_history
 from callfs.metadata.raft.state_files import current_state
 from callfs.metadata.sqlite import queries
@@ -87,11 +88,17 @@ class Snapshot:
                 is_key = each.key.startswith("key/")
                 if is_key or not USERS.decode([(each.key, each.value)])[0].value.is_disabled:
                     ways.add(each.key)
+        rows = sorted((each.key, each.value) for each in self.records if isinstance(each, TableRecord))
+        lookups = SimpleNamespace(
+            chain=self.chain,
+            inode={each.id: each for each in self.inodes.values()}.get,
+            records=lambda start, end, limit: [row for row in rows if start <= row[0] < end][:limit],
+        )
         for path, digest in self.files.items():
             chain = self.chain(path)
             for user in (Principal("alice"), Principal("bob"), Principal("dave", is_restricted=True)):
                 if paths.is_hidden(path):
-                    access = access_to_item(user, former_chain(self.chain(retained_of(chain[2]).path), chain[2:]))
+                    access = access_to_item(user, locate(lookups, chain[2:]))
                     may_read = access is not None and access.level >= Level.WRITE
                 else:
                     may_read = Access.along(user, chain).level_at(path) >= Level.READ

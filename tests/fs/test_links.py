@@ -214,17 +214,17 @@ class TestRedeem(LinkCase):
         assert await read_all(opened) == b"new"
 
     async def test_a_file_that_was_closed(self) -> None:
-        """Once its owner closes a file, or a folder above it, only links of those who may still read it work."""
+        """Once its owner closes a file, or a folder above it, only her own links work."""
         await self.put("/d/f", b"secret")
         links = {
             who: (await self.filesystem.links.issue(who, "/d/f", 60)).token for who in (ALICE, BOB, ADMIN, CAROL)
         }
         for closed, opened in (("/d/f", 0o644), ("/d", 0o755)):
             await self.change(closed, mode=0o600)
-            await self.refused(LinkNotFound, self.filesystem.links.find(links[BOB]))
-            await self.refused(LinkNotFound, self.filesystem.redeem_link(links[BOB]))
-            for who in (ALICE, ADMIN, CAROL):
-                assert (await self.filesystem.links.find(links[who])).inode.path == "/d/f"
+            for who in (BOB, ADMIN, CAROL):
+                await self.refused(LinkNotFound, self.filesystem.links.find(links[who]))
+                await self.refused(LinkNotFound, self.filesystem.redeem_link(links[who]))
+            assert (await self.filesystem.links.find(links[ALICE])).inode.path == "/d/f"
             await self.change(closed, mode=opened)
         assert await read_all(await self.filesystem.redeem_link(links[BOB])) == b"secret"
 
