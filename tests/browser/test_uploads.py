@@ -270,7 +270,7 @@ def test_private_folder_moved_before_its_uploads_start(page, alice, home, folder
     page.set_input_files("#pick-files", str(folder / "picture.png"))
     wait_for(page, lambda: held)
     button(page, "Pause").click()
-    with page.expect_response("**/v1/grants/**/holiday"):
+    with page.expect_response("**/v1/grants/**/holiday?*"):
         page.set_input_files("#pick-folder", str(folder))
     alice.patch(f"{home}/holiday", destination=f"{home}/moved")
     button(page, "Resume").click()
