@@ -128,9 +128,14 @@ def test_format_2(old_node, origin, kind):
     daemon = old_node(FORMAT_2, origin, kind).start()
     check_files(daemon, FORMAT_2)
     removed = bytes(range(256)) * 4
-    eventually(
-        lambda: all(blob.read_bytes() != removed for blob in daemon.blobs()), what="the removed tree's purge"
-    )
+
+    def has_removed_content(blob):
+        try:
+            return blob.read_bytes() == removed
+        except FileNotFoundError:  # the janitor has deleted it since it was listed
+            return False
+
+    eventually(lambda: not any(map(has_removed_content, daemon.blobs())), what="the removed tree's purge")
     check_attributes(daemon)
     check_locks(daemon)
     check_links(daemon)
