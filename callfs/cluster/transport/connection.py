@@ -125,7 +125,7 @@ class PeerConnection(TwistedProtocol):
 
     def dataReceived(self, data: bytes) -> None:
         """Split the data into frames, and process them."""
-        if self.peer is not None:
+        if self.peer is not None and self.dropped is None:
             self._idle_checks = 0
         try:
             for body in self._frames.feed(data):
@@ -139,9 +139,8 @@ class PeerConnection(TwistedProtocol):
 
     def drop(self, reason: Exception) -> None:
         """Abort the connection. Only the first reason is recorded."""
-        if self.dropped is None:
-            self.dropped = reason
-            self.transport.abortConnection()
+        self.dropped = self.dropped or reason
+        self.transport.abortConnection()
 
     def _handle_body(self, body: bytes) -> None:
         if self.peer is None:
@@ -158,11 +157,8 @@ class PeerConnection(TwistedProtocol):
         # Count checks instead of elapsed time, so that after this process stalls, buffered input is read first.
         self._idle_checks += 1
         if self._idle_checks > _CHECKS_PER_IDLE_TIMEOUT:
-            self.dropped = self.dropped or ConnectionDropped(
-                "idle" if self.peer is not None else "handshake_timeout"
-            )
-            self.transport.abortConnection()
-        elif self.peer is not None:
+            self.drop(ConnectionDropped("idle" if self.peer is not None else "handshake_timeout"))
+        elif self.peer is not None and self.dropped is None:
             self._send_keepalive()
 
     def _send(self, frame: Frame) -> None:
@@ -302,6 +298,13 @@ class IncomingConnection(PeerConnection):
         self._closed = True
         self._on_lost(self, self.dropped)
 
+    def close(self, reason: Exception) -> None:
+        """Ignore further input, and close once the output is sent. The idle timeout limits the wait."""
+        if self.dropped is None:
+            self.dropped = reason
+            self.transport.unregisterProducer()
+            self.transport.loseConnection()
+
     # IPushProducer, called by the transport
 
     def pauseProducing(self) -> None:
@@ -319,11 +322,8 @@ class IncomingConnection(PeerConnection):
         try:
             reply = self._handshake.received(body)
         except HandshakeRefused as error:
-            # If the peer does not read the refusal, the handshake timeout aborts the connection.
-            self.dropped = error
             self.transport.write(add_length_prefix(encode_refusal(error)))
-            self.transport.unregisterProducer()
-            self.transport.loseConnection()
+            self.close(error)
             return
         self.transport.write(add_length_prefix(reply))
         if self._handshake.peer is not None:

@@ -299,7 +299,7 @@ class PeerTransport:
         earlier = self._incoming.get(node_id)
         self._incoming[node_id] = connection
         if earlier is not None:
-            earlier.drop(ConnectionDropped("replaced"))
+            earlier.close(ConnectionDropped("replaced"))  # it may be a probe whose answer is still buffered
         self._receiver.on_incoming_connection(connection.peer)
 
     def _connection_lost(self, connection: IncomingConnection, reason: Exception | None) -> None:

@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 import pytest
-from twisted.internet.defer import Deferred, fail, succeed
+from twisted.internet.defer import Deferred, fail, gatherResults, succeed
 from twisted.internet.threads import deferToThread
 from twisted.trial.unittest import TestCase
 
@@ -493,6 +493,14 @@ class TLSTests(PeerCase):
         await b.knows(a)
         assert await a.transport.request("b", b"this", 5) == b"answer to this"
         assert await b.transport.request("a", b"that", 5) == b"answer to that"
+
+    async def test_a_connection_that_is_replaced_at_once_completes_its_handshake(self) -> None:
+        """A probe gets its answer, even if the same node authenticates another connection at the same moment."""
+        authority = self.authority()
+        for tls in (lambda _: None, authority.tls):
+            a, b = [await self.peer(name, tls=tls(name), idle_seconds=20) for name in "ab"]
+            probes = [a.transport.probe(b.address, "b", 20) for _ in range(8)]
+            assert await gatherResults(probes, consumeErrors=True) == [b.identity()] * 8
 
     async def test_a_peer_with_a_foreign_certificate_is_refused(self) -> None:
         """Another authority's certificate opens nothing, even with the secret."""
