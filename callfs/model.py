@@ -393,6 +393,10 @@ class Claim(msgspec.Struct, frozen=True):
     delivery: Delivery | msgspec.UnsetType = msgspec.UNSET
 
 
+Closed = tuple[tuple[str, str], ...]
+"""The inode IDs and owners of private entries."""
+
+
 class LinkTerms(msgspec.Struct, frozen=True, omit_defaults=True):
     """
     The terms of a link. The defaults describe a single-use file download.
@@ -406,8 +410,8 @@ class LinkTerms(msgspec.Struct, frozen=True, omit_defaults=True):
     :param resumable: the part of ``interrupted`` from responses that would have ended at the end of the file.
     :param issued_for: the inode ID in the token's signature, if the link has since passed to another file.
     :param key_id: the stored key that created the link. The link has the key's limits, and ends with it.
-    :param closed: the IDs of the target and its ancestors that were private when an administrator created the link.
-        It is ``None`` for other creators, and before format 4.
+    :param closed: the target and its ancestors that were private when an administrator created the link. It is
+        ``None`` for other creators, and for an older link until a background job has recorded it.
     """
 
     kind: LinkKind = LinkKind.FILE
@@ -421,7 +425,7 @@ class LinkTerms(msgspec.Struct, frozen=True, omit_defaults=True):
     resumable: int = 0
     issued_for: str | None = None
     key_id: str | None = None
-    closed: tuple[str, ...] | None = None
+    closed: Closed | None = None
 
     @property
     def needs_format_3(self) -> bool:

@@ -60,6 +60,7 @@ from callfs.jobs.feed_trimming import MAX_BYTES, MAX_ENTRIES, MAX_REDIS_BYTES, M
 from callfs.jobs.health.inspector import Inspector, StatusWatch
 from callfs.jobs.lifecycle import LifecycleJob
 from callfs.jobs.maintenance.janitor import Janitor
+from callfs.jobs.older_links import OlderLinksJob
 from callfs.jobs.purge.early_purge import EarlyPurge
 from callfs.jobs.purge.held_retention import guarded_apply
 from callfs.jobs.redundancy.monitor import Monitor
@@ -461,6 +462,7 @@ def build(
     jobs.add("the webhook dispatcher", dispatcher, stops_first=True)  # so that another node takes over at once
     jobs.add("the usage job", UsageJob(instance_id, store, wall_clock, reactor, metrics))
     jobs.add("the charge job", ChargeJob(storage))
+    jobs.add("the upgrade of older links", OlderLinksJob(storage, filesystem.links))
     jobs.add("the early purge", early_purge)
     if config.s3.listen_addr:
         jobs.add("the lifecycle job", LifecycleJob(filesystem.buckets, config.s3.lifecycle_day))

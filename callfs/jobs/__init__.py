@@ -15,6 +15,7 @@ Each job is a Twisted service that only the main process runs. :func:`callfs.dae
 - ``lifecycle``: applies the lifecycle rules of buckets
 - ``usage``: stores the usage totals
 - ``charges``: charges the files of moved trees to their movers
+- ``older_links``: upgrades the administrators' links from before format 4
 - ``webhooks``: delivers the change feed to webhooks
 - ``feed_trimming``: deletes the oldest entries of the change feed
 - ``health/``: assesses the cluster

@@ -30,6 +30,7 @@ from callfs.model import (
     NO_PRECONDITIONS,
     BlobRef,
     Claim,
+    Closed,
     Delivery,
     Inode,
     Link,
@@ -686,6 +687,18 @@ class RevokeLink(Command[None], frozen=True, kw_only=True, tag="revoke_link"):
     token_hash: bytes
 
     since = Feature.FORMAT_2
+
+    def locks(self) -> tuple[str, ...]:
+        return (_link(self.token_hash),)
+
+
+class RecordLinkPrivacy(Command[None], frozen=True, kw_only=True, tag="record_link_privacy"):
+    """Set ``closed`` in the terms of a link from before format 4. A missing or recorded link is left unchanged."""
+
+    token_hash: bytes
+    closed: Closed
+
+    since = Feature.FORMAT_4
 
     def locks(self) -> tuple[str, ...]:
         return (_link(self.token_hash),)

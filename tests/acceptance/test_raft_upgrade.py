@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import json
+import sqlite3
 import sys
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from itertools import count
 from pathlib import Path
 from threading import Event, Thread
@@ -211,3 +212,31 @@ def test_locks_and_drain_marks(tmp_path: Path, request: pytest.FixtureRequest) -
             assert client.put(path, b"x").status == 200
         assert internal(nodes[1], "nodes/undrain", instance_id="node-3") == {"was_draining": True}
         assert [path for path in written if client.content(path) != path.encode()] == []
+
+
+def test_an_older_administrators_link_ends_with_a_private_ancestor(tmp_path, request):
+    def make(folder, settings, nodes):
+        cluster = RaftCluster(folder, settings, nodes)
+        cluster.nodes[0].launcher = (*OLDER[:-1], "6")
+        return cluster
+
+    def is_recorded():
+        (path,) = cluster.raft_folder(node).glob("state/*.sqlite3")
+        with closing(sqlite3.connect(path)) as database:
+            return '"closed"' in database.execute("SELECT terms FROM links").fetchone()[0]
+
+    with running_raft_cluster(tmp_path, settings=SETTINGS, make=make) as cluster:
+        node = cluster.nodes[0]
+        shown_on_failure(request, node)
+        alice = cluster.nodes[1].client()
+        alice.stored("/photos/trip", b"photo")
+        target = f"/download/{node.client('carol').link('/photos/trip').json()['token']}"
+        assert node.client().request("HEAD", target).status == 200
+        assert not is_recorded()
+        assert node.terminate() == 0
+        node.launcher = SERVER
+        node.start()
+        eventually(is_recorded, within_seconds=40, what="the upgrade of the link")
+        assert alice.request("HEAD", target).status == 200
+        assert alice.patch("/photos", mode="0700").status == 200
+        assert alice.request("HEAD", target).status == 404

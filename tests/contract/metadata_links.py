@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from callfs.errors import LinkExpired, LinkNotFound, LinkUsed, NotADirectory, ResourceLocked
-from callfs.metadata.commands import ClaimLink, RevokeLink, SettleClaim
+from callfs.metadata.commands import ClaimLink, RecordLinkPrivacy, RevokeLink, SettleClaim
 from callfs.metadata.export_format import LinkRecord, Record
 from callfs.metadata.interfaces import ANY_CREATOR
 from callfs.model import MAX_LINK_CLAIMS, Claim, Link, LinkKind, LinkTerms, Principal
@@ -133,6 +133,15 @@ class LinkTermsContract(StoreTests):
             await self.apply(RevokeLink(at=self.make.tick(), principal=principal, token_hash=link.token_hash))
             assert await self.store.get_link(link.token_hash) is None
             await self.refused(self.claim(link, "a"), LinkNotFound)
+
+    async def test_privacy_is_recorded_once(self) -> None:
+        """A second node's later finding must not replace the first, and a revoked link must not come back."""
+        link = await self.link()
+        for closed in ((("1" * 32, "bob"),), ()):
+            await self.apply(RecordLinkPrivacy(at=self.make.tick(), token_hash=link.token_hash, closed=closed))
+        assert await self.store.get_link(link.token_hash) == link.with_terms(LinkTerms(closed=(("1" * 32, "bob"),)))
+        await self.apply(RecordLinkPrivacy(at=self.make.tick(), token_hash=bytes(32), closed=()))
+        assert await self.store.get_link(bytes(32)) is None
 
     async def test_a_users_links(self) -> None:
         """In pages, by their expiry; never another's."""

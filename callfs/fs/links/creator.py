@@ -19,6 +19,7 @@ from callfs.model import (
     ROOT_USER,
     SHORT_LINK_SECONDS,
     UNLIMITED_USES,
+    Closed,
     Inode,
     Level,
     Link,
@@ -46,9 +47,9 @@ def is_foreign_private(creator: Principal, inode: Inode) -> bool:
     return not inode.mode & OTHERS_MAY_READ and inode.owner != creator.user
 
 
-async def closed_along(context: FileContext, target: Inode) -> tuple[str, ...]:
-    """Return the IDs of the private entries among an inode and its ancestors."""
-    return tuple(each.id for each in await _chain_to(context, target) if not each.mode & OTHERS_MAY_READ)
+async def closed_along(context: FileContext, target: Inode) -> Closed:
+    """Return the private entries among an inode and its ancestors."""
+    return _closed_in(await _chain_to(context, target))
 
 
 async def has_become_private(context: FileContext, creator: Principal, link: Link, target: Inode) -> bool:
@@ -62,9 +63,28 @@ async def has_become_private(context: FileContext, creator: Principal, link: Lin
     chain, closed = await _chain_to(context, target), link.terms.closed
     if closed is None:
         return _seems_newly_private(creator, chain, link.created_at)
-    if link.terms.issued_for in closed:
-        closed += (target.id,)  # an editor has replaced the private file
-    return any(is_foreign_private(creator, each) and each.id not in closed for each in chain)
+    # An editor may have replaced the private file.
+    closed += tuple((target.id, owner) for inode_id, owner in closed if inode_id == link.terms.issued_for)
+    return any(is_foreign_private(creator, each) and (each.id, each.owner) not in closed for each in chain)
+
+
+async def closed_for_older_link(context: FileContext, link: Link) -> Closed | None:
+    """
+    Return the value of ``closed`` that gives an older link the access that it has now, and no more.
+
+    :return: ``None`` if the target is not in the tree.
+    """
+    target = await context.metadata.get_by_id(link.inode_id)
+    if target is None or not is_reachable(target.path):
+        return None
+    chain = await _chain_to(context, target)
+    if _seems_newly_private(Principal(link.created_by), chain, link.created_at):
+        return ()
+    return _closed_in((*chain[:-1], replace(target, id=link.terms.issued_for or target.id)))
+
+
+def _closed_in(chain: Sequence[Inode]) -> Closed:
+    return tuple((each.id, each.owner) for each in chain if not each.mode & OTHERS_MAY_READ)
 
 
 def _seems_newly_private(creator: Principal, chain: Sequence[Inode], since: int) -> bool:
@@ -93,9 +113,12 @@ async def _chain_to(context: FileContext, target: Inode) -> Sequence[Inode]:
 async def creator_of(context: FileContext, link: Link) -> Principal | None:
     """Return the creator's current principal, or ``None`` if their account or key has ended."""
     creator = await context.users.resolve(link.created_by, link.terms.key_id)
-    # Older versions did not always record that root is an administrator.
-    was_admin = link.terms.as_admin or link.created_by == ROOT_USER
-    return creator if creator is None or was_admin else without_admin(creator)
+    return creator if creator is None or is_by_admin(link) else without_admin(creator)
+
+
+def is_by_admin(link: Link) -> bool:
+    """Return whether a link was created with administrator permissions."""
+    return link.terms.as_admin or link.created_by == ROOT_USER  # older versions did not always record it for root
 
 
 async def as_seen_by(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import suppress
 
 import msgspec
@@ -13,11 +13,11 @@ from callfs import paths
 from callfs.errors import CallFSError, Conflict, LinkNotFound, LinkUsed, PermissionDenied, ServiceUnavailable
 from callfs.fs.context import FileContext
 from callfs.fs.links import browsing, links, passwords
-from callfs.fs.links.creator import as_seen_by, is_lasting
+from callfs.fs.links.creator import as_seen_by, closed_for_older_link, is_by_admin, is_lasting
 from callfs.fs.links.tokens import LinkTokens
 from callfs.fs.links.use import LinkUse
 from callfs.fs.types import FoundLink, IssuedLink, OpenFile
-from callfs.metadata.commands import RevokeLink
+from callfs.metadata.commands import RecordLinkPrivacy, RevokeLink
 from callfs.metadata.decisions.link_uses import is_overbooked
 from callfs.metadata.features import Feature, require
 from callfs.metadata.history.items import original_path
@@ -271,6 +271,24 @@ class SharedLinks:
             if len(page) < PAGE_SIZE:
                 return
             after = page[-1].expires_at, page[-1].token_hash
+
+    async def record_privacy(self, should_stop: Callable[[], bool]) -> bool:
+        """
+        Record what is private along the administrators' links from before format 4, as a new link does.
+
+        :return: whether all links were checked. None are while the cluster includes nodes of an older version.
+        """
+        context = self._context
+        if not context.metadata.supports(Feature.FORMAT_4):
+            return False
+        async for link in self._stored(ANY_CREATOR):
+            if should_stop():
+                return False
+            is_older = link.terms.closed is None and link.used_at is None and is_by_admin(link)
+            if is_older and (closed := await closed_for_older_link(context, link)) is not None:
+                command = RecordLinkPrivacy(at=context.now(), token_hash=link.token_hash, closed=closed)
+                await context.metadata.apply(command)
+        return True
 
     async def revoke_of(self, user: str) -> None:
         """Revoke every link of a user."""

@@ -16,7 +16,7 @@ from callfs.errors import (
     PermissionDenied,
     ResourceLocked,
 )
-from callfs.metadata.commands import ClaimLink, ConsumeLink, IssueLink, RevokeLink, SettleClaim
+from callfs.metadata.commands import ClaimLink, ConsumeLink, IssueLink, RecordLinkPrivacy, RevokeLink, SettleClaim
 from callfs.metadata.decisions.effects import AddLink, ChangeLink, Decision, RemoveLink, UseLink
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.link_uses import count_bytes, count_use, is_overbooked
@@ -112,6 +112,15 @@ def settle_claim(command: SettleClaim, facts: Facts) -> Decision:
     if command.delivery is not None:
         return _update_link(count_bytes(link, command.delivery, command.used, command.at))
     return _update_link(count_use(link, command.at) if command.used and link.used_at is None else link)
+
+
+def record_link_privacy(command: RecordLinkPrivacy, facts: Facts) -> Decision:
+    """Decide :class:`RecordLinkPrivacy`."""
+    link = facts.link(command.token_hash)
+    if link is None or link.terms.closed is not None:
+        return Decision(None)
+    terms = msgspec.structs.replace(link.terms, closed=command.closed)
+    return Decision(None, (ChangeLink(link.with_terms(terms)),))
 
 
 def _update_link(link: Link) -> Decision:

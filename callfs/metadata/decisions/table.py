@@ -42,6 +42,7 @@ from callfs.metadata.commands import (
     PurgeLinks,
     PutFile,
     QueueRepair,
+    RecordLinkPrivacy,
     RefreshLock,
     RegisterInstance,
     Relocate,
@@ -65,7 +66,14 @@ from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.history.purge import postpone_expiry, purge
 from callfs.metadata.decisions.imports import begin_import, finish_import, import_records
 from callfs.metadata.decisions.instances import forget_instance, mark_draining, register_instance
-from callfs.metadata.decisions.links import claim_link, consume_link, issue_link, revoke_link, settle_claim
+from callfs.metadata.decisions.links import (
+    claim_link,
+    consume_link,
+    issue_link,
+    record_link_privacy,
+    revoke_link,
+    settle_claim,
+)
 from callfs.metadata.decisions.namespace.create import create_directory, create_file, put_file
 from callfs.metadata.decisions.namespace.grants import SetAccess, set_access, unindex
 from callfs.metadata.decisions.namespace.policies import set_directory
@@ -128,6 +136,7 @@ _UNINDEXED: Mapping[type[Command[Any]], Callable[[Any, Facts], Decision]] = Mapp
         ClaimLink: claim_link,
         SettleClaim: settle_claim,
         RevokeLink: revoke_link,
+        RecordLinkPrivacy: record_link_privacy,
         RegisterInstance: register_instance,
         ForgetInstance: forget_instance,
         MarkDraining: mark_draining,

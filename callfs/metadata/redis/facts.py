@@ -18,6 +18,7 @@ from callfs.metadata.commands import (
     Purge,
     PutFile,
     QueueRepair,
+    RecordLinkPrivacy,
     RegisterInstance,
     Relocate,
     RevokeLink,
@@ -195,7 +196,7 @@ def initial_queries(command: Command[object]) -> tuple[FactQuery, ...]:
             return ("inode", packed_id(command.inode_id)), ("replication", command.blob_id)
         case ForgetInstance():
             return (usage_query(command.instance_id),)
-        case ConsumeLink() | ClaimLink() | SettleClaim() | RevokeLink():
+        case ConsumeLink() | ClaimLink() | SettleClaim() | RevokeLink() | RecordLinkPrivacy():
             return (("link", command.token_hash),)
         case RegisterInstance():
             return ("import",), ("instance", command.instance_id), ("chain", paths.ROOT)

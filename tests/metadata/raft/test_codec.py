@@ -46,7 +46,7 @@ from callfs.model import (
 )
 from tests.support.commands import Commands
 
-WIRE_FORMAT = "7ee0242fa11f7af44b3e643052908a3ef9e7bc2379c6db699f997a54cd304499"
+WIRE_FORMAT = "ce8eb8e1d80fb623c9ddd36e006a332000aeb4330107c81f33180de8e47e0ba4"
 """
 Of all kinds and their fields. When it changes, commands in the logs of older nodes mean something else, or can't be
 read. A new command declares ``since``. A new field is omitted while it is unused, and is otherwise reported by

@@ -429,20 +429,43 @@ class TestCreatorPermissions(TransferCase):
         assert (await self.store.list_links(ADMIN.user))[0].inode_id != old.id
         assert (await self.fetch(token)).status == 200
 
+    async def test_a_link_ends_when_its_file_is_private_to_somebody_else(self):
+        await self.patch("/d/a <b>.txt", {"mode": "0600"})
+        token = await self.token(principal=ADMIN)
+        assert (await self.send("HEAD", f"/download/{token}")).status == 200
+        assert (await self.patch("/d/a <b>.txt", {"owner": "bob"}, principal=ADMIN)).status == 200
+        assert (await self.fetch(token)).status == 404
+
+    async def older_links(self, *paths):
+        """Return administrators' links that do not record what was private."""
+        with mock.patch("callfs.fs.links.links.closed_along", mock.AsyncMock(return_value=None)):
+            tokens = [await self.token(path, ADMIN) for path in paths]
+        await self.advance(1)
+        return tokens
+
+    async def statuses(self, tokens):
+        await self.advance(10)  # refills the rate limit
+        return [(await self.send("HEAD", f"/download/{token}")).status for token in tokens]
+
     async def test_older_links_of_administrators(self):
-        """They do not record what was private, and must survive unrelated writes."""
+        """They must survive unrelated writes, and their upgrade changes nothing."""
         await self.make_secret()
         await self.upload("/d/closed")
         await self.send("PUT", "/v1/files/open/moved", b"x", principal=BOB)
-        tokens = []
-        with mock.patch("callfs.fs.links.links.closed_along", mock.AsyncMock(return_value=None)):
-            for path in ("/secret/plans", "/d/closed", "/open/moved"):
-                tokens.append(await self.token(path, ADMIN))
-        await self.advance(1)
+        tokens = await self.older_links("/secret/plans", "/d/closed", "/open/moved")
         await self.send("PUT", "/v1/files/secret/later/other", b"x", principal=BOB)
         await self.patch("/d/closed", {"mode": "0600"})
         await self.filesystem.session(BOB).move(MoveRequest(source="/open/moved", destination="/secret/later/f"))
-        assert [(await self.fetch(token)).status for token in tokens] == [200, 404, 404]
+        assert await self.statuses(tokens) == [200, 404, 404]
+        assert await self.filesystem.links.record_privacy(lambda: False)
+        assert await self.statuses(tokens) == [200, 404, 404]
+
+    async def test_an_upgraded_link_ends_when_an_ancestor_is_made_private(self):
+        tokens = await self.older_links("/d/a <b>.txt")
+        await self.filesystem.links.record_privacy(lambda: False)
+        assert await self.statuses(tokens) == [200]
+        await self.patch("/d", {"mode": "0700"})
+        assert await self.statuses(tokens) == [404]
 
     async def test_upload_links_never_have_administrator_permissions(self):
         await self.make_secret()
