@@ -33,7 +33,15 @@ from callfs.errors import (
 from callfs.fs.access import access_to
 from callfs.fs.context import FileContext
 from callfs.fs.history.renames import Renames
-from callfs.fs.history.timeline import NO_VERSION, Timeline, check_stays_private, read_timeline, target_of
+from callfs.fs.history.timeline import (
+    NO_VERSION,
+    UNKNOWN_CHANGES,
+    Timeline,
+    check_stays_private,
+    may_lack_traces,
+    read_timeline,
+    target_of,
+)
 from callfs.fs.history_items import FoundItem, ItemReader, Position
 from callfs.fs.listing import list_page
 from callfs.fs.namespace import restore
@@ -140,6 +148,8 @@ class Rollback:
             raise access.refusal(Level.WRITE, path, f"{path} belongs to another user")
         elif access.level < Level.WRITE:
             warnings.append(f"you have no write permission for {path}, so only your own entries are rolled back")
+        if await may_lack_traces(self._reader, access.chain, path, self._to):
+            warnings.append(f"{path}: {UNKNOWN_CHANGES}")
         warnings += await self._check_versioning(access.chain)
         rule, began = rule_of(access.chain, now), await self._context.metadata.get(HISTORY_PATH)
         if began is None or not rule.keep:
@@ -255,7 +265,9 @@ class Rollback:
 
     async def _visit_loss(self, trace: Trace, entry: FoundItem) -> None:
         path = target_of(entry, self._to)
-        if paths.name(entry.retained.path) == NO_NAME:
+        if trace.cause is Cause.MERGED:
+            self._report_once(Step(paths.parent(path), True, None, UNKNOWN_CHANGES))
+        elif paths.name(entry.retained.path) == NO_NAME:
             problem = _ERASED if trace.cause is Cause.ERASED else _PURGED_INSIDE
             self._report_once(Step(paths.parent(path), True, None, problem))
         elif not was_changed_since(entry.inode, self._to) or (await self._timeline(path)).in_place() is None:

@@ -6,9 +6,11 @@ from collections.abc import Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
 
+from callfs import paths
 from callfs.errors import Conflict
 from callfs.fs.history_items import FoundItem, ItemReader
 from callfs.metadata.decisions.namespace.restore import lost_private_ancestor
+from callfs.metadata.history.items import MAX_ANCESTORS
 from callfs.metadata.history.lineage import document_id, lineage_of, was_in_place
 from callfs.metadata.history.periods import (
     NEVER,
@@ -17,10 +19,12 @@ from callfs.metadata.history.periods import (
     was_in_history,
     with_inherited_gaps,
 )
+from callfs.metadata.history.traces import SUMMARY_NAME, Cause
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import Inode
 
 NO_VERSION = "it was changed later, and no version from that time is available"
+UNKNOWN_CHANGES = "records of moves or deletions since that time were dropped to save space; entries may be missing"
 
 
 @dataclass(frozen=True)
@@ -95,6 +99,21 @@ def check_stays_private(item: FoundItem, live: Sequence[Inode]) -> None:
     left = [each for each in item.place.origin or () if each.id not in ids]
     if lost_private_ancestor((*slot, *left), live) is not None:
         raise Conflict("it was in a private directory that no longer contains this path; restore it by hand")
+
+
+async def may_lack_traces(reader: ItemReader, chain: Sequence[Inode], path: str, at: int) -> bool:
+    """
+    Return whether a summary above a path may stand for the traces of what the path had at a time.
+
+    :param chain: the existing inodes along the path.
+    """
+    for depth, parent in enumerate(paths.ancestors(path), 1):
+        # Traces are merged into the deepest directory that they record and that still exists.
+        if depth > min(len(chain) - 1, MAX_ANCESTORS) or not was_in_place(chain[depth], at):
+            summaries = reader.traces(paths.join(parent, SUMMARY_NAME), False, "", at, True, Cause.MERGED)
+            if any([found[1].inode.created_at <= at async for _, found in summaries if found]):
+                return True
+    return False
 
 
 async def read_timeline(

@@ -27,6 +27,7 @@ from callfs.jobs.purge.pacing import Interrupted, Pacer
 from callfs.jobs.purge.quota_purge import QuotaPurge
 from callfs.jobs.purge.space_requests import MAX_WAIT_FRACTION, Resource, SpaceRequest, Verdict
 from callfs.jobs.purge.store_purge import StorePurge, StoreTools
+from callfs.jobs.purge.trace_purge import TracePurge
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.failure_log import log_failed
 from callfs.runtime.periodic_job import PeriodicJob, PeriodicService
@@ -70,7 +71,8 @@ class EarlyPurge(PeriodicService):
         self._pacer = Pacer(context.clock, self.job.should_stop)
         self._collector = Collector(context, self._pacer)
         self._disk = None if disk is None else DiskPurge(context, disk, self._pacer, self._collector)
-        self._store = StorePurge(context, store, self._disk, self._pacer, self._collector)
+        self._traces = TracePurge(context, self._pacer)
+        self._store = StorePurge(context, store, self._disk, self._traces, self._pacer, self._collector)
         self._quotas = QuotaPurge(context, users, self.job.should_stop)
 
     @property
@@ -118,6 +120,7 @@ class EarlyPurge(PeriodicService):
         await self._quotas.run()
         if self._disk is not None:
             await self._in_background(self._disk.count)
+        await self._in_background(self._traces.keep_limit)
 
     async def _keep_margins(self) -> None:
         await self._release_caches(False)

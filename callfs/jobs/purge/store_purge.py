@@ -1,4 +1,4 @@
-"""Purges ordinary history, and trims the change feed, while the metadata store is short of space."""
+"""Trims the change feed, merges traces and purges ordinary history while the metadata store is short of space."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ from callfs.jobs.purge.disk_purge import DiskPurge
 from callfs.jobs.purge.pacing import Pacer
 from callfs.jobs.purge.purge_pause import PurgePause
 from callfs.jobs.purge.space_requests import SpaceRequest, Verdict
+from callfs.jobs.purge.trace_purge import TracePurge
 from callfs.model import INLINE, Inode
 from callfs.storage.context import StorageContext
 
@@ -91,11 +92,18 @@ class StorePurge:
     """
 
     def __init__(
-        self, context: StorageContext, tools: StoreTools, disk: DiskPurge | None, pacer: Pacer, collector: Collector
+        self,
+        context: StorageContext,
+        tools: StoreTools,
+        disk: DiskPurge | None,
+        traces: TracePurge,
+        pacer: Pacer,
+        collector: Collector,
     ) -> None:
         self._context = context
         self._tools = tools
         self._disk = disk
+        self._traces = traces
         self._pacer = pacer
         self._collector = collector
         self._inline = Candidates(context, "metadata", _inline_weight)
@@ -124,7 +132,7 @@ class StorePurge:
         freed_before = self._freed_seconds
         if not space.has_log and await missing() > 0:
             await self._trim_feed(_KEPT_FEED_ENTRIES)
-            if not await self._purge(self._any, missing):
+            if await self._merge_traces(missing) > 0 and not await self._purge(self._any, missing):
                 await self._trim_feed(_MIN_FEED_ENTRIES)
         # Even less than the target may be enough for this command.
         if await missing() > 0 and self._freed_seconds == freed_before:
@@ -140,6 +148,8 @@ class StorePurge:
         if (lacking := await self._collector.collect(missing)) <= 0:
             return True
         self._inline.refresh()
+        if (lacking := await self._merge_if_enough(self._inline, missing, lacking)) <= 0:
+            return True
         return await self._inline.suffice(lacking) and await self._purge(self._inline, missing)
 
     async def keep_margin(self, disk_verdict: Verdict) -> None:
@@ -169,10 +179,27 @@ class StorePurge:
         candidates.refresh()
         while not await self._pacer.step(candidates.count):
             pass
-        if await candidates.suffice(_SAFETY_FACTOR * lacking):
+        lacking = await self._merge_if_enough(candidates, missing, lacking, _SAFETY_FACTOR)
+        if lacking > 0 and await candidates.suffice(_SAFETY_FACTOR * lacking):
             if candidates is self._any:
                 await self._trim_feed(_KEPT_FEED_ENTRIES)
             await self._purge(candidates, missing)
+
+    async def _merge_if_enough(
+        self, candidates: Candidates, missing: Missing, lacking: int, factor: int = 1
+    ) -> int:
+        """Merge traces if they and the candidates suffice, and return how many bytes are still missing."""
+        if (spare := await self._traces.spare_bytes()) and await candidates.suffice(factor * (lacking - spare)):
+            return await self._merge_traces(missing)
+        return lacking
+
+    async def _merge_traces(self, missing: Missing) -> int:
+        """Merge traces while bytes are missing, and return how many still are."""
+        if await self._collector.collect(missing) > 0 and await self._traces.spare_bytes():
+            while await missing() > 0 and (gain := await self._traces.halve()) is not None:
+                if gain:
+                    self._freed_seconds = self._context.clock.seconds()
+        return await missing()
 
     async def _purge(self, candidates: Candidates, missing: Missing) -> bool:
         """Purge while bytes are missing, and return whether the candidates sufficed."""
@@ -188,7 +215,7 @@ class StorePurge:
         if refused_seconds < self._freed_seconds:
             return Verdict.GRANTED  # by the purge for another write
         self._any.refresh()
-        if not await self._any.suffice(1):
+        if not await self._traces.spare_bytes() and not await self._any.suffice(1):
             return Verdict.REFUSED
         if await self._pause.check():
             return Verdict.LATER
@@ -202,7 +229,11 @@ class StorePurge:
         await self._trim_feed(_KEPT_FEED_ENTRIES)
         while await step(self._collector.collect_some):
             pass
-        purged = await step(partial(self._any.purge, wanted)) or 0
+        purged = 0
+        while purged < wanted and (gain := await self._traces.halve()) is not None:
+            purged += gain
+        if not purged:
+            purged += await step(partial(self._any.purge, wanted)) or 0
         with suppress(InsufficientStorage):  # a part may be enough
             while purged < wanted and (weight := await step(partial(self._any.purge, wanted - purged))) is not None:
                 purged += weight

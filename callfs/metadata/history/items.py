@@ -28,6 +28,8 @@ HIDDEN_DIRECTORIES = {FIRM_PATH: FIRM_ID, HISTORY_PATH: HISTORY_ID}
 
 ITEM_DEPTH = 2
 """The depth of an item's hidden path, which is also its position in a chain of inodes."""
+MAX_ANCESTORS = 64
+"""The number of ancestors that an item records. A removal is accepted on a full disk, so it must add little."""
 
 BY_PATH = RecordKind("history", Inode)
 """The items as they were when retained, named by :func:`index_name`. Their blobs may have been relocated since."""

@@ -8,21 +8,25 @@ item would have. Its entry has the form of an item, so that it is found and judg
 from __future__ import annotations
 
 import enum
+from collections.abc import Sequence
 
 import msgspec
 from msgspec.structs import replace
 
 from callfs import paths
 from callfs.grants import ACCESS_ATTRIBUTE
-from callfs.metadata.history.items import HISTORY_PATH, Retained, index_name, retained_of, version_of
-from callfs.metadata.history.periods import with_explicit_periods
+from callfs.metadata.history.items import HISTORY_PATH, Kind, Retained, index_name, retained_of, version_of
+from callfs.metadata.history.lineage import stay_of
+from callfs.metadata.history.periods import first_since, with_explicit_periods
 from callfs.metadata.records import DropRecords, RecordKind, SetRecord, key_range
 from callfs.metadata.system_attributes import LINEAGE, RESTORED, RETAINED
-from callfs.model import HISTORY_ID, Inode
+from callfs.model import HISTORY_ID, ROOT_INODE, ROOT_INODE_ID, Inode
 
 _KEPT_ATTRIBUTES = (ACCESS_ATTRIBUTE, LINEAGE, RESTORED)
 NO_NAME = "?"
 """The name of an erased entry."""
+SUMMARY_NAME = "\U0010ffff"
+"""The name of a summary. It sorts last, so that a running scan finds either the merged traces or the summary."""
 
 
 class Cause(enum.Enum):
@@ -34,6 +38,8 @@ class Cause(enum.Enum):
     """The item was destroyed before it expired, although no user asked for that."""
     ERASED = "erased"
     """A user deleted the entry or its item permanently. The trace omits its name, which may be confidential."""
+    MERGED = "merged"
+    """The trace is the summary of others, which took too much space; see :mod:`callfs.jobs.purge.trace_purge`."""
 
 
 class Trace(msgspec.Struct, frozen=True, array_like=True):
@@ -80,6 +86,37 @@ def add_trace(
     records = _records(Trace(cause, at, entry, inode.size if size is None else size))
     # An inode can leave twice within one tick of the clock.
     return (*(DropRecords(*key_range(record.key)) for record in records), *records)
+
+
+def summarize(traces: Sequence[Trace], directory_id: str, new_id: str) -> Trace:
+    """Return a nameless trace in a common ancestor of some traces, whose one period covers all of theirs."""
+    entries, places = [each.entry for each in traces], []
+    for each in map(retained_of, entries):
+        depth = (ROOT_INODE_ID, *each.ancestor_ids).index(directory_id)
+        path = paths.join(tuple(paths.ancestors(each.path))[depth], SUMMARY_NAME)
+        closed = tuple(pair for pair in each.closed if pair[0] <= depth)
+        ids = each.ancestor_ids[:depth]
+        places.append(Retained(path, Kind.DELETED, each.at, each.user, each.expires_at, new_id, ids, closed))
+    retained = replace(
+        max(places, key=lambda each: each.path),  # the directory may have had several paths
+        at=max(each.at for each in places),
+        expires_at=max(each.expires_at for each in places),
+    )
+    entry = replace(
+        ROOT_INODE,
+        id=new_id,
+        path=paths.join(HISTORY_PATH, version_of(new_id, retained.at)),
+        parent_id=HISTORY_ID,
+        owner=entries[-1].owner,
+        created_at=min(min(each.created_at, stay_of(each).document_since, first_since(each)) for each in entries),
+        headers={RETAINED: retained.encode()},
+    )
+    return Trace(Cause.MERGED, max(each.at for each in traces), entry)
+
+
+def replace_traces(traces: Sequence[Trace], summary: Trace) -> tuple[DropRecords | SetRecord, ...]:
+    """Return the effects that replace some traces with their summary."""
+    return (*(DropRecords(*key_range(key)) for each in traces for key in trace_keys(each)), *_records(summary))
 
 
 def trace_keys(trace: Trace) -> list[str]:

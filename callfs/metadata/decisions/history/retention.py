@@ -28,6 +28,7 @@ from callfs.metadata.history.items import (
     FIRM_PATH,
     HIDDEN_DIRECTORIES,
     HISTORY_PATH,
+    MAX_ANCESTORS,
     Kind,
     Retained,
     index_item,
@@ -54,8 +55,6 @@ from callfs.metadata.system_attributes import (
 from callfs.model import FIRM_ID, HISTORY_ID, Inode
 from callfs.permissions import OTHERS_MAY_READ
 
-_MAX_ANCESTORS = 64
-"""The number of ancestors that an item records. A removal is accepted on a full disk, so it must add little."""
 _LISTED = (VERSION, ETAG, CHECKSUM)
 """The attributes that the record of a version repeats, so that a listing need not read the item."""
 
@@ -193,7 +192,7 @@ def _as_item(
 def retained_at(chain: Sequence[Inode], kind: Kind, at: int, user: str, expires_at: int) -> Retained:
     """Return the description of the last inode of a chain as it leaves its path."""
     inode, ancestors = chain[-1], chain[:-1]
-    ids = tuple([each.id for each in ancestors[1 : _MAX_ANCESTORS + 1]])
+    ids = tuple([each.id for each in ancestors[1 : MAX_ANCESTORS + 1]])
     return Retained(inode.path, kind, at, user, expires_at, inode.id, ids, _closed(ancestors))
 
 
@@ -212,7 +211,7 @@ def retained_inside(hidden: Sequence[Inode]) -> Retained:
         retained,
         path=retained.path + inode.path.removeprefix(hidden[0].path),
         file_id=inode.id,
-        ancestor_ids=(*retained.ancestor_ids, *(each.id for each in inner))[:_MAX_ANCESTORS],
+        ancestor_ids=(*retained.ancestor_ids, *(each.id for each in inner))[:MAX_ANCESTORS],
         closed=(*retained.closed, *closed),
         is_partial=False,
     )
@@ -224,7 +223,7 @@ def _closed(ancestors: Sequence[Inode]) -> tuple[tuple[int, str], ...]:
     for depth, each in enumerate(ancestors):
         if each.mode & OTHERS_MAY_READ or not depth:
             continue
-        if not any(other > _MAX_ANCESTORS and owner == each.owner for other, owner in found):
+        if not any(other > MAX_ANCESTORS and owner == each.owner for other, owner in found):
             found.append((depth, each.owner))
     return tuple(found)
 
