@@ -63,6 +63,12 @@ class IdentityCase(RollbackCase):
         items = await self.listed(principal, path, recursive=False)
         return [await self.old_content(item, principal) for item in items]
 
+    async def predicted_problems(self, path, to, renames=False):
+        """Return the problems of a rollback, which must be those of its dry run."""
+        plan, result = [await self.roll_back(path, to, ADMIN, dry_run, renames) for dry_run in (True, False)]
+        assert plan[1] == result[1]
+        return result[1]
+
     async def writes(self, path, *contents, **options):
         for content in contents:
             await self.put(path, content, **options)
@@ -219,8 +225,49 @@ class TestPrivacy(IdentityCase):
         to = await self.moment()
         await self.remove("/own/d/secret")
         await self.move("/own/d", "/team/d")
-        assert list((await self.roll_back("/team", to, ADMIN))[1]) == ["/team/d/secret"]
+        assert list(await self.predicted_problems("/team", to)) == ["/team/d/secret"]
         assert await self.state("/team") == {}
+
+    async def test_a_rollback_does_not_restore_into_the_open_successor_of_a_private_directory(self):
+        await self.share("/team/own")
+        await self.put("/team/own/secret", principal=ADMIN)
+        to = await self.moment()
+        await self.remove("/team/own")
+        await self.put("/team/own/new")
+        assert list(await self.predicted_problems("/team", to)) == ["/team/own/secret"]
+
+    async def test_a_dry_run_counts_on_the_private_directories_that_return(self):
+        for name in ("deleted", "left", "replaced"):
+            await self.share(f"/team/{name}")
+        for name in ("deleted/f", "deleted/g", "left/d/f", "left/d/g", "replaced/f", "other/h"):
+            await self.put(f"/team/{name}", principal=ADMIN)
+        to, before = await self.moment(), await self.state("/team")
+        for directory in ("deleted", "left/d"):
+            await self.remove(f"/team/{directory}/f")
+            await self.move(f"/team/{directory}/g", f"/team/g-from-{directory[:4]}")
+        for path in ("/team/deleted", "/team/replaced/f", "/team/replaced"):
+            await self.remove(path)
+        await self.move("/team/left/d", "/team/d")
+        await self.move("/team/other", "/team/replaced")
+        assert await self.predicted_problems("/team", to, renames=True) == {}
+        assert await self.state("/team") == before
+
+    async def test_a_rollback_does_not_move_back_what_was_deleted_in_a_directory_that_was_private_then(self):
+        await self.share("/team/drafts")
+        for path in ("/team/f", "/team/drafts/g"):
+            await self.put(path, b"old", principal=ADMIN)
+        to = await self.moment()
+        for path in ("/team/f", "/team/drafts/g"):
+            await self.move(path, "/team/drafts/new")
+            await self.put("/team/drafts/new", b"secret", principal=ADMIN)
+            await self.remove("/team/drafts/new")
+        await self.keep("/team", overwrites=False)
+        await self.chmod("/team/drafts", 0o755)
+        await self.grant("/team", "user:carl", Level.WRITE)
+        problems = (await self.roll_back("/team", to, ADMIN, renames=True))[1]
+        versions = [await self.old_content(each, CARL) for each in await self.listed(CARL)]
+        assert b"secret" not in (*versions, *(await self.state("/team")).values())
+        assert "private" in problems["/team/f"]
 
     async def test_a_rollback_does_not_move_a_file_into_the_open(self):
         for name in ("first", "second"):
@@ -229,7 +276,7 @@ class TestPrivacy(IdentityCase):
         to = await self.moment()
         await self.move("/team/first/f", "/team/second/f")
         await self.filesystem.session(ADMIN).remove("/team/first", permanent=True)
-        assert "private" in (await self.roll_back("/team", to, ADMIN, renames=True))[1]["/team/first/f"]
+        assert "private" in (await self.predicted_problems("/team", to, renames=True))["/team/first/f"]
         assert list(await self.state("/team")) == ["/team/second/f"]
 
     async def test_a_rollback_moves_only_unchanged_files_out_of_a_private_directory(self):
@@ -331,6 +378,18 @@ class TestPrivacy(IdentityCase):
         for path, principal in (("/team/d", CARL), ("/team/e", key)):
             problems = (await self.roll_back(path, to, principal))[1]
             assert problems == {path: "it was moved, and then destroyed or put where you have no access"}
+
+    async def test_a_directory_is_not_merged_outside_its_private_ancestor(self):
+        await self.share("/top")
+        await self.put("/top/d/secret", principal=ADMIN)
+        item = await self.remove("/top/d")
+        await self.filesystem.session(ADMIN).remove("/top", permanent=True)
+        await self.put("/top/d/f")
+        await self.remove("/top/d/f")
+        await self.remove("/top/d")
+        await self.history.restore(ALICE, "/top/d/f")
+        await self.refused(Conflict, self.history.restore(ADMIN, "/top/d", item.version))
+        assert list(await self.state("/top")) == ["/top/d/f"]
 
     async def test_a_merge_moves_nothing_that_the_user_could_not(self):
         for name, creator in (("d", ALICE), ("e", BOB)):

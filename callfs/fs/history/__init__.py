@@ -6,6 +6,7 @@ The history of deleted and overwritten content; see :mod:`callfs.metadata.histor
 - ``service``: lists, downloads, restores and purges items
 - ``cursors``: encrypts positions in the history
 - ``restoring``: the restores that take several commands
+- ``recreating``: recreates a deleted directory in a bucket with S3 versions
 - ``rollback``: returns a directory to an earlier time
 - ``timeline``: determines what a path had at that time
 - ``renames``: undoes or reports a move since that time

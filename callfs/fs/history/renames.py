@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import aclosing
 from itertools import count
 
@@ -30,6 +30,7 @@ class Renames:
 
     :param directory: the path that is rolled back.
     :param restore_parents: restores the deleted ancestors of a path.
+    :param planned_chain: returns the directories that a dry run expects above an entry at a path, if it can tell.
     """
 
     def __init__(
@@ -40,6 +41,7 @@ class Renames:
         directory: str,
         to: int,
         restore_parents: Callable[[str], Awaitable[None]],
+        planned_chain: Callable[[FoundItem, str], Awaitable[Sequence[Inode] | None]],
     ) -> None:
         self._context = context
         self._principal = principal
@@ -47,6 +49,7 @@ class Renames:
         self._directory = directory
         self._to = to
         self._restore_parents = restore_parents
+        self._planned_chain = planned_chain
 
     async def undo(self, departure: FoundItem, dry_run: bool) -> bool:
         """Put back an entry that has been moved within the directory, and return whether that was needed."""
@@ -63,6 +66,8 @@ class Renames:
         await self._check_reveals_nothing(departure, moved)
         if not dry_run:
             await self._put_back(departure, path)
+        elif (planned := await self._planned_chain(departure, path)) is not None:
+            check_stays_private(departure, planned)
         return True
 
     async def problem(self, departure: FoundItem, is_planned: bool, was_undoing: bool) -> str | None:
@@ -90,14 +95,17 @@ class Renames:
         """Refuse to take anything out of a private directory, except the very content that was outside it."""
         inode = moved if isinstance(moved, Inode) else moved.inode
         if inode.is_directory or inode.content_id != departure.inode.content_id:
-            chain = (
-                moved.place.chain
-                if isinstance(moved, FoundItem)
-                else await self._context.metadata.get_chain(moved.path)
-            )
-            former = {each.id for each in departure.place.slot}
-            if any(not each.mode & OTHERS_MAY_READ and each.id not in former for each in chain[1:-1]):
-                raise Conflict(f"{moved.path} is in a private directory, and may have new content; move it by hand")
+            if isinstance(moved, FoundItem):  # a directory that has been opened since still protects its history
+                ancestors = (*moved.place.chain[1:-1], *(moved.place.origin or ())[1:])
+            else:
+                ancestors = tuple(await self._context.metadata.get_chain(moved.path))[1:-1]
+            still_private = {
+                each.id for each in departure.place.slot if each.id and not each.mode & OTHERS_MAY_READ
+            }
+            if any(not each.mode & OTHERS_MAY_READ and each.id not in still_private for each in ancestors):
+                raise Conflict(
+                    f"{moved.path} is or was in a private directory, and may have new content; move it by hand"
+                )
 
     def _is_inside(self, path: str, moved: Inode | FoundItem) -> bool:
         return path == self._directory or paths.is_within(moved.path, self._directory)

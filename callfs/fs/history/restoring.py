@@ -4,28 +4,37 @@ Restores an item on request. That is usually one command, but three cases take s
 - A directory is merged with the stand-in that an earlier restore has created at its path.
 - A directory returns to a bucket with S3 versions file by file, so that each file becomes a version.
 - An item that the principal may not destroy is copied to a destination where they could destroy it.
+  The copy is always a new inode, because an existing one would keep its readers and links.
 """
 
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Sequence
-from contextlib import aclosing, closing
+from contextlib import aclosing, closing, suppress
 
 from callfs import paths
 from callfs.errors import CallFSError, Conflict, FileAlreadyExists, FileNotFound, PermissionDenied
 from callfs.fs import namespace
 from callfs.fs.context import FileContext
+from callfs.fs.history.recreating import check_recreatable, recreate
 from callfs.fs.history_items import FoundItem, ItemReader
 from callfs.fs.read import open_with_retry, stat
 from callfs.fs.types import MoveRequest
 from callfs.fs.write.pipeline import Write
 from callfs.fs.write.spec import ExpectedDigest, Source, WriteSpec
+from callfs.metadata.buckets.versioning import versioning_of
 from callfs.metadata.commands import Restored
-from callfs.metadata.decisions.namespace.restore import NEEDS_COPY, NEEDS_SINGLE_FILES, lost_private_ancestor
+from callfs.metadata.decisions.namespace.restore import (
+    NEEDS_COPY,
+    NEEDS_SINGLE_FILES,
+    check_private_ancestors,
+    lost_private_ancestor,
+)
 from callfs.metadata.history.lineage import lineage_of
+from callfs.metadata.history.policy import SECOND
 from callfs.metadata.interfaces import StoredFile
 from callfs.metadata.system_attributes import IMPLICIT, LINEAGE, of_content
-from callfs.model import DIRECTORY_MODE, NO_PRECONDITIONS, Inode, Level, Principal
+from callfs.model import DIRECTORY_MODE, NO_PRECONDITIONS, Inode, Level, Preconditions, Principal
 from callfs.permissions import OTHERS_MAY_READ, Access
 from callfs.storage.content.read import require_blob
 
@@ -49,7 +58,10 @@ class Restoring:
                 item = item.at(item.place.path)
                 live = await self._context.metadata.get_chain(item.path)
             if item.inode.is_directory and live[-1].path == item.path and _is_stand_in(live[-1]):
-                return await self._merge(item, live[-1])
+                check_private_ancestors(item.path, item.place, live)
+                if versioning_of(live) is None:
+                    return await self._merge(item, live[-1])
+                return await self._restore_files(item, overwrite)
         try:
             return await self._apply(item, destination, overwrite)
         except Conflict as conflict:
@@ -132,16 +144,28 @@ class Restoring:
             pass
 
     async def _restore_files(self, item: FoundItem, overwrite: bool) -> Restored:
-        await self._check_readable(item)
+        async for entry in self._entries(item):
+            await self._check_fits(entry, overwrite)
         await self._restore_children(item, overwrite)
-        if await self._context.metadata.get(item.path) is None:
-            await namespace.create_directory(
-                self._context, self._principal, item.path, NO_PRECONDITIONS, mode=item.inode.mode
-            )
         return Restored(await stat(self._context, self._principal, item.path), item.retained.is_partial)
+
+    async def _check_fits(self, entry: FoundItem, overwrite: bool) -> None:
+        """Refuse an entry at which the restore of its tree would stop halfway."""
+        access = Access.along(self._principal, await self._context.metadata.get_chain(entry.path))
+        if access.inode.path != entry.path:
+            fits = access.may_create(entry.path)
+        elif entry.inode.is_directory:
+            fits = access.inode.is_directory
+        else:
+            fits = overwrite and not access.inode.is_directory and access.may_delete()
+        if not fits:
+            raise _in_the_way(access.inode.path)
+        if entry.inode.is_directory:
+            await check_recreatable(self._context.metadata, self._principal, entry)
 
     async def _restore_children(self, directory: FoundItem, overwrite: bool) -> None:
         """Restore each entry of a directory, as a whole if that is possible."""
+        await recreate(self._context, self._principal, directory)
         after = ""
         while page := await self._context.metadata.list_children(directory.inode.id, after, _PAGE_SIZE):
             for inode in page:
@@ -158,35 +182,67 @@ class Restoring:
 
     async def _copy(self, item: FoundItem, destination: str, overwrite: bool) -> Restored:
         await self._check_readable(item)
-        top = None
+        live = await self._context.metadata.get_chain(destination)
+        if not overwrite or live[-1].path != destination:
+            top = await self._copy_entry(item, destination)
+        elif versioning_of(live) is None:
+            top = await self._replace(item, destination)
+        elif _mode_of_copy(item) & live[-1].mode & OTHERS_MAY_READ:  # nothing can be moved there
+            top = await self._copy_file(item, destination, None, overwrite=True)
+        else:
+            raise FileAlreadyExists(
+                f"{destination} would keep its readers, and it or this version is private; delete it first",
+                existing_path=destination,
+            )
+        copies = {item.inode.id: top.id}
         async for entry in self._entries(item):
-            path = destination + entry.path[len(item.path) :]
-            if entry.inode.is_directory:
-                written = await namespace.create_directory(
-                    self._context, self._principal, path, NO_PRECONDITIONS, mode=entry.inode.mode
-                )
-                top = top or written.inode
-            else:
-                copy = await self._copy_file(entry, path, overwrite)
-                top = top or copy
-        assert top is not None
+            if relative := entry.path[len(item.path) :]:
+                # If the parent were moved meanwhile, the write would otherwise recreate it as a public one.
+                copy = await self._copy_entry(entry, destination + relative, copies[entry.place.slot[-2].id])
+                if copy.is_directory:
+                    copies[entry.inode.id] = copy.id
         return Restored(top, item.retained.is_partial and top.is_directory)
 
-    async def _copy_file(self, file: FoundItem, path: str, overwrite: bool) -> Inode:
+    async def _replace(self, item: FoundItem, destination: str) -> Inode:
+        """Move the copy of a file, or of a directory without its entries, over an entry, which is retained."""
+        context, keep = self._context, max(1, (item.retained.expires_at - item.retained.at) // SECOND)
+        temporary = paths.join(paths.parent(destination), f"restoring-{context.new_inode_id()}")
+        await self._copy_entry(item, temporary)
+        request = MoveRequest(source=temporary, destination=destination, overwrite=True, min_keep=keep)
+        try:
+            return await namespace.move(context, self._principal, request)
+        except CallFSError:
+            with suppress(CallFSError):
+                await namespace.remove(
+                    context, self._principal, temporary, False, False, NO_PRECONDITIONS, is_scratch=True
+                )
+            raise
+
+    async def _copy_entry(self, entry: FoundItem, path: str, inside: str | None = None) -> Inode:
+        """Create the copy of a file or directory at a free path."""
+        if not entry.inode.is_directory:
+            return await self._copy_file(entry, path, inside)
+        is_new = Preconditions(if_none_match=("*",), inside=inside)
+        return (
+            await namespace.create_directory(self._context, self._principal, path, is_new, mode=entry.inode.mode)
+        ).inode
+
+    async def _copy_file(self, file: FoundItem, path: str, inside: str | None, overwrite: bool = False) -> Inode:
         async def find() -> StoredFile:
             if (found := await self._reader.at_hidden_path(file.hidden_path)) is None:
                 raise FileNotFound(f"this version of {file.path} has left the history")
             return StoredFile(found.inode)
 
         opened = await open_with_retry(self._context, find)
-        inode, current = opened.inode, (file.place.file or file.place.slot)[-1]
+        inode = opened.inode
         spec = WriteSpec(
             create_only=not overwrite,
+            preconditions=Preconditions(inside=inside),
             size=inode.size,
             digests=(ExpectedDigest("sha256", require_blob(inode).sha256),),
             content_type=inode.content_type,
             headers=of_content(inode.headers),
-            mode=inode.mode if current.mode & OTHERS_MAY_READ else current.mode,
+            mode=_mode_of_copy(file),
             mtime=inode.mtime,
         )
         with closing(opened.reader):
@@ -194,6 +250,12 @@ class Restoring:
                 return (
                     await Write(self._context, self._principal, path, spec).store(Source(body, inode.size))
                 ).inode
+
+
+def _mode_of_copy(file: FoundItem) -> int:
+    """Return the mode of a version, or that of its file if the file is private."""
+    current = (file.place.file or file.place.slot)[-1]
+    return file.inode.mode if current.mode & OTHERS_MAY_READ else current.mode
 
 
 def _is_stand_in(directory: Inode) -> bool:

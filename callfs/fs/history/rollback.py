@@ -32,6 +32,7 @@ from callfs.errors import (
 )
 from callfs.fs.access import access_to
 from callfs.fs.context import FileContext
+from callfs.fs.history.recreating import check_recreatable, has_versions_below, recreate
 from callfs.fs.history.renames import Renames
 from callfs.fs.history.timeline import (
     NO_VERSION,
@@ -47,7 +48,7 @@ from callfs.fs.listing import list_page
 from callfs.fs.namespace import restore
 from callfs.metadata.buckets.versioning import VERSIONS, versioning_of
 from callfs.metadata.decisions.history.protection import check_not_versioned
-from callfs.metadata.decisions.namespace.restore import NEEDS_SINGLE_FILES
+from callfs.metadata.decisions.namespace.restore import NEEDS_SINGLE_FILES, check_private_ancestors
 from callfs.metadata.history.items import HISTORY_PATH, Kind, index_name
 from callfs.metadata.history.lineage import was_in_place
 from callfs.metadata.history.periods import NEVER, end_of_period, was_changed_since, was_in_history
@@ -55,7 +56,7 @@ from callfs.metadata.history.policy import SECOND, firm_keep, own_history, rule_
 from callfs.metadata.history.traces import NO_NAME, Cause, Trace
 from callfs.metadata.records import truncated
 from callfs.model import Inode, Level, Principal
-from callfs.permissions import Access, is_in_scope
+from callfs.permissions import OTHERS_MAY_READ, Access, is_in_scope
 
 _PAGE_SIZE = 500
 _REFUSALS = (BadRequest, Conflict, FileNotFound, InvalidPath, PermissionDenied, QuotaExceeded, ResourceLocked)
@@ -198,7 +199,15 @@ class Rollback:
 
     async def run(self, after: Position) -> AsyncGenerator[Position, None]:
         """Take the steps that follow a position, and yield each position that is reached."""
-        renames = Renames(self._context, self._principal, self._reader, self._path, self._to, self._restore_parents)
+        renames = Renames(
+            self._context,
+            self._principal,
+            self._reader,
+            self._path,
+            self._to,
+            self._restore_parents,
+            self._planned_chain,
+        )
         passes: list[Callable[[Position], AsyncGenerator[Position, None]]] = []
         if self._undoes_renames and not self._dry_run:
             passes += [partial(self._visit_traces, partial(self._undo_move, renames))] * 2
@@ -351,15 +360,14 @@ class Rollback:
             return
         path = target_of(tree, self._to) + relative
         live_parent = await self._context.metadata.get(paths.parent(path))
-        if (live_parent is None or not live_parent.is_directory) and not await self._is_versioned(path):
+        if (live_parent is None or not live_parent.is_directory) and not await has_versions_below(
+            self._context.metadata, paths.parent(path)
+        ):
             parent = await self._reader.at_hidden_path(paths.parent(tree.hidden_path + relative))
             if parent is not None and end_of_period(parent.inode, retained_at, self._to):
                 return
         timeline = await self._timeline(path, tree.place.former_paths[0] + relative)
         await self._settle([each for each in timeline.versions if each.version == tree.version], timeline)
-
-    async def _is_versioned(self, path: str) -> bool:
-        return versioning_of(await self._context.metadata.get_chain(path)) is not None
 
     async def _timeline(self, path: str, *also: str) -> Timeline:
         return await read_timeline(self._context.metadata, self._reader, path, self._to, also)
@@ -379,29 +387,80 @@ class Rollback:
         if in_place is None:
             await self._report_no_version(item.path)
             return ""
-        is_merged, problem = is_directory and live is not None and live.is_directory, None
+        exists = is_merged = is_directory and live is not None and live.is_directory
+        problem = None
         try:
-            if not is_merged:
-                await self._restore(item, live)
+            if not exists and not await self._restore(item, live):
+                is_merged = True
+                await check_recreatable(self._context.metadata, self._principal, item)
+                if not self._dry_run:
+                    await recreate(self._context, self._principal, item)
+                    self._reader.forget(trees=False)
         except _REFUSALS as error:
-            is_merged = NEEDS_SINGLE_FILES in error.details
-            problem = None if is_merged else error.message
+            problem = error.message
         if is_directory and item.retained.is_partial and (item.is_top or item.path == self._path):
             problem = problem or _PARTIAL
-        if problem is not None or not is_merged:
+        if problem is not None or not exists:
             self.steps.append(Step(item.path, is_directory, item.version, problem))
         return "" if is_merged else item.version
 
-    async def _restore(self, item: FoundItem, live: Inode | None) -> None:
+    async def _restore(self, item: FoundItem, live: Inode | None) -> bool:
+        """Restore an item as a whole. Return false for a directory whose entries must return one by one."""
         if live is not None and live.type is not item.inode.type:
             raise Conflict(
                 f"another entry is in the way, and it is not a {item.inode.type.value}; move it, and run this again"
             )
-        if not self._dry_run:
-            if item.place.origin is not None and item.path != item.place.former_paths[0]:
-                check_stays_private(item, await self._context.metadata.get_chain(item.path))
-            await restore(self._context, self._principal, item, None, overwrite=not item.inode.is_directory)
-            self._reader.forget(trees=item.inode.is_directory)
+        metadata, is_directory = self._context.metadata, item.inode.is_directory
+        has_left = item.place.origin is not None and item.path != item.place.former_paths[0]
+        if self._dry_run:
+            if (planned := await self._planned_chain(item, item.path)) is not None:
+                if has_left:
+                    check_stays_private(item, planned)
+                check_private_ancestors(item.path, item.place, planned)
+            return not (is_directory and await has_versions_below(metadata, item.path))
+        if has_left:
+            check_stays_private(item, await metadata.get_chain(item.path))
+        try:
+            await restore(self._context, self._principal, item, None, overwrite=not is_directory)
+        except Conflict as conflict:
+            if NEEDS_SINGLE_FILES in conflict.details:
+                return False
+            raise
+        self._reader.forget(trees=is_directory)
+        return True
+
+    async def _planned_chain(self, entry: FoundItem, path: str) -> Sequence[Inode] | None:
+        """
+        Return the directories that would be above a path when an entry returns to it, for a dry run.
+
+        :return: ``None`` if the entry has no private ancestor, or if a move that is undone carries it along.
+        """
+        place = entry.place
+        ancestors = (*place.slot[1:-1], *place.chain[1:-1], *(place.origin or ())[1:])
+        if all(each.mode & OTHERS_MAY_READ for each in ancestors) or await self._is_carried_back(entry):
+            return None
+        chain = {each.path: each for each in await self._context.metadata.get_chain(paths.parent(path))}
+        for parent in paths.ancestors(path):
+            live = chain.get(parent)
+            leaves = live is not None and self._undoes_renames and live.created_at <= self._to
+            if paths.is_within(parent, self._path) and (
+                live is None or (leaves and not was_in_place(live, self._to))
+            ):
+                former = (await self._timeline(parent)).in_place()
+                if former is not None and former.is_directory:
+                    chain[parent] = former
+        return list(chain.values())
+
+    async def _is_carried_back(self, entry: FoundItem) -> bool:
+        """Return whether the rollback undoes a later move of an entry's ancestor, or of the file of a version."""
+        place, former = entry.place, entry.place.former_paths[0]
+        carriers = {each.id for each in (*place.slot[:-1], *(place.file or ())[-1:])}
+        for path in (*paths.ancestors(former), former) if self._undoes_renames else ():
+            for trace, moved in await self._traces_at(path):
+                is_later = trace.cause is Cause.MOVED and moved.retained.at >= entry.retained.at
+                if is_later and moved.inode.id in carriers and self._concerns(trace, moved):
+                    return True
+        return False
 
     async def _report_no_version(self, path: str) -> None:
         if not any(trace.cause is Cause.PURGED for trace, _ in await self._traces_at(path)):

@@ -62,11 +62,8 @@ def restore(command: Restore, facts: Facts) -> Decision:
     destination, live = command.destination or command.path, facts.chain(command.path)
     if hidden[1].id == FIRM_ID:
         check_stays_inside(live, destination, command.at)
-    if command.destination is None and (private := lost_private_ancestor(place.chain[:-1], live)) is not None:
-        raise Conflict(
-            f"{command.path} was in the private directory {private.path}, which is no longer there; "
-            "restore that directory first, or give a destination"
-        )
+    if command.destination is None:
+        check_private_ancestors(command.path, place, live)
     lookup, is_in_place = resolve_path(facts, destination, command.principal), destination in place.all_paths
     if not hidden[-1].is_directory or facts.rules < 4 or not is_in_place:
         _check_free(command, hidden[-1], lookup)
@@ -142,6 +139,15 @@ def _find(command: Restore, facts: Facts) -> tuple[Sequence[Inode], Retained, It
             if (access := access_to_item(command.principal, place)) is not None:
                 return hidden, retained, access
     raise missing
+
+
+def check_private_ancestors(path: str, place: Place, live: Sequence[Inode]) -> None:
+    """Refuse to return an entry to a path that lacks one of its private ancestors."""
+    if (private := lost_private_ancestor(place.chain[:-1], live)) is not None:
+        raise Conflict(
+            f"{path} was in the private directory {private.path}, which is no longer there; "
+            "restore that directory first, or give a destination"
+        )
 
 
 def lost_private_ancestor(ancestors: Sequence[Inode], live: Sequence[Inode]) -> Inode | None:
