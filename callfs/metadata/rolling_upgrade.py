@@ -143,6 +143,12 @@ def require_attributes(store: IMetadataStore, headers: Mapping[str, str] | None,
         require(store, Feature.FORMAT_2, "creating a file with a mode")
 
 
+def require_part_mode(store: IMetadataStore, mode: int | None) -> None:
+    """Like :func:`require_attributes`, for a part. Format 3 drops its mode, so its object would be readable."""
+    if mode is not None:
+        require(store, Feature.FORMAT_4, "copying a private file in parts")
+
+
 def _to_format_3(command: Command[Any]) -> Command[Any]:
     """Return a command without the fields of format 4 that it can do without."""
     if isinstance(command, Purge) and command.shortage is not None:

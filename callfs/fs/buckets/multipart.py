@@ -55,6 +55,7 @@ from callfs.metadata.decisions.buckets.multipart import check_total
 from callfs.metadata.history.items import ITEM_DEPTH, UPLOADS, retained_of, upload_name
 from callfs.metadata.interfaces import StoredFile
 from callfs.metadata.records import SEPARATOR, prefix_range, truncated
+from callfs.metadata.rolling_upgrade import require_part_mode
 from callfs.model import Inode, Preconditions, Principal
 from callfs.permissions import OTHERS_MAY_READ, Access, check_scope
 from callfs.storage.content.copy_blob import read_source
@@ -226,6 +227,7 @@ class MultipartUploads:
         expiry_seconds: float,
     ) -> Inode:
         """Add or replace a part. See :class:`PutPart`."""
+        require_part_mode(self._context.metadata, spec.mode)
         path = paths.join(upload.item.path, part_name(number))
         write = _PartWrite(self._context, principal, path, spec)
         write.upload, write.max_total, write.expiry_seconds = upload, max_total, expiry_seconds

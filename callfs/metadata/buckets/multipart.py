@@ -177,7 +177,7 @@ class PutPart(PutFile, omit_defaults=True, frozen=True, kw_only=True, tag="put_p
     expires_at: int
 
     def required_feature(self) -> Feature:
-        return Feature.FORMAT_3
+        return Feature.FORMAT_3 if self.mode is None else Feature.FORMAT_4
 
     def locks(self) -> tuple[str, ...]:
         return (paths.parent(self.path),)

@@ -6,6 +6,7 @@ from msgspec.structs import replace
 from twisted.trial.unittest import TestCase
 
 from callfs.errors import Conflict, PreconditionFailed, ServiceUnavailable
+from callfs.metadata.buckets.multipart import UploadState
 from callfs.metadata.commands import MarkDamaged, RepairInline, WriteRecords
 from callfs.metadata.features import Feature
 from callfs.metadata.rolling_upgrade import LocalNode, lower
@@ -20,8 +21,10 @@ from callfs.model import (
     ReplicationTask,
     S3Placement,
 )
-from tests.contract.metadata_base import StoreTests
+from tests.contract.metadata_base import StoreTests, failure
+from tests.contract.metadata_keys import ALICE, filesystem_over
 from tests.metadata.raft.binding import SingleLogBinding
+from tests.support.engine import as_write, started
 
 A, B, S3 = LocalPlacement("a"), LocalPlacement("b"), S3Placement()
 
@@ -117,6 +120,16 @@ class TestFormat3(SingleLogBinding, StoreTests, TestCase):
         inode = (await self.apply(self.make.create("/f"))).inode
         link = await self.apply(self.make.issue_link(inode, more=LinkTerms(as_admin=True, closed=())))
         assert link.terms == LinkTerms(as_admin=True)
+
+    async def test_a_private_part_is_refused(self):
+        await self.apply(self.make.make_directory("/b"))
+        uploads = filesystem_over(self).buckets.multipart
+        begun, (spec, source) = await uploads.begin(ALICE, "/b/k", UploadState(), 60), as_write(b"x")
+        private = uploads.put_part(ALICE, begun, 1, replace(spec, mode=0o600), source, 10, 60)
+        refusal = await failure(started(private), ServiceUnavailable)
+        assert refusal.message.startswith("copying a private file in parts is unavailable until all nodes")
+        assert await uploads.parts(begun) == []
+        await uploads.put_part(ALICE, begun, 1, spec, source, 10, 60)
 
     async def test_only_format_4_is_refused(self):
         assert (await self.apply(self.make.put("/f", mtime=7))).inode.mtime == 7
