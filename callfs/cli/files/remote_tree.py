@@ -60,6 +60,14 @@ class RemoteTree(Tree):
             ancestor = parent(ancestor)
         return bool(ancestor)
 
+    def admitted_readers(self, path: str, with_owner: bool) -> Sequence[str]:
+        try:
+            found = self.client.access(self.locate(path), links=False)
+        except NotFound:  # an older server, which has no grants
+            return ()
+        granted = {each.subject for each in found.grants if each.directory == found.path} - {f"user:{found.user}"}
+        return sorted(granted) or ([f"user:{found.owner}"] if with_owner and found.owner != found.user else [])
+
     def excluded_readers(self, path: str) -> Sequence[str]:
         directory = parent(self._absolute(path)) or "/"
         if directory not in self._readers:

@@ -26,6 +26,7 @@ from callfs.client.local_files import PARTIAL_NAME
 Report = Callable[[str, Item], object]
 """A callback for each change: ``copy``, ``delete``, ``rename`` or ``chmod``, and the item."""
 PUBLISHED_NOTE = "{readers} can read the new entries in {directory}, although they come from a private directory"
+WITHHELD_NOTE = "{directory} stays readable by {readers}, but its new entries are private"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -39,7 +40,8 @@ class SyncOptions:
     :param skip_unchanged: whether to leave identical files alone instead of copying them.
     :param keep_private: whether the copy of a private entry is made private.
     :param keep_readers: whether an existing file inside a private directory of the target keeps its mode. An
-        existing directory there always does.
+        existing directory there always does. If false, an existing directory that is shared does not count as
+        protection for private content, even if it is private itself.
     :param may_be_download: whether the source may be a download of the target, which is private whoever can read
         the original. The new entries of such an existing directory then get its readers.
     :param excludes: the entries that are neither copied nor deleted.
@@ -108,6 +110,8 @@ class Synchronizer:
         self._merged: set[str] = set()
         """The existing target directories whose readers get the new entries of a private source directory."""
         self._has_noted_merge = False
+        self._protected: set[str] = set()
+        """The existing target directories that keep other users from the entries of a private source directory."""
         self.totals = SyncTotals()
 
     def run(self, source: Item, destination: str = "", *, hidden: bool = False, merge: bool = False) -> None:
@@ -216,11 +220,13 @@ class Synchronizer:
             if not self._options.dry_run:
                 self._target.mkdir(pair.destination, private)
         directory = pair.target or Item(pair.destination, Kind.DIRECTORY)
-        is_exposed = private and (keeps_mode or is_shared or not self._restrict(directory))
-        if private and not is_exposed and directory.restrictable:
+        is_restricted = private and not (keeps_mode or is_shared) and self._restrict(directory)
+        if is_restricted and directory.restrictable:
             self._report_chmod(directory)
-        if private and not is_exposed and not directory.private:
+        if is_restricted and not directory.private:
             self._warn_if_unshared(pair.destination)
+        admitted = self._check_protection(pair, is_restricted)
+        is_exposed = (private and not is_restricted) or bool(admitted)
         targets = [] if pair.target is None else self._target.children(pair.target)
         pairs, extraneous = pair_entries(sources, targets, self._target, pair.destination)
         for item in extraneous if self._options.delete else ():
@@ -234,17 +240,26 @@ class Synchronizer:
         ]
         new = [child for child in children if child.target is None]
         is_merged = self._options.may_be_download and pair.target is not None and not is_exposed
-        if is_exposed and is_shared and new:
-            self._note_merge(new[0], "{directory} stays readable by {readers}, but its new entries are private")
+        if is_exposed and (is_shared or admitted) and new:
+            self._note_merge(new[0], WITHHELD_NOTE, admitted)
         elif is_merged and (is_wanted or parent(pair.destination) in self._merged):
             self._merged.add(pair.destination)
             if readable := next((child for child in new if not child.source.private), None):
                 self._note_merge(readable, PUBLISHED_NOTE)
         return children
 
-    def _note_merge(self, new: Pair, template: str) -> None:
+    def _check_protection(self, pair: Pair, is_restricted: bool) -> Sequence[str]:
+        """Return the readers of an existing directory although it, or one above it, is private like its source."""
+        is_below = parent(pair.destination) in self._protected
+        if pair.target is None or self._options.keep_readers or not (is_restricted or is_below):
+            return ()
+        if not (admitted := self._target.admitted_readers(pair.destination, with_owner=is_restricted)):
+            self._protected.add(pair.destination)
+        return admitted
+
+    def _note_merge(self, new: Pair, template: str, known: Sequence[str] = ()) -> None:
         """Name the first existing directory with other readers that gets entries from a private one."""
-        if not self._has_noted_merge and (readers := self._target.excluded_readers(new.destination)):
+        if not self._has_noted_merge and (readers := known or self._target.excluded_readers(new.destination)):
             self._has_noted_merge, directory = True, self._target.locate(parent(new.destination))
             self._pool.note(template.format(directory=directory, readers=", ".join(readers)))
 

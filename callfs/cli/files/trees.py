@@ -155,6 +155,10 @@ class Tree(ABC):
         """Return whether an entry is in a directory that was private already, so that its downloads are private."""
         return False
 
+    def admitted_readers(self, path: str, with_owner: bool) -> Sequence[str]:
+        """Return the other users and groups who can read an existing directory even if it is private."""
+        return ()
+
     def excluded_readers(self, path: str) -> Sequence[str]:
         """Return the users and groups who could read a private entry if it were not private."""
         return ()

@@ -35,6 +35,13 @@ def team(daemon, run, monkeypatch):
         yield team
 
 
+@pytest.fixture
+def other_server(monkeypatch):
+    """Make every server name lead to the test's daemon."""
+    find = servers.find_server
+    monkeypatch.setattr(servers, "find_server", lambda _, environment: find("", environment))
+
+
 @pytest.mark.parametrize("user", ["ann", "ben"])
 def test_get_edit_and_put(run, team, folder, user):
     run("get", f"{team.share}/docs/plan", user=user)
@@ -130,6 +137,55 @@ def test_a_copy_leaves_an_existing_directory_shared_and_its_new_entries_private(
     assert team.ben.read(f"{team.share}/docs/plan") == b"plan"
 
 
+@pytest.mark.parametrize("server", ["", "other:"])
+def test_a_copy_onto_the_root_of_a_share_exposes_nothing(run, team, other_server, server):
+    for name in ("existing", "new", "sub/new", "docs/plan", "docs/new"):
+        team.ann.write(f"{team.home}{team.share}/{name}", b"secret")
+    team.ann.write(f"{team.share}/existing", b"old")
+    notes = run("cp", "-r", "-f", team.home + team.share, f"{server}/", user="ann").stderr
+    assert remote_private(team.admin, team.share) == {"existing", "new", "sub", "docs/plan", "docs/new"}
+    assert f"{team.share} stays readable by {team.group}" in notes
+    assert all(f"{team.share}/{name} is private" in notes for name in ("existing", "docs/plan"))
+
+
+def test_a_copy_into_another_users_private_directory_exposes_nothing(run, team, other_server):
+    team.ann.mkdir(f"{team.home}/box", private=True)
+    team.admin.write(f"{team.share}/own/box/f", b"secret")
+    team.admin.change(f"{team.share}/own", mode=0o700)
+    notes = run("cp", "-r", f"{team.share}/own/box", f"other:{team.home}", user="carol").stderr
+    assert remote_private(team.admin, f"{team.home}/box") == {"f"}
+    assert f"stays readable by user:{team.ann.me().user}" in notes
+
+
+def test_a_copy_into_an_unshared_private_directory_relies_on_it(run, team, other_server):
+    team.ann.mkdir(f"{team.share}/box", private=True)
+    team.ann.write(f"{team.home}/box/f", b"secret")
+    assert run("cp", "-r", f"{team.home}/box", f"other:{team.share}", user="ann").stderr == ""
+    assert remote_private(team.admin, team.share) == {"box"}
+
+
+@pytest.mark.parametrize("is_private", [False, True])
+def test_a_grant_in_the_target_exposes_no_copy(run, team, other_server, home, is_private):
+    """The target is made private, and the grant is on it or further down."""
+    ben = f"user:{team.ben.me().user}"
+    for name in ("f", "a/b/f"):
+        team.ann.write(f"{team.home}/box/{name}", b"secret")
+    target, shared = f"{home}/box", f"{home}/box/a/b" if is_private else f"{home}/box"
+    team.admin.mkdir(target, private=is_private)
+    team.admin.mkdir(shared)
+    team.admin.set_grants(shared, {ben: "read"})
+    notes = run("cp", "-r", f"{team.home}/box", f"other:{home}", user="carol").stderr
+    assert remote_private(team.admin, target) == ({"a/b/f"} if is_private else {"f", "a"})
+    assert f"{shared} stays readable by {ben}" in notes
+
+
+def test_share_gives_a_copy_the_readers_of_the_root_of_a_share(run, team, other_server):
+    team.ann.write(f"{team.home}{team.share}/new", b"new")
+    team.ann.change(team.home + team.share, mode=0o700)
+    run("cp", "-r", "--share", team.home + team.share, "other:/", user="ann")
+    assert team.ben.read(f"{team.share}/new") == b"new"
+
+
 def test_a_failed_overwrite_restores_the_mode(run, team):
     plan = f"{team.share}/docs/plan"
     team.ann.write(f"{team.home}/big", bytes(100_000))
@@ -155,9 +211,7 @@ def test_share_is_refused_without_a_source(alice, home):
         assert alice.request(method, f"/v1/files{home}/{name}?share=true").status == 400
 
 
-def test_suggested_commands_name_the_server(run, team, folder, files, home, monkeypatch):
-    find = servers.find_server
-    monkeypatch.setattr(servers, "find_server", lambda _, environment: find("", environment))
+def test_suggested_commands_name_the_server(run, team, folder, files, home, other_server):
     create(folder, "a key").joinpath("a key").chmod(0o600)
     assert f"chmod o+r 'work:{team.share}/a key'" in run("put", "a key", f"work:{team.share}/", user="ann").stderr
     files.mkdir(f"{home}/d")
