@@ -161,14 +161,18 @@ class BatchJob:
         run = self._run
         if existing is None:
             self._record_merge(entry, outer)
-        if existing is None or not run.source.may_be_download:
             return _Directory(is_exposed)
         was_private = plan.is_private(existing.mode) and entry.path not in run.made_private
+        keeps_readers = run.source.may_be_download and (outer.keeps_readers or was_private)
         is_merged = not is_exposed and (outer.is_merged or plan.is_private(entry.mode))
-        return _Directory(is_exposed, keeps_readers=outer.keeps_readers or was_private, is_merged=is_merged)
+        return _Directory(is_exposed, keeps_readers=keeps_readers, is_merged=is_merged)
 
     def _record_merge(self, new: SourceEntry, directory: _Directory) -> None:
-        if directory.is_merged and not plan.is_private(new.mode):
+        if plan.is_private(new.mode):
+            return
+        if directory.is_exposed:
+            self._run.withheld.setdefault(paths.parent(self._run.target(new)), new)
+        elif directory.is_merged:
             self._run.merged.add(paths.parent(self._run.target(new)))
 
     def _mode(self, entry: SourceEntry, existing: Existing | None, directory: _Directory) -> int | None:

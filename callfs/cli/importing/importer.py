@@ -7,7 +7,7 @@ import time
 from collections import deque
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor, wait
-from contextlib import closing, suppress
+from contextlib import closing
 
 import click
 
@@ -16,7 +16,9 @@ from callfs.cli.connect import administrator_client
 from callfs.cli.files.common import printable
 from callfs.cli.files.failures import Failures, UsageFailure, continuing
 from callfs.cli.files.progress import ProgressMeter
-from callfs.cli.files.sync import PUBLISHED_NOTE
+from callfs.cli.files.remote_paths import RemotePath
+from callfs.cli.files.sync import PUBLISHED_NOTE, WITHHELD_NOTE
+from callfs.cli.files.undo import quoted
 from callfs.cli.importing.batch_job import BatchJob
 from callfs.cli.importing.batches import Batch, batches
 from callfs.cli.importing.directory import DirectorySource
@@ -36,6 +38,7 @@ _QUEUED_BATCHES_PER_JOB = 4
 _LINE_INTERVAL_SECONDS = 10.0
 """The time between progress lines if there is no terminal."""
 _MAX_LISTED_OWNERS = 10
+_READERS_TIMEOUT_SECONDS = 10.0
 
 
 def import_tree(
@@ -67,7 +70,9 @@ def import_tree(
             is_complete = True
         finally:
             click.echo(_summary(run, is_complete))
-        _note_merge(run, client)
+            # The import may have stopped because the node has, so this client does not retry.
+            with administrator_client(config, _READERS_TIMEOUT_SECONDS) as impatient:
+                _note_merges(run, impatient)
     for owners, text in (
         (run.owners - users, "some owners are not users of this node; add them with `callfs user add`"),
         (
@@ -80,15 +85,37 @@ def import_tree(
             failures.note(f"{text}: {', '.join(sorted(owners)[:_MAX_LISTED_OWNERS])}{more}")
 
 
-def _note_merge(run: ImportRun, client: Client) -> None:
-    """Name the first existing directory with other readers that got entries from a private one."""
+def _note_merges(run: ImportRun, client: Client) -> None:
+    """Name the first directories with other readers that got readable and private entries from a private one."""
     for directory in sorted(run.merged):
-        with suppress(FileNotFound):
-            found = client.access(directory, links=False)
-            subjects = {each.subject for each in found.grants if each.blocked_by is None}
-            if readers := sorted(subjects - {f"user:{run.options.owner or found.owner}"}):
-                run.failures.note(PUBLISHED_NOTE.format(directory=directory, readers=", ".join(readers)))
-                return
+        if readers := _other_readers(client, directory, run.options.owner):
+            run.failures.note(PUBLISHED_NOTE.format(directory=directory, readers=readers))
+            break
+    for directory, entry in sorted(run.withheld.items()):
+        if readers := _other_readers(client, directory, run.owner(entry), with_owners=True):
+            command = f"callfs chmod o+r {quoted(RemotePath('', run.target(entry)))}"
+            note = WITHHELD_NOTE.format(directory=directory, readers=readers)
+            run.failures.note(f"{note}; '{command}' shares one of them")
+            break
+
+
+def _other_readers(client: Client, directory: str, owner: str | None, with_owners: bool = False) -> str:
+    """
+    Return the subjects of a directory's grants as text, except for the owner of its new entries.
+
+    :param with_owners: whether to fall back on the owners of the private directories around those entries.
+    """
+    try:
+        found = client.access(directory, links=False)
+    except FileNotFound:
+        return ""
+    except CallFSError:
+        return "any other users of the directory"
+    own = {f"user:{owner or found.owner}"}
+    subjects = {each.subject for each in found.grants if each.blocked_by is None} - own
+    if with_owners and not subjects:
+        subjects = {f"user:{each.owner}" for each in found.private[-1:]} - own
+    return ", ".join(sorted(subjects))
 
 
 def _resolve_destination(node: Node, source: Source, root: SourceEntry, destination: str) -> tuple[str, str, bool]:

@@ -38,6 +38,7 @@ class ImportRun:
         there, as they do for ``callfs put``.
     :param made_private: the directories that this import makes private, by path in the source.
     :param merged: the existing directories that got readable entries from a private directory.
+    :param withheld: the existing directories that got private copies of readable entries, each with one of them.
     :param totals: the ``copied``, ``replaced``, ``unchanged`` and ``removed`` files, ``bytes`` and ``errors``.
     :param failed_directories: the directories that could not be created, by path in the source.
     :param reported: the paths in the source that errors were reported for.
@@ -56,6 +57,7 @@ class ImportRun:
     keeps_readers: bool
     made_private: set[str] = field(default_factory=set)
     merged: set[str] = field(default_factory=set)
+    withheld: dict[str, SourceEntry] = field(default_factory=dict)
     totals: Counter[str] = field(default_factory=Counter)
     failed_directories: set[str] = field(default_factory=set)
     reported: set[str] = field(default_factory=set)

@@ -133,6 +133,36 @@ def test_existing_entries_of_any_share_keep_their_modes(node, admin, source, top
     assert all(is_readable(node, f"{share}/{name}") for name in ("same", "docs/same"))
     assert is_readable(node, f"{share}/docs/added") is (not owner)
     assert (f"user:bob can read the new entries in {share}/docs" in notes) is (not owner)
+    assert (f"{share}/docs stays readable by" in notes) is bool(owner)
+    assert (f"'callfs chmod o+r {share}/docs/added'" in notes) is bool(owner)
+    assert "user:bob" in notes
+
+
+def test_private_entries_in_another_users_directory_are_reported(node, admin, source, top):
+    with client_of(node, "bob") as bob:
+        bob.mkdir(f"{top}/bobs", private=True)
+    write_tree(source, {"secret": b"1"})
+    for path in (source, source / "secret"):
+        path.chmod(0o700)
+    assert importing(node, "--owner", "alice", source, f"{top}/bobs").stderr == "", "its own mode is private"
+    write_tree(source, {"d/f": b"2"})
+    notes = importing(node, "--owner", "alice", source, f"{top}/bobs").stderr
+    assert f"{top}/bobs stays readable by user:bob" in notes
+    assert f"'callfs chmod o+r {top}/bobs/d'" in notes
+
+
+@pytest.mark.parametrize(("owner", "note"), [("carol", "can read the new entries"), ("alice", "chmod o+r /share/")])
+def test_an_aborted_import_reports_the_readers_of_its_entries(start_daemon, source, owner, note):
+    write_tree(source, {"a": bytes(LARGE), "b": bytes(LARGE)})
+    source.chmod(0o700)
+    daemon = start_daemon(start=False)
+    daemon.start(launcher=[sys.executable, "-m", "tests.support.failing_daemon", "blob.written", "2"])
+    with client_of(daemon) as admin:
+        admin.create_share("/share", {"user:bob": "write"})
+    done = importing(daemon, "--owner", owner, source, "/share", status=None)
+    daemon.wait_ended()
+    assert "stopped before it was complete" in done.stdout
+    assert note in done.stderr
 
 
 def test_a_private_directory_merges_into_a_public_or_foreign_one(node, admin, source, top):

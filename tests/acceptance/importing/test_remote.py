@@ -116,6 +116,16 @@ def test_a_current_server(node, admin, start_daemon, top):
     assert admin.read(f"{top}/+,=:@&$;/+,=:@&$;") == b"2"
 
 
+def test_a_private_directory_that_merges_into_a_share_is_reported(node, admin, start_daemon, top):
+    old = start_daemon()
+    with client_of(old) as carol:
+        carol.mkdir("/d", private=True)
+        carol.write("/d/f", b"1")
+    admin.create_share(f"{top}/team", {"user:bob": "read"})
+    done = importing(node, f"{old.origin}/d", f"{top}/team", CALLFS_IMPORT_API_KEY=old.keys["carol"])
+    assert f"user:bob can read the new entries in {top}/team" in done.stderr
+
+
 def test_the_node_is_not_imported_into_itself(start_daemon):
     daemon = start_daemon(s3_settings())
     key = {"CALLFS_IMPORT_API_KEY": daemon.keys["carol"]}
