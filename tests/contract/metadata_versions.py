@@ -16,6 +16,7 @@ from callfs.errors import (
     PermissionDenied,
     QuotaExceeded,
 )
+from callfs.jobs.maintenance.lineages import delete_unused_lineages
 from callfs.metadata.buckets.versioning import (
     DAY,
     NULL,
@@ -40,8 +41,10 @@ from callfs.metadata.redis.store import RedisStore
 from callfs.metadata.system_attributes import RETENTION
 from callfs.model import FIRM_ID, HISTORY_ID, Level, Principal, Quota
 from tests.contract.history_model import purge, restore, set_history
-from tests.contract.metadata_base import StoreTests
+from tests.contract.metadata_base import StoreTests, failure
+from tests.contract.metadata_keys import filesystem_over
 from tests.support.commands import ADMIN, HOUR
+from tests.support.engine import started
 from tests.tiers import sized
 
 ALICE, BOB = Principal("alice"), Principal("bob")
@@ -91,6 +94,23 @@ class VersionContract(StoreTests):
         nulls = {each.name: each.value async for each in NULL_POSITIONS.read_all(self.store)}
         assert sorted(nulls.items()) == [(each.path, each.position) for each in records if each.id == NULL]
         assert await self.store.verify() == []
+
+    async def test_versions_stay_private_to_the_last_owner_of_a_destroyed_file(self):
+        await self.versioned_bucket()
+        oldest, _, newest = [await self.put_version() for _ in range(3)]
+        await self.apply(self.make.change("/b/k", mode=0o600, owner="bob", principal=ADMIN))
+        file = await self.existing("/b/k")
+        marker = (await self.apply(self.deletion("/b/k", principal=ADMIN))).version_id
+        await self.apply(self.deletion("/b/k", newest, ADMIN))
+        await self.apply(purge(self.make, (await self.store.get_by_id(file.id)).path))
+        assert await self.store.get_by_id(file.id) is None
+        await delete_unused_lineages(self.store, self.make.tick, lambda: False)
+        versions = filesystem_over(self).buckets.versions
+        await failure(started(versions.find(ALICE, "/b/k", oldest)), PermissionDenied)
+        await self.apply(self.deletion("/b/k", marker, ADMIN))
+        promoted = await self.existing("/b/k")
+        assert (promoted.mode, promoted.owner) == (0o600, "bob")
+        await self.check_version_records()
 
     async def test_versions_follow_a_model_whatever_the_clocks_say(self):
         rng, make, state = random.Random(1), self.make, None

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
+from functools import partial
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -12,6 +13,7 @@ from callfs import paths
 from callfs.fs.buckets.keys import KeyListings
 from callfs.fs.buckets.pages import Cursor, KeyRange, storable_start
 from callfs.fs.context import FileContext
+from callfs.fs.prefetch import Prefetched
 from callfs.metadata.buckets.objects import without_digests
 from callfs.metadata.buckets.versioning import (
     NULL,
@@ -19,6 +21,7 @@ from callfs.metadata.buckets.versioning import (
     VERSIONS,
     Version,
     access_as_live,
+    as_private_as_file,
     is_versioned,
     position_of,
     version_id_of,
@@ -27,7 +30,7 @@ from callfs.metadata.history.items import index_name
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.records import SEPARATOR, key_part, prefix_range, truncated
 from callfs.model import Inode, Principal
-from callfs.permissions import is_in_scope, may_read_entry
+from callfs.permissions import is_in_scope, may_read_entry, owns
 
 _SMALL_READ, _MAX_READ = 16, 1024
 
@@ -99,6 +102,7 @@ class _RecordCursor:
         self._is_complete = not is_versioned(bucket)
         self._read_size = _SMALL_READ if keys.delimiter else min(keys.limit + _SMALL_READ, _MAX_READ)
         self._directory: tuple[str, Sequence[Inode]] = ("", ())
+        self._facts = "", Prefetched(metadata)  # a path, and the facts about it
 
     def _record_key(self, key: str) -> str:
         return VERSIONS.prefix + truncated(self._base + storable_start(key))
@@ -115,7 +119,7 @@ class _RecordCursor:
             version = self._ready.popleft()
             key = version.path[len(self._base) :]
             if key >= self._floor and key.startswith(self._prefix) and await self._is_visible(version):
-                if version.file is not None and not may_read_entry(self._principal, version.file):
+                if version.file is not None and not await self._may_read_digests(version, version.file):
                     version = replace(version, file=without_digests(version.file))
                 return key, version
         return None
@@ -131,6 +135,19 @@ class _RecordCursor:
         self._start = rows[-1][0] + SEPARATOR if rows else start
         self._read_size = min(4 * self._read_size, _MAX_READ)
         return bool(rows)
+
+    async def _may_read_digests(self, version: Version, file: Inode) -> bool:
+        if owns(self._principal, file.owner):
+            return True
+        if (
+            not may_read_entry(self._principal, file)
+            or (item := await self._metadata.get(version.item_path)) is None
+        ):
+            return False
+        if self._facts[0] != version.path:
+            self._facts = version.path, Prefetched(self._metadata)
+        facts = self._facts[1]
+        return may_read_entry(self._principal, await facts.run(partial(as_private_as_file, facts, item)))
 
     async def _is_visible(self, version: Version) -> bool:
         if (parent := paths.parent(version.path)) != self._directory[0]:

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 
 from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
-from callfs.errors import FileNotFound
+from callfs.errors import FileNotFound, PermissionDenied
 from callfs.fs.buckets.pages import KeyPage, KeyRange, read_page
 from callfs.fs.buckets.version_listing import Entry, newest_record, position_of_id, version_cursor
 from callfs.fs.context import FileContext
 from callfs.fs.namespace import apply_locked
+from callfs.fs.prefetch import Prefetched
 from callfs.fs.read import open_with_retry
 from callfs.fs.types import OpenFile
 from callfs.metadata.buckets.versioning import (
@@ -20,14 +22,15 @@ from callfs.metadata.buckets.versioning import (
     Period,
     Version,
     access_as_live,
+    as_private_as_file,
     version_id_of,
 )
 from callfs.metadata.buckets.versions import Deleted, DeleteObject, SetVersionAttributes, SetVersioning
 from callfs.metadata.history.items import index_name
 from callfs.metadata.interfaces import StoredFile
-from callfs.metadata.system_attributes import VERSION, with_attribute
+from callfs.metadata.system_attributes import RETAINED, VERSION, with_attribute
 from callfs.model import NO_PRECONDITIONS, Inode, Level, Preconditions, Principal
-from callfs.permissions import check_scope
+from callfs.permissions import check_scope, may_read_entry
 from callfs.storage.placement.rules import METADATA_ONLY, backend_type
 
 
@@ -71,9 +74,11 @@ class Versions:
         """
         Return a version that the principal may read, with its object's path and an explicit version ID.
 
+        Its mode is private if that of its file is, so that a copy is private too.
+
         :raises callfs.errors.FileNotFound: there is none that the principal can see.
         :raises IsDeleteMarker: the version is a delete marker.
-        :raises callfs.errors.PermissionDenied: the version is private.
+        :raises callfs.errors.PermissionDenied: the version or its file is private.
         """
         check_scope(principal, path)
         for _ in range(2):  # a version can be promoted between the lookups
@@ -86,6 +91,12 @@ class Versions:
                 raise access.refusal(Level.READ, path, f"this version of {path} is private to {inode.owner}")
             if isinstance(found, Version):
                 raise IsDeleteMarker(found)
+            if RETAINED in (inode.headers or ()):
+                facts = Prefetched(self._context.metadata)
+                guarded = await facts.run(partial(as_private_as_file, facts, inode))
+                if not may_read_entry(principal, guarded):
+                    raise PermissionDenied(f"{path} is private, and so are its versions")
+                inode = replace(inode, mode=guarded.mode)
             return with_attribute(inode, VERSION, version_id)
         raise FileNotFound(f"{path} has no version {version_id}")
 

@@ -8,6 +8,7 @@ from typing import TypeVar
 
 from callfs import paths
 from callfs.errors import Conflict
+from callfs.metadata.buckets.versioning import VERSIONS
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.history.items import BY_PATH, index_name
 from callfs.metadata.history.lineage import ARRIVALS, FATES, Fate
@@ -32,7 +33,13 @@ async def delete_unused_lineages(
                     await metadata.apply(WriteRecords(at=now(), lock=kind.prefix, writes=(record.delete(),)))
 
     async def is_fate_used(fate: Fate) -> bool:
-        return await metadata.get_by_id(fate.inode_id) is not None or await _has_history(metadata, fate.paths)
+        if await metadata.get_by_id(fate.inode_id) is not None:
+            return True
+        # Versions come before the history, because a deleted version moves there.
+        for path in fate.paths[-1:]:
+            if await VERSIONS.read_page(metadata, index_name(path), limit=1):
+                return True
+        return await _has_history(metadata, fate.paths)
 
     await sweep(ARRIVALS, lambda arrival: _has_history(metadata, arrival[:1], or_arrivals=True))
     await sweep(FATES, is_fate_used)

@@ -26,16 +26,19 @@ import msgspec
 from msgspec.structs import replace
 
 from callfs import paths
-from callfs.metadata.history.items import FIRM_PATH, index_name, version_of
+from callfs.metadata.history.items import FIRM_PATH, index_name, retained_of, version_of
+from callfs.metadata.history.places import Lookups, private_file
 from callfs.metadata.history.policy import SECOND
 from callfs.metadata.records import DropRecords, RecordKind, SetRecord, key_part, key_range
 from callfs.metadata.system_attributes import RETENTION, VERSION, VERSIONING, with_attribute
 from callfs.model import DIRECTORY_MODE, ROOT_INODE, Inode, InodeType, Principal
-from callfs.permissions import Access
+from callfs.permissions import OTHERS_MAY_READ, PRIVATE_FILE_MODE, Access
 
 NULL = "null"
 NULL_SUFFIX = "0" * 16
 DAY = 86_400 * SECOND
+_MAX_MARKERS = 16
+"""The number of records in which the newest version behind a path's delete markers is looked for."""
 
 _VERSION_ID = re.compile(r"null|[0-9a-f]{16}(?!0{16})[0-9a-f]{16}")
 
@@ -200,6 +203,22 @@ def access_as_live(principal: Principal, live: Sequence[Inode], inode: Inode) ->
     chain = (*directories_above(live, inode.path), inode)
     access = Access.along(principal, chain)
     return access if len(access.chain) == len(chain) else None
+
+
+def as_private_as_file(lookups: Lookups, item: Inode) -> Inode:
+    """
+    Return a noncurrent version with the mode and owner that keep it from being more readable than its file.
+
+    If its own file is private, it is private to that file's owner, even if the file has been deleted since. If only
+    a later file at its path is private, it is private to its own owner, whom that file must not lock out.
+    """
+    if (file := private_file(lookups, item)) is not None:
+        return replace(item, mode=item.mode & PRIVATE_FILE_MODE, owner=file.owner)
+    path = retained_of(item).path
+    if (newest := lookups.chain(path)[-1]).path != path or newest.is_directory:
+        records = VERSIONS.scan(lookups, index_name(path), _MAX_MARKERS)
+        newest = next((each.value.file for each in records if each.value.file is not None), item)
+    return item if newest.mode & OTHERS_MAY_READ else replace(item, mode=item.mode & PRIVATE_FILE_MODE)
 
 
 def directories_above(live: Sequence[Inode], path: str) -> Sequence[Inode]:

@@ -17,7 +17,7 @@ from callfs import paths
 from callfs.metadata.history.items import ITEM_DEPTH, Kind, Retained, retained_of
 from callfs.metadata.history.lineage import FATES, document_id, lineage_of
 from callfs.metadata.records import Row
-from callfs.metadata.system_attributes import RETAINED
+from callfs.metadata.system_attributes import RETAINED, VERSIONING
 from callfs.model import ROOT_INODE, Inode
 from callfs.permissions import OTHERS_MAY_READ
 
@@ -42,7 +42,8 @@ class Place(msgspec.Struct, frozen=True):
 
     :param former_paths: the paths that the entry had when it was retained, starting with the indexed one.
     :param slot: the chain to the entry under its former name in its former directory, wherever that is now.
-    :param file: for an earlier version, the chain to its file as it is now.
+    :param file: for an earlier version, the chain to its file as it is now. For a deleted version in a versioned
+        bucket, ``slot`` with the mode and owner of its file, if that is private.
     :param origin: the entry's former ancestors, if they differ. They have their current grants, and are closed if
         they were then.
     """
@@ -92,6 +93,9 @@ def locate(lookups: Lookups, hidden: Sequence[Inode]) -> Place:
     item, retained = hidden[0], retained_of(hidden[0])
     slot = _slot(lookups, (item,), 0)
     file = _file(lookups, item, retained, slot) if retained.kind is Kind.OVERWRITTEN else None
+    is_versioned = not item.is_directory and len(slot) > 2 and VERSIONING in (slot[1].headers or ())
+    if file is None and is_versioned and (private := private_file(lookups, item)) is not None:
+        file = (*slot[:-1], replace(slot[-1], mode=private.mode, owner=private.owner))
     former_paths, backup = [retained.path], lineage_of(item).backup
     if backup is not None and backup.document_id == document_id(item):
         former_paths.append(paths.join(paths.parent(retained.path), backup.name))
@@ -103,6 +107,13 @@ def locate(lookups: Lookups, hidden: Sequence[Inode]) -> Place:
     for entry in hidden[1:]:
         place = place.child(entry)
     return place
+
+
+def private_file(lookups: Lookups, item: Inode) -> Inode | None:
+    """Return the newest state of the file that an item in a versioned bucket belongs to, if that is private."""
+    retained = retained_of(item)
+    chain = _file(lookups, item, retained, (replace(item, path=retained.path),))
+    return None if chain is None or chain[-1].mode & OTHERS_MAY_READ else chain[-1]
 
 
 def newest_file(lookups: Lookups, inode: Inode, file_id: str) -> Inode | None:

@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 from urllib.parse import urlsplit
 
 import pytest
+from botocore.exceptions import ClientError
 
 from callfs import client as api
 from tests.acceptance.test_permission_levels import call
@@ -173,6 +174,111 @@ def test_versions_have_the_permissions_of_their_path(daemon, s3, s3_bob, alice, 
     assert {key for key, *_ in listed(limited, versioned, 1000)} == {"shared/", "shared/k", "shared/private"}
     with refused(403, "AccessDenied"):
         read(limited, versioned, "other/k", VersionId=versions["other/k"])
+
+
+@pytest.fixture
+def old(s3, alice, versioned):
+    """The oldest of three versions of ``k``, in a bucket that has a trash and in which Bob has ``write``."""
+    call(alice, "PATCH", f"/v1/grants/{versioned}", grants={"user:bob": "write"})
+    call(alice, "PATCH", f"/v1/policy/{versioned}", history={"keep": 3600})
+    oldest, *_ = [put(s3, versioned, body=body) for body in (b"old", b"newer", b"newest")]
+    return oldest
+
+
+def chmod(client, bucket, mode):
+    assert client.patch(f"/{bucket}/k", mode=mode).status == 200
+
+
+def delete_newest(s3, bucket):
+    s3.delete_object(Bucket=bucket, Key="k", VersionId=listed(s3, bucket)[0][1])
+
+
+def is_readable(s3, bucket, version):
+    """Return whether a version of ``k`` can be read. All routes must agree."""
+    named, part = {"Bucket": bucket, "Key": "k", "VersionId": version}, {"Bucket": bucket, "Key": "part"}
+    part["UploadId"] = s3.create_multipart_upload(**part)["UploadId"]
+    statuses = set()
+    for request in (
+        lambda: s3.get_object(**named)["Body"].read(),
+        lambda: s3.head_object(**named),
+        lambda: s3.get_object_attributes(**named, ObjectAttributes=["ETag"]),
+        lambda: s3.get_object_tagging(**named),
+        lambda: s3.put_object_tagging(**named, Tagging={"TagSet": []}),
+        lambda: s3.copy_object(Bucket=bucket, Key="stolen", CopySource=named),
+        lambda: s3.upload_part_copy(**part, PartNumber=1, CopySource=named),
+    ):
+        try:
+            request()
+            statuses.add(200)
+        except ClientError as error:
+            statuses.add(error.response["ResponseMetadata"]["HTTPStatusCode"])
+    etags = {each["VersionId"]: each["ETag"] for each in s3.list_object_versions(Bucket=bucket)["Versions"]}
+    has_digest = hashlib.md5(b"old").hexdigest() in etags[version]
+    assert statuses == {200 if has_digest else 403}
+    return has_digest
+
+
+def test_a_version_is_as_private_as_its_file(s3, s3_bob, alice, bob, versioned, old):
+    chmod(alice, versioned, "0600")
+    assert (is_readable(s3, versioned, old), is_readable(s3_bob, versioned, old)) == (True, False)
+    assert bob.get(f"/{versioned}/stolen").status == 403, "the owner's copy is private"
+    assert alice.request("DELETE", f"/v1/files/{versioned}/stolen").status in (200, 204)
+    chmod(alice, versioned, "0644")
+    assert is_readable(s3_bob, versioned, old)
+
+
+def test_a_version_stays_private_when_its_file_is_deleted_and_its_key_is_reused(s3, s3_bob, alice, versioned, old):
+    call(alice, "PATCH", f"/v1/policy/{versioned}", history={"keep": 0})
+    chmod(alice, versioned, "0600")
+    newest = listed(s3, versioned)[0][1]
+    marker = s3_bob.delete_object(Bucket=versioned, Key="k")["VersionId"]
+    assert not is_readable(s3_bob, versioned, old)
+    put(s3_bob, versioned)
+    s3_bob.delete_object(Bucket=versioned, Key="k", VersionId=marker)
+    assert not is_readable(s3_bob, versioned, old)
+    s3.delete_object(Bucket=versioned, Key="k", VersionId=newest)
+    assert (is_readable(s3, versioned, old), is_readable(s3_bob, versioned, old)) == (True, False)
+
+
+def test_the_newest_file_of_a_key_also_hides_earlier_files(s3, s3_bob, alice, versioned, old):
+    s3.delete_object(Bucket=versioned, Key="k")
+    put(s3, versioned)
+    chmod(alice, versioned, "0600")
+    assert not is_readable(s3_bob, versioned, old)
+    s3.delete_object(Bucket=versioned, Key="k")
+    assert not is_readable(s3_bob, versioned, old)
+
+
+def test_a_colleagues_private_file_does_not_lock_the_owner_of_a_version_out(s3, s3_bob, bob, versioned, old):
+    s3.delete_object(Bucket=versioned, Key="k")
+    put(s3_bob, versioned)
+    chmod(bob, versioned, "0600")
+    assert is_readable(s3, versioned, old)
+
+
+def test_a_promoted_version_takes_over_the_privacy_of_its_file(s3, s3_bob, alice, bob, versioned, old):
+    chmod(alice, versioned, "0600")
+    delete_newest(s3, versioned)
+    assert (read(s3, versioned), bob.get(f"/{versioned}/k").status) == (b"newer", 403)
+    chmod(alice, versioned, "0644")
+    assert is_readable(s3_bob, versioned, old)
+    chmod(alice, versioned, "0600")
+    s3_bob.delete_object(Bucket=versioned, Key="k")
+    put(s3_bob, versioned)
+    assert not is_readable(s3_bob, versioned, old)
+
+
+@pytest.mark.parametrize("is_newest", [False, True])
+def test_a_deleted_version_is_as_private_as_its_file(s3, alice, bob, versioned, old, is_newest):
+    s3.delete_object(Bucket=versioned, Key="k", VersionId=listed(s3, versioned)[0][1] if is_newest else old)
+    (item,) = bob.request("GET", f"/v1/history/{versioned}/k").json()["items"]
+    target = f"/v1/history/{versioned}/k?version={item['version']}"
+    assert bob.request("GET", target).status == 200
+    chmod(alice, versioned, "0600")
+    assert (alice.request("GET", target).status, bob.request("GET", target).status) == (200, 403)
+    body = {"version": item["version"], "destination": f"/{versioned}/restored"}
+    assert alice.request("POST", f"/v1/history/{versioned}/k", json.dumps(body).encode()).status == 200
+    assert bob.get(f"/{versioned}/restored").status == 403
 
 
 def test_rest_and_webdav_add_versions_and_markers(s3, alice, versioned):

@@ -18,6 +18,7 @@ from callfs.metadata.buckets.versioning import (
     Version,
     Versioning,
     access_as_live,
+    as_private_as_file,
     directories_above,
     drop_version,
     lock_in,
@@ -37,6 +38,7 @@ from callfs.metadata.commands import Command, Move, Remove
 from callfs.metadata.decisions.effects import ChangeInode, Decision, Effect
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.history.retention import demote_version, hidden_directory_effects
+from callfs.metadata.decisions.history.tracking import record_fate
 from callfs.metadata.decisions.history.versions import check_has_lock, find_record, item_chain, new_marker
 from callfs.metadata.decisions.namespace.remove import remove
 from callfs.metadata.decisions.namespace.rename import changed_headers, check_destination_locks, move_effects
@@ -54,11 +56,13 @@ from callfs.metadata.decisions.tree.lookup import (
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.metadata.decisions.tree.write_locks import check_locks
 from callfs.metadata.feed import ChangeKind
-from callfs.metadata.history.items import Kind, index_name
+from callfs.metadata.history.items import Kind, index_name, retained_of
+from callfs.metadata.history.lineage import document_id, lineage_of, with_lineage
 from callfs.metadata.history.periods import with_new_period
+from callfs.metadata.quotas import charged_to, charged_user
 from callfs.metadata.system_attributes import INHERITED_STORAGE, RETAINED, VERSIONING, with_attribute
 from callfs.model import NO_PRECONDITIONS, Inode, Level
-from callfs.permissions import Access
+from callfs.permissions import OTHERS_MAY_READ, Access
 
 
 def set_versioning(command: SetVersioning, facts: Facts) -> Decision:
@@ -237,8 +241,19 @@ def _promote(command: DeleteObject, version: Version, lookup: PathLookup, facts:
     )
     check_destination_locks(move, lookup, facts)
     file = with_new_period(file, version.at, command.at)
+    file, fate = _as_successor(facts, file, item, lookup) if facts.rules >= 4 else (file, ())
     _, effects = move_effects(move, file, hidden, lookup, facts, replaced_as=Kind.DELETED)
-    return (*effects, *drop_version(version.path, version.position))
+    return (*effects, *fate, *drop_version(version.path, version.position))
+
+
+def _as_successor(facts: Facts, file: Inode, item: Inode, lookup: PathLookup) -> tuple[Inode, Sequence[Effect]]:
+    """Return a promoted version with the privacy of its file, and the effects by which older ones follow it."""
+    if item.mode & OTHERS_MAY_READ and not (guarded := as_private_as_file(facts, item)).mode & OTHERS_MAY_READ:
+        file = charged_to(replace(file, mode=guarded.mode, owner=guarded.owner), charged_user(file))
+    if (document := document_id(item, retained_of(item).file_id)) == item.id and file.mode == item.mode:
+        return file, ()
+    file = with_lineage(file, replace(lineage_of(file), document_id=document))
+    return file, record_fate(document, replace(file, path=lookup.path), lookup.ancestors)
 
 
 def set_version_attributes(command: SetVersionAttributes, facts: Facts) -> Decision:

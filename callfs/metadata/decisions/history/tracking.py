@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from callfs import paths
 from callfs.metadata import user_attributes
+from callfs.metadata.buckets.versioning import versioning_of
 from callfs.metadata.decisions.effects import ChangeInode, Effect
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.history.retention import retained_at
@@ -98,10 +99,12 @@ def track_privacy(facts: Facts, old: Inode, new: Inode, ancestors: Sequence[Inod
     """Return the effects that remember whether an inode with history is closed."""
     if facts.rules < 4 or not (old.mode ^ new.mode) & OTHERS_MAY_READ:
         return ()
-    candidates = known_paths((*ancestors, new), new.path)
-    if FATES.get(facts, document_id(new)) is None and not _with_history(facts, candidates, new.is_directory):
-        return ()
-    return record_fate(document_id(new), new, ancestors)
+    has_history = (
+        (versioning_of(ancestors) is not None and not new.is_directory)
+        or FATES.get(facts, document_id(new)) is not None
+        or _with_history(facts, known_paths((*ancestors, new), new.path), new.is_directory)
+    )
+    return record_fate(document_id(new), new, ancestors) if has_history else ()
 
 
 def record_fate(document: str, newest: Inode, ancestors: Sequence[Inode]) -> Sequence[Effect]:

@@ -220,12 +220,6 @@ def _tracked(
     Even at its former path, it starts a new stay. A trace replaces the item as the record of the earlier one.
     """
     retained, former = retained_inside(hidden[ITEM_DEPTH:]), with_inherited_gaps(hidden[-1], hidden[:-1])
-    if retained.kind is not Kind.OVERWRITTEN:
-        lineage, effects = track_move(facts, command.at, place.slot, lookup.path, lookup.ancestors)
-        return with_lineage(inode, lineage), (*effects, *add_trace(Cause.MOVED, command.at, former, retained))
-    since = max(stay_of(former).since, first_since(former))  # the file's earlier content has items of its own
-    former = with_lineage(former, Lineage(Stay(since, since), document_id=command.inode_id))
-    effects = add_trace(Cause.MOVED, command.at, former, replace(retained, kind=Kind.DELETED, file_id=former.id))
     file, stay = None if place.file is None else place.file[-1], Stay(command.at, command.at)
     is_replacing = file is not None and lookup.inode is not None and lookup.inode.id == file.id
     if file is not None and not file.mode & OTHERS_MAY_READ:
@@ -233,6 +227,12 @@ def _tracked(
             inode = charged_to(replace(inode, mode=file.mode, owner=file.owner), charged_user(inode))
         elif is_replacing and inode.owner != file.owner:
             raise Conflict(f"{lookup.path} and this version are private to different users; give a destination")
+    if retained.kind is not Kind.OVERWRITTEN:
+        lineage, effects = track_move(facts, command.at, place.slot, lookup.path, lookup.ancestors)
+        return with_lineage(inode, lineage), (*effects, *add_trace(Cause.MOVED, command.at, former, retained))
+    since = max(stay_of(former).since, first_since(former))  # the file's earlier content has items of its own
+    former = with_lineage(former, Lineage(Stay(since, since), document_id=command.inode_id))
+    effects = add_trace(Cause.MOVED, command.at, former, replace(retained, kind=Kind.DELETED, file_id=former.id))
     if file is None or not is_replacing:
         return with_lineage(inode, Lineage(stay, document_id=command.inode_id, was_version=True)), effects
     inode = with_lineage(inode, Lineage(stay, None, lineage_of(file).paths, document_id(file), was_version=True))
