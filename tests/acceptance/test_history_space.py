@@ -357,6 +357,22 @@ def test_redis_at_its_memory_limit(start, redis):
     assert purged + metric(node, PURGED, reason="metadata") < 180 * len(SMALL)
 
 
+def test_redis_full_of_the_records_of_renames(start, redis):
+    node = start(INLINE, {"metadata_store": {"type": "redis", "redis_addr": redis.address}})
+    alice, directory = node.client(), "/loop" + f"/{'d' * 250}" * 8
+    discard(alice, "/kept", SMALL)
+    alice.stored(f"{directory}/0", b"")
+    for number in range(600):
+        body = json.dumps({"destination": f"{directory}/{number + 1}"}).encode()
+        assert alice.request("PATCH", f"/v1/files{directory}/{number}", body).status == 200
+    used = int(redis.command("INFO", "memory").split("used_memory:")[1].split()[0])
+    redis.configure(maxmemory=str(used - 100_000))
+    for number in range(20):
+        alice.stored(f"/new/{number}", SMALL)
+    assert events(node, "history_records_merged")
+    assert trash(alice) == ["/kept"]
+
+
 @pytest.mark.full
 @pytest.mark.parametrize("disk", [160], indirect=True)
 def test_raft_counts_free_pages(tmp_path, disk):

@@ -122,6 +122,7 @@ class TestLimit(TraceCase):
         before = await self.moment()
         await self.flood("/shared/open/secret")
         await self.limit()
+        assert f"/shared/open/secret: {UNKNOWN_CHANGES}" in await self.problems("/shared", before, DAVE)
         problems = await self.problems("/shared", before, BOB)
         assert problems
         assert "secret" not in str(problems)
@@ -156,7 +157,7 @@ class TestLimit(TraceCase):
         await self.flood()
         await self.limit()
         await self.advance(30 * DAY - FLOOD // 2)
-        assert await self.problems("/dave", self.before + 1, DAVE) != []
+        assert f"/dave: {UNKNOWN_CHANGES}" in await self.problems("/dave", self.before, DAVE)
         await self.advance(FLOOD)
         while await purge_expired(self.context, lambda: False):
             pass
