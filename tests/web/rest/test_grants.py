@@ -1,6 +1,8 @@
 """The routes for grants and public directories, and the headers that set a mode or mtime during a write."""
 
+import io
 from unittest import mock
+from zipfile import ZipFile
 
 from msgspec.structs import replace
 
@@ -59,6 +61,13 @@ class TestGrants(GrantCase):
         assert (await self.send("GET", "/v1/shared?user=bob", principal=RITA)).status == 403
         assert (await self.send("GET", "/v1/shared?user=bob", principal=ADMIN)).json()["items"][0]["path"] == "/a"
 
+    async def test_a_key_does_not_list_shares_outside_its_path(self):
+        for name in "ab":
+            await self.put(f"/{name}/file")
+            await self.grant(f"/{name}", TEAM, "read")
+        shared = (await self.send("GET", "/v1/shared", principal=replace(RITA, scope="/b"))).json()["items"]
+        assert [each["path"] for each in shared] == ["/b"]
+
     async def test_bad_requests_change_nothing(self):
         await self.put("/a/file")
         for path, subject, level, status, text in (
@@ -94,6 +103,14 @@ class TestGrants(GrantCase):
         await self.store.apply(WriteRecords(at=0, lock="test", writes=writes))
         assert b"already has grants on 1000" in (await self.grant("/a", "user:bob", "read")).body
         assert (await self.grant("/a", "user:bob", "read", ADMIN)).status == 200
+
+
+class TestCopies(GrantCase):
+    async def test_a_copy_of_a_private_file_has_its_mode(self):
+        await self.put("/file")
+        await self.chmod("/file", "0640")
+        assert (await self.send("PUT", "/v1/files/copy?copy_from=/file", b"")).status == 201
+        assert (await self.store.get("/copy")).mode == 0o640
 
 
 class TestFeed(GrantCase):
@@ -176,6 +193,11 @@ class TestPublic(GrantCase):
         assert names == ["<b>.txt", "sub", "z"]
         page = (await self.get("/top/site/", accept="text/html")).body.decode()
         assert 'href="/public/top/site/%3Cb%3E.txt?download=true"><bdi>&lt;b&gt;.txt' in page
+
+    async def test_archives_omit_private_directories(self):
+        await self.chmod("/top/site/sub", "0700")
+        archive = ZipFile(io.BytesIO((await self.get("/top/site?archive=zip")).body))
+        assert archive.namelist() == ["site/", "site/<b>.txt", "site/z"]
 
     async def test_everything_else_looks_missing(self):
         for path in ("/", "/top", "/top/secret", "/top/site/private", "/top/site/missing", "/top/site/z/"):

@@ -406,6 +406,24 @@ class TestCreatorPermissions(TransferCase):
         self.filesystem.replace_users([Principal("carol")], clean_up=True)
         assert [(await self.fetch(each)).status for each in (file, tree)] == [404, 404]
 
+    async def test_a_promoted_users_link_gains_nothing(self):
+        await self.make_secret()
+        await self.send("PATCH", "/v1/grants/secret", {"grants": {"user:alice": "read"}}, principal=BOB)
+        token = await self.token("/secret/plans")
+        await self.send("PATCH", "/v1/grants/secret", {"grants": {"user:alice": None}}, principal=BOB)
+        self.filesystem.replace_users([Principal("alice", is_admin=True), BOB], clean_up=True)
+        assert await self.statuses([token]) == [404]
+
+    async def test_a_users_link_follows_their_grant_inside_a_private_directory(self):
+        await self.make_secret()
+        await self.send("PUT", "/v1/files/secret/project/f", b"x", principal=BOB)
+        await self.send("PATCH", "/v1/grants/secret/project", {"grants": {"user:alice": "read"}}, principal=BOB)
+        await self.send("PATCH", "/v1/policy/secret", {"history": {"keep": 3600}}, principal=BOB)
+        token = await self.token("/secret/project/f")
+        await self.advance(1)
+        await self.filesystem.session(BOB).move(MoveRequest(source="/secret/project", destination="/secret/p"))
+        assert await self.statuses([token]) == [200]
+
     async def test_target_moved_into_a_private_directory(self):
         """The creator still owns it, but can no longer reach it."""
         await self.make_secret()
