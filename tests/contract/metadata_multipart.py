@@ -1,6 +1,7 @@
 """Multipart uploads: their parts, permissions, quotas and lifetime."""
 
 import functools
+from unittest import mock
 
 from msgspec.structs import replace
 from twisted.internet.defer import DeferredList, gatherResults
@@ -127,6 +128,9 @@ class MultipartContract(StoreTests):
             await self.add_part(begun, number, bytes(45), alice, is_streamed=True)
         for is_streamed in (False, True):
             await fails(self.add_part(begun, 3, bytes(11), alice, is_streamed), QuotaExceeded)
+        # The command repeats the check, because other writes can use up the quota while a part arrives.
+        with mock.patch("callfs.fs.buckets.multipart.check_size", mock.AsyncMock()):
+            await fails(self.add_part(begun, 3, bytes(11), alice), QuotaExceeded)
         await self.apply(SetDirectory(at=self.make.tick(), principal=ADMIN, path="/b", quota={"bytes": 95}))
         for is_streamed in (False, True):
             await fails(self.add_part(begun, 3, bytes(6), alice, is_streamed), QuotaExceeded)

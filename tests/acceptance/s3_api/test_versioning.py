@@ -412,6 +412,16 @@ def test_fsck_keeps_the_null_version_of_a_lost_file(start_s3):
     assert s3_client(daemon).get_object(**name)["Body"].read() == b"intact"
 
 
+def test_the_usage_of_a_path_omits_private_versions(s3, alice, bob, versioned):
+    call(alice, "PATCH", f"/v1/grants/{versioned}", grants={"user:bob": "write"})
+    for key, size in (("open", 1), ("private", 20)):
+        s3.put_object(Bucket=versioned, Key=key, Body=bytes(size))
+    assert alice.patch(f"/{versioned}/private", mode="0600").status == 200
+    for key in ("open", "private"):
+        s3.put_object(Bucket=versioned, Key=key, Body=b"")
+    assert bob.request("GET", f"/v1/usage/{versioned}").json()["history"]["s3_bytes"] == 1
+
+
 def test_the_usage_of_a_path_includes_visible_versions_and_parts(s3, alice, bob, bucket):
     s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
     for key, size in (("a/x", 1), ("a/x", 20), ("a/x", 300), ("ab", 4000), ("ab", 0)):

@@ -12,7 +12,9 @@ from twisted.trial.unittest import TestCase
 from callfs.errors import PeerUnavailable
 from callfs.fs.links import passwords, shared
 from callfs.fs.types import MoveRequest
+from callfs.metadata.commands import SetDirectory
 from callfs.metadata.decisions.link_uses import MAX_INTERRUPTED_SIZES
+from callfs.metadata.history.policy import HistoryPolicy
 from callfs.model import Delivery, Principal
 from callfs.web.links import resource
 from callfs.web.links.guard import HASH_BURST
@@ -418,7 +420,7 @@ class TestCreatorPermissions(TransferCase):
         await self.make_secret()
         await self.send("PUT", "/v1/files/secret/project/f", b"x", principal=BOB)
         await self.send("PATCH", "/v1/grants/secret/project", {"grants": {"user:alice": "read"}}, principal=BOB)
-        await self.send("PATCH", "/v1/policy/secret", {"history": {"keep": 3600}}, principal=BOB)
+        await self.store.apply(SetDirectory(at=self.now(), principal=ADMIN, path="/", history=HistoryPolicy(3600)))
         token = await self.token("/secret/project/f")
         await self.advance(1)
         await self.filesystem.session(BOB).move(MoveRequest(source="/secret/project", destination="/secret/p"))
