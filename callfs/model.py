@@ -394,7 +394,7 @@ class Claim(msgspec.Struct, frozen=True):
 
 
 Closed = tuple[tuple[str, str], ...]
-"""The inode IDs and owners of private entries."""
+"""The inode IDs of private entries, each with the owner of a file or an empty string for a directory."""
 
 
 class LinkTerms(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -65,7 +65,7 @@ async def has_become_private(context: FileContext, creator: Principal, link: Lin
         return _seems_newly_private(creator, chain, link.created_at)
     # An editor may have replaced the private file.
     closed += tuple((target.id, owner) for inode_id, owner in closed if inode_id == link.terms.issued_for)
-    return any(is_foreign_private(creator, each) and (each.id, each.owner) not in closed for each in chain)
+    return any(is_foreign_private(creator, each) and _as_closed(each) not in closed for each in chain)
 
 
 async def closed_for_older_link(context: FileContext, link: Link) -> Closed | None:
@@ -84,7 +84,12 @@ async def closed_for_older_link(context: FileContext, link: Link) -> Closed | No
 
 
 def _closed_in(chain: Sequence[Inode]) -> Closed:
-    return tuple((each.id, each.owner) for each in chain if not each.mode & OTHERS_MAY_READ)
+    return tuple(_as_closed(each) for each in chain if not each.mode & OTHERS_MAY_READ)
+
+
+def _as_closed(inode: Inode) -> tuple[str, str]:
+    # An editor's save can give a file to any writer. Only an administrator can hand over a home or a share.
+    return inode.id, "" if inode.is_directory else inode.owner
 
 
 def _seems_newly_private(creator: Principal, chain: Sequence[Inode], since: int) -> bool:

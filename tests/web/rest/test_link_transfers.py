@@ -456,6 +456,12 @@ class TestCreatorPermissions(TransferCase):
         assert (await self.patch("/d/a <b>.txt", {"owner": "bob"}, principal=ADMIN)).status == 200
         assert (await self.fetch(token)).status == 404
 
+    async def test_a_link_survives_the_handover_of_a_private_directory(self):
+        await self.make_secret()
+        token = await self.token("/secret/plans", ADMIN)
+        assert (await self.patch("/secret", {"owner": "alice"}, principal=ADMIN)).status == 200
+        assert await self.statuses([token]) == [200]
+
     async def older_links(self, *paths):
         """Return administrators' links that do not record what was private."""
         with mock.patch("callfs.fs.links.links.closed_along", mock.AsyncMock(return_value=None)):
