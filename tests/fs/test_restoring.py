@@ -6,7 +6,7 @@ from callfs.errors import Conflict, FileAlreadyExists, FileNotFound, PermissionD
 from callfs.fs import namespace
 from callfs.metadata.buckets.versions import SetVersioning
 from callfs.metadata.commands import AttributeChanges
-from callfs.model import Level
+from callfs.model import NO_PRECONDITIONS, Level
 from tests.fs.test_history import CARL
 from tests.fs.test_history_identity import DORA, IdentityCase
 from tests.support.engine import ADMIN, ALICE
@@ -68,13 +68,11 @@ class TestCopies(RestoringCase):
             await self.refused(Conflict, self.history.restore(DORA, "/team/f", None, "/other/f", overwrite=True))
         assert await self.state("/other") == {"/other/f": b"shared"}
 
-    async def test_in_a_versioned_bucket_a_copy_replaces_a_file_only_if_neither_is_private(self):
+    async def test_in_a_versioned_bucket_a_copy_replaces_no_file(self):
         await self.enable_versioning("/other")
-        await self.put("/other/f", b"shared", principal=DORA)
-        for private in ("/team/f", "/other/f"):
-            await self.chmod(private, 0o600)
-            await self.refused(FileAlreadyExists, self.history.restore(DORA, "/team/f", None, "/other/f", True))
-            await self.chmod(private, 0o644)
+        await self.put("/other/f", b"linked", principal=DORA)
+        await self.refused(FileAlreadyExists, self.history.restore(DORA, "/team/f", None, "/other/f", True))
+        await self.remove("/other/f", DORA)
         await self.history.restore(DORA, "/team/f", None, "/other/f", True)
         assert await self.state("/other") == {"/other/f": b"1"}
 
@@ -187,6 +185,19 @@ class TestVersionedBuckets(RestoringCase):
         assert {path: each for path, each in entries.items() if path != "/b/d/p"}.items() <= (
             await self.entries("/b")
         ).items()
+
+    async def test_a_rollback_continues_past_a_directory_that_appears_meanwhile(self):
+        to, _ = await self.delete_tree("/b/d")
+        create = namespace.create_directory
+
+        async def racing(context, principal, path, *arguments, **options):
+            if path == "/b/d":
+                await create(context, DORA, path, NO_PRECONDITIONS)
+            return await create(context, principal, path, *arguments, **options)
+
+        with mock.patch.object(namespace, "create_directory", racing):
+            assert "/b/d" in (await self.roll_back("/b", to, ADMIN))[1]
+        assert await self.state("/b") == {}
 
     async def test_a_rollback_names_a_directory_that_it_cannot_recreate(self):
         to, _ = await self.delete_tree("/b/d", "dora")

@@ -187,11 +187,9 @@ class Restoring:
             top = await self._copy_entry(item, destination)
         elif versioning_of(live) is None:
             top = await self._replace(item, destination)
-        elif _mode_of_copy(item) & live[-1].mode & OTHERS_MAY_READ:  # nothing can be moved there
-            top = await self._copy_file(item, destination, None, overwrite=True)
-        else:
+        else:  # nothing can be moved there, and a write would keep the file's readers and links
             raise FileAlreadyExists(
-                f"{destination} would keep its readers, and it or this version is private; delete it first",
+                f"a copy from the history cannot replace {destination} in a versioned bucket; delete it first",
                 existing_path=destination,
             )
         copies = {item.inode.id: top.id}
@@ -227,22 +225,22 @@ class Restoring:
             await namespace.create_directory(self._context, self._principal, path, is_new, mode=entry.inode.mode)
         ).inode
 
-    async def _copy_file(self, file: FoundItem, path: str, inside: str | None, overwrite: bool = False) -> Inode:
+    async def _copy_file(self, file: FoundItem, path: str, inside: str | None) -> Inode:
         async def find() -> StoredFile:
             if (found := await self._reader.at_hidden_path(file.hidden_path)) is None:
                 raise FileNotFound(f"this version of {file.path} has left the history")
             return StoredFile(found.inode)
 
         opened = await open_with_retry(self._context, find)
-        inode = opened.inode
+        inode, current = opened.inode, (file.place.file or file.place.slot)[-1]
         spec = WriteSpec(
-            create_only=not overwrite,
+            create_only=True,
             preconditions=Preconditions(inside=inside),
             size=inode.size,
             digests=(ExpectedDigest("sha256", require_blob(inode).sha256),),
             content_type=inode.content_type,
             headers=of_content(inode.headers),
-            mode=_mode_of_copy(file),
+            mode=inode.mode if current.mode & OTHERS_MAY_READ else current.mode,
             mtime=inode.mtime,
         )
         with closing(opened.reader):
@@ -250,12 +248,6 @@ class Restoring:
                 return (
                     await Write(self._context, self._principal, path, spec).store(Source(body, inode.size))
                 ).inode
-
-
-def _mode_of_copy(file: FoundItem) -> int:
-    """Return the mode of a version, or that of its file if the file is private."""
-    current = (file.place.file or file.place.slot)[-1]
-    return file.inode.mode if current.mode & OTHERS_MAY_READ else current.mode
 
 
 def _is_stand_in(directory: Inode) -> bool:

@@ -27,6 +27,7 @@ from callfs.errors import (
     FileNotFound,
     InvalidPath,
     PermissionDenied,
+    PreconditionFailed,
     QuotaExceeded,
     ResourceLocked,
 )
@@ -59,7 +60,16 @@ from callfs.model import Inode, Level, Principal
 from callfs.permissions import OTHERS_MAY_READ, Access, is_in_scope
 
 _PAGE_SIZE = 500
-_REFUSALS = (BadRequest, Conflict, FileNotFound, InvalidPath, PermissionDenied, QuotaExceeded, ResourceLocked)
+_REFUSALS = (
+    BadRequest,
+    Conflict,
+    FileNotFound,
+    InvalidPath,
+    PermissionDenied,
+    PreconditionFailed,
+    QuotaExceeded,
+    ResourceLocked,
+)
 _SHORT_KEEP = "its own history does not reach back that far, so deleted files may be missing"
 _VERSIONED = "it can't be rolled back; restore its object versions through S3"
 _PARTIAL = "some of its entries have been purged"
