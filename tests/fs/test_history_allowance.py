@@ -142,6 +142,15 @@ class TestPurge(AllowanceCase):
         await self.purge()
         assert len(await self.trash()) == 4
 
+    async def test_a_directory_in_which_nobody_else_may_write_is_not_shared(self):
+        await self.filesystem.session(DAVE).create_directory("/shared/own")
+        await self.filesystem.session(DAVE).set_attributes("/shared/own", AttributeChanges(mode=0o700))
+        await self.filesystem.grants.change(ADMIN, "/shared/own", {"user:bob": Level.READ})
+        await self.discard(*(f"/shared/own/{number}" for number in range(4)))
+        await self.write("/dave/live", 100, DAVE)
+        await self.purge()
+        assert await self.trash() == ["/shared/own/2", "/shared/own/3"]
+
     async def test_shared_history_has_its_own_bound(self):
         await self.discard("/dave/0")
         await self.discard("/shared/0", deleter=BOB)
@@ -204,6 +213,15 @@ class TestOvershoot(AllowanceCase):
             await self.refused(QuotaExceeded, self.filesystem.history.restore(DAVE, path))
         await self.filesystem.history.restore(ADMIN, "/dave/d")
 
+    async def test_a_full_quota_does_not_prevent_restoring_the_files_of_others(self):
+        await self.discard("/shared/d/f", size=100, writer=BOB)
+        await self.remove("/shared/d", DAVE)
+        await self.discard("/dave/f", size=100)
+        await self.write("/dave/live", 200, Principal("dave"))
+        for path in ("/shared/d", "/shared/d/f"):
+            await self.filesystem.history.restore(DAVE, path)
+        assert (await self.used("dave"), await self.used("bob")) == (200, 100)
+
     async def test_concurrent_writes_take_turns(self):
         await self.limit("/q", bytes=100)
         for directory, principal in (("/dave", DAVE), ("/q", ALICE)):
@@ -221,6 +239,13 @@ class TestMoves(AllowanceCase):
         assert await self.used("dave") == 60
         await self.refused(QuotaExceeded, self.move("/shared/g", "/bob/f", replace(BOB, quota=Quota(bytes=59))))
         await self.move("/shared/g", "/bob/f", BOB)
+        assert (await self.used("dave"), await self.used("bob")) == (0, 60)
+
+    async def test_a_private_directory_in_the_share_is_out_of_reach_too(self):
+        await self.write("/shared/f", 60, DAVE)
+        await self.filesystem.session(BOB).create_directory("/shared/own")
+        await self.filesystem.session(BOB).set_attributes("/shared/own", AttributeChanges(mode=0o700))
+        await self.move("/shared/f", "/shared/own/f", BOB)
         assert (await self.used("dave"), await self.used("bob")) == (0, 60)
 
     async def test_a_tree_is_charged_afterward(self):
@@ -245,6 +270,13 @@ class TestMoves(AllowanceCase):
         await self.move("/bob/t/deep", "/bob/deep", BOB)
         await charge_moved_trees(self.context, lambda: False)
         assert (await self.used("dave"), await self.used("bob")) == (0, 60)
+
+    async def test_a_rename_in_a_tree_that_another_user_took_away_costs_nothing(self):
+        await self.write("/shared/tree/a", 30, DAVE)
+        await self.filesystem.grants.change(BOB, "/bob", {"user:alice": Level.WRITE})
+        await self.move("/shared/tree", "/bob/t", BOB)
+        await self.move("/bob/t/a", "/bob/t/renamed", ALICE)
+        assert await self.used("alice") == 0
 
     async def test_a_restore_to_another_place_is_a_move(self):
         await self.discard("/shared/f", "/shared/g")

@@ -294,6 +294,24 @@ class TestPrivacy(IdentityCase):
         outside = {path: content for path, content in (await self.state("/team")).items() if "drafts" not in path}
         assert outside == {"/team/changed": b"public", "/team/same": b"public"}
 
+    async def test_a_rollback_moves_a_directory_back_within_its_private_ancestor(self):
+        await self.share("/team", CARL)
+        await self.put("/team/d/f", principal=CARL)
+        to = await self.moment()
+        await self.move("/team/d", "/team/e")
+        assert await self.predicted_problems("/team", to, renames=True) == {}
+        assert list(await self.state("/team")) == ["/team/d/f"]
+
+    async def test_the_refusal_of_a_private_version_names_its_owner(self):
+        await self.share("/team", CARL, DORA)
+        await self.put("/team/f", b"secret", principal=CARL, mode=0o600)
+        await self.put("/team/f", b"public", principal=CARL)
+        await self.chmod("/team/f", 0o644)
+        await self.save("/team/f", b"3", principal=DORA)
+        version = (await self.listed(ADMIN, "/team/f"))[-1].version
+        error = await self.refused(PermissionDenied, self.history.open(DORA, "/team/f", version))
+        assert "private to carl" in error.message
+
     async def test_the_owner_of_a_version_cannot_take_over_a_private_file(self):
         await self.share("/team", CARL, DORA)
         await self.put("/team/f", b"1", principal=CARL)
@@ -404,6 +422,20 @@ class TestPrivacy(IdentityCase):
         for path in ("/d", "/e"):
             await self.refused(FileAlreadyExists, self.history.restore(ALICE, path))
         assert [each.path for each in await self.store.walk("/")] == ["/d", "/d/f", "/d/other", "/e"]
+
+    async def test_a_merge_neither_names_nor_moves_entries_that_the_user_cannot_see(self):
+        await self.share("/team", CARL)
+        await self.share("/team/own")
+        await self.put("/team/own/d/secret", principal=ADMIN)
+        await self.remove("/team/own/d/secret")
+        for user in (CARL, DORA):
+            await self.grant("/team/own/d", f"user:{user.user}", Level.WRITE)
+        await self.remove("/team/own/d")
+        await self.history.restore(ADMIN, "/team/own/d/secret")
+        for user in (CARL, DORA):  # Carl may delete /team/own, and Dora may not
+            error = await self.refused(FileAlreadyExists, self.history.restore(user, "/team/own/d"))
+            assert "secret" not in error.message
+        assert list(await self.state("/team")) == ["/team/own/d/secret"]
 
     async def test_a_manager_cannot_purge_the_versions_of_a_file_that_has_left(self):
         await self.share("/first", CARL, level=Level.MANAGE)

@@ -57,7 +57,7 @@ from callfs.metadata.history.policy import SECOND, firm_keep, own_history, rule_
 from callfs.metadata.history.traces import NO_NAME, Cause, Trace
 from callfs.metadata.records import truncated
 from callfs.model import Inode, Level, Principal
-from callfs.permissions import OTHERS_MAY_READ, Access, is_in_scope
+from callfs.permissions import OTHERS_MAY_READ, Access
 
 _PAGE_SIZE = 500
 _REFUSALS = (
@@ -135,10 +135,10 @@ class Rollback:
             return
         for trace, entry in await self._traces_at(missing[0]):
             moved = await metadata.get_by_id(entry.retained.file_id) if trace.cause is Cause.MOVED else None
-            is_directory = moved is not None and moved.is_directory and is_in_scope(self._principal, moved.path)
             if (
                 moved
-                and is_directory
+                and moved.is_directory
+                and paths.is_reachable(moved.path)
                 and (await access_to(metadata, self._principal, moved.path)).level_at(moved.path)
             ):
                 self._path = moved.path + requested[len(entry.path) :]
