@@ -21,12 +21,12 @@ from callfs.metadata.buckets.versioning import (
     VERSIONS,
     Version,
     access_as_live,
-    as_private_as_file,
     is_versioned,
     position_of,
     version_id_of,
 )
 from callfs.metadata.history.items import index_name
+from callfs.metadata.history.places import as_private_as_file
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.records import SEPARATOR, key_part, prefix_range, truncated
 from callfs.model import Inode, Principal

@@ -22,11 +22,11 @@ from callfs.metadata.buckets.versioning import (
     Period,
     Version,
     access_as_live,
-    as_private_as_file,
     version_id_of,
 )
 from callfs.metadata.buckets.versions import Deleted, DeleteObject, SetVersionAttributes, SetVersioning
 from callfs.metadata.history.items import index_name
+from callfs.metadata.history.places import as_private_as_file
 from callfs.metadata.interfaces import StoredFile
 from callfs.metadata.system_attributes import RETAINED, VERSION, with_attribute
 from callfs.model import NO_PRECONDITIONS, Inode, Level, Preconditions, Principal

@@ -26,19 +26,16 @@ import msgspec
 from msgspec.structs import replace
 
 from callfs import paths
-from callfs.metadata.history.items import FIRM_PATH, index_name, retained_of, version_of
-from callfs.metadata.history.places import Lookups, private_file
+from callfs.metadata.history.items import FIRM_PATH, VERSION_KIND, VersionRecord, index_name, version_of
 from callfs.metadata.history.policy import SECOND
 from callfs.metadata.records import DropRecords, RecordKind, SetRecord, key_part, key_range
 from callfs.metadata.system_attributes import RETENTION, VERSION, VERSIONING, with_attribute
 from callfs.model import DIRECTORY_MODE, ROOT_INODE, Inode, InodeType, Principal
-from callfs.permissions import OTHERS_MAY_READ, PRIVATE_FILE_MODE, Access
+from callfs.permissions import Access
 
 NULL = "null"
 NULL_SUFFIX = "0" * 16
 DAY = 86_400 * SECOND
-_MAX_MARKERS = 16
-"""The number of records in which the newest version behind a path's delete markers is looked for."""
 
 _VERSION_ID = re.compile(r"null|[0-9a-f]{16}(?!0{16})[0-9a-f]{16}")
 
@@ -100,20 +97,8 @@ class ObjectLock(msgspec.Struct, frozen=True, omit_defaults=True):
         return msgspec.json.encode(self).decode()
 
 
-class Version(msgspec.Struct, frozen=True, array_like=True):
-    """
-    The record of a noncurrent version or of a delete marker.
-
-    :param at: when the version became noncurrent, or when the marker was added.
-    :param owner: the owner of the version when it became noncurrent, or the user who added the marker.
-    :param file: what a listing needs of the version, with the ID of its item. It is ``None`` for a marker.
-    """
-
-    path: str
-    position: str
-    at: int
-    owner: str
-    file: Inode | None = None
+class Version(VersionRecord, frozen=True):
+    """A noncurrent version or a delete marker."""
 
     @property
     def id(self) -> str:
@@ -133,7 +118,7 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
         )
 
 
-VERSIONS = RecordKind("version", Version)
+VERSIONS = RecordKind(VERSION_KIND, Version)
 """Named by :func:`callfs.metadata.history.items.index_name` from the path and the position, so newest first."""
 NULL_POSITIONS = RecordKind("null", str)
 """The position of a path's null version or null marker if it is in :data:`VERSIONS`, named by the path."""
@@ -203,22 +188,6 @@ def access_as_live(principal: Principal, live: Sequence[Inode], inode: Inode) ->
     chain = (*directories_above(live, inode.path), inode)
     access = Access.along(principal, chain)
     return access if len(access.chain) == len(chain) else None
-
-
-def as_private_as_file(lookups: Lookups, item: Inode) -> Inode:
-    """
-    Return a noncurrent version with the mode and owner that keep it from being more readable than its file.
-
-    If its own file is private, it is private to that file's owner, even if the file has been deleted since. If only
-    a later file at its path is private, it is private to its own owner, whom that file must not lock out.
-    """
-    if (file := private_file(lookups, item)) is not None:
-        return replace(item, mode=item.mode & PRIVATE_FILE_MODE, owner=file.owner)
-    path = retained_of(item).path
-    if (newest := lookups.chain(path)[-1]).path != path or newest.is_directory:
-        records = VERSIONS.scan(lookups, index_name(path), _MAX_MARKERS)
-        newest = next((each.value.file for each in records if each.value.file is not None), item)
-    return item if newest.mode & OTHERS_MAY_READ else replace(item, mode=item.mode & PRIVATE_FILE_MODE)
 
 
 def directories_above(live: Sequence[Inode], path: str) -> Sequence[Inode]:

@@ -37,6 +37,8 @@ BY_EXPIRY = RecordKind("expiry", tuple[str, bool])
 """Each item's hidden path and whether it is a directory, named by its expiry in 16 hex digits and its version."""
 UPLOADS = RecordKind("upload", Inode)
 """The directories of multipart uploads, named by :func:`upload_name`. A key's oldest upload sorts first."""
+VERSION_KIND = "version"
+"""The kind of the records that hold a :class:`VersionRecord`; see :mod:`callfs.metadata.buckets.versioning`."""
 
 _VERSION = re.compile(r"[0-9a-f]{24}")
 _INVERTED = str.maketrans("0123456789abcdef", "fedcba9876543210")
@@ -88,6 +90,22 @@ class Retained(msgspec.Struct, frozen=True, array_like=True):
     def encode(self) -> str:
         """Return the text of the attribute."""
         return _encode(self).decode()
+
+
+class VersionRecord(msgspec.Struct, frozen=True, array_like=True):
+    """
+    The record of a noncurrent version or of a delete marker.
+
+    :param at: when the version became noncurrent, or when the marker was added.
+    :param owner: the owner of the version when it became noncurrent, or the user who added the marker.
+    :param file: what a listing needs of the version, with the ID of its item. It is ``None`` for a marker.
+    """
+
+    path: str
+    position: str
+    at: int
+    owner: str
+    file: Inode | None = None
 
 
 _encode = msgspec.json.Encoder().encode

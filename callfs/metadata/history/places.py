@@ -14,16 +14,27 @@ import msgspec
 from msgspec.structs import replace
 
 from callfs import paths
-from callfs.metadata.history.items import ITEM_DEPTH, Kind, Retained, retained_of
+from callfs.metadata.history.items import (
+    ITEM_DEPTH,
+    VERSION_KIND,
+    Kind,
+    Retained,
+    VersionRecord,
+    index_name,
+    retained_of,
+)
 from callfs.metadata.history.lineage import FATES, document_id, lineage_of
-from callfs.metadata.records import Row
+from callfs.metadata.records import RecordKind, Row
 from callfs.metadata.system_attributes import RETAINED, VERSIONING
 from callfs.model import ROOT_INODE, Inode
-from callfs.permissions import OTHERS_MAY_READ
+from callfs.permissions import OTHERS_MAY_READ, PRIVATE_FILE_MODE
 
 CLOSED_MODE = 0o700
 _MAX_NESTING = 100
 """The number of retained ancestors or successors after which an inode counts as gone."""
+_MAX_MARKERS = 16
+"""The number of records in which the newest version behind a path's delete markers is looked for."""
+_VERSIONS = RecordKind(VERSION_KIND, VersionRecord)
 
 
 class Lookups(Protocol):
@@ -43,7 +54,7 @@ class Place(msgspec.Struct, frozen=True):
     :param former_paths: the paths that the entry had when it was retained, starting with the indexed one.
     :param slot: the chain to the entry under its former name in its former directory, wherever that is now.
     :param file: for an earlier version, the chain to its file as it is now. For a deleted version in a versioned
-        bucket, ``slot`` with the mode and owner of its file, if that is private.
+        bucket, ``slot`` with the mode and owner from :func:`as_private_as_file`, if they differ.
     :param origin: the entry's former ancestors, if they differ. They have their current grants, and are closed if
         they were then.
     """
@@ -94,7 +105,7 @@ def locate(lookups: Lookups, hidden: Sequence[Inode]) -> Place:
     slot = _slot(lookups, (item,), 0)
     file = _file(lookups, item, retained, slot) if retained.kind is Kind.OVERWRITTEN else None
     is_versioned = not item.is_directory and len(slot) > 2 and VERSIONING in (slot[1].headers or ())
-    if file is None and is_versioned and (private := private_file(lookups, item)) is not None:
+    if file is None and is_versioned and (private := as_private_as_file(lookups, item)) != item:
         file = (*slot[:-1], replace(slot[-1], mode=private.mode, owner=private.owner))
     former_paths, backup = [retained.path], lineage_of(item).backup
     if backup is not None and backup.document_id == document_id(item):
@@ -109,11 +120,25 @@ def locate(lookups: Lookups, hidden: Sequence[Inode]) -> Place:
     return place
 
 
-def private_file(lookups: Lookups, item: Inode) -> Inode | None:
-    """Return the newest state of the file that an item in a versioned bucket belongs to, if that is private."""
+def as_private_as_file(lookups: Lookups, item: Inode, *, is_promoted: bool = False) -> Inode:
+    """
+    Return a version with the mode and owner that keep it from being more readable than its file.
+
+    If its own file is private, it is private to that file's owner, even if the file has been deleted since. If only
+    a later file at its path is private, it is private to its own owner, whom that file must not lock out.
+
+    :param is_promoted: whether the item becomes current. A later file then counts only if it has the same owner.
+    """
     retained = retained_of(item)
-    chain = _file(lookups, item, retained, (replace(item, path=retained.path),))
-    return None if chain is None or chain[-1].mode & OTHERS_MAY_READ else chain[-1]
+    own = _file(lookups, item, retained, (replace(item, path=retained.path),))
+    if own is not None and not own[-1].mode & OTHERS_MAY_READ:
+        return replace(item, mode=item.mode & PRIVATE_FILE_MODE, owner=own[-1].owner)
+    if (newest := lookups.chain(retained.path)[-1]).path != retained.path or newest.is_directory:
+        records = _VERSIONS.scan(lookups, index_name(retained.path), _MAX_MARKERS)
+        newest = next((each.value.file for each in records if each.value.file is not None), item)
+    if newest.mode & OTHERS_MAY_READ or (is_promoted and newest.owner != item.owner):
+        return item
+    return replace(item, mode=item.mode & PRIVATE_FILE_MODE)
 
 
 def newest_file(lookups: Lookups, inode: Inode, file_id: str) -> Inode | None:

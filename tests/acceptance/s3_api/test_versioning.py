@@ -256,6 +256,48 @@ def test_a_colleagues_private_file_does_not_lock_the_owner_of_a_version_out(s3, 
     assert is_readable(s3, versioned, old)
 
 
+@pytest.mark.parametrize("is_own", [False, True])
+def test_a_promoted_version_takes_over_a_separate_files_privacy_only_from_its_owner(
+    s3, s3_bob, s3_admin, alice, bob, versioned, old, is_own
+):
+    marker = s3.delete_object(Bucket=versioned, Key="k")["VersionId"]
+    writer, client = (s3, alice) if is_own else (s3_bob, bob)
+    separate = put(writer, versioned)
+    chmod(client, versioned, "0600")
+    for version in (marker, separate):
+        s3_admin.delete_object(Bucket=versioned, Key="k", VersionId=version)
+    assert (read(s3, versioned), bob.get(f"/{versioned}/k").status) == (b"newest", 403 if is_own else 200)
+
+
+def test_a_private_version_does_not_pass_to_the_new_owner_of_its_file(
+    s3, s3_bob, s3_admin, alice, bob, carol, versioned
+):
+    call(alice, "PATCH", f"/v1/grants/{versioned}", grants={"user:bob": "write"})
+    old = put(s3, versioned, body=b"old")
+    chmod(alice, versioned, "0600")
+    put(s3, versioned)
+    assert carol.patch(f"/{versioned}/k", owner="bob").status == 200
+    assert not is_readable(s3_bob, versioned, old)
+    delete_newest(s3_admin, versioned)
+    assert (read(s3, versioned), bob.get(f"/{versioned}/k").status) == (b"old", 403)
+
+
+@pytest.mark.parametrize("has_marker", [False, True])
+def test_the_newest_file_of_a_key_also_hides_deleted_versions(s3, alice, bob, versioned, old, has_marker):
+    s3.delete_object(Bucket=versioned, Key="k")
+    put(s3, versioned)
+    chmod(alice, versioned, "0600")
+    if has_marker:
+        s3.delete_object(Bucket=versioned, Key="k")
+    s3.delete_object(Bucket=versioned, Key="k", VersionId=old)
+    (item,) = alice.request("GET", f"/v1/history/{versioned}/k").json()["items"]
+    target = f"/v1/history/{versioned}/k?version={item['version']}"
+    assert (alice.request("GET", target).status, bob.request("GET", target).status) == (200, 403)
+    body = json.dumps({"version": item["version"], "destination": f"/{versioned}/restored"}).encode()
+    assert bob.request("POST", f"/v1/history/{versioned}/k", body).status == 200
+    assert [each.get(f"/{versioned}/restored").status for each in (alice, bob)] == [200, 403]
+
+
 def test_a_promoted_version_takes_over_the_privacy_of_its_file(s3, s3_bob, alice, bob, versioned, old):
     chmod(alice, versioned, "0600")
     delete_newest(s3, versioned)

@@ -18,7 +18,6 @@ from callfs.metadata.buckets.versioning import (
     Version,
     Versioning,
     access_as_live,
-    as_private_as_file,
     directories_above,
     drop_version,
     lock_in,
@@ -59,6 +58,7 @@ from callfs.metadata.feed import ChangeKind
 from callfs.metadata.history.items import Kind, index_name, retained_of
 from callfs.metadata.history.lineage import document_id, lineage_of, with_lineage
 from callfs.metadata.history.periods import with_new_period
+from callfs.metadata.history.places import as_private_as_file
 from callfs.metadata.quotas import charged_to, charged_user
 from callfs.metadata.system_attributes import INHERITED_STORAGE, RETAINED, VERSIONING, with_attribute
 from callfs.model import NO_PRECONDITIONS, Inode, Level
@@ -248,7 +248,8 @@ def _promote(command: DeleteObject, version: Version, lookup: PathLookup, facts:
 
 def _as_successor(facts: Facts, file: Inode, item: Inode, lookup: PathLookup) -> tuple[Inode, Sequence[Effect]]:
     """Return a promoted version with the privacy of its file, and the effects by which older ones follow it."""
-    if item.mode & OTHERS_MAY_READ and not (guarded := as_private_as_file(facts, item)).mode & OTHERS_MAY_READ:
+    guarded = as_private_as_file(facts, item, is_promoted=True)
+    if item.mode & OTHERS_MAY_READ and not guarded.mode & OTHERS_MAY_READ:
         file = charged_to(replace(file, mode=guarded.mode, owner=guarded.owner), charged_user(file))
     if (document := document_id(item, retained_of(item).file_id)) == item.id and file.mode == item.mode:
         return file, ()
