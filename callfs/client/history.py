@@ -65,7 +65,7 @@ class Loss:
     """
     An item of the history, or an entry of a deleted tree, that was purged before it expired. Times are in UTC.
 
-    :ivar path: the path that it had. The name ``?`` stands for files that were purged for a full metadata store.
+    :ivar path: the path that it had. The name ``?`` stands for entries whose names were dropped to save space.
     :ivar kind: see :class:`HistoryItem`.
     """
 

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import AsyncGenerator, Iterable, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
 from functools import partial
+from itertools import islice, pairwise
 from typing import TypeVar
 
 from msgspec.structs import replace
@@ -20,6 +22,7 @@ from callfs.metadata.history.items import (
     HIDDEN_DIRECTORIES,
     HISTORY_KINDS,
     ITEM_DEPTH,
+    MAX_ANCESTORS,
     Kind,
     Retained,
     index_name,
@@ -27,13 +30,20 @@ from callfs.metadata.history.items import (
     item_path,
     retained_of,
 )
-from callfs.metadata.history.lineage import ARRIVALS, MAX_FORMER_PATHS, known_paths, lineage_of
+from callfs.metadata.history.lineage import (
+    ARRIVALS,
+    MAX_FORMER_PATHS,
+    known_paths,
+    lineage_of,
+    stay_of,
+    was_in_place,
+)
 from callfs.metadata.history.periods import with_inherited_gaps
 from callfs.metadata.history.places import Place, locate, newest_file
-from callfs.metadata.history.traces import TRACES, Cause, Trace
+from callfs.metadata.history.traces import NO_NAME, SUMMARY_NAME, TRACES, Cause, Trace
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.records import RecordKind, Stored, truncated
-from callfs.model import Inode, Principal
+from callfs.model import Inode, Level, Principal
 from callfs.permissions import Access
 
 Position = tuple[str, ...]
@@ -183,24 +193,54 @@ class ItemReader:
         since: int = -1,
         with_hidden: bool = False,
         cause: Cause | None = None,
+        only_losses: bool = False,
     ) -> AsyncGenerator[tuple[str, tuple[Trace, FoundItem] | None], None]:
         """
         Yield the position of each trace at or below a path, with the trace and its entry if that is visible.
 
         :param since: the time after which an entry must have left its path.
         :param cause: the only cause of interest.
+        :param only_losses: see :attr:`callfs.metadata.history.traces.Trace.is_loss`.
         """
         prefixes = [index_name(each) for each in known_paths(await self._chain(path), path)]
         prefixes += await self._prefixes_below(path) if recursive else ()
         async with aclosing(self._records(TRACES, prefixes, after)) as records:
             async for record in records:
-                if retained_of(entry := record.value.entry).at <= since or cause not in (None, record.value.cause):
+                is_wanted = cause in (None, record.value.cause) and (record.value.is_loss or not only_losses)
+                if retained_of(entry := record.value.entry).at <= since or not is_wanted:
                     yield record.name, None
                     continue
                 item = await self._below(path, entry) if recursive else None
                 if item is None and (item := await self._entry(entry, "")) is not None:
                     item = item.at(path) if path in self._paths_of(item) else None
                 yield record.name, (record.value, item) if item and (item.access or with_hidden) else None
+
+    async def nameless_losses(self, path: str) -> list[tuple[Trace, FoundItem]]:
+        """Return the traces and summaries in a path's ancestors that may stand for early purges of that path."""
+        chain = await self._chain(path)
+        directories = {each.path: each for each in chain[: MAX_ANCESTORS + 1] if each.is_directory}
+        below: dict[str, str] = {}
+        for known in reversed(known_paths(chain, path)):
+            for parent, child in islice(pairwise((*paths.ancestors(known), known)), MAX_ANCESTORS + 1):
+                below[parent] = child if below.get(parent, child) == child else ""
+        names = [paths.join(each, SUMMARY_NAME) for each in below]
+        if chain[-1].path != path or not chain[-1].is_directory:
+            names.append(paths.join(paths.parent(path), NO_NAME))
+        may_read = Access.along(self._principal, chain).level_at(chain[-1].path) > Level.NONE
+        found: dict[str, tuple[Trace, FoundItem]] = {}
+        for name in names:
+            parent = paths.parent(name)
+            # A summary does not have the permissions of its traces.
+            with_hidden = may_read and paths.name(name) == SUMMARY_NAME and paths.is_within(path, parent)
+            directory = directories.get(below.get(parent, ""))
+            async for _, each in self.traces(name, False, with_hidden=with_hidden, only_losses=True):
+                # The traces of a directory are merged into its parent only if they predate the current one.
+                if each and not (directory and was_in_place(directory, each[1].inode.created_at)):
+                    trace, item = each
+                    at = min(item.retained.at, stay_of(directory).since) if directory else item.retained.at
+                    item = dataclasses.replace(item, retained=replace(item.retained, at=at))
+                    found.setdefault(item.hidden_path, (trace, item))
+        return list(found.values())
 
     async def versions_since(self, path: str, at: int, also: Sequence[str] = ()) -> AsyncGenerator[FoundItem, None]:
         """

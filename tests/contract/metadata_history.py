@@ -1,9 +1,15 @@
 """The contract of metadata stores: retaining, restoring and purging."""
 
+from secrets import token_bytes
+from types import SimpleNamespace
+
 from msgspec.structs import replace
+from twisted.internet import reactor
 from twisted.internet.defer import DeferredList
 
 from callfs.errors import BadRequest, Conflict, FileAlreadyExists, FileNotFound, LinkNotFound, PermissionDenied
+from callfs.jobs.purge import trace_purge
+from callfs.jobs.purge.pacing import Pacer
 from callfs.metadata.commands import (
     AttributeChanges,
     BeginImport,
@@ -23,7 +29,7 @@ from callfs.metadata.history.early_purges import EARLY_PURGES
 from callfs.metadata.history.items import Kind, retained_of
 from callfs.metadata.history.lineage import ARRIVALS
 from callfs.metadata.history.policy import own_history
-from callfs.metadata.history.traces import TRACE_ENDS, TRACES
+from callfs.metadata.history.traces import TRACE_ENDS, TRACES, Cause
 from callfs.metadata.postgres.store import PostgresStore
 from callfs.metadata.quotas import writer_of
 from callfs.metadata.redis.store import RedisStore
@@ -53,6 +59,20 @@ class HistoryContract(StoreTests):
         results = await applying if head_start == 4 else None
         later = await DeferredList([second[0].apply(second[1])], consumeErrors=True)
         return (results or await applying) + later
+
+    async def test_traces_are_merged(self):
+        await self.keep("/d")
+        await self.apply(self.make.make_directory("/d/0"))
+        for number in range(7):
+            await self.apply(self.make.move(f"/d/{number}", f"/d/{number + 1}"))
+        assert len(await TRACES.read_page(self.store)) == 7
+        self.patch(trace_purge, "_PAGE_SIZE", 3)
+        self.patch(trace_purge, "MAX_USER_BYTES", 0)
+        context = SimpleNamespace(metadata=self.store, clock=reactor, now=self.make.tick, token_bytes=token_bytes)
+        await trace_purge.TracePurge(context, Pacer(reactor, lambda: False)).keep_limit()
+        (summary,) = await TRACES.read_page(self.store, "/d/")
+        assert summary.value.cause is Cause.MERGED
+        assert [each.value for each in await TRACE_ENDS.read_page(self.store)] == [summary.name]
 
     async def test_no_sequence_of_commands_destroys_protected_content(self):
         run = Run(self.store, self.make, seed=0)

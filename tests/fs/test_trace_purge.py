@@ -3,13 +3,14 @@
 from twisted.internet import reactor
 from twisted.internet.defer import succeed
 
+from callfs.errors import Conflict
 from callfs.fs.history.timeline import UNKNOWN_CHANGES
 from callfs.jobs.purge import store_purge, trace_purge
 from callfs.jobs.purge.collector import purge_expired
 from callfs.jobs.purge.early_purge import EarlyPurge
 from callfs.jobs.purge.space_requests import Resource, SpaceRequests
 from callfs.jobs.purge.store_purge import StoreSpace, StoreTools
-from callfs.metadata.commands import AttributeChanges
+from callfs.metadata.commands import AttributeChanges, Purge, PurgeReason
 from callfs.metadata.history.items import MAX_ANCESTORS
 from callfs.metadata.history.traces import TRACE_ENDS, TRACES
 from callfs.model import Level
@@ -164,6 +165,69 @@ class TestLimit(TraceCase):
         assert await TRACES.read_page(self.store) == await TRACE_ENDS.read_page(self.store) == []
 
 
+class TestMergedPurges(TraceCase):
+    async def lose_newest(self, path, shortage="disk"):
+        """Delete a file twice, purge the second version early, and return the first."""
+        await self.discard(path, path, size=1)
+        newest, older = (await self.filesystem.history.list(DAVE, path)).items
+        at, reason = self.now(), PurgeReason.EARLY
+        await self.store.apply(
+            Purge(at=at, paths=(newest.hidden_path,), garbage_not_before_at=at, reason=reason, shortage=shortage)
+        )
+        return older.version
+
+    async def merge(self):
+        await self.flood()
+        self.patch(trace_purge, "MAX_USER_BYTES", LIMIT)
+        await self.job._run()
+
+    async def losses(self, path, principal=DAVE, recursive=True):
+        return [item.path for _, item in (await self.filesystem.history.losses(principal, path, recursive))[0]]
+
+    async def check_needs_version(self, path, version):
+        error = await self.refused(Conflict, self.filesystem.history.restore(DAVE, path))
+        assert "may have been purged" in error.message
+        assert version in error.message
+        await self.filesystem.history.restore(DAVE, path, version)
+
+    async def test_an_older_version_is_restored_only_on_request(self):
+        version = await self.lose_newest("/dave/f")
+        await self.merge()
+        await self.move("/dave", "/renamed", ADMIN)
+        await self.check_needs_version("/renamed/f", version)
+
+    async def test_a_directory_that_is_gone_is_covered_by_its_parent(self):
+        version = await self.lose_newest("/dave/gone/f")
+        await self.filesystem.session(DAVE).remove("/dave/gone", permanent=True)
+        await self.merge()
+        await self.filesystem.session(DAVE).create_directory("/dave/gone")
+        await self.check_needs_version("/dave/gone/f", version)
+
+    async def test_a_purge_without_a_name_counts_too(self):
+        await self.check_needs_version("/dave/f", await self.lose_newest("/dave/f", "metadata"))
+
+    async def test_the_listing_shows_them_to_those_concerned(self):
+        await self.lose_newest("/dave/f")
+        await self.merge()
+        assert await self.losses("/") == await self.losses("/dave") == ["/dave/?"]
+        assert await self.losses("/dave/f", recursive=False) == ["/dave/?"]
+        assert await self.losses("/", BOB) == await self.losses("/dave/f", BOB) == []
+
+    async def test_later_items_and_other_directories_are_restored(self):
+        await self.discard("/dave/sub/f", size=1)
+        await self.lose_newest("/dave/f")
+        await self.merge()
+        await self.discard("/dave/f", size=1)
+        for path in ("/dave/f", "/dave/sub/f"):
+            await self.filesystem.history.restore(DAVE, path)
+
+    async def test_merged_moves_are_no_loss(self):
+        await self.discard("/dave/f", size=1)
+        await self.merge()
+        assert await self.losses("/") == []
+        await self.filesystem.history.restore(DAVE, "/dave/f")
+
+
 class TestFullStore(TraceCase):
     async def setUp(self):
         await super().setUp()
@@ -205,3 +269,48 @@ class TestFullStore(TraceCase):
         self.capacity, size = -GIB // 2, await self.trace_bytes()
         await self.job._run()
         assert await self.trace_bytes() == size
+
+    async def count_slowly(self):
+        """Make a count that seems to have been slow and long ago. Return a list that grows with each later page."""
+        traces, pages = self.job._traces, []
+        self.patch(trace_purge, "_QUICK_SECONDS", 0)
+        await traces.keep_limit()
+        traces._counted_seconds -= DAY
+        count_page = traces._count_page
+        self.patch(traces, "_count_page", lambda: pages.append(None) or count_page())
+        return pages
+
+    async def test_a_write_waits_only_for_the_space_that_it_needs(self):
+        pages, size = await self.count_slowly(), await self.trace_bytes()
+        self.capacity = size - 1
+        assert await self.ask()
+        assert (pages, size * 3 // 4 < await self.trace_bytes() < size) == ([], True)
+        self.capacity = GIB
+        await self.job._run()
+        assert await self.trace_bytes() < size * 2 // 3
+        await self.check_freed()
+
+    async def test_a_small_file_that_cannot_fit_repeats_no_count(self):
+        pages, self.is_shared, self.capacity = await self.count_slowly(), True, -GIB // 2
+        assert not await self.ask(Resource.INLINE)
+        assert pages == []
+
+    async def test_an_old_count_costs_no_items(self):
+        await self.count_slowly()
+        await self.write("/shared/0", 1, ALICE)
+        for number in range(FLOOD):
+            await self.move(f"/shared/{number}", f"/shared/{number + 1}", ALICE)
+            await self.advance(1)
+        self.capacity = await self.trace_bytes() // 3
+        assert await self.ask()
+        assert await self.trace_bytes() <= self.capacity
+        assert await self.trash() == ["/bob/deleted"]
+
+    async def test_records_that_cannot_be_merged_do_not_keep_a_write_waiting(self):
+        await self.filesystem.history.purge(ADMIN, "/", recursive=True)
+        for number in range(FLOOD):
+            await self.write(f"/dave/d{number}/a", 1, DAVE)
+            await self.move(f"/dave/d{number}/a", f"/dave/d{number}/b", DAVE)
+        self.capacity = None
+        assert await self.ask()  # this merges the renames in one directory
+        assert [await self.ask() for _ in range(5)] == [False] * 5

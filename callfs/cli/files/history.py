@@ -93,12 +93,15 @@ def restore(path: str, version: str | None, target: str | None, overwrite: bool,
         destination = None if target is None else _destination(remote, parse(target))
         if version is None and (newest := next(client.history(remote.path, kinds=_TRASH_KINDS), None)):
             version = newest.version
-            if any(
-                loss.retained_at > newest.retained_at and loss.kind in _TRASH_KINDS
+            if later := [
+                loss.path
                 for loss in client.losses(remote.path)
-            ):
+                if loss.retained_at > newest.retained_at and loss.kind in _TRASH_KINDS
+            ]:
+                verb = "was" if newest.entry.path in later else "may have been"
                 raise CallFSError(
-                    f"{remote.path} was purged before it expired; to restore an older one, add --version {version}"
+                    f"{remote.path} {verb} purged before it expired; to restore an older one, "
+                    f"add --version {version}"
                 )
         advice = "use --to for another path" + ("" if overwrite else ", or --overwrite to replace a file")
         with hint(FileAlreadyExists, advice):

@@ -22,7 +22,7 @@ from callfs.metadata.commands import Purge, PurgeReason, Restored
 from callfs.metadata.features import Feature, require
 from callfs.metadata.history.access import access_to_item
 from callfs.metadata.history.items import Kind
-from callfs.metadata.history.traces import Cause, Trace
+from callfs.metadata.history.traces import NO_NAME, Cause, Trace
 from callfs.metadata.interfaces import StoredFile
 from callfs.model import Level, Principal
 from callfs.permissions import OTHERS_MAY_READ, check_scope
@@ -83,6 +83,12 @@ async def _newest(reader: ItemReader, path: str) -> FoundItem:
     raise FileNotFound(f"the history has nothing for {path}: it has expired, was purged or was not kept")
 
 
+def _as_loss(trace: Trace, item: FoundItem) -> tuple[Trace, Item]:
+    if trace.cause is Cause.MERGED:
+        return replace(trace, size=0), item.at(paths.join(paths.parent(item.path), NO_NAME))
+    return trace, item
+
+
 class History:
     """
     The history, as far as a principal may see it; see :mod:`callfs.metadata.history.access`.
@@ -129,18 +135,24 @@ class History:
     async def losses(
         self, principal: Principal, path: str, recursive: bool, cursor: str | None = None
     ) -> tuple[Sequence[tuple[Trace, Item]], str | None]:
-        """Return a page of the items that :meth:`list` lacks because of an early purge, and the next cursor."""
+        """
+        Return a page of the items that :meth:`list` lacks because of an early purge, and the next cursor.
+
+        Those whose names are unknown are named ``?``, and are included if they may be versions of the path.
+        """
         if recursive and paths.is_within(principal.scope, path):
             path = principal.scope
-        request, reader, found = f"losses {path}", self._reader(principal, path), []
+        request, reader = f"losses {path}", self._reader(principal, path)
         (after,), remaining = self._cursors.decode(request, cursor) or ("",), _TRACES_PER_PAGE
-        async with aclosing(reader.traces(path, recursive, after, cause=Cause.PURGED)) as traces:
+        found, cursor = [] if after else await reader.nameless_losses(path), None
+        async with aclosing(reader.traces(path, recursive, after, only_losses=True)) as traces:
             async for position, each in traces:
                 if each is not None:
                     found.append(each)
                 if not (remaining := remaining - 1):
-                    return found, self._cursors.encode(request, (position,))
-        return found, None
+                    cursor = self._cursors.encode(request, (position,))
+                    break
+        return list({item.hidden_path: _as_loss(trace, item) for trace, item in found}.values()), cursor
 
     async def find(self, principal: Principal, path: str, version: str) -> Item:
         """Return a version of a path that the principal may read."""
@@ -192,14 +204,14 @@ class History:
             item = await (_newest(reader, path) if version is None else reader.find(path, version))
         except FileNotFound:
             losses, _ = await self.losses(principal, path, recursive=False)
-            if any(version in (None, lost.version) for _, lost in losses):
+            if any(lost.path == path and version in (None, lost.version) for _, lost in losses):
                 raise FileNotFound(f"{path} was purged before it expired; restore it from a backup") from None
             raise
         losses, _ = await self.losses(principal, path, recursive=False) if version is None else ((), None)
-        if any(lost.retained.at > item.retained.at for _, lost in losses):
+        if later := [lost.path for _, lost in losses if lost.retained.at > item.retained.at]:
             raise Conflict(
-                f"the newest version of {path} was purged before it expired; to restore an older one, give its "
-                f"version, such as {item.version}"
+                f"the newest version of {path} {'was' if path in later else 'may have been'} purged before it "
+                f"expired; to restore an older one, give its version, such as {item.version}"
             )
         return await Restoring(self._context, principal, reader).restore(item, destination, overwrite)
 

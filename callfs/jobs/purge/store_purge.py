@@ -110,6 +110,8 @@ class StorePurge:
         self._any = Candidates(context, "metadata", _metadata_weight)
         self._pause = PurgePause(context, "metadata")
         self._freed_seconds = -math.inf
+        self._unmergeable_seconds = -math.inf
+        """When a store that cannot be measured last had only traces that no merge shortens."""
         self._blind_steps = iter(_BLIND_STEPS)
 
     def report(self) -> None:
@@ -189,16 +191,16 @@ class StorePurge:
         self, candidates: Candidates, missing: Missing, lacking: int, factor: int = 1
     ) -> int:
         """Merge traces if they and the candidates suffice, and return how many bytes are still missing."""
-        if (spare := await self._traces.spare_bytes()) and await candidates.suffice(factor * (lacking - spare)):
+        spare = await self._traces.spare_bytes(is_decisive=await candidates.suffice(factor * lacking))
+        if spare and await candidates.suffice(factor * (lacking - spare)):
             return await self._merge_traces(missing)
         return lacking
 
     async def _merge_traces(self, missing: Missing) -> int:
         """Merge traces while bytes are missing, and return how many still are."""
         if await self._collector.collect(missing) > 0 and await self._traces.spare_bytes():
-            while await missing() > 0 and (gain := await self._traces.halve()) is not None:
-                if gain:
-                    self._freed_seconds = self._context.clock.seconds()
+            while await missing() > 0 and await self._traces.merge(1):
+                self._freed_seconds = self._context.clock.seconds()
         return await missing()
 
     async def _purge(self, candidates: Candidates, missing: Missing) -> bool:
@@ -215,7 +217,10 @@ class StorePurge:
         if refused_seconds < self._freed_seconds:
             return Verdict.GRANTED  # by the purge for another write
         self._any.refresh()
-        if not await self._traces.spare_bytes() and not await self._any.suffice(1):
+        has_items = await self._any.suffice(1)
+        if not has_items and refused_seconds < self._unmergeable_seconds + _BLIND_RESET_SECONDS:
+            return Verdict.REFUSED
+        if not await self._traces.spare_bytes() and not has_items:
             return Verdict.REFUSED
         if await self._pause.check():
             return Verdict.LATER
@@ -229,10 +234,10 @@ class StorePurge:
         await self._trim_feed(_KEPT_FEED_ENTRIES)
         while await step(self._collector.collect_some):
             pass
-        purged = 0
-        while purged < wanted and (gain := await self._traces.halve()) is not None:
-            purged += gain
-        if not purged:
+        if not (purged := await self._traces.merge(wanted)):
+            if not has_items:
+                self._unmergeable_seconds = self._context.clock.seconds()
+                return Verdict.REFUSED
             purged += await step(partial(self._any.purge, wanted)) or 0
         with suppress(InsufficientStorage):  # a part may be enough
             while purged < wanted and (weight := await step(partial(self._any.purge, wanted - purged))) is not None:

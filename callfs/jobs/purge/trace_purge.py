@@ -4,8 +4,9 @@ Bounds the space of traces, which count against no quota.
 A user's oldest traces are merged into one *summary* per existing directory. A rollback that needed them finds the
 summary instead, and fails. Rollbacks of other directories and to later times are not affected.
 
-Traces have no index by user, so counting and merging each read all of them. Nodes may do both concurrently: they
-choose the same oldest traces, and a second summary of a directory is merged like any other trace.
+Traces have no index by user, so counting and merging each read all of them. A write therefore uses the last count
+if it can, and leaves the rest of a merge to background work. Nodes may do both concurrently: they choose the same
+oldest traces, and a second summary of a directory is merged like any other trace.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ _PAGE_SIZE = 100
 _IDLE_PER_BUSY_SECOND = 100
 """Background work counts many traces less often."""
 _QUICK_SECONDS = 0.1
-"""A count that took less is always repeated for a write."""
+"""A count that took less is always repeated."""
 
 _log = Logger()
 
@@ -47,68 +48,110 @@ class TracePurge:
         self._context = context
         self._pacer = pacer
         self._weights = defaultdict[str, Counter[int]](Counter)
-        """The bytes of each user's traces, by the second in which they were added."""
+        """The bytes of each user's traces by the second in which they were added, as of the last finished count."""
+        self._counting = defaultdict[str, Counter[int]](Counter)
         self._after: str | None = None
-        """The position of an unfinished count."""
+        """The position of an unfinished count, which fills ``_counting``."""
+        self._merge: _Merge | None = None
+        """An unfinished merge. Its traces are still part of the weights."""
         self._busy_seconds = self._counted_seconds = 0.0
+        self._slow_seconds = 0.0
+        """By how much the last finished count exceeded ``_QUICK_SECONDS``."""
 
     async def keep_limit(self) -> None:
-        """Bring every user's traces within their limit."""
-        await self._count()
-        await self._shrink(MAX_USER_BYTES)
+        """Finish the current merge, and bring every user's traces within their limit."""
+        await self._count(is_needed=False)
+        while self._has_merge(MAX_USER_BYTES):
+            await self._pacer.step(self._merge_page)
 
-    async def spare_bytes(self) -> int:
-        """Return at most how much :meth:`halve` can free if it is repeated."""
-        await self._count()
+    async def spare_bytes(self, is_decisive: bool = True) -> int:
+        """
+        Return at most how much :meth:`merge` can free.
+
+        :param is_decisive: whether items are purged if the result is 0, which then needs a recent count.
+        """
+        await self._count(is_needed=is_decisive and not self._spare())
+        return self._spare()
+
+    async def merge(self, wanted: int) -> int:
+        """
+        Halve the largest users' traces until about ``wanted`` bytes are freed, and return the gain.
+
+        The gain is less only if a recent count shows nothing more to merge.
+        """
+        gain = await self._halve(wanted)
+        if gain < wanted:
+            await self._count(is_needed=True)
+            gain += await self._halve(wanted - gain)
+        return gain
+
+    async def _halve(self, wanted: int) -> int:
+        gain = 0
+        while gain < wanted and (self._merge or self._has_merge(max(self._largest() // 2, _MIN_USER_BYTES))):
+            gain += await self._pacer.step(self._merge_page)
+        return gain
+
+    def _largest(self) -> int:
+        return max((each.total() for each in self._weights.values()), default=0)
+
+    def _spare(self) -> int:
         return sum(max(0, each.total() - _MIN_USER_BYTES) for each in self._weights.values())
 
-    async def halve(self) -> int | None:
-        """Limit all users to half of the largest one's traces, as of :meth:`spare_bytes`. See :meth:`_shrink`."""
-        largest = max((each.total() for each in self._weights.values()), default=0)
-        return await self._shrink(max(largest // 2, _MIN_USER_BYTES))
-
-    async def _count(self) -> None:
+    async def _count(self, is_needed: bool) -> None:
+        if self._slow_seconds and not (is_needed or self._pacer.is_background):
+            return
         if self._after is None:
-            busy, idle = self._busy_seconds, self._seconds() - self._counted_seconds
-            if idle < (busy * _IDLE_PER_BUSY_SECOND if self._pacer.is_background else busy - _QUICK_SECONDS):
+            idle_seconds = self._seconds() - self._counted_seconds
+            if idle_seconds < self._slow_seconds * (1 if is_needed else _IDLE_PER_BUSY_SECOND):
                 return
-            self._weights.clear()
             self._after, self._busy_seconds = "", 0.0
-        while self._after is not None:
-            await self._pacer.step(self._count_page)
+        while await self._pacer.step(self._count_page):
+            pass
+        self._weights, self._counting = self._counting, defaultdict(Counter)
+        self._slow_seconds = max(0.0, self._busy_seconds - _QUICK_SECONDS)
 
-    async def _count_page(self) -> None:
+    async def _count_page(self) -> bool:
         began_seconds = self._seconds()
         page = await TRACES.read_page(self._context.metadata, "", self._after, _PAGE_SIZE)
         for record in page:
-            self._weights[retained_of(record.value.entry).user][record.value.at // SECOND] += _weight(record)
+            self._counting[retained_of(record.value.entry).user][record.value.at // SECOND] += _weight(record)
         self._after = page[-1].name if len(page) == _PAGE_SIZE else None
         self._counted_seconds = self._seconds()
         self._busy_seconds += self._counted_seconds - began_seconds
+        return self._after is not None
 
     def _seconds(self) -> float:
         return self._context.clock.seconds()
 
-    async def _shrink(self, limit: int) -> int | None:
-        """Merge the oldest traces of the users who exceed a limit. Return the gain, or ``None`` if nobody does."""
-        due, kept = dict[str, int](), self._weights.copy()
-        for user, weights in self._weights.items():
-            if (excess := weights.total() - limit) > 0:
-                kept[user] = weights.copy()
+    def _has_merge(self, limit: int) -> bool:
+        """Return whether a merge is unfinished. If none is, first begin one for the users who exceed a limit."""
+        if self._merge is None:
+            due = dict[str, int]()
+            for user, weights in self._weights.items():
+                excess = weights.total() - limit
                 for second in sorted(weights):
-                    due[user] = second
-                    if (excess := excess - kept[user].pop(second)) <= 0:
+                    if excess <= 0:
                         break
-        if not due:
-            return None
-        merge = _Merge(self._context, due)
-        while await self._pacer.step(merge.step):
-            pass
-        self._weights = kept
-        if merge.gain:
+                    due[user], excess = second, excess - weights[second]
+            self._merge = _Merge(self._context, due) if due else None
+        return self._merge is not None
+
+    async def _merge_page(self) -> int:
+        """Continue the merge, and return the gain."""
+        merge, self._merge = self._merge, None  # a merge cannot be resumed after an error
+        assert merge is not None
+        began_seconds, earlier_gain = self._seconds(), merge.gain
+        if await merge.step():
+            self._merge = merge
+        else:
+            for user, last in merge.due.items():
+                self._weights[user] = Counter({at: size for at, size in self._weights[user].items() if at > last})
+        if merge.gain and not earlier_gain:
             text = "merged the oldest records of moves and purges by {users}; rollbacks that need them will fail"
-            _log.warn(text, event="history_records_merged", users=", ".join(sorted(due)), bytes=merge.gain)
-        return merge.gain
+            _log.warn(text, event="history_records_merged", users=", ".join(sorted(merge.due)))
+        # This is not idle time, or each futile merge would justify the next count.
+        self._counted_seconds += self._seconds() - began_seconds
+        return merge.gain - earlier_gain
 
 
 class _Merge:
@@ -122,7 +165,7 @@ class _Merge:
     def __init__(self, context: StorageContext, due: dict[str, int]) -> None:
         self.gain = 0
         self._context = context
-        self._due = due
+        self.due = due
         self._after = ""
         self._remaining: dict[str, Trace] = {}
         """The summary of each directory by its ID, or its only due trace, which a summary would not shorten."""
@@ -134,7 +177,7 @@ class _Merge:
         groups = defaultdict[str, list[Stored[Trace]]](list)
         for record in page:
             retained = retained_of(record.value.entry)
-            if record.value.at // SECOND <= self._due.get(retained.user, -1):
+            if record.value.at // SECOND <= self.due.get(retained.user, -1):
                 for directory in reversed((ROOT_INODE_ID, *retained.ancestor_ids)):
                     if directory not in exists:
                         exists[directory] = await context.metadata.get_by_id(directory) is not None

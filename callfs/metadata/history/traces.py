@@ -46,13 +46,18 @@ class Trace(msgspec.Struct, frozen=True, array_like=True):
     """
     :param at: when the entry was moved or destroyed. Its ``:retained`` attribute says when it left its path.
     :param entry: the inode as it was, without its content and its users' attributes.
-    :param size: the size of a file.
+    :param size: the size of a file. A summary has 1 if it includes an early purge, and otherwise 0.
     """
 
     cause: Cause
     at: int
     entry: Inode
     size: int = 0
+
+    @property
+    def is_loss(self) -> bool:
+        """Whether it records an early purge, or is the summary of one."""
+        return self.cause is Cause.PURGED or (self.cause is Cause.MERGED and self.size > 0)
 
 
 TRACES = RecordKind("trace", Trace)
@@ -111,7 +116,8 @@ def summarize(traces: Sequence[Trace], directory_id: str, new_id: str) -> Trace:
         created_at=min(min(each.created_at, stay_of(each).document_since, first_since(each)) for each in entries),
         headers={RETAINED: retained.encode()},
     )
-    return Trace(Cause.MERGED, max(each.at for each in traces), entry)
+    size = int(any(each.is_loss for each in traces))
+    return Trace(Cause.MERGED, max(each.at for each in traces), entry, size)
 
 
 def replace_traces(traces: Sequence[Trace], summary: Trace) -> tuple[DropRecords | SetRecord, ...]:

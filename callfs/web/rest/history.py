@@ -98,7 +98,7 @@ class Loss(Struct):
     """
     An item, or an entry of a deleted tree, that was purged before it expired.
 
-    :param path: the path that it had. The name ? stands for files that were purged for a full metadata store.
+    :param path: the path that it had. The name ? stands for entries whose names were dropped to save space.
     """
 
     path: str
