@@ -3,35 +3,36 @@ The file commands, which work with any CallFS server from any machine.
 
 They use :mod:`callfs.client` and import no server code, so that they start quickly.
 
-====================  ===============================================================
-``login.py``          ``callfs login`` and ``whoami``
-``browse.py``         ``callfs ls``, ``tree`` and ``cat``
-``change.py``         ``callfs cp``, ``mv``, ``rm`` and ``mkdir``
-``history.py``        ``callfs trash``, ``versions`` and ``rollback``
-``undo.py``           Prints how to undo a deletion
-``attributes.py``     ``callfs chmod``, ``chown`` and ``tag``
-``find.py``           ``callfs find``
-``grants.py``         ``callfs grant``, ``revoke`` and ``access``
-``du.py``             ``callfs du``
-``quotas.py``         Formats and parses quotas, also for ``policy`` and ``user``
-``share.py``          ``callfs share``
-``uploads.py``        ``callfs upload list`` and ``delete``
-``watch.py``          ``callfs watch``
-``transfer.py``       ``callfs get``, ``put`` and ``sync``
-``servers.py``        Stores server URLs and API keys by name
-``remote_paths.py``   Parses ``NAME:PATH`` and expands ``*`` and ``?``
-``trees.py``          The interface of directory trees, and the walk that all commands use
-``local_tree.py``     A tree on this machine
-``remote_tree.py``    A tree on a server
-``pairing.py``        Matches the entries of two directories by name
-``excludes.py``       The patterns of ``sync --exclude``
-``copiers.py``        Copies single files between trees
-``sync.py``           Copies one tree to another, and deletes extraneous entries
-``transfer_pool.py``  Runs transfers concurrently
-``progress.py``       Shows the progress of transfers
-``failures.py``       Maps errors to messages and exit statuses
-``common.py``         Shared options and output formatting
-====================  ===============================================================
+=====================  ===============================================================
+``login.py``           ``callfs login`` and ``whoami``
+``browse.py``          ``callfs ls``, ``tree`` and ``cat``
+``change.py``          ``callfs cp``, ``mv``, ``rm`` and ``mkdir``
+``history.py``         ``callfs trash``, ``versions`` and ``rollback``
+``undo.py``            Prints how to undo a deletion
+``attributes.py``      ``callfs chmod``, ``chown`` and ``tag``
+``find.py``            ``callfs find``
+``grants.py``          ``callfs grant``, ``revoke`` and ``access``
+``du.py``              ``callfs du``
+``quotas.py``          Formats and parses quotas, also for ``policy`` and ``user``
+``share.py``           ``callfs share``
+``uploads.py``         ``callfs upload list`` and ``delete``
+``watch.py``           ``callfs watch``
+``transfer.py``        ``callfs get``, ``put`` and ``sync``
+``servers.py``         Stores server URLs and API keys by name
+``remote_paths.py``    Parses ``NAME:PATH`` and expands ``*`` and ``?``
+``trees.py``           The interface of directory trees, and the walk that all commands use
+``local_tree.py``      A tree on this machine
+``remote_tree.py``     A tree on a server
+``pairing.py``         Matches the entries of two directories by name
+``excludes.py``        The patterns of ``sync --exclude``
+``copiers.py``         Copies single files between trees
+``sync.py``            Copies one tree to another, and deletes extraneous entries
+``private_copies.py``  Reports the copies that other users cannot read
+``transfer_pool.py``   Runs transfers concurrently
+``progress.py``        Shows the progress of transfers
+``failures.py``        Maps errors to messages and exit statuses
+``common.py``          Shared options and output formatting
+=====================  ===============================================================
 """
 
 from __future__ import annotations

@@ -27,7 +27,10 @@ from callfs.client import DirectoryNotEmpty, FileAlreadyExists, FileNotFound, Re
 @click.option("-r", "-R", "--recursive", is_flag=True, help="Copy directories recursively.")
 @click.option("-f", "--force", is_flag=True, help="Overwrite existing files.")
 @click.option(
-    "--share", is_flag=True, help="Give the copies the readers of TARGET. New copies of private files stay private."
+    "--share",
+    is_flag=True,
+    help="Give new copies the readers of TARGET, unless the source's own mode is private. Existing files and "
+    "directories keep their readers; 'callfs chmod o+r' shares a private one.",
 )
 @jobs_option
 def cp(sources: tuple[str, ...], target: str | None, recursive: bool, force: bool, share: bool, jobs: int) -> None:
@@ -53,7 +56,8 @@ def cp(sources: tuple[str, ...], target: str | None, recursive: bool, force: boo
                         raise UsageFailure(f"cannot copy {source.path} into itself")
                     hidden = not share and servers.is_copy_private(source, destination)
                     copier = RemoteCopier(tree, servers.target_tree(destination), force, share)
-                    Synchronizer(copier, pool, SyncOptions(skip_unchanged=False, keep_readers=share)).run(
+                    options = SyncOptions(skip_unchanged=False, keep_readers=share, share=share)
+                    Synchronizer(copier, pool, options).run(
                         root, hidden=hidden, merge=destination.path.endswith("/")
                     )
 

@@ -71,11 +71,13 @@ class RemoteTree(Tree):
     def excluded_readers(self, path: str) -> Sequence[str]:
         directory = parent(self._absolute(path)) or "/"
         if directory not in self._readers:
-            self._readers[directory] = []
+            subjects: set[str] = set()
             with suppress(NotFound, PermissionDenied):  # an older server, or a key for this entry alone
                 found = self.client.access(directory, links=False)
-                subjects = {each.subject for each in found.grants if each.blocked_by is None}
-                self._readers[directory] = sorted(subjects - {f"user:{found.user}"})
+                subjects = {each.subject for each in found.grants if each.blocked_by is None} - {
+                    f"user:{found.user}"
+                }
+            self._readers[directory] = sorted(subjects)  # only now, because other transfers read the cache
         return self._readers[directory]
 
     def _absolute(self, path: str) -> str:

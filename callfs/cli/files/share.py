@@ -11,8 +11,9 @@ from click.core import ParameterSource
 
 from callfs.cli.files.common import json_option, local_time, print_json, printable, utc_time
 from callfs.cli.files.failures import STATUS_HELP, UsageFailure, report_failures
-from callfs.cli.files.remote_paths import Servers, parse
+from callfs.cli.files.remote_paths import RemotePath, Servers, parse
 from callfs.cli.files.servers import read_secret
+from callfs.cli.files.undo import quoted
 from callfs.client import Client, LinkNotFound, OwnLink
 
 _MAX_SECONDS = 365 * 86_400
@@ -94,7 +95,7 @@ def share(
                         client.unshare(own.id)
                 _show(own, as_json, all_users)
             if end and not links:
-                failures.note(f"nothing was revoked because no links were found for {remote.path}")
+                failures.note(f"nothing was revoked because {_explain_no_links(remote, all_users)}")
             return
         password = read_secret("Password for the link", confirm=True) if has_password else None
         link = client.share(remote.path, seconds=seconds, max_uses=uses, password=password, upload=upload)
@@ -105,6 +106,15 @@ def share(
             count = {None: "one use", 1: "one use", _UNLIMITED: "unlimited uses"}.get(uses, f"{uses} uses")
             uses_text = "" if upload and uses is None else f"for {count} "
             click.echo(f"The link is valid {uses_text}until {local_time(link.expires_at)}.", err=True)
+
+
+def _explain_no_links(remote: RemotePath, all_users: bool) -> str:
+    """Say which links were looked for, and how to find the others that lead to a path."""
+    if all_users:
+        reason = f"no links were found for {remote.path}; a link to a directory above it may still work"
+    else:
+        reason = f"you have no links of your own for {remote.path}; other users' links may still work"
+    return f"{reason}, and 'callfs access {quoted(remote)}' lists every way in"
 
 
 def _check_options(has_path: bool, listed: bool, end: bool, has_id: bool, all_users: bool) -> None:

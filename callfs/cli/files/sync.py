@@ -15,10 +15,9 @@ from callfs.cli.files.excludes import Excludes
 from callfs.cli.files.failures import ChangedSinceListing, NameCollision, Skipped, UsageFailure, hint, is_fatal
 from callfs.cli.files.local_tree import RENAME_NAME
 from callfs.cli.files.pairing import Pair, pair_entries
-from callfs.cli.files.remote_paths import RemotePath
+from callfs.cli.files.private_copies import PrivateCopies
 from callfs.cli.files.transfer_pool import TransferPool
 from callfs.cli.files.trees import Item, Kind, Tree, parent, walk
-from callfs.cli.files.undo import quoted
 from callfs.client import ApiError, FileNotFound
 from callfs.client.bodies import Progress
 from callfs.client.local_files import PARTIAL_NAME
@@ -44,6 +43,7 @@ class SyncOptions:
         protection for private content, even if it is private itself.
     :param may_be_download: whether the source may be a download of the target, which is private whoever can read
         the original. The new entries of such an existing directory then get its readers.
+    :param share: whether the user expects the readers of the target to be able to read every copy.
     :param excludes: the entries that are neither copied nor deleted.
     :param conflict_hint: the advice for a path that is a file in one tree and a directory in the other.
     """
@@ -55,6 +55,7 @@ class SyncOptions:
     keep_private: bool = True
     keep_readers: bool = False
     may_be_download: bool = False
+    share: bool = False
     excludes: Excludes = field(default_factory=Excludes)
     conflict_hint: str = "remove or rename it first"
 
@@ -106,7 +107,8 @@ class Synchronizer:
         self._has_files = False
         self._is_incomplete = False
         """Whether an existing target directory could not be compared, so that it may have entries to delete."""
-        self._has_warned = False
+        self._private_copies = PrivateCopies(self._target.server, pool.note)
+        pool.call_at_end(self._private_copies.finish)
         self._merged: set[str] = set()
         """The existing target directories whose readers get the new entries of a private source directory."""
         self._has_noted_merge = False
@@ -225,6 +227,9 @@ class Synchronizer:
             self._report_chmod(directory)
         if is_restricted and not directory.private:
             self._warn_if_unshared(pair.destination)
+        elif self._options.share and directory.private:
+            granted = self._target.admitted_readers(pair.destination, with_owner=False)
+            self._warn_if_unshared(pair.destination, granted=granted)
         admitted = self._check_protection(pair, is_restricted)
         is_exposed = (private and not is_restricted) or bool(admitted)
         targets = [] if pair.target is None else self._target.children(pair.target)
@@ -315,8 +320,18 @@ class Synchronizer:
         is_private = private and (self._options.dry_run or self._restrict(self._target.stat(pair.destination)))
         if is_private and pair.target is not None and pair.target.restrictable:
             self._report_chmod(pair.target)
-        if is_private:
+        if is_private or (not private and self._has_stayed_private(pair)):
             self._warn_if_unshared(pair.destination, self._is_shared(pair))
+
+    def _has_stayed_private(self, pair: Pair) -> bool:
+        """Return whether a copy has overwritten a private file, whose mode it keeps."""
+        if pair.target is not None:
+            return pair.target.private
+        # The target of a single file has not been listed. Its lookup costs a request.
+        if not pair.path and (self._options.share or self._target.is_in_private(pair.destination)):
+            with suppress(ApiError):  # the copy has succeeded, even if the key cannot read it
+                return self._target.stat(pair.destination).private
+        return False
 
     def _reconcile(self, pair: Pair, target: Item, progress: Progress) -> None:
         """Synchronize a file whose counterpart has the same size but another modification time or mode."""
@@ -346,15 +361,15 @@ class Synchronizer:
     def _keeps_readers(self, pair: Pair) -> bool:
         return self._options.keep_readers and self._is_shared(pair)
 
-    def _warn_if_unshared(self, path: str, was_shared: bool = False) -> None:
-        """Name a private copy that others in its directory cannot read, if it is the first or they could before."""
-        is_due = (was_shared or not self._has_warned) and not self._options.dry_run
-        if is_due and (readers := self._target.excluded_readers(path)):
-            self._has_warned, full = True, self._target.locate(path)
-            self._pool.note(
-                f"{full} is private, so {', '.join(readers)} cannot read it; "
-                f"'callfs chmod o+r {quoted(RemotePath(self._target.server, full))}' shares it"
-            )
+    def _warn_if_unshared(self, path: str, was_shared: bool = False, granted: Sequence[str] = ()) -> None:
+        """
+        Report a private copy if others in its directory cannot read it.
+
+        :param granted: the readers who have a grant on the copy itself.
+        """
+        excluded = () if self._options.dry_run else self._target.excluded_readers(path)
+        if readers := [each for each in excluded if each not in granted]:
+            self._private_copies.add(self._target.locate(path), ", ".join(readers), was_shared)
 
     def _restrict(self, item: Item) -> bool:
         """Make a target entry private. Return whether it is private now."""

@@ -62,6 +62,7 @@ class TransferPool:
         self._slots = threading.Semaphore(MAX_QUEUED_TRANSFERS)
         self._aborted = threading.Event()
         self._affinity = _CoreAffinity()
+        self._at_end: list[Callable[[], object]] = []
 
     def __enter__(self) -> Self:
         self.meter.__enter__()
@@ -75,7 +76,13 @@ class TransferPool:
         self.meter.complete = True
         self._affinity.adapt(0)
         self._executor.shutdown()
+        for callback in self._at_end:
+            callback()
         self.meter.__exit__(kind, error, trace)
+
+    def call_at_end(self, callback: Callable[[], object]) -> None:
+        """Call a function after the last transfer, even if the command is aborted."""
+        self._at_end.append(callback)
 
     def submit(self, label: str, size: int, transfer: Callable[[Progress], object]) -> None:
         """

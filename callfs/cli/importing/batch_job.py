@@ -169,11 +169,19 @@ class BatchJob:
 
     def _record_merge(self, new: SourceEntry, directory: _Directory) -> None:
         if plan.is_private(new.mode):
-            return
-        if directory.is_exposed:
+            if not self._is_below_new_private(new.path):
+                self._run.private_entries[new.path] = new
+        elif directory.is_exposed:
             self._run.withheld.setdefault(paths.parent(self._run.target(new)), new)
         elif directory.is_merged:
             self._run.merged.add(paths.parent(self._run.target(new)))
+
+    def _is_below_new_private(self, path: str) -> bool:
+        """Return whether this import makes an ancestor of a source path private."""
+        while path:
+            if (path := parent(path)) in self._run.made_private:
+                return True
+        return False
 
     def _mode(self, entry: SourceEntry, existing: Existing | None, directory: _Directory) -> int | None:
         """Return the mode of an entry's copy, or ``None`` if an existing one keeps its readers."""

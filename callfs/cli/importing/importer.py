@@ -8,6 +8,7 @@ from collections import deque
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import closing
+from functools import cache, partial
 
 import click
 
@@ -15,6 +16,7 @@ from callfs import paths
 from callfs.cli.connect import administrator_client
 from callfs.cli.files.common import printable
 from callfs.cli.files.failures import Failures, UsageFailure, continuing
+from callfs.cli.files.private_copies import PrivateCopies
 from callfs.cli.files.progress import ProgressMeter
 from callfs.cli.files.remote_paths import RemotePath
 from callfs.cli.files.sync import PUBLISHED_NOTE, WITHHELD_NOTE
@@ -73,6 +75,8 @@ def import_tree(
             # The import may have stopped because the node has, so this client does not retry.
             with administrator_client(config, _READERS_TIMEOUT_SECONDS) as impatient:
                 _note_merges(run, impatient)
+                if not options.dry_run:
+                    _note_private_entries(run, impatient, is_complete)
     for owners, text in (
         (run.owners - users, "some owners are not users of this node; add them with `callfs user add`"),
         (
@@ -97,6 +101,27 @@ def _note_merges(run: ImportRun, client: Client) -> None:
             note = WITHHELD_NOTE.format(directory=directory, readers=readers)
             run.failures.note(f"{note}; '{command}' shares one of them")
             break
+
+
+def _note_private_entries(run: ImportRun, client: Client, is_complete: bool) -> None:
+    """Report the new entries whose own mode keeps out the other users of their directory."""
+    copies, find_readers = PrivateCopies("", run.failures.note), cache(partial(_other_readers, client))
+    for path, entry in sorted(run.private_entries.items()):
+        target = run.target(entry)
+        # After an abort, the entry may not exist, and every request may time out.
+        if not (is_complete or _exists(client, target)):
+            break
+        if path not in run.reported and (readers := find_readers(paths.parent(target), run.owner(entry))):
+            copies.add(target, readers)
+    copies.finish()
+
+
+def _exists(client: Client, path: str) -> bool:
+    try:
+        client.stat(path)
+    except CallFSError:
+        return False
+    return True
 
 
 def _other_readers(client: Client, directory: str, owner: str | None, with_owners: bool = False) -> str:

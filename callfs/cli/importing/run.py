@@ -39,6 +39,8 @@ class ImportRun:
     :param made_private: the directories that this import makes private, by path in the source.
     :param merged: the existing directories that got readable entries from a private directory.
     :param withheld: the existing directories that got private copies of readable entries, each with one of them.
+    :param private_entries: the new entries whose own mode is private, by path in the source, except for those
+        below ``made_private``.
     :param totals: the ``copied``, ``replaced``, ``unchanged`` and ``removed`` files, ``bytes`` and ``errors``.
     :param failed_directories: the directories that could not be created, by path in the source.
     :param reported: the paths in the source that errors were reported for.
@@ -58,6 +60,7 @@ class ImportRun:
     made_private: set[str] = field(default_factory=set)
     merged: set[str] = field(default_factory=set)
     withheld: dict[str, SourceEntry] = field(default_factory=dict)
+    private_entries: dict[str, SourceEntry] = field(default_factory=dict)
     totals: Counter[str] = field(default_factory=Counter)
     failed_directories: set[str] = field(default_factory=set)
     reported: set[str] = field(default_factory=set)

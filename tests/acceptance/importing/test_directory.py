@@ -138,6 +138,19 @@ def test_existing_entries_of_any_share_keep_their_modes(node, admin, source, top
     assert "user:bob" in notes
 
 
+@pytest.mark.parametrize("name", ["", "a"])
+def test_a_new_private_entry_in_a_share_is_reported(node, admin, source, top, name):
+    admin.create_share(top, {"user:bob": "write"})
+    write_tree(source, {"a": b"1", "b": b"2"})
+    for path in (source, source / "a"):
+        path.chmod(0o700)
+    arguments = ("--owner", "alice", source / name, f"{top}/new")
+    assert importing(node, "--dry-run", *arguments).stderr == ""
+    (note,) = importing(node, *arguments).stderr.splitlines()
+    assert f"{top}/new is private, so user:bob cannot read it; 'callfs chmod o+r {top}/new'" in note
+    assert importing(node, *arguments).stderr == "", "nothing is new"
+
+
 def test_private_entries_in_another_users_directory_are_reported(node, admin, source, top):
     with client_of(node, "bob") as bob:
         bob.mkdir(f"{top}/bobs", private=True)

@@ -3,6 +3,7 @@
 import io
 import json
 import os
+import re
 import secrets
 import zipfile
 from contextlib import ExitStack, closing
@@ -110,6 +111,44 @@ def test_a_copy_from_a_home_is_private_until_it_is_shared(run, team):
         team.ben.read(f"{team.share}/box/draft")
     run("chmod", "o+r", f"{team.share}/box", user="ann")
     assert team.ben.read(f"{team.share}/box/draft") == b"draft"
+
+
+@pytest.mark.parametrize("count", [2, 5, 13])
+@pytest.mark.parametrize("is_retried", [False, True])
+def test_the_suggested_commands_share_every_private_copy(run, team, count, is_retried):
+    for number in range(count):
+        team.ann.write(f"{team.home}/docs/f{number}", b"draft")
+    notes = run("cp", "-r", f"{team.home}/docs", team.share, user="ann").stderr
+    if is_retried:
+        notes = run("cp", "-r", "-f", "--share", f"{team.home}/docs", team.share, user="ann").stderr
+    assert len(remote_private(team.admin, team.share)) == count
+    assert f"{count - 1} more cop" in notes
+    assert ("also every other private entry" in notes) is (count == 13)
+    for command in re.findall(r"'callfs (chmod .*)' shares", notes):
+        run(*command.split(), user="ann")
+    assert remote_private(team.admin, team.share) == set()
+
+
+@pytest.mark.parametrize("name", ["box/draft", "box"])
+def test_share_says_that_an_existing_copy_stays_private(run, team, name):
+    team.ann.write(f"{team.home}/box/draft", b"draft")
+    arguments = ("-r", f"{team.home}/{name}", team.share)
+    first = run("cp", *arguments, user="ann").stderr
+    assert f"so {team.group} cannot read it" in first
+    assert run("cp", "-f", "--share", *arguments, user="ann").stderr == first
+
+
+def test_share_is_silent_about_a_private_directory_that_the_team_can_read(run, team):
+    team.ann.write(f"{team.home}/box/draft", b"draft")
+    team.admin.create_share(f"{team.share}/box", {team.group: "write"})
+    assert run("cp", "-r", "--share", f"{team.home}/box", team.share, user="ann").stderr == ""
+    assert team.ben.read(f"{team.share}/box/draft") == b"draft"
+
+
+def test_an_upload_says_that_an_overwritten_file_stays_private(run, team, folder):
+    team.ann.change(f"{team.share}/docs/plan", mode=0o600)
+    create(folder, "plan")
+    assert f"so {team.group} cannot read it" in run("put", "plan", f"{team.share}/docs/", user="ann").stderr
 
 
 def test_a_private_directory_that_merges_into_a_shared_one_exposes_nothing(run, team):
@@ -221,6 +260,14 @@ def test_suggested_commands_name_the_server(run, team, folder, files, home, othe
 
 def link(run, path, *options, user="carol"):
     return urlsplit(run("share", path, "--uses", "0", *options, user=user).stdout.split()[0]).path
+
+
+def test_ending_links_does_not_deny_those_of_other_users(run, team):
+    plan = f"{team.share}/docs/plan"
+    link(run, plan)
+    note = run("share", plan, "--end", user="ann").stderr
+    assert "you have no links of your own" in note
+    assert f"'callfs access {plan}'" in note
 
 
 def test_a_link_omits_other_users_private_entries(run, team, daemon):
