@@ -227,6 +227,14 @@ def test_a_version_is_as_private_as_its_file(s3, s3_bob, alice, bob, versioned, 
     assert is_readable(s3_bob, versioned, old)
 
 
+def test_a_version_that_was_overwritten_while_private_stays_private(s3, s3_bob, alice, versioned, old):
+    chmod(alice, versioned, "0600")
+    private = s3.put_object(Bucket=versioned, Key="k", Body=b"old")["VersionId"]
+    put(s3, versioned)
+    chmod(alice, versioned, "0644")
+    assert (is_readable(s3_bob, versioned, old), is_readable(s3_bob, versioned, private)) == (True, False)
+
+
 def test_a_version_stays_private_when_its_file_is_deleted_and_its_key_is_reused(s3, s3_bob, alice, versioned, old):
     call(alice, "PATCH", f"/v1/policy/{versioned}", history={"keep": 0})
     chmod(alice, versioned, "0600")
