@@ -110,6 +110,7 @@ class RollbackStep:
 
     :ivar problem: why the entry is not, or not completely, as it was. ``None`` means success.
     :ivar is_move: whether the entry was moved back to the path.
+    :ivar displaced_to: the new path of the entry that was in the way of that move.
     """
 
     path: str
@@ -117,6 +118,7 @@ class RollbackStep:
     version: str | None
     problem: str | None
     is_move: bool = False
+    displaced_to: str | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -305,4 +307,5 @@ def _parse_step(step: Mapping[str, Any]) -> RollbackStep:
         version=step["version"],
         problem=step["problem"],
         is_move=step.get("moved", False),
+        displaced_to=step.get("displaced_to"),
     )

@@ -236,6 +236,43 @@ class TestPrivacy(IdentityCase):
         await self.put("/team/own/new")
         assert list(await self.predicted_problems("/team", to)) == ["/team/own/secret"]
 
+    async def test_a_rollback_puts_nothing_into_a_newer_private_directory(self):
+        await self.share("/team", CARL, DORA)
+        for name in ("s/deleted", "s/moved", "s/with-parent"):
+            await self.put(f"/team/{name}", principal=CARL)
+        to = await self.moment()
+        await self.remove("/team/s/deleted")
+        await self.move("/team/s/moved", "/team/moved")
+        await self.remove("/team/s", DORA)
+        await self.filesystem.session(DORA).create_directory("/team/s")
+        await self.chmod("/team/s", 0o700)
+        for principal in (ADMIN, DORA, CARL):
+            for dry_run in (True, False):
+                done, problems, *_ = await self.roll_back("/team", to, principal, dry_run, renames=True)
+                assert (done, sorted(problems)) == ([], ["/team/s/deleted", "/team/s/moved", "/team/s/with-parent"])
+                assert all("newer private directory /team/s is in the way" in each for each in problems.values())
+        await self.chmod("/team/s", 0o755)
+        assert await self.predicted_problems("/team", to, renames=True) == {}
+        assert len(await self.state("/team/s")) == 3
+
+    async def test_a_rollback_uses_a_newer_private_directory_that_locks_nobody_out(self):
+        await self.share("/team", CARL)
+        await self.put("/team/s/f", principal=CARL)
+        to = await self.moment()
+        await self.remove("/team/s")
+        await self.share("/team/s", CARL)
+        assert await self.predicted_problems("/team", to) == {}
+        assert await self.content("/team/s/f", CARL) == b"content"
+
+    async def test_a_rollback_uses_the_successor_of_a_private_directory_whatever_its_grants(self):
+        await self.share("/team", CARL)
+        await self.put("/team/f", principal=CARL)
+        to = await self.moment()
+        await self.remove("/team")
+        await self.share("/team")
+        assert await self.predicted_problems("/team", to) == {}
+        assert list(await self.state("/team")) == ["/team/f"]
+
     async def test_a_dry_run_counts_on_the_private_directories_that_return(self):
         for name in ("deleted", "left", "replaced"):
             await self.share(f"/team/{name}")
@@ -288,11 +325,18 @@ class TestPrivacy(IdentityCase):
             await self.move(f"/team/{name}", f"/team/drafts/{name}")
         for name in ("changed", "d/new"):
             await self.put(f"/team/drafts/{name}", b"secret", principal=ADMIN)
-        for dry_run in (True, False):
-            problems = (await self.roll_back("/team", to, ADMIN, dry_run, renames=True))[1]
-            assert sorted(problems) == ["/team/changed", "/team/d"]
+        assert list(await self.predicted_problems("/team", to, renames=True)) == ["/team/d"]
         outside = {path: content for path, content in (await self.state("/team")).items() if "drafts" not in path}
         assert outside == {"/team/changed": b"public", "/team/same": b"public"}
+
+    async def test_a_dry_run_leaves_a_changed_file_without_a_version_in_a_private_directory(self):
+        await self.share("/team/drafts")
+        await self.keep("/team/drafts", overwrites=False)
+        await self.put("/team/f", b"public")
+        to = await self.moment()
+        await self.move("/team/f", "/team/drafts/f")
+        await self.put("/team/drafts/f", b"secret", principal=ADMIN)
+        assert "private directory" in (await self.predicted_problems("/team", to, renames=True))["/team/f"]
 
     async def test_a_rollback_moves_a_directory_back_within_its_private_ancestor(self):
         await self.share("/team", CARL)

@@ -18,6 +18,7 @@ from callfs.cli.files.common import json_option, long_line, print_entry, print_j
 from callfs.cli.files.failures import STATUS_HELP, Failures, UsageFailure, hint, report_failures
 from callfs.cli.files.find import parse_time
 from callfs.cli.files.remote_paths import RemotePath, Servers, parse
+from callfs.cli.files.undo import quoted
 from callfs.cli.output import count_text, size_text, table
 from callfs.client import (
     CallFSError,
@@ -26,6 +27,7 @@ from callfs.client import (
     FileAlreadyExists,
     HistoryItem,
     Loss,
+    NotFound,
     PermissionDenied,
     RollbackStep,
 )
@@ -106,6 +108,7 @@ def restore(path: str, version: str | None, target: str | None, overwrite: bool,
         advice = "use --to for another path" + ("" if overwrite else ", or --overwrite to replace a file")
         with hint(FileAlreadyExists, advice):
             entry = _restore(client, remote.path, version, destination, overwrite, as_json)
+        _note_readers(client, remote, entry, failures, is_moved=destination is not None)
         # A client may have emptied the directory before deleting it.
         if entry.is_directory and _has_trash_below(client, remote.path):
             failures.note(
@@ -140,6 +143,28 @@ def _restore(
             "recover missing entries from a backup"
         )
     return restored.entry
+
+
+def _note_readers(client: Client, remote: RemotePath, entry: Entry, failures: Failures, is_moved: bool) -> None:
+    """Say who else can read an entry that was restored to a destination, and who is kept from a restored one."""
+    try:
+        found = client.access(entry.path, links=False)
+    except (NotFound, PermissionDenied):  # an older server, or an entry that the user cannot read
+        return
+    others = [each for each in found.grants if each.subject != f"user:{found.user}"]
+    readers = {each.subject for each in others if each.blocked_by is None}
+    if is_moved and (names := sorted(readers) + ["unrestricted users"] * (found.others_level != "none")):
+        failures.note(f"{', '.join(names)} can read {entry.path}")
+    for private in reversed(found.private):
+        blocked = {each.subject for each in others if each.blocked_by and each.blocked_by.path == private.path}
+        if (names := sorted(blocked - readers - {f"user:{private.owner}"})) and (
+            is_moved or private.path != found.path
+        ):
+            failures.note(
+                f"{private.path} is private, so {', '.join(names)} cannot read {entry.path}; "
+                f"'callfs chmod o+r {quoted(RemotePath(remote.server, private.path))}' shares it"
+            )
+            return
 
 
 @trash.command(epilog=STATUS_HELP)
@@ -308,9 +333,15 @@ def rollback(path: str, time: str, renames: bool, dry_run: bool, verbose: bool, 
             action = "move" if step.is_move else "restore"
             counts["problem" if step.problem else action if step.is_move else kind] += 1
             if as_json:
-                print_json(action=action, path=step.path, type=kind, version=step.version, problem=step.problem)
-            elif not step.problem and (verbose or dry_run):
-                click.echo(f"{action:7}  {printable(step.path)}{'/' * step.is_directory}")
+                more = {"displaced_to": step.displaced_to} if step.displaced_to else {}
+                print_json(
+                    action=action, path=step.path, type=kind, version=step.version, problem=step.problem, **more
+                )
+            elif verbose or dry_run:
+                if step.displaced_to:
+                    click.echo(printable(f"rename   {step.path} -> {step.displaced_to} (it is in the way)"))
+                if not step.problem:
+                    click.echo(f"{action:7}  {printable(step.path)}{'/' * step.is_directory}")
             if step.problem:
                 failures.add(CallFSError(step.problem), step.path)
 

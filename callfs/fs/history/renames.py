@@ -11,7 +11,14 @@ from callfs.errors import Conflict
 from callfs.fs import namespace
 from callfs.fs.access import access_to
 from callfs.fs.context import FileContext
-from callfs.fs.history.timeline import NO_VERSION, Timeline, check_stays_private, read_timeline, target_of
+from callfs.fs.history.timeline import (
+    NO_VERSION,
+    Timeline,
+    check_keeps_readers,
+    check_stays_private,
+    read_timeline,
+    target_of,
+)
 from callfs.fs.history_items import FoundItem, ItemReader
 from callfs.fs.types import MoveRequest
 from callfs.metadata.history.items import Kind
@@ -31,6 +38,8 @@ class Renames:
     :param directory: the path that is rolled back.
     :param restore_parents: restores the deleted ancestors of a path.
     :param planned_chain: returns the directories that a dry run expects above an entry at a path, if it can tell.
+    :ivar displaced_to: the new path of the entry that was in the way of the last :meth:`undo`. A dry run predicts
+        it only for a newer entry, because an older one usually moves back itself.
     """
 
     def __init__(
@@ -50,11 +59,12 @@ class Renames:
         self._to = to
         self._restore_parents = restore_parents
         self._planned_chain = planned_chain
+        self.displaced_to: str | None = None
 
     async def undo(self, departure: FoundItem, dry_run: bool) -> bool:
         """Put back an entry that has been moved within the directory, and return whether that was needed."""
         path, moved = target_of(departure, self._to), await self._current(departure)
-        timeline = await self._timeline(path)
+        timeline, self.displaced_to = await self._timeline(path), None
         if moved is None or not self._is_inside(path, moved):
             return False
         if await self._is_covered(departure, timeline):
@@ -63,12 +73,30 @@ class Renames:
                 return False
         elif isinstance(moved, Inode) and moved.path == path:
             return False
-        await self._check_reveals_nothing(departure, moved)
+        if not (dry_run and await self._regains_content(departure, moved)):
+            await self._check_reveals_nothing(departure, moved)
+        check_keeps_readers(departure, await self._context.metadata.get_chain(paths.parent(path)), self._to)
         if not dry_run:
             await self._put_back(departure, path)
-        elif (planned := await self._planned_chain(departure, path)) is not None:
+            return True
+        if (planned := await self._planned_chain(departure, path)) is not None:
             check_stays_private(departure, planned)
+        if (live := timeline.live) and live.created_at > self._to and not self._replaces(departure, live):
+            self.displaced_to = await self._free_path(path)
         return True
+
+    async def is_settled(self, departure: FoundItem) -> bool:
+        """Return whether the last :meth:`undo` has put a file back with its content, and has moved nothing else."""
+        timeline = await self._timeline(target_of(departure, self._to))
+        is_file = timeline.live is not None and not timeline.live.is_directory
+        return is_file and timeline.in_place() is timeline.live and self.displaced_to is None
+
+    async def _regains_content(self, departure: FoundItem, moved: Inode | FoundItem) -> bool:
+        """Return whether the rollback first restores the content with which a live file has left its path."""
+        if not isinstance(moved, Inode) or moved.is_directory or not paths.is_within(moved.path, self._directory):
+            return False
+        in_place = (await self._timeline(moved.path)).in_place()
+        return in_place is not None and in_place.content_id == departure.inode.content_id
 
     async def problem(self, departure: FoundItem, is_planned: bool, was_undoing: bool) -> str | None:
         """
@@ -167,12 +195,10 @@ class Renames:
         if occupant is not None and isinstance(moved, Inode) and moved.id == occupant.id:
             return  # it has returned with its parent
         check_stays_private(departure, await self._context.metadata.get_chain(paths.parent(path)))
-        overwrite = False
-        if occupant is not None:
-            is_file = not occupant.is_directory and not departure.inode.is_directory
-            if not (overwrite := is_file and occupant.created_at > self._to):
-                await self._move_aside(path)
-                moved = await self._current(departure)
+        overwrite = occupant is not None and self._replaces(departure, occupant)
+        if occupant is not None and not overwrite:
+            self.displaced_to = await self._move_aside(path)
+            moved = await self._current(departure)
         if isinstance(moved, Inode):
             keep = max(1, (departure.retained.expires_at - departure.retained.at) // SECOND)
             await self._move(
@@ -186,14 +212,22 @@ class Renames:
         else:
             raise Conflict("it was moved again during the rollback; run this again")
 
+    def _replaces(self, departure: FoundItem, occupant: Inode) -> bool:
+        return not occupant.is_directory and not departure.inode.is_directory and occupant.created_at > self._to
+
     async def _move(self, request: MoveRequest) -> None:
         await namespace.move(self._context, self._principal, request)
         self._reader.forget()
 
-    async def _move_aside(self, path: str) -> None:
+    async def _move_aside(self, path: str) -> str:
+        free = await self._free_path(path)
+        await self._move(MoveRequest(source=path, destination=free))
+        return free
+
+    async def _free_path(self, path: str) -> str:
         stem = paths.name(path).encode()[:_MAX_STEM_BYTES].decode(errors="ignore")
         for number in count(1):
             free = paths.join(paths.parent(path), f"{stem}.displaced-{number}")
             if await self._context.metadata.get(free) is None:
-                await self._move(MoveRequest(source=path, destination=free))
-                return
+                break
+        return free

@@ -39,6 +39,7 @@ from callfs.fs.history.timeline import (
     NO_VERSION,
     UNKNOWN_CHANGES,
     Timeline,
+    check_keeps_readers,
     check_stays_private,
     may_lack_traces,
     read_timeline,
@@ -87,6 +88,7 @@ class Step:
     :param version: the version from that time, if there is one.
     :param problem: why the path is not as it was at that time, or ``None`` if it was restored.
     :param is_move: whether the entry was moved back to the path.
+    :param displaced_to: the new path of the entry that was in the way of that move.
     """
 
     path: str
@@ -94,6 +96,7 @@ class Step:
     version: str | None = None
     problem: str | None = None
     is_move: bool = False
+    displaced_to: str | None = None
 
 
 class Rollback:
@@ -263,7 +266,8 @@ class Rollback:
         if trace.cause is Cause.MOVED and entry.access is not None:
             with suppress(*_REFUSALS):  # the last pass over the traces reports it
                 if await renames.undo(entry, dry_run=False):
-                    self.steps.append(Step(target_of(entry, self._to), entry.inode.is_directory, is_move=True))
+                    path, is_directory = target_of(entry, self._to), entry.inode.is_directory
+                    self.steps.append(Step(path, is_directory, is_move=True, displaced_to=renames.displaced_to))
 
     async def _check_trace(self, renames: Renames, trace: Trace, entry: FoundItem) -> None:
         if entry.access is None:
@@ -275,12 +279,12 @@ class Rollback:
             try:
                 is_moved = self._undoes_renames and await renames.undo(entry, self._dry_run)
                 problem = await renames.problem(entry, is_moved and self._dry_run, self._undoes_renames)
-                if is_moved and not self._dry_run:
+                if is_moved and not self._dry_run and not await renames.is_settled(entry):
                     problem = problem or "it was moved back after other entries were checked; run this again"
             except _REFUSALS as error:
                 is_moved, problem = False, f"it can't be moved back: {error.message}"
             if problem is not None or is_moved:
-                self.steps.append(step(problem=problem, is_move=problem is None))
+                self.steps.append(step(problem=problem, is_move=problem is None, displaced_to=renames.displaced_to))
 
     async def _visit_loss(self, trace: Trace, entry: FoundItem) -> None:
         path = target_of(entry, self._to)
@@ -422,6 +426,8 @@ class Rollback:
             )
         metadata, is_directory = self._context.metadata, item.inode.is_directory
         has_left = item.place.origin is not None and item.path != item.place.former_paths[0]
+        since = self._to if self._dry_run and self._undoes_renames else -1  # an older directory would move back
+        check_keeps_readers(item, await metadata.get_chain(paths.parent(item.path)), since)
         if self._dry_run:
             if (planned := await self._planned_chain(item, item.path)) is not None:
                 if has_left:

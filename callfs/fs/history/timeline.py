@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from callfs import paths
 from callfs.errors import Conflict
 from callfs.fs.history_items import FoundItem, ItemReader
+from callfs.grants import ANYONE, settings_of
 from callfs.metadata.decisions.namespace.restore import lost_private_ancestor
 from callfs.metadata.history.items import MAX_ANCESTORS
 from callfs.metadata.history.lineage import document_id, lineage_of, was_in_place
@@ -22,6 +23,7 @@ from callfs.metadata.history.periods import (
 from callfs.metadata.history.traces import SUMMARY_NAME, Cause
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import Inode
+from callfs.permissions import OTHERS_MAY_READ
 
 NO_VERSION = "it was changed later, and no version from that time is available"
 UNKNOWN_CHANGES = "records of moves or deletions since that time were dropped to save space; entries may be missing"
@@ -99,6 +101,37 @@ def check_stays_private(item: FoundItem, live: Sequence[Inode]) -> None:
     left = [each for each in item.place.origin or () if each.id not in ids]
     if lost_private_ancestor((*slot, *left), live) is not None:
         raise Conflict("it was in a private directory that no longer contains this path; restore it by hand")
+
+
+def check_keeps_readers(item: FoundItem, live: Sequence[Inode], since: int = -1) -> None:
+    """
+    Refuse to put an entry back into a private directory that did not contain it, if that locks out its readers.
+
+    :param live: the existing inodes along the path of the parent to which it would return.
+    :param since: the time after which such a directory must have been created.
+    """
+    former = (*item.place.slot[:-1], *item.place.chain[:-1])
+    ids, private = {each.id for each in former}, {each.path for each in former if not each.mode & OTHERS_MAY_READ}
+    others = [
+        each.path
+        for each in live[1:]
+        if each.is_directory and not each.mode & OTHERS_MAY_READ
+        if each.id not in ids and each.path not in private and each.created_at > since
+    ]
+    if others and ANYONE not in (readers := _readers(live)) and _readers(item.place.slot[:-1]) - readers:
+        raise Conflict(
+            f"the newer private directory {others[0]} is in the way; move or share it, and run this again"
+        )
+
+
+def _readers(chain: Sequence[Inode]) -> set[str]:
+    """Return the subjects that can read the last directory of a chain. ``*`` stands for unrestricted users."""
+    subjects = {"*"}
+    for each in chain:
+        if not each.mode & OTHERS_MAY_READ:
+            subjects = {f"user:{each.owner}"}
+        subjects |= settings_of(each).grants.keys()
+    return subjects
 
 
 async def may_lack_traces(reader: ItemReader, chain: Sequence[Inode], path: str, at: int) -> bool:

@@ -143,6 +143,7 @@ class _Step(Struct):
     """
     :param problem: why the entry is not as it was.
     :param moved: present if the entry was moved back to the path.
+    :param displaced_to: the new path of the entry that was in the way of that move, if there was one.
     """
 
     path: str
@@ -150,6 +151,7 @@ class _Step(Struct):
     version: str | None
     problem: str | None
     moved: bool | UnsetType = UNSET
+    displaced_to: str | UnsetType = UNSET
 
 
 class RollbackPage(Struct):
@@ -312,6 +314,7 @@ class HistoryResource:
                 step.version,
                 step.problem,
                 step.is_move or UNSET,
+                step.displaced_to or UNSET,
             )
             for step in page.steps
         ]

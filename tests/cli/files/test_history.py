@@ -102,7 +102,8 @@ def test_restore_selects_what_the_trash_lists(run, files, kept):
     assert "still in the trash" in run("trash", "restore", f"{kept}/dir").stderr
     for content in (b"overwritten", b"current"):
         files.write(f"{kept}/dir/file", content)
-    assert run("trash", "restore", f"{kept}/dir/file", "--to", f"{kept}/old").stderr == ""
+    ran = run("trash", "restore", f"{kept}/dir/file", "--to", f"{kept}/old")
+    assert ran.stderr == f"callfs trash restore: unrestricted users can read {kept}/old\n"
     assert files.read(f"{kept}/old") == b"deleted"
 
 
@@ -151,6 +152,18 @@ def test_a_rollback_names_renames_or_undoes_them(run, files, kept):
     result = run("rollback", kept, "--to", before, "--renames", "--verbose")
     assert result.stdout == f"move     {kept}/a\n0 files restored, 1 rename undone, 0 newer files left in place.\n"
     assert files.read(f"{kept}/a") == b"good"
+
+
+def test_a_rollback_names_the_entry_that_it_renames(run, files, kept):
+    files.write(f"{kept}/a/f", b"good")
+    command = "rollback", kept, "--to", datetime.now(UTC).isoformat(), "--renames"
+    files.move(f"{kept}/a", f"{kept}/b")
+    files.write(f"{kept}/a/new", b"new")
+    assert objects(run(*command, "-n", "--json"))[0]["displaced_to"] == f"{kept}/a.displaced-1"
+    for option in ("-n", "-v"):
+        lines = run(*command, option).stdout.splitlines()
+        assert lines[:2] == [f"rename   {kept}/a -> {kept}/a.displaced-1 (it is in the way)", f"move     {kept}/a/"]
+    assert files.read(f"{kept}/a.displaced-1/new") == b"new"
 
 
 def test_a_rollback_names_what_was_deleted_permanently(run, files, kept):

@@ -393,3 +393,28 @@ def test_an_unrestricted_user_restores_her_deleted_home(run, team):
     run("trash", "restore", team.home, user="ann")
     assert team.ann.read(f"{team.home}/notes") == b"notes"
     assert team.admin.stat(team.home).is_private
+
+
+def test_a_restore_says_who_can_read_the_result(run, team):
+    vault, docs = f"{team.share}/vault", f"{team.share}/docs"
+    team.ann.mkdir(vault, private=True)
+    for name in ("open", "key"):
+        team.ann.write(f"{vault}/{name}", b"x")
+    team.ann.change(f"{vault}/key", mode=0o600)
+    team.ann.remove(vault, recursive=True)
+    team.admin.set_grants(docs, {f"user:{team.ann.access(docs).user}": "write"})
+    ran = run("trash", "restore", f"{vault}/open", "--to", f"{docs}/", user="ann")
+    assert f"{team.group} can read {docs}/open" in ran.stderr
+    ran = run("trash", "restore", f"{vault}/key", "--to", f"{docs}/plan", "--overwrite", user="ann")
+    assert f"{docs}/plan is private, so {team.group} cannot read" in ran.stderr
+    assert " can read" not in ran.stderr
+
+
+def test_a_restore_names_the_private_directory_that_hides_the_result(run, team):
+    docs = f"{team.share}/docs"
+    team.ben.remove(docs, recursive=True)
+    assert run("trash", "restore", docs, user="ben").stderr == ""
+    team.ben.remove(docs, recursive=True)
+    team.ben.mkdir(docs, private=True)
+    ran = run("trash", "restore", f"{docs}/plan", user="ben")
+    assert f"{docs} is private, so {team.group} cannot read {docs}/plan" in ran.stderr
