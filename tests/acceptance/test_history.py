@@ -17,6 +17,7 @@ from tests.acceptance.test_permission_matrix import (
     own_directory,
     succeeded,
 )
+from tests.support.daemon import complete_lines
 from tests.support.waiting import eventually
 
 DAY = 86_400
@@ -203,7 +204,7 @@ class TestPolicy:
             admin.restore("/other", destination="/again")
             admin.rollback("/home", retention.retained_at)
             admin.purge("/home", recursive=True)
-            eventually(lambda: audit.read_text().count("/v1/history") == 2)
+            eventually(lambda: sum("/v1/history" in line for line in complete_lines(audit.read_text())) == 2)
             events = [json.loads(line) for line in audit.read_text().splitlines()[-3:]]
             assert [(each["method"], each["path"], each.get("destination")) for each in events] == [
                 ("POST", "/other", "/again"),

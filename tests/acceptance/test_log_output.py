@@ -69,8 +69,7 @@ def test_access_events(tmp_path: Path) -> None:
         daemon.start().client().request("GET", "/v1/files/nothing")
 
         def event() -> dict[str, Any]:
-            events = [json.loads(line) for line in daemon.log_text().splitlines()]
-            return next((each for each in events if each.get("route") == "/v1/files/{path}"), {})
+            return next((each for each in daemon.events() if each.get("route") == "/v1/files/{path}"), {})
 
         found = eventually(event, what="the access event")
         assert (found["namespace"], found["event"], found["status"]) == ("callfs.access", "request", 404)

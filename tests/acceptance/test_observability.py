@@ -8,6 +8,7 @@ from pathlib import Path
 
 from tests.acceptance.conftest import StartDaemon
 from tests.support import tus
+from tests.support.daemon import complete_lines
 from tests.support.waiting import eventually
 from tests.support.websocket import WebSocket, websocket_target
 
@@ -54,7 +55,7 @@ def test_audit_names_all_paths(start_daemon, tmp_path):
 
     def logged(answer):
         def find():
-            lines = [json.loads(line) for line in log.read_text().splitlines()]
+            lines = [json.loads(line) for line in complete_lines(log.read_text())]
             return [line for line in lines if line["request_id"] == answer["X-Request-ID"]]
 
         (line,) = eventually(find, what="the audit line")

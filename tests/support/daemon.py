@@ -75,6 +75,11 @@ def callfs_begun(*arguments: str) -> Iterator[Process]:
         process.wait(10)
 
 
+def complete_lines(text: str) -> list[str]:
+    """Split a log that is being written. A reader can see the first part of an append that crosses a page."""
+    return text.split("\n")[:-1]
+
+
 class Daemon:
     """
     One node with its folders.
@@ -335,7 +340,8 @@ class Daemon:
 
     def events(self) -> Iterator[dict[str, Any]]:
         """Its log as JSON, line by line; a line that is none fails the test."""
-        for line in self.log_text().splitlines():
+        split = complete_lines if self.running else str.splitlines
+        for line in split(self.log_text()):
             event = json.loads(line)
             assert isinstance(event, dict), line
             yield event
