@@ -264,6 +264,16 @@ class TestPrivacy(IdentityCase):
         assert await self.predicted_problems("/team", to) == {}
         assert await self.content("/team/s/f", CARL) == b"content"
 
+    async def test_a_private_file_returns_to_a_newer_private_directory_of_its_owner(self):
+        await self.share("/team", CARL, DORA)
+        await self.put("/team/s/f", principal=DORA, mode=0o600)
+        to = await self.moment()
+        await self.remove("/team/s", DORA)
+        await self.filesystem.session(DORA).create_directory("/team/s")
+        await self.chmod("/team/s", 0o700)
+        assert await self.predicted_problems("/team", to) == {}
+        assert await self.content("/team/s/f", DORA) == b"content"
+
     async def test_a_rollback_uses_the_successor_of_a_private_directory_whatever_its_grants(self):
         await self.share("/team", CARL)
         await self.put("/team/f", principal=CARL)

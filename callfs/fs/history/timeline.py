@@ -118,14 +118,15 @@ def check_keeps_readers(item: FoundItem, live: Sequence[Inode], since: int = -1)
         if each.is_directory and not each.mode & OTHERS_MAY_READ
         if each.id not in ids and each.path not in private and each.created_at > since
     ]
-    if others and ANYONE not in (readers := _readers(live)) and _readers(item.place.slot[:-1]) - readers:
+    slot = item.place.slot
+    if others and ANYONE not in (readers := _readers((*live, slot[-1]))) and _readers(slot) - readers:
         raise Conflict(
             f"the newer private directory {others[0]} is in the way; move or share it, and run this again"
         )
 
 
 def _readers(chain: Sequence[Inode]) -> set[str]:
-    """Return the subjects that can read the last directory of a chain. ``*`` stands for unrestricted users."""
+    """Return the subjects that can read the last entry of a chain. ``*`` stands for unrestricted users."""
     subjects = {"*"}
     for each in chain:
         if not each.mode & OTHERS_MAY_READ:
