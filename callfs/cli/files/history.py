@@ -27,7 +27,6 @@ from callfs.client import (
     FileAlreadyExists,
     HistoryItem,
     Loss,
-    NotFound,
     PermissionDenied,
     RollbackStep,
 )
@@ -149,7 +148,7 @@ def _note_readers(client: Client, remote: RemotePath, entry: Entry, failures: Fa
     """Say who else can read an entry that was restored to a destination, and who is kept from a restored one."""
     try:
         found = client.access(entry.path, links=False)
-    except (NotFound, PermissionDenied):  # an older server, or an entry that the user cannot read
+    except CallFSError:  # the restore has succeeded, even on an older server or if the user cannot read it
         return
     others = [each for each in found.grants if each.subject != f"user:{found.user}"]
     readers = {each.subject for each in others if each.blocked_by is None}
@@ -157,13 +156,14 @@ def _note_readers(client: Client, remote: RemotePath, entry: Entry, failures: Fa
         failures.note(f"{', '.join(names)} can read {entry.path}")
     for private in reversed(found.private):
         blocked = {each.subject for each in others if each.blocked_by and each.blocked_by.path == private.path}
+        is_share = any(each.directory == private.path for each in others)
         if (names := sorted(blocked - readers - {f"user:{private.owner}"})) and (
-            is_moved or private.path != found.path
+            is_moved or (private.path != found.path and not is_share)
         ):
-            failures.note(
-                f"{private.path} is private, so {', '.join(names)} cannot read {entry.path}; "
-                f"'callfs chmod o+r {quoted(RemotePath(remote.server, private.path))}' shares it"
-            )
+            text = f"{private.path} is private, so {', '.join(names)} cannot read {entry.path}"
+            if private.path == found.path and not is_share:  # opening an ancestor would expose more than the entry
+                text += f"; 'callfs chmod o+r {quoted(RemotePath(remote.server, private.path))}' shares it"
+            failures.note(text)
             return
 
 
@@ -258,13 +258,13 @@ def _print_items(items: Iterator[HistoryItem], as_json: bool) -> bool:
 
 
 def _note_losses(losses: Iterator[Loss], failures: Failures) -> bool:
-    """Warn about the first losses. Return whether there are any."""
+    """Warn about the first losses. Return whether any has a name."""
     first = list(islice(losses, _MAX_NOTED_LOSSES + 1))
     for loss in first[:_MAX_NOTED_LOSSES]:
         failures.note(f"{loss.path}, {loss.kind} {_exact_time(loss.retained_at)}, was purged before it expired")
     if len(first) > _MAX_NOTED_LOSSES:
         failures.note("more entries were purged; list them with 'callfs trash ls --purged'")
-    return bool(first)
+    return any(not loss.path.endswith("/?") for loss in first)
 
 
 def _print_losses(losses: Iterator[Loss], as_json: bool) -> None:

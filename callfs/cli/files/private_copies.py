@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import posixpath
 import threading
 from collections.abc import Callable
 
@@ -29,8 +28,6 @@ class PrivateCopies:
         """The number of copies that have not been reported."""
         self._paths: list[str] = []
         """The first of those copies."""
-        self._directory = ""
-        """The deepest directory that contains all of those copies."""
 
     def add(self, path: str, readers: str, was_shared: bool = False) -> None:
         """
@@ -46,8 +43,6 @@ class PrivateCopies:
                 self._note(f"{path} is private, so {readers} cannot read it; '{command}' shares it")
                 return
             self._count += 1
-            directory = posixpath.dirname(path)
-            self._directory = posixpath.commonpath([self._directory or directory, directory])
             if self._count <= _MAX_NAMED:
                 self._paths.append(path)
 
@@ -57,10 +52,8 @@ class PrivateCopies:
         if self._count == 1:
             self._note(f"1 more copy is private; '{command}' shares it")
         elif self._count > _MAX_NAMED:
-            self._note(
-                f"{self._count} more copies are private; 'callfs chmod -R o+r {self._arguments(self._directory)}' "
-                "shares them, but also every other private entry in that directory"
-            )
+            # Never suggest -R, which would also open the directory itself and its other private entries.
+            self._note(f"{self._count} more copies are private; 'callfs chmod o+r PATH' shares each")
         elif self._count:
             self._note(f"{self._count} more copies are private; '{command}' shares them")
 

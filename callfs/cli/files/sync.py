@@ -227,9 +227,10 @@ class Synchronizer:
             self._report_chmod(directory)
         if is_restricted and not directory.private:
             self._warn_if_unshared(pair.destination)
-        elif self._options.share and directory.private:
-            granted = self._target.admitted_readers(pair.destination, with_owner=False)
-            self._warn_if_unshared(pair.destination, granted=granted)
+        elif (
+            self._options.share and directory.private and not self._target.admitted_readers(pair.destination, False)
+        ):
+            self._warn_if_unshared(pair.destination)  # a directory with grants is a share, and must stay private
         admitted = self._check_protection(pair, is_restricted)
         is_exposed = (private and not is_restricted) or bool(admitted)
         targets = [] if pair.target is None else self._target.children(pair.target)
@@ -361,14 +362,9 @@ class Synchronizer:
     def _keeps_readers(self, pair: Pair) -> bool:
         return self._options.keep_readers and self._is_shared(pair)
 
-    def _warn_if_unshared(self, path: str, was_shared: bool = False, granted: Sequence[str] = ()) -> None:
-        """
-        Report a private copy if others in its directory cannot read it.
-
-        :param granted: the readers who have a grant on the copy itself.
-        """
-        excluded = () if self._options.dry_run else self._target.excluded_readers(path)
-        if readers := [each for each in excluded if each not in granted]:
+    def _warn_if_unshared(self, path: str, was_shared: bool = False) -> None:
+        """Report a private copy if others in its directory cannot read it."""
+        if not self._options.dry_run and (readers := self._target.excluded_readers(path)):
             self._private_copies.add(self._target.locate(path), ", ".join(readers), was_shared)
 
     def _restrict(self, item: Item) -> bool:

@@ -113,7 +113,7 @@ def test_a_copy_from_a_home_is_private_until_it_is_shared(run, team):
     assert team.ben.read(f"{team.share}/box/draft") == b"draft"
 
 
-@pytest.mark.parametrize("count", [2, 5, 13])
+@pytest.mark.parametrize("count", [2, 5, 11])
 @pytest.mark.parametrize("is_retried", [False, True])
 def test_the_suggested_commands_share_every_private_copy(run, team, count, is_retried):
     for number in range(count):
@@ -123,10 +123,16 @@ def test_the_suggested_commands_share_every_private_copy(run, team, count, is_re
         notes = run("cp", "-r", "-f", "--share", f"{team.home}/docs", team.share, user="ann").stderr
     assert len(remote_private(team.admin, team.share)) == count
     assert f"{count - 1} more cop" in notes
-    assert ("also every other private entry" in notes) is (count == 13)
     for command in re.findall(r"'callfs (chmod .*)' shares", notes):
         run(*command.split(), user="ann")
     assert remote_private(team.admin, team.share) == set()
+
+
+def test_many_private_copies_get_no_command_that_opens_their_directory(run, team):
+    for number in range(12):
+        team.ann.write(f"{team.home}/docs/f{number}", b"draft")
+    notes = run("cp", "-r", f"{team.home}/docs", team.share, user="ann").stderr
+    assert notes.endswith("11 more copies are private; 'callfs chmod o+r PATH' shares each\n")
 
 
 @pytest.mark.parametrize("name", ["box/draft", "box"])
@@ -418,3 +424,15 @@ def test_a_restore_names_the_private_directory_that_hides_the_result(run, team):
     team.ben.mkdir(docs, private=True)
     ran = run("trash", "restore", f"{docs}/plan", user="ben")
     assert f"{docs} is private, so {team.group} cannot read {docs}/plan" in ran.stderr
+
+
+def test_no_notice_suggests_opening_an_inner_share(run, team):
+    inner, ben = f"{team.share}/inner", f"user:{team.ben.me().user}"
+    team.admin.create_share(inner, {ben: "write"})
+    team.admin.write(f"{inner}/f", b"x")
+    team.admin.remove(f"{inner}/f")
+    assert run("trash", "restore", f"{inner}/f", user="carol").stderr == ""
+    team.admin.write(f"{team.share}/docs/inner/g", b"x")
+    assert run("cp", "-r", "--share", f"{team.share}/docs/inner", team.share, user="carol").stderr == ""
+    team.admin.remove(f"{inner}/f")
+    assert "chmod" not in run("trash", "restore", f"{inner}/f", "--to", f"{inner}/h", user="carol").stderr
