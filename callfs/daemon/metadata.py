@@ -22,6 +22,7 @@ from callfs.fs.context import always_true
 from callfs.locks.instrumented import InstrumentedLocks
 from callfs.locks.interfaces import ILockService
 from callfs.locks.local import LocalLocks
+from callfs.locks.shared import LocalWorkerLocks
 from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.sqlite.store import SqliteStore
@@ -179,7 +180,7 @@ def build_locks(
     locks: ILockService
     start = _nothing_to_start
     if shared is not None:
-        locks = shared
+        locks = LocalWorkerLocks(LocalLocks(reactor, wall_clock()), shared) if dlm.type == "local" else shared
     elif dlm.type == "redis":
         from callfs.locks.redis.service import RedisLocks
         from callfs.redis.access import UnusableCAFile

@@ -326,7 +326,7 @@ def build(
     peer_clients = build_peer_clients(config, reactor, pools.disk, metrics, store.instances, processes.suspected)
     raft_tls = None if membership is None else membership.tls
     certificates = Certificates(config, peer_clients, raft_tls, metrics.registry, reactor)
-    locks = build_locks(config, reactor, metrics, membership, processes.locks(config))
+    locks = build_locks(config, reactor, metrics, membership, processes.locks())
     settings = engine_settings(config)
     storage = StorageContext(
         metadata=store,

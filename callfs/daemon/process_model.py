@@ -72,8 +72,8 @@ class ProcessModel:
         """Build a worker's metadata store. Return ``None`` in the process that owns the node's store."""
         return None
 
-    def locks(self, _config: Config) -> ILockService | None:
-        """Build a worker's lock service. Return ``None`` in a process that uses its own."""
+    def locks(self) -> ILockService | None:
+        """Build a worker's proxy for the main process's locks. Return ``None`` in the main process."""
         return None
 
     def limiter(self, rate: float, burst: int) -> RateLimiter:

@@ -13,6 +13,7 @@ from callfs.errors import Conflict
 from callfs.fs.context import FileContext, locked
 from callfs.fs.history_allowance import check_write
 from callfs.fs.usage.reader import Accuracy, Reading
+from callfs.locks.interfaces import QUOTA_PREFIX
 from callfs.metadata.buckets.multipart import CompleteUpload, PutPart
 from callfs.metadata.commands import Command, CreateFile, Move, PutFile, Restore
 from callfs.metadata.decisions.tree.quotas import NEEDED_ACCOUNTS, check_demands, write_demands
@@ -58,7 +59,7 @@ async def _attempt_in_turn(
     reading = await _read(context, accounts)
     if not (tight := await _tight_accounts(context, command, reading)):
         return await attempt(await _with_usage(context, command, reading))
-    async with locked(context, *(f"quota {account}" for account in tight)):
+    async with locked(context, *(QUOTA_PREFIX + account for account in tight)):
         return await attempt(await _with_usage(context, command, await _read(context, accounts)))
 
 

@@ -1,5 +1,5 @@
 """
-Path locks. They only avoid wasted work; the metadata commands guarantee correctness.
+Locks on paths, which only avoid wasted work, and on quotas.
 
 - ``interfaces``: the lock service interface, :class:`ILockService`
 - ``local``: locks within one process (``dlm.type: local``)

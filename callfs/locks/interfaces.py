@@ -5,6 +5,9 @@ from __future__ import annotations
 from twisted.internet.defer import Deferred
 from zope.interface import Attribute, Interface
 
+QUOTA_PREFIX = "quota "
+"""The start of the keys that serialize commands near a quota. All processes of a node must share these locks."""
+
 
 class ILease(Interface):
     """A held lock. It is renewed automatically until it is released or lost."""
@@ -22,15 +25,15 @@ class ILockService(Interface):
     """
     A service that grants exclusive locks on keys, first come, first served.
 
-    A lock only avoids wasted work. Correctness never depends on it, because the metadata command checks everything
-    again.
+    A path's lock only avoids wasted work, because the metadata command checks everything again. A quota's lock
+    keeps concurrent commands from exceeding the quota together; see :data:`QUOTA_PREFIX`.
     """
 
     def acquire(keys: tuple[str, ...], wait_seconds: float) -> Deferred[tuple[ILease, ...]]:
         """
         Lock all of ``keys``. They are taken in a fixed order, so that two callers cannot deadlock.
 
-        :param keys: canonical paths, in any order. Duplicates are ignored.
+        :param keys: canonical paths or other names, in any order. Duplicates are ignored.
         :param wait_seconds: the total time to wait for all keys.
         :return: one lease per key. Canceling the Deferred releases any locks acquired so far.
         :raises callfs.errors.ResourceLocked: not all keys could be locked in time. No lock is held.

@@ -10,7 +10,7 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from callfs.errors import CallFSError, MetadataUnavailable, ResourceLocked
-from callfs.locks.interfaces import ILease, ILockService
+from callfs.locks.interfaces import QUOTA_PREFIX, ILease, ILockService
 from callfs.runtime.ipc import IpcCall, IpcHandlers
 
 
@@ -183,6 +183,35 @@ class SharedLocks:
         for acquired in waiting.values():
             acquired.errback(_locked())
         return self._call("unlock_all", b"").addCallback(lambda _: None)
+
+
+@implementer(ILockService)
+class LocalWorkerLocks:
+    """
+    The lock service of a worker with ``dlm.type: local``. Only quota locks are worth a call to the main process.
+
+    :param own: the locks within this process.
+    :param shared: the locks of the main process.
+    """
+
+    def __init__(self, own: ILockService, shared: ILockService) -> None:
+        self._own = own
+        self._shared = shared
+
+    def acquire(self, keys: tuple[str, ...], wait_seconds: float) -> Deferred[tuple[ILease, ...]]:
+        """See :meth:`ILockService.acquire`."""
+        for key in keys:
+            if key.startswith(QUOTA_PREFIX):
+                return self._shared.acquire(keys, wait_seconds)
+        return self._own.acquire(keys, wait_seconds)
+
+    def check(self) -> Deferred[None]:
+        """See :meth:`ILockService.check`."""
+        return self._own.check()
+
+    def close(self) -> Deferred[None]:
+        """See :meth:`ILockService.close`."""
+        return self._own.close().addCallback(lambda _: self._shared.close())
 
 
 def _encode_reason(failure: Failure) -> bytes:

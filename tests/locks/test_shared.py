@@ -9,9 +9,9 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import TestCase
 
 from callfs.errors import MetadataUnavailable, ResourceLocked
-from callfs.locks.interfaces import ILockService
+from callfs.locks.interfaces import QUOTA_PREFIX, ILockService
 from callfs.locks.local import LocalLocks
-from callfs.locks.shared import SharedLocks, WorkerLockHandler
+from callfs.locks.shared import LocalWorkerLocks, SharedLocks, WorkerLockHandler
 from tests.contract.locks import WAIT_SECONDS, LockServiceContract
 from tests.support.channels import immediate_channel_to
 
@@ -67,3 +67,33 @@ class SharedLocksTests(LockServiceContract, TestCase):
         for asked in (locks.acquire(("/a",), 0), locks.check()):
             error = await self.assertFailure(asked, MetadataUnavailable)
             assert error.message == "the server is away"
+
+
+class LocalWorkerLocksTests(LockServiceContract, TestCase):
+    """The locks of a worker with ``dlm.type: local``."""
+
+    provider = LocalWorkerLocks
+
+    def make_locks(self):
+        self.clock = Clock()
+        self.service = LocalLocks(self.clock)
+        return self.worker()
+
+    def worker(self):
+        channel = immediate_channel_to(WorkerLockHandler(self.service).handlers)
+        return LocalWorkerLocks(LocalLocks(self.clock), SharedLocks(channel.call))
+
+    async def let_pass(self, seconds):
+        self.clock.advance(seconds)
+
+    async def test_a_quota_lock_excludes_all_processes_until_its_worker_stops(self):
+        keys = (QUOTA_PREFIX + "@alice",)
+        await self.locks.acquire(keys, 0)
+        for other in (self.worker(), self.service):
+            await self.assertFailure(other.acquire(keys, 0), ResourceLocked)
+        await self.locks.close()
+        await self.release(await self.worker().acquire(keys, 0))
+
+    async def test_a_path_lock_does_not_involve_the_main_process(self):
+        await self.locks.acquire(("/a",), 0)
+        await self.release(await self.service.acquire(("/a",), 0))

@@ -8,7 +8,7 @@ Worker processes that serve a node's clients (``server.workers``).
 - ``worker``: the worker process
 - ``channel``: the RPC channel between the main process and a worker
 - ``command_link``: carries a worker's commands to the SQLite writer thread
-- ``stores``: shares the metadata store and the distributed locks among the processes
+- ``stores``: shares the metadata store and the locks among the processes
 - ``connections``: passes an accepted connection to a worker
 - ``datagrams``: runs HTTP/3 in a dedicated worker
 - ``requests``: forwards requests that only the main process can handle
@@ -29,8 +29,8 @@ SQLite             The database is opened read-only, and each read sees every ea
 PostgreSQL, Redis  Every process is a client. Workers reuse what the main process found when it opened the store.
 Raft               All waiting reads share one read barrier from the main process. The reply names the database
                    file, because installing a snapshot replaces that file.
-Locks              Local locks stay within each process. The main process acquires distributed locks, and releases
-                   those of a dead worker.
+Locks              Local path locks stay within each process. The main process acquires quota locks and distributed
+                   locks, and releases those of a dead worker.
 =================  =================================================================================================
 
 Workers never hold a lock file. If the main process dies, its sockets close and all workers exit. A dead worker is

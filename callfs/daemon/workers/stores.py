@@ -1,5 +1,5 @@
 """
-Sharing of the metadata store and the distributed locks among a node's processes.
+Sharing of the metadata store and the locks among a node's processes.
 
 Each process is a client of a PostgreSQL or Redis store. The main process owns the Raft member and the locks.
 """
@@ -16,7 +16,7 @@ from callfs.config.schema import Config
 from callfs.daemon.settings import local_node
 from callfs.daemon.workers.channel import Channel
 from callfs.locks.interfaces import ILockService
-from callfs.locks.shared import SharedLocks, WorkerLockHandler
+from callfs.locks.shared import WorkerLockHandler
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.runtime.ipc import IpcHandlers
 from callfs.telemetry.metrics import Metrics
@@ -88,11 +88,6 @@ def replicated_store(
         ),
         local_node(config),
     )
-
-
-def shared_locks(channel: Channel, config: Config) -> ILockService | None:
-    """Build a worker's lock service, or return ``None`` if locks are local to each process."""
-    return None if config.dlm.type == "local" else SharedLocks(channel.call)
 
 
 def cluster_handlers(

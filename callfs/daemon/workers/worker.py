@@ -38,12 +38,12 @@ from callfs.daemon.workers.semaphore import RemoteSemaphore
 from callfs.daemon.workers.stores import (
     StoreShare,
     replicated_store,
-    shared_locks,
     uses_database_server,
     with_connections,
 )
 from callfs.errors import InsufficientStorage, MetadataUnavailable
 from callfs.locks.interfaces import ILockService
+from callfs.locks.shared import SharedLocks
 from callfs.metadata.commands import Command
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.sqlite.disk import READ_ONLY_MESSAGE
@@ -122,9 +122,9 @@ class WorkerProcessModel(ProcessModel):
             on_corruption=lambda: self._channel.notify("damaged"),
         )
 
-    def locks(self, config: Config) -> ILockService | None:
+    def locks(self) -> ILockService | None:
         """See :class:`ProcessModel`."""
-        return shared_locks(self._channel, config)
+        return SharedLocks(self._channel.call)
 
     def limiter(self, rate: float, burst: int) -> RateLimiter:
         """See :class:`ProcessModel`."""
