@@ -12,7 +12,7 @@ from callfs.fs.types import Replacement
 from callfs.fs.write.spec import Source, WriteSpec
 from callfs.jobs.maintenance.lineages import delete_unused_lineages
 from callfs.metadata import user_attributes
-from callfs.metadata.commands import AttributeChanges, WriteRecords
+from callfs.metadata.commands import AttributeChanges, SetDirectory, WriteRecords
 from callfs.metadata.decisions.namespace import rename
 from callfs.metadata.decisions.namespace.grants import SetAccess
 from callfs.metadata.history.items import Kind
@@ -273,6 +273,42 @@ class TestPrivacy(IdentityCase):
         await self.chmod("/team/s", 0o700)
         assert await self.predicted_problems("/team", to) == {}
         assert await self.content("/team/s/f", DORA) == b"content"
+
+    async def test_a_private_file_stays_out_of_a_newer_directory_that_excludes_its_owner(self):
+        await self.share("/team", CARL, DORA)
+        await self.put("/team/s/f", principal=CARL, mode=0o600)
+        to = await self.moment()
+        await self.remove("/team/s")
+        await self.filesystem.session(DORA).create_directory("/team/s")
+        await self.chmod("/team/s", 0o700)
+        await self.grant("/team/s", "user:bob", Level.READ)
+        assert list(await self.predicted_problems("/team", to)) == ["/team/s/f"]
+        await self.grant("/team/s", "user:carl", Level.READ)
+        assert await self.predicted_problems("/team", to) == {}
+        assert await self.content("/team/s/f", CARL) == b"content"
+
+    async def test_a_rollback_puts_nothing_into_an_older_private_directory_from_outside(self):
+        await self.share("/team", CARL)
+        await self.share("/outside/x", DORA)
+        await self.put("/team/s/deleted", principal=CARL)
+        await self.put("/team/s/moved", principal=CARL)
+        to = await self.moment()
+        await self.remove("/team/s/deleted")
+        await self.move("/team/s/moved", "/team/moved")
+        await self.remove("/team/s")
+        await self.move("/outside/x", "/team/s")
+        problems = await self.predicted_problems("/team", to, renames=True)
+        assert sorted(problems) == ["/team/s/deleted", "/team/s/moved"]
+        assert await self.content("/team/moved", CARL) == b"content"
+
+    async def test_a_refused_move_names_the_entry_that_made_way_for_it(self):
+        await self.put("/team/q/f", b"12345")
+        to = await self.moment()
+        await self.move("/team/q/f", "/team/f")
+        await self.filesystem.session(ALICE).create_directory("/team/q/f")
+        await self.store.apply(SetDirectory(at=self.now(), principal=ADMIN, path="/team/q", quota={"bytes": 1}))
+        page = await self.history.rollback(ADMIN, "/team", to, False, None, True)
+        assert any("in the way is now /team/q/f.displaced-1" in (step.problem or "") for step in page.steps)
 
     async def test_a_rollback_uses_the_successor_of_a_private_directory_whatever_its_grants(self):
         await self.share("/team", CARL)

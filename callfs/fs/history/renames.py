@@ -7,18 +7,11 @@ from contextlib import aclosing
 from itertools import count
 
 from callfs import paths
-from callfs.errors import Conflict
+from callfs.errors import CallFSError, Conflict
 from callfs.fs import namespace
 from callfs.fs.access import access_to
 from callfs.fs.context import FileContext
-from callfs.fs.history.timeline import (
-    NO_VERSION,
-    Timeline,
-    check_keeps_readers,
-    check_stays_private,
-    read_timeline,
-    target_of,
-)
+from callfs.fs.history.timeline import NO_VERSION, Timeline, check_stays_private, read_timeline, target_of
 from callfs.fs.history_items import FoundItem, ItemReader
 from callfs.fs.types import MoveRequest
 from callfs.metadata.history.items import Kind
@@ -38,6 +31,7 @@ class Renames:
     :param directory: the path that is rolled back.
     :param restore_parents: restores the deleted ancestors of a path.
     :param planned_chain: returns the directories that a dry run expects above an entry at a path, if it can tell.
+    :param check_readers: refuses to return an entry to a path where its former readers could not read it.
     :ivar displaced_to: the new path of the entry that was in the way of the last :meth:`undo`. A dry run predicts
         it only for a newer entry, because an older one usually moves back itself.
     """
@@ -51,6 +45,7 @@ class Renames:
         to: int,
         restore_parents: Callable[[str], Awaitable[None]],
         planned_chain: Callable[[FoundItem, str], Awaitable[Sequence[Inode] | None]],
+        check_readers: Callable[[FoundItem, str], Awaitable[None]],
     ) -> None:
         self._context = context
         self._principal = principal
@@ -59,12 +54,13 @@ class Renames:
         self._to = to
         self._restore_parents = restore_parents
         self._planned_chain = planned_chain
+        self._check_readers = check_readers
         self.displaced_to: str | None = None
 
     async def undo(self, departure: FoundItem, dry_run: bool) -> bool:
         """Put back an entry that has been moved within the directory, and return whether that was needed."""
-        path, moved = target_of(departure, self._to), await self._current(departure)
-        timeline, self.displaced_to = await self._timeline(path), None
+        path, self.displaced_to = target_of(departure, self._to), None
+        moved, timeline = await self._current(departure), await self._timeline(path)
         if moved is None or not self._is_inside(path, moved):
             return False
         if await self._is_covered(departure, timeline):
@@ -75,15 +71,20 @@ class Renames:
             return False
         if not (dry_run and await self._regains_content(departure, moved)):
             await self._check_reveals_nothing(departure, moved)
-        check_keeps_readers(departure, await self._context.metadata.get_chain(paths.parent(path)), self._to)
         if not dry_run:
             await self._put_back(departure, path)
             return True
+        await self._check_readers(departure, path)
         if (planned := await self._planned_chain(departure, path)) is not None:
             check_stays_private(departure, planned)
         if (live := timeline.live) and live.created_at > self._to and not self._replaces(departure, live):
             self.displaced_to = await self._free_path(path)
         return True
+
+    def refusal(self, error: CallFSError) -> str:
+        """Return the problem for an error of the last :meth:`undo`."""
+        aside = f"; the entry that was in the way is now {self.displaced_to}" if self.displaced_to else ""
+        return f"it can't be moved back: {error.message}{aside}"
 
     async def is_settled(self, departure: FoundItem) -> bool:
         """Return whether the last :meth:`undo` has put a file back with its content, and has moved nothing else."""
@@ -194,6 +195,7 @@ class Renames:
         occupant, moved = await self._context.metadata.get(path), await self._current(departure)
         if occupant is not None and isinstance(moved, Inode) and moved.id == occupant.id:
             return  # it has returned with its parent
+        await self._check_readers(departure, path)
         check_stays_private(departure, await self._context.metadata.get_chain(paths.parent(path)))
         overwrite = occupant is not None and self._replaces(departure, occupant)
         if occupant is not None and not overwrite:

@@ -16,9 +16,10 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
-from contextlib import aclosing, suppress
+from contextlib import aclosing
 from dataclasses import dataclass
 from functools import partial
+from itertools import takewhile
 
 from callfs import paths
 from callfs.errors import (
@@ -126,6 +127,8 @@ class Rollback:
         self._undoes_renames = renames
         self._settled = self._whole = ""
         """A digest of the last path that was settled, and the version that was restored there."""
+        self._former_paths: dict[str, str] | None = None
+        """The paths to which moved directories return, by their IDs. Only some dry runs read them."""
         self.steps: list[Step] = []
         self.newer = 0
 
@@ -220,6 +223,7 @@ class Rollback:
             self._to,
             self._restore_parents,
             self._planned_chain,
+            self._check_readers,
         )
         passes: list[Callable[[Position], AsyncGenerator[Position, None]]] = []
         if self._undoes_renames and not self._dry_run:
@@ -264,10 +268,13 @@ class Rollback:
 
     async def _undo_move(self, renames: Renames, trace: Trace, entry: FoundItem) -> None:
         if trace.cause is Cause.MOVED and entry.access is not None:
-            with suppress(*_REFUSALS):  # the last pass over the traces reports it
+            step = partial(Step, target_of(entry, self._to), entry.inode.is_directory)
+            try:
                 if await renames.undo(entry, dry_run=False):
-                    path, is_directory = target_of(entry, self._to), entry.inode.is_directory
-                    self.steps.append(Step(path, is_directory, is_move=True, displaced_to=renames.displaced_to))
+                    self.steps.append(step(is_move=True, displaced_to=renames.displaced_to))
+            except _REFUSALS as error:
+                if renames.displaced_to is not None:  # the last pass over the traces reports only the refusal
+                    self.steps.append(step(problem=renames.refusal(error), displaced_to=renames.displaced_to))
 
     async def _check_trace(self, renames: Renames, trace: Trace, entry: FoundItem) -> None:
         if entry.access is None:
@@ -282,7 +289,7 @@ class Rollback:
                 if is_moved and not self._dry_run and not await renames.is_settled(entry):
                     problem = problem or "it was moved back after other entries were checked; run this again"
             except _REFUSALS as error:
-                is_moved, problem = False, f"it can't be moved back: {error.message}"
+                is_moved, problem = False, renames.refusal(error)
             if problem is not None or is_moved:
                 self.steps.append(step(problem=problem, is_move=problem is None, displaced_to=renames.displaced_to))
 
@@ -426,8 +433,7 @@ class Rollback:
             )
         metadata, is_directory = self._context.metadata, item.inode.is_directory
         has_left = item.place.origin is not None and item.path != item.place.former_paths[0]
-        since = self._to if self._dry_run and self._undoes_renames else -1  # an older directory would move back
-        check_keeps_readers(item, await metadata.get_chain(paths.parent(item.path)), since)
+        await self._check_readers(item, item.path)
         if self._dry_run:
             if (planned := await self._planned_chain(item, item.path)) is not None:
                 if has_left:
@@ -444,6 +450,24 @@ class Rollback:
             raise
         self._reader.forget(trees=is_directory)
         return True
+
+    async def _check_readers(self, entry: FoundItem, path: str) -> None:
+        """Check that an entry keeps its readers. A dry run disregards the directories that would move back."""
+        live = await self._context.metadata.get_chain(paths.parent(path))
+        try:
+            check_keeps_readers(entry, live)
+        except Conflict:
+            if not (self._dry_run and self._undoes_renames):
+                raise
+            if (former := self._former_paths) is None:
+                former = self._former_paths = {
+                    found[1].inode.id: target_of(found[1], self._to)
+                    async for _, found in self._reader.traces(self._path, True, since=self._to)
+                    if found and found[0].cause is Cause.MOVED and found[1].inode.is_directory
+                    if self._concerns(*found)
+                }
+            staying = takewhile(lambda each: former.get(each.id, each.path) == each.path, live)
+            check_keeps_readers(entry, list(staying))
 
     async def _planned_chain(self, entry: FoundItem, path: str) -> Sequence[Inode] | None:
         """

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from callfs import paths
 from callfs.errors import Conflict
 from callfs.fs.history_items import FoundItem, ItemReader
-from callfs.grants import ANYONE, settings_of
+from callfs.grants import ANYONE, USER, settings_of
 from callfs.metadata.decisions.namespace.restore import lost_private_ancestor
 from callfs.metadata.history.items import MAX_ANCESTORS
 from callfs.metadata.history.lineage import document_id, lineage_of, was_in_place
@@ -103,12 +103,11 @@ def check_stays_private(item: FoundItem, live: Sequence[Inode]) -> None:
         raise Conflict("it was in a private directory that no longer contains this path; restore it by hand")
 
 
-def check_keeps_readers(item: FoundItem, live: Sequence[Inode], since: int = -1) -> None:
+def check_keeps_readers(item: FoundItem, live: Sequence[Inode]) -> None:
     """
     Refuse to put an entry back into a private directory that did not contain it, if that locks out its readers.
 
     :param live: the existing inodes along the path of the parent to which it would return.
-    :param since: the time after which such a directory must have been created.
     """
     former = (*item.place.slot[:-1], *item.place.chain[:-1])
     ids, private = {each.id for each in former}, {each.path for each in former if not each.mode & OTHERS_MAY_READ}
@@ -116,23 +115,30 @@ def check_keeps_readers(item: FoundItem, live: Sequence[Inode], since: int = -1)
         each.path
         for each in live[1:]
         if each.is_directory and not each.mode & OTHERS_MAY_READ
-        if each.id not in ids and each.path not in private and each.created_at > since
+        if each.id not in ids and each.path not in private
     ]
-    slot = item.place.slot
-    if others and ANYONE not in (readers := _readers((*live, slot[-1]))) and _readers(slot) - readers:
+    if not others:
+        return
+    remaining = _readers((*live, item.place.slot[-1]))
+    if not all(any(new <= old for new in remaining) for old in _readers(item.place.slot)):
         raise Conflict(
             f"the newer private directory {others[0]} is in the way; move or share it, and run this again"
         )
 
 
-def _readers(chain: Sequence[Inode]) -> set[str]:
-    """Return the subjects that can read the last entry of a chain. ``*`` stands for unrestricted users."""
-    subjects = {"*"}
+def _readers(chain: Sequence[Inode]) -> set[frozenset[str]]:
+    """
+    Return the ways to read the last entry of a chain. Each is a set of subjects, and a user must match them all.
+
+    ``*`` stands for unrestricted users.
+    """
+    ways = {frozenset("*")}
     for each in chain:
         if not each.mode & OTHERS_MAY_READ:
-            subjects = {f"user:{each.owner}"}
-        subjects |= settings_of(each).grants.keys()
-    return subjects
+            narrowed = (way | {USER + each.owner} for way in ways)
+            ways = {way for way in narrowed if sum(subject.startswith(USER) for subject in way) == 1}
+        ways |= {frozenset({subject} - {ANYONE}) for subject in settings_of(each).grants}
+    return ways
 
 
 async def may_lack_traces(reader: ItemReader, chain: Sequence[Inode], path: str, at: int) -> bool:
