@@ -68,6 +68,13 @@ class RemoteTree(Tree):
         granted = {each.subject for each in found.grants if each.directory == found.path} - {f"user:{found.user}"}
         return sorted(granted) or ([f"user:{found.owner}"] if with_owner and found.owner != found.user else [])
 
+    def has_grants(self, path: str) -> bool:
+        try:
+            found = self.client.access(self.locate(path), links=False)
+        except NotFound:  # an older server
+            return False
+        return any(each.directory == found.path for each in found.grants)
+
     def excluded_readers(self, path: str) -> Sequence[str]:
         directory = parent(self._absolute(path)) or "/"
         if directory not in self._readers:

@@ -227,9 +227,7 @@ class Synchronizer:
             self._report_chmod(directory)
         if is_restricted and not directory.private:
             self._warn_if_unshared(pair.destination)
-        elif (
-            self._options.share and directory.private and not self._target.admitted_readers(pair.destination, False)
-        ):
+        elif self._options.share and directory.private and not self._target.has_grants(pair.destination):
             self._warn_if_unshared(pair.destination)  # a directory with grants is a share, and must stay private
         admitted = self._check_protection(pair, is_restricted)
         is_exposed = (private and not is_restricted) or bool(admitted)

@@ -159,6 +159,10 @@ class Tree(ABC):
         """Return the other users and groups who can read an existing directory even if it is private."""
         return ()
 
+    def has_grants(self, path: str) -> bool:
+        """Return whether an existing directory has grants of its own, as a share or a home does."""
+        return False
+
     def excluded_readers(self, path: str) -> Sequence[str]:
         """Return the users and groups who could read a private entry if it were not private."""
         return ()

@@ -436,3 +436,9 @@ def test_no_notice_suggests_opening_an_inner_share(run, team):
     assert run("cp", "-r", "--share", f"{team.share}/docs/inner", team.share, user="carol").stderr == ""
     team.admin.remove(f"{inner}/f")
     assert "chmod" not in run("trash", "restore", f"{inner}/f", "--to", f"{inner}/h", user="carol").stderr
+
+
+def test_no_notice_suggests_opening_a_directory_with_only_the_users_own_grant(run, team):
+    team.admin.create_share(f"{team.share}/own", {f"user:{team.ann.me().user}": "manage"})
+    team.ann.write(f"{team.share}/docs/own/g", b"x")
+    assert run("cp", "-r", "--share", f"{team.share}/docs/own", team.share, user="ann").stderr == ""
