@@ -21,7 +21,7 @@ from callfs.fs.history_allowance import check_restore
 from callfs.fs.history_items import Item
 from callfs.fs.open_multipart import UnfinishedMultipart
 from callfs.fs.prefetch import Prefetched
-from callfs.fs.quotas import apply_with_usage
+from callfs.fs.quotas import Guard, apply_with_usage
 from callfs.fs.relocation import Relocation, check_target
 from callfs.fs.types import MoveRequest
 from callfs.metadata.commands import (
@@ -40,6 +40,7 @@ from callfs.metadata.decisions.tree.lookup import check_may_write, existing_entr
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.metadata.history.items import Kind, item_path
 from callfs.metadata.interfaces import IMetadataStore
+from callfs.metadata.quotas import user_account
 from callfs.metadata.rolling_upgrade import lower
 from callfs.model import Inode, Preconditions, Principal
 from callfs.paths import depth, is_hidden
@@ -138,9 +139,9 @@ async def restore(
     context: FileContext, principal: Principal, item: Item, destination: str | None, overwrite: bool
 ) -> Restored:
     """Restore an item of the history. Raises the errors of :class:`callfs.metadata.commands.Restore`."""
-    if not item.is_firm:
-        await check_restore(context, principal, item.inode)
-    ids = context.new_ids(destination or item.path)
+    ids, guard = context.new_ids(destination or item.path), None
+    if principal.quota is not None and not item.is_firm:
+        guard = Guard([user_account(principal.user)], partial(check_restore, context, principal, item.inode))
 
     def command(at: int) -> Restore:
         return Restore(
@@ -154,7 +155,7 @@ async def restore(
             overwrite=overwrite,
         )
 
-    restored = await context.background.shield(apply_locked(context, destination or item.path, command))
+    restored = await context.background.shield(apply_locked(context, destination or item.path, command, guard))
     context.metrics.file_operation("move", backend_type(restored.inode))
     return restored
 
@@ -168,10 +169,12 @@ async def _visible(context: FileContext, principal: Principal, path: str) -> Ino
 
 
 @returns_deferred
-async def apply_locked(context: FileContext, path: str, command: Callable[[int], Command[R]]) -> R:
+async def apply_locked(
+    context: FileContext, path: str, command: Callable[[int], Command[R]], guard: Guard | None = None
+) -> R:
     """Apply a command that may leave garbage. It is built from the time at which the lock was acquired."""
     async with locked(context, path):
-        result = await apply_with_usage(context, command(context.now()))
+        result = await apply_with_usage(context, command(context.now()), guard=guard)
     context.on_garbage_queued()
     return result
 

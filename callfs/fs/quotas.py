@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable, Collection, Sequence
-from typing import Any, TypeVar, cast
+from functools import partial
+from typing import Any, NamedTuple, TypeVar, cast
 
 from msgspec.structs import replace
 
@@ -30,8 +31,22 @@ _UNLOCKED_WRITES = 1000
 _Limited = CreateFile | PutFile | Move | Restore
 
 
+class Guard(NamedTuple):
+    """
+    A quota check that a command's decision cannot make. Near a limit, it runs under the locks of the accounts.
+
+    :param check: raises an error to refuse the command.
+    """
+
+    accounts: Collection[str]
+    check: Callable[[], Awaitable[object]]
+
+
 async def apply_with_usage(
-    context: FileContext, command: Command[R], attempt: Callable[[Any], Awaitable[Any]] | None = None
+    context: FileContext,
+    command: Command[R],
+    attempt: Callable[[Any], Awaitable[Any]] | None = None,
+    guard: Guard | None = None,
 ) -> R:
     """
     Apply a command, and repeat it with the current totals if it turns out to affect a quota.
@@ -39,6 +54,8 @@ async def apply_with_usage(
     :param attempt: a function to call instead of applying the command.
     """
     attempt, accounts = attempt or context.metadata.apply, _expected_accounts(context, command)
+    if guard is not None:
+        attempt, accounts = partial(_guarded, guard, attempt), {*accounts, *guard.accounts}
     for _ in range(_MAX_ATTEMPTS):
         try:
             if not accounts:
@@ -50,6 +67,11 @@ async def apply_with_usage(
         accounts = {*accounts, *needed}
         _remember(context, {path: account for account, path in needed.items() if path})
     raise Conflict("the quotas of the destination kept changing; try again")
+
+
+async def _guarded(guard: Guard, attempt: Callable[[Any], Awaitable[Any]], command: Command[Any]) -> Any:
+    await guard.check()
+    return await attempt(command)
 
 
 async def _attempt_in_turn(

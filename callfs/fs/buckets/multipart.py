@@ -29,7 +29,7 @@ from callfs.fs.buckets.keys import check_listable
 from callfs.fs.buckets.pages import KeyPage, KeyRange, read_page, storable_start
 from callfs.fs.context import FileContext
 from callfs.fs.open_multipart import UnfinishedMultipart
-from callfs.fs.quotas import check_size
+from callfs.fs.quotas import Guard, check_size
 from callfs.fs.read import open_with_retry
 from callfs.fs.uploads.unfinished import MAX_OPEN_UPLOADS
 from callfs.fs.write.pipeline import Admission, Write
@@ -54,6 +54,7 @@ from callfs.metadata.buckets.multipart import (
 from callfs.metadata.decisions.buckets.multipart import check_total
 from callfs.metadata.history.items import ITEM_DEPTH, UPLOADS, retained_of, upload_name
 from callfs.metadata.interfaces import StoredFile
+from callfs.metadata.quotas import quotas_along
 from callfs.metadata.records import SEPARATOR, prefix_range, truncated
 from callfs.metadata.rolling_upgrade import require_part_mode
 from callfs.model import Inode, Preconditions, Principal
@@ -95,10 +96,19 @@ class _PartWrite(Write):
     upload: MultipartUpload
     max_total: int
     expiry_seconds: float
+    _accounts: Sequence[str] = ()
+    """The directories above the object that have a quota."""
 
     async def admit(self) -> Admission:
-        context, upload, size = self.context, self.upload, self.size or 0
         self.check_options()
+        return await self._admit(self.size or 0)
+
+    def guard(self, size: int, /) -> Guard | None:
+        # Other parts may have been stored while this one arrived.
+        return Guard(self._accounts, partial(self._admit, size)) if self._accounts else None
+
+    async def _admit(self, size: int) -> Admission:
+        context, upload = self.context, self.upload
         hidden = await context.metadata.get_chain(self.path)
         chain = await context.metadata.get_chain(upload.path)
         item = find_upload(hidden, upload.id, chain, upload.path)
@@ -106,6 +116,7 @@ class _PartWrite(Write):
         check_total(total, self.max_total)
         # The parts are charged to their user. They must also fit into the object's directory.
         await check_size(context, _without_file_limit(self.principal), (), None, size - hidden[-1].size)
+        self._accounts = [part[-1].id for part, _ in quotas_along(chain)]
         existing = chain[-1] if chain[-1].path == upload.path else None
         reserved = await UnfinishedMultipart(context).reserved(chain, upload.id)
         try:

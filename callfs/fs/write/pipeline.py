@@ -44,7 +44,7 @@ from callfs.errors import (
 from callfs.fs.access import access_for_write
 from callfs.fs.context import FileContext, locked
 from callfs.fs.namespace import set_attributes
-from callfs.fs.quotas import apply_with_usage, check_size
+from callfs.fs.quotas import Guard, apply_with_usage, check_size
 from callfs.fs.write.spec import CHECKSUMS_HEADER, ExpectedDigest, Source, WriteSpec
 from callfs.ids import new_blob_id, new_content_id, new_small_blob_id
 from callfs.metadata.commands import AttributeChanges, CreateFile, PutFile, Written
@@ -559,7 +559,12 @@ class Write:
             mtime=spec.mtime,
             succeeds=spec.succeeds,
         )
-        return apply_publishing(context, self.path, (blob,), apply_with_usage(context, command))
+        applying = apply_with_usage(context, command, guard=self.guard(blob.size))
+        return apply_publishing(context, self.path, (blob,), applying)
+
+    def guard(self, _size: int, /) -> Guard | None:
+        """Return the quota check that the command cannot make for content of this size, if there is one."""
+        return None
 
     def command(self, **fields: Any) -> CreateFile | PutFile:
         """Return the command that publishes the content."""

@@ -6,7 +6,7 @@ import json
 import random
 import sys
 import zlib
-from contextlib import closing
+from contextlib import ExitStack, closing
 from dataclasses import dataclass, field, replace
 from http.client import HTTPConnection
 from typing import Any
@@ -424,6 +424,23 @@ def test_uploads_count_against_a_directory_quota_together(s3, carol, bucket):
         second.add(bytes(600))
     second.add(bytes(400)).complete()
     first.complete()
+
+
+@pytest.mark.parametrize("uploads", [1, 6])
+def test_concurrent_parts_stay_within_a_directory_quota(s3, daemon, carol, bucket, uploads):
+    assert carol.request("PATCH", f"/v1/policy/{bucket}", b'{"quota": {"bytes": 1000}}').status == 200
+    raw, body = RawS3(daemon), bytes(600)
+    ids = [Upload.begin(s3, bucket).target["UploadId"] for _ in range(uploads)]
+    with ExitStack() as stack:
+        wires = [stack.enter_context(raw.http.connect()) for _ in range(6)]
+        for number, wire in enumerate(wires):
+            target = f"/{bucket}/key?partNumber={number + 1}&uploadId={ids[number % uploads]}"
+            headers = raw.sign("PUT", target, body) | {"Content-Length": "600", "Expect": "100-continue"}
+            wire.send_request("PUT", target, headers)
+            assert wire.read_head().status == 100
+        for wire in wires:
+            wire.send(body)
+        assert sorted(wire.read_answer().status for wire in wires) == [200] + [403] * 5
 
 
 def test_the_number_of_uploads_is_limited(start_s3):
