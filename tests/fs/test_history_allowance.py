@@ -1,6 +1,7 @@
 """What a user's quota does to the history, and to other users."""
 
 from dataclasses import replace as with_fields
+from types import SimpleNamespace
 
 from msgspec.structs import replace
 from twisted.internet import reactor, task
@@ -10,6 +11,7 @@ from callfs.errors import QuotaExceeded
 from callfs.fs.history_allowance import GRACES, grace_writes
 from callfs.fs.types import MoveRequest
 from callfs.jobs.charges import charge_moved_trees
+from callfs.jobs.purge.candidates import Candidates
 from callfs.jobs.purge.quota_purge import QuotaPurge
 from callfs.metadata.commands import AttributeChanges, SetDirectory, WriteRecords
 from callfs.metadata.history.policy import HistoryPolicy
@@ -159,6 +161,39 @@ class TestPurge(AllowanceCase):
         assert await self.trash() == ["/dave/0", "/shared/0", "/shared/2", "/shared/3", "/shared/4", "/shared/5"]
 
 
+class TestChangedGrants(AllowanceCase):
+    """One purge job, whose count of the history dates from before a directory was shared."""
+
+    async def setUp(self):
+        await super().setUp()
+        self.elapsed = 0
+        clock = SimpleNamespace(seconds=lambda: self.elapsed, callLater=reactor.callLater)
+        self.job = QuotaPurge(with_fields(self.context, clock=clock), self, lambda: False)
+        await self.discard("/dave/kept", "/dave/d/0", "/dave/d/1", "/dave/d/2")
+        await self.purge()
+        await self.filesystem.grants.change(DAVE, "/dave/d", {"user:bob": Level.WRITE})
+
+    async def purge(self):
+        self.elapsed += 10
+        await self.job.run()
+
+    async def test_history_that_is_now_shared_costs_no_private_history(self):
+        await self.write("/dave/live", 100, DAVE)
+        await self.purge()
+        assert len(await self.trash()) == 4
+
+    async def test_nothing_is_purged_until_a_slow_count_is_repeated(self):
+        self.patch(Candidates, "refresh", lambda *_: False)
+        await self.write("/dave/live", 100, DAVE)
+        await self.purge()
+        assert len(await self.trash()) == 4
+
+    async def test_history_that_is_now_shared_counts_against_that_bound(self):
+        await self.discard("/dave/d/3", "/dave/d/4")
+        await self.purge()
+        assert await self.trash() == ["/dave/d/1", "/dave/d/2", "/dave/d/3", "/dave/d/4", "/dave/kept"]
+
+
 class TestProtection(AllowanceCase):
     async def setUp(self):
         await super().setUp()
@@ -212,6 +247,12 @@ class TestOvershoot(AllowanceCase):
         for path in ("/dave/c/f", "/dave/d"):
             await self.refused(QuotaExceeded, self.filesystem.history.restore(DAVE, path))
         await self.filesystem.history.restore(ADMIN, "/dave/d")
+
+    async def test_concurrent_restores_take_turns(self):
+        paths = [f"/dave/{name}" for name in "abcd"]
+        await self.discard(*paths, size=100)
+        restores = [Deferred.fromCoroutine(self.filesystem.history.restore(DAVE, path)) for path in paths]
+        assert sum(is_restored for is_restored, _ in await DeferredList(restores, consumeErrors=True)) == 2
 
     async def test_a_full_quota_does_not_prevent_restoring_the_files_of_others(self):
         await self.discard("/shared/d/f", size=100, writer=BOB)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
 
 from callfs.fs.history_allowance import is_shared
 from callfs.jobs.purge.candidates import Candidates
@@ -30,6 +30,8 @@ class HistoryPools:
     The sizes of all users' pools, from one scan that continues with each :meth:`count`.
 
     The sizes include items that have since been purged or restored, until the scan starts over.
+
+    :ivar outdated: the users whose sizes are wrong until then, because a directory was shared or is no longer.
     """
 
     def __init__(self, context: StorageContext) -> None:
@@ -38,6 +40,9 @@ class HistoryPools:
         self._directories: dict[str, Inode | None] = {}
         self._sizes: dict[tuple[str, Pool], Totals] = {}
         self._old_shared: dict[str, Totals] = {}
+        self._counted_as_shared: dict[str, dict[tuple[str, ...], bool]] = {}
+        """Whether the directories of each user's items were shared when they were counted, by ancestor IDs."""
+        self.outdated: set[str] = set()
 
     def size(self, user: str, *pools: Pool) -> Totals:
         """Return the total size of some of a user's pools."""
@@ -47,20 +52,33 @@ class HistoryPools:
         """Return the part of a user's shared pool that was no longer fresh when it was counted."""
         return self._old_shared.get(user, NOTHING)
 
-    def forget_grants(self) -> None:
-        """Make :meth:`pool_of` read the directories again."""
+    async def check_grants(self, users: Iterable[str]) -> int:
+        """Read the directories of some users' items again, update :attr:`outdated`, and return their number."""
         self._directories.clear()
+        checked = 0
+        for user in users:
+            for ancestor_ids, was_shared in self._counted_as_shared.get(user, {}).items():
+                checked += 1
+                if is_shared(user, await self._chain(ancestor_ids)) != was_shared:
+                    self.outdated.add(user)
+                    break
+        return checked
 
     async def pool_of(self, item: Inode) -> Pool:
         """Return the pool of the files in an item that were written by the user who deleted or replaced it."""
-        retained, chain = retained_of(item), []
+        retained = retained_of(item)
+        chain = (*await self._chain(retained.ancestor_ids), item)
+        return Pool.SHARED if is_shared(retained.user, chain) else Pool.PRIVATE
+
+    async def _chain(self, ancestor_ids: Sequence[str]) -> list[Inode]:
         if len(self._directories) > _MAX_CACHED:
-            self.forget_grants()
-        for inode_id in (ROOT_INODE_ID, *retained.ancestor_ids):
+            self._directories.clear()
+        chain = []
+        for inode_id in (ROOT_INODE_ID, *ancestor_ids):
             if inode_id not in self._directories:
                 self._directories[inode_id] = await self._context.metadata.get_by_id(inode_id)
             chain.append(self._directories[inode_id])
-        return Pool.SHARED if is_shared(retained.user, filter(None, (*chain, item))) else Pool.PRIVATE
+        return list(filter(None, chain))
 
     async def count(self, is_outdated: bool, should_stop: Callable[[], bool]) -> None:
         """
@@ -68,15 +86,22 @@ class HistoryPools:
 
         :param is_outdated: whether to start over as soon as that does not keep the store busy.
         """
-        if self._scan.refresh(0) if is_outdated else self._scan.refresh():
-            self._sizes, self._old_shared = {}, {}
+        if self._scan.refresh(0) if is_outdated or self.outdated else self._scan.refresh():
+            self._sizes, self._old_shared, self._counted_as_shared, self.outdated = {}, {}, {}, set()
         fresh_at = self._context.earliest() - FRESH_PERIOD
         async for item, inode, weight in self._scan.unoffered():
             if weight or not inode.is_directory:
                 retained, user, size = retained_of(item), charged_user(inode), Totals(1, weight)
                 pool = await self.pool_of(item) if user == retained.user else Pool.FOREIGN
                 self._sizes[user, pool] = self.size(user, pool) + size
+                if pool is not Pool.FOREIGN:
+                    await self._note_directory(user, retained.ancestor_ids)
                 if pool is Pool.SHARED and retained.at <= fresh_at:
                     self._old_shared[user] = self.old_shared(user) + size
             if should_stop():
                 return
+
+    async def _note_directory(self, user: str, ancestor_ids: tuple[str, ...]) -> None:
+        directories = self._counted_as_shared.setdefault(user, {})
+        if ancestor_ids not in directories:
+            directories[ancestor_ids] = is_shared(user, await self._chain(ancestor_ids))

@@ -33,8 +33,8 @@ from callfs.metadata.records import SetRecord
 from callfs.model import Inode
 from callfs.storage.context import StorageContext
 
-_IDLE_PER_BUSY_SECOND = 100
-"""The totals of very many users take long to read, so they are read less often."""
+_IDLE_SECONDS_PER_READ = 0.005
+"""The totals of very many users, and very many directories, take long to read, so they are read less often."""
 
 
 class _Target(NamedTuple):
@@ -84,16 +84,18 @@ class QuotaPurge:
             for user, totals in users.items()
             if totals.ordinary.files and _exceeds(totals.total, limits := await self._limits(user))
         }
-        self._not_before_seconds = began_seconds + _IDLE_PER_BUSY_SECOND * (context.clock.seconds() - began_seconds)
+        directories = await self._pools.check_grants(exceeded)
+        self._not_before_seconds = began_seconds + _IDLE_SECONDS_PER_READ * (len(users) + directories)
         if reading.accuracy is not Accuracy.CURRENT:
             return
-        self._pools.forget_grants()
+        for target in [each for each in self._candidates if each.user in self._pools.outdated]:
+            del self._candidates[target]  # its scan has passed over the items that were in the other pool
         if exceeded:
             await self._count({user: users[user] for user in exceeded})
         await self._end_graces(users)
         await self._store_exemptions({user: users[user] for user in exceeded})
         for user, limits in exceeded.items():
-            for unit in limits:
+            for unit in () if user in self._pools.outdated else limits:
                 for pool in (Pool.PRIVATE, Pool.SHARED):
                     await self._purge(_Target(user, unit, pool))
 

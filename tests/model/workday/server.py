@@ -2,7 +2,8 @@
 The daemon of the workday model: ``python -m tests.model.workday.server -c CONFIG``.
 
 It is the ordinary server with two changes of timing. Accounts are not cached, so a change to one needs no wait. The
-early purge runs only on ``SIGUSR1``, so that a seed decides when, and then creates the file ``purged``.
+charge job and the early purge run only on ``SIGUSR1``, so that a seed decides when. The server then creates the
+file ``purged``.
 """
 
 from __future__ import annotations
@@ -13,13 +14,15 @@ from pathlib import Path
 from unittest import mock
 
 from callfs.cli.server import run_server
+from callfs.jobs.charges import ChargeJob
 from callfs.jobs.purge.early_purge import EarlyPurge
 
 TIMING = {
     "callfs.fs.users.TRUST_SECONDS": 0.0,
     "callfs.fs.accounts.writer.SETTLE_SECONDS": 0.0,
     "callfs.jobs.purge.early_purge.INTERVAL_SECONDS": 86_400.0,
-    "callfs.jobs.purge.quota_purge._IDLE_PER_BUSY_SECOND": 0,
+    "callfs.jobs.purge.quota_purge._IDLE_SECONDS_PER_READ": 0,
+    "callfs.jobs.charges._INTERVAL_SECONDS": 86_400.0,
 }
 
 
@@ -30,7 +33,9 @@ def main():
         from twisted.internet import reactor
 
         def purge():
-            service.job.run().addCallback(lambda _: config.with_name("purged").touch())
+            (charges,) = (each for each in service.parent if isinstance(each, ChargeJob))
+            finished = charges.job.run().addCallback(lambda _: service.job.run())
+            finished.addCallback(lambda _: config.with_name("purged").touch())
 
         signal.signal(signal.SIGUSR1, lambda *_: reactor.callFromThread(purge))
         start(service)
