@@ -437,7 +437,8 @@ def test_a_quota_limits_a_users_history(start_daemon):
     node.restart()
     eventually(lambda: metric(node, PURGED, reason="quota") == 3000, what="the purge")
     assert trash(node.client("carol")) == [*paths[3:], "/bobs"]
-    assert {event["user"] for event in events(node, "history_purged_early")} == {"alice"}
+    logged = eventually(lambda: events(node, "history_purged_early"), what="the log event, which comes last")
+    assert {event["user"] for event in logged} == {"alice"}
 
 
 @pytest.fixture

@@ -13,6 +13,7 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
+from tests.acceptance.conftest import ROOMY_LIMITS
 from tests.model.seeds import chosen_seeds
 from tests.model.workday.day import run_day
 from tests.model.workday.office import Office
@@ -33,7 +34,7 @@ def daemons():
                 settings = {
                     "auth": {"stored_users": True, **({"restrict_new_users": True} if is_current else {})},
                     "metadata_store": {"initial_keep": "7d"},
-                    "limits": {"protect_fresh_history": True} if is_current else {},
+                    "limits": {**ROOMY_LIMITS, **({"protect_fresh_history": True} if is_current else {})},
                     "log": {"level": "warn"},
                 }
                 (own := Path(folder, str(len(started)))).mkdir()

@@ -123,6 +123,7 @@ class Office:
         """Send a request that only looks."""
         answer = self.clients[user].request("GET", target)
         assert answer.status < 500, (user, target, answer.body)
+        assert answer.status != 429, "a rate limit would hide what the request exposes"
         return answer
 
     def items(self, user, target):
