@@ -301,14 +301,53 @@ class TestPrivacy(IdentityCase):
         assert sorted(problems) == ["/team/s/deleted", "/team/s/moved"]
         assert await self.content("/team/moved", CARL) == b"content"
 
-    async def test_a_refused_move_names_the_entry_that_made_way_for_it(self):
+    async def test_a_refused_move_leaves_the_entry_that_is_in_its_way(self):
         await self.put("/team/q/f", b"12345")
-        to = await self.moment()
+        await self.put("/team/z", b"12345")
+        to, before = await self.moment(), await self.state("/team")
         await self.move("/team/q/f", "/team/f")
+        await self.move("/team/z", "/team/q/z")
         await self.filesystem.session(ALICE).create_directory("/team/q/f")
-        await self.store.apply(SetDirectory(at=self.now(), principal=ADMIN, path="/team/q", quota={"bytes": 1}))
-        page = await self.history.rollback(ADMIN, "/team", to, False, None, True)
-        assert any("in the way is now /team/q/f.displaced-1" in (step.problem or "") for step in page.steps)
+        for limit, problems in ((4, ["/team/q/f"]), (5, [])):
+            await self.store.apply(
+                SetDirectory(at=self.now(), principal=ADMIN, path="/team/q", quota={"bytes": limit})
+            )
+            assert list((await self.roll_back("/team", to, ADMIN, renames=True))[1]) == problems
+            assert (await self.store.get("/team/q/f")).is_directory is bool(problems)
+        assert await self.state("/team") == before
+
+    async def test_a_refused_move_leaves_an_entry_that_has_the_name_of_its_former_parent(self):
+        await self.share("/team", CARL, DORA)
+        await self.put("/team/s/a/b", principal=CARL)
+        to = await self.moment()
+        await self.move("/team/s/a/b", "/team/b")
+        await self.remove("/team/s")
+        await self.share("/team/s", DORA)
+        await self.move("/team/b", "/team/s/a")
+        assert "/team/s/a/b" in (await self.roll_back("/team", to, ADMIN, renames=True))[1]
+        assert list(await self.state("/team")) == ["/team/s/a"]
+
+    async def test_a_dry_run_sees_a_newer_private_directory_that_moves_back_with_its_parent(self):
+        await self.share("/team", CARL, DORA)
+        await self.put("/team/a/s/f", principal=CARL)
+        to = await self.moment()
+        await self.remove("/team/a/s")
+        await self.share("/team/a/s", DORA)
+        await self.move("/team/a", "/team/b")
+        for dry_run in (True, False):
+            (problem,) = (await self.roll_back("/team", to, ADMIN, dry_run, renames=True))[1].values()
+            assert "newer private directory" in problem
+
+    async def test_a_dry_run_counts_on_the_grants_of_the_parents_that_return(self):
+        await self.share("/team", CARL)
+        await self.put("/team/s/d/f", principal=CARL)
+        await self.grant("/team/s/d", "user:bob", Level.READ)
+        to = await self.moment()
+        await self.move("/team/s/d/f", "/team/f")
+        await self.remove("/team/s")
+        await self.share("/team/s", CARL)
+        assert await self.predicted_problems("/team", to, renames=True) == {}
+        assert await self.content("/team/s/d/f", BOB) == b"content"
 
     async def test_a_rollback_uses_the_successor_of_a_private_directory_whatever_its_grants(self):
         await self.share("/team", CARL)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from itertools import count
 
 from callfs import paths
@@ -80,11 +80,6 @@ class Renames:
         if (live := timeline.live) and live.created_at > self._to and not self._replaces(departure, live):
             self.displaced_to = await self._free_path(path)
         return True
-
-    def refusal(self, error: CallFSError) -> str:
-        """Return the problem for an error of the last :meth:`undo`."""
-        aside = f"; the entry that was in the way is now {self.displaced_to}" if self.displaced_to else ""
-        return f"it can't be moved back: {error.message}{aside}"
 
     async def is_settled(self, departure: FoundItem) -> bool:
         """Return whether the last :meth:`undo` has put a file back with its content, and has moved nothing else."""
@@ -190,6 +185,7 @@ class Renames:
         if isinstance(moved, Inode) and paths.is_within(path, moved.path):
             if any(each.id == moved.id for each in departure.place.slot[:-1]):
                 return  # its former parent is inside it, and has to return first
+            await self._check_readers(departure, moved.path)
             await self._move_aside(moved.path)  # it has taken the name of its former parent
         await self._restore_parents(path)
         occupant, moved = await self._context.metadata.get(path), await self._current(departure)
@@ -198,9 +194,21 @@ class Renames:
         await self._check_readers(departure, path)
         check_stays_private(departure, await self._context.metadata.get_chain(paths.parent(path)))
         overwrite = occupant is not None and self._replaces(departure, occupant)
-        if occupant is not None and not overwrite:
-            self.displaced_to = await self._move_aside(path)
-            moved = await self._current(departure)
+        if occupant is None or overwrite:
+            await self._return(departure, moved, path, overwrite)
+            return
+        self.displaced_to = await self._move_aside(path)
+        try:
+            await self._return(departure, await self._current(departure), path, False)
+        except CallFSError:
+            with suppress(CallFSError):
+                await self._move(MoveRequest(source=self.displaced_to, destination=path))
+                self.displaced_to = None
+            raise
+
+    async def _return(
+        self, departure: FoundItem, moved: Inode | FoundItem | None, path: str, overwrite: bool
+    ) -> None:
         if isinstance(moved, Inode):
             keep = max(1, (departure.retained.expires_at - departure.retained.at) // SECOND)
             await self._move(

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from functools import partial
 from itertools import takewhile
@@ -128,7 +128,6 @@ class Rollback:
         self._settled = self._whole = ""
         """A digest of the last path that was settled, and the version that was restored there."""
         self._former_paths: dict[str, str] | None = None
-        """The paths to which moved directories return, by their IDs. Only some dry runs read them."""
         self.steps: list[Step] = []
         self.newer = 0
 
@@ -268,13 +267,10 @@ class Rollback:
 
     async def _undo_move(self, renames: Renames, trace: Trace, entry: FoundItem) -> None:
         if trace.cause is Cause.MOVED and entry.access is not None:
-            step = partial(Step, target_of(entry, self._to), entry.inode.is_directory)
-            try:
+            with suppress(*_REFUSALS):  # the last pass over the traces reports it
                 if await renames.undo(entry, dry_run=False):
-                    self.steps.append(step(is_move=True, displaced_to=renames.displaced_to))
-            except _REFUSALS as error:
-                if renames.displaced_to is not None:  # the last pass over the traces reports only the refusal
-                    self.steps.append(step(problem=renames.refusal(error), displaced_to=renames.displaced_to))
+                    path, is_directory = target_of(entry, self._to), entry.inode.is_directory
+                    self.steps.append(Step(path, is_directory, is_move=True, displaced_to=renames.displaced_to))
 
     async def _check_trace(self, renames: Renames, trace: Trace, entry: FoundItem) -> None:
         if entry.access is None:
@@ -289,7 +285,7 @@ class Rollback:
                 if is_moved and not self._dry_run and not await renames.is_settled(entry):
                     problem = problem or "it was moved back after other entries were checked; run this again"
             except _REFUSALS as error:
-                is_moved, problem = False, renames.refusal(error)
+                is_moved, problem = False, f"it can't be moved back: {error.message}"
             if problem is not None or is_moved:
                 self.steps.append(step(problem=problem, is_move=problem is None, displaced_to=renames.displaced_to))
 
@@ -452,22 +448,29 @@ class Rollback:
         return True
 
     async def _check_readers(self, entry: FoundItem, path: str) -> None:
-        """Check that an entry keeps its readers. A dry run disregards the directories that would move back."""
+        """Check that an entry keeps its readers. A dry run counts on the directories that would return or leave."""
         live = await self._context.metadata.get_chain(paths.parent(path))
         try:
             check_keeps_readers(entry, live)
         except Conflict:
-            if not (self._dry_run and self._undoes_renames):
+            if not self._dry_run:
                 raise
-            if (former := self._former_paths) is None:
-                former = self._former_paths = {
-                    found[1].inode.id: target_of(found[1], self._to)
-                    async for _, found in self._reader.traces(self._path, True, since=self._to)
-                    if found and found[0].cause is Cause.MOVED and found[1].inode.is_directory
-                    if self._concerns(*found)
-                }
-            staying = takewhile(lambda each: former.get(each.id, each.path) == each.path, live)
-            check_keeps_readers(entry, list(staying))
+            former, own = await self._returning_directories(), entry.place.slot[:-1]
+            ids = {each.id for each in own}
+            staying = [*takewhile(lambda each: each.id in ids or former.get(each.id, each.path) == each.path, live)]
+            restored = (each for each in own[len(staying) :] if paths.is_within(each.path, self._path))
+            check_keeps_readers(entry, (*staying, *restored))
+
+    async def _returning_directories(self) -> dict[str, str]:
+        """Return the paths to which the rollback moves directories back, by their IDs."""
+        if self._former_paths is None and self._undoes_renames:
+            self._former_paths = {
+                found[1].inode.id: target_of(found[1], self._to)
+                async for _, found in self._reader.traces(self._path, True, since=self._to)
+                if found and found[0].cause is Cause.MOVED and found[1].inode.is_directory
+                if self._concerns(*found)
+            }
+        return self._former_paths or {}
 
     async def _planned_chain(self, entry: FoundItem, path: str) -> Sequence[Inode] | None:
         """
