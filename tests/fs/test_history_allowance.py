@@ -11,6 +11,7 @@ from callfs.errors import QuotaExceeded
 from callfs.fs.history_allowance import GRACES, grace_writes
 from callfs.fs.types import MoveRequest
 from callfs.jobs.charges import charge_moved_trees
+from callfs.jobs.purge import history_pools
 from callfs.jobs.purge.candidates import Candidates
 from callfs.jobs.purge.quota_purge import QuotaPurge
 from callfs.metadata.commands import AttributeChanges, SetDirectory, WriteRecords
@@ -181,6 +182,10 @@ class TestChangedGrants(AllowanceCase):
         await self.write("/dave/live", 100, DAVE)
         await self.purge()
         assert len(await self.trash()) == 4
+
+    async def test_history_in_too_many_directories_to_check_is_counted_again(self):
+        self.patch(history_pools, "_MAX_CHECKED", 2)
+        await self.test_history_that_is_now_shared_costs_no_private_history()
 
     async def test_nothing_is_purged_until_a_slow_count_is_repeated(self):
         self.patch(Candidates, "refresh", lambda *_: False)

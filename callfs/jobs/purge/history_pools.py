@@ -14,6 +14,8 @@ from callfs.model import ROOT_INODE_ID, Inode
 from callfs.storage.context import StorageContext
 
 _MAX_CACHED = 10_000
+_MAX_CHECKED = 1000
+"""If a user has history in this many directories, it is counted again instead of checking their grants."""
 
 
 class Pool(enum.Enum):
@@ -31,7 +33,7 @@ class HistoryPools:
 
     The sizes include items that have since been purged or restored, until the scan starts over.
 
-    :ivar outdated: the users whose sizes are wrong until then, because a directory was shared or is no longer.
+    :ivar outdated: the users whose sizes may be wrong until then, because the grants have changed.
     """
 
     def __init__(self, context: StorageContext) -> None:
@@ -52,16 +54,17 @@ class HistoryPools:
         """Return the part of a user's shared pool that was no longer fresh when it was counted."""
         return self._old_shared.get(user, NOTHING)
 
-    async def check_grants(self, users: Iterable[str]) -> int:
+    async def check_grants(self, users: Iterable[str], should_stop: Callable[[], bool]) -> int:
         """Read the directories of some users' items again, update :attr:`outdated`, and return their number."""
         self._directories.clear()
         checked = 0
         for user in users:
-            for ancestor_ids, was_shared in self._counted_as_shared.get(user, {}).items():
+            directories = self._counted_as_shared.get(user, {})
+            if len(directories) >= _MAX_CHECKED or should_stop():
+                self.outdated.add(user)
+            for ancestor_ids in () if user in self.outdated else directories:
                 checked += 1
-                if is_shared(user, await self._chain(ancestor_ids)) != was_shared:
-                    self.outdated.add(user)
-                    break
+                await self._note_directory(user, ancestor_ids)
         return checked
 
     async def pool_of(self, item: Inode) -> Pool:
@@ -103,5 +106,7 @@ class HistoryPools:
 
     async def _note_directory(self, user: str, ancestor_ids: tuple[str, ...]) -> None:
         directories = self._counted_as_shared.setdefault(user, {})
-        if ancestor_ids not in directories:
-            directories[ancestor_ids] = is_shared(user, await self._chain(ancestor_ids))
+        if len(directories) < _MAX_CHECKED:
+            shared = is_shared(user, await self._chain(ancestor_ids))
+            if directories.setdefault(ancestor_ids, shared) != shared:
+                self.outdated.add(user)

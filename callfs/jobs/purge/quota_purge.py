@@ -84,7 +84,7 @@ class QuotaPurge:
             for user, totals in users.items()
             if totals.ordinary.files and _exceeds(totals.total, limits := await self._limits(user))
         }
-        directories = await self._pools.check_grants(exceeded)
+        directories = await self._pools.check_grants(exceeded, self._should_stop)
         self._not_before_seconds = began_seconds + _IDLE_SECONDS_PER_READ * (len(users) + directories)
         if reading.accuracy is not Accuracy.CURRENT:
             return
