@@ -2,7 +2,9 @@
 
 import hashlib
 import os
+import re
 import threading
+from importlib import resources
 from urllib.parse import urlsplit
 
 import pytest
@@ -13,6 +15,9 @@ from tests.support.accessibility import assert_accessible
 from tests.support.browser import button, entry, select, sign_in, wait_for, window
 from tests.support.daemon import callfs
 from tests.support.tcpswitch import TcpSwitch
+
+SMALL_CHUNK = 5 << 20
+TWO_SMALL_CHUNKS = bytes(range(256)) * 32_000
 
 
 def open_empty(page, origin, daemon, folder):
@@ -28,6 +33,14 @@ def folder(tmp_path):
     (inner / "ä b.txt").write_text("first day")
     (tmp_path / "holiday" / "picture.png").write_bytes(picture())
     return tmp_path / "holiday"
+
+
+def use_small_chunks(page):
+    """Shrink the chunks for a test that intercepts them. Playwright copies each body, and 32 MiB takes seconds."""
+    script = (resources.files("callfs.web.ui") / "static/uploads/sending.js").read_text()
+    script, count = re.subn(r"CHUNK_BYTES = .*;", f"CHUNK_BYTES = {SMALL_CHUNK};", script)
+    assert count == 1
+    page.route("**/uploads/sending.js*", lambda route: route.fulfill(body=script, content_type="text/javascript"))
 
 
 def contents(folder):
@@ -108,7 +121,8 @@ def test_upload_resumes_after_an_outage(blank, daemon, alice, home, tmp_path):
 
 def test_round_trip(blank, daemon, nobody, home, folder, tmp_path):
     """A folder is uploaded despite two outages, shared, and downloaded with ``callfs sync``."""
-    (folder / "film.mp4").write_bytes(bytes(range(256)) * 140_000)  # two chunks
+    (folder / "film.mp4").write_bytes(TWO_SMALL_CHUNKS)
+    use_small_chunks(blank)
     line = TcpSwitch(daemon.port)
     cuts: list[str] = []
 
@@ -169,7 +183,10 @@ def test_lost_response(page, alice, home, folder):
 def test_pause_and_reload(page, alice, home, tmp_path):
     """A large upload resumes at its offset after a pause, and after the page is reloaded."""
     film = tmp_path / "film"
-    film.write_bytes(bytes(range(256)) * 200_000)
+    film.write_bytes(TWO_SMALL_CHUNKS)
+    use_small_chunks(page)
+    page.reload()
+    page.wait_for_selector("text=This folder is empty")
     offsets: list[str] = []
 
     def only_the_first_chunk(route):
@@ -193,7 +210,7 @@ def test_pause_and_reload(page, alice, home, tmp_path):
     page.on("request", lambda request: offsets.append(request.headers.get("upload-offset", "")))
     page.set_input_files("#uploads input", str(film))
     page.wait_for_selector("text=Uploads finished")
-    assert [offset for offset in offsets if offset] == ["0", *["33554432"] * 3]
+    assert [offset for offset in offsets if offset] == ["0", *[str(SMALL_CHUNK)] * 3]
     assert alice.content(f"{home}/film") == film.read_bytes()
     assert page.evaluate("localStorage.getItem('callfs-uploads')") is None
 

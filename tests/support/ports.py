@@ -9,8 +9,11 @@ import socket
 from collections.abc import Iterator
 from itertools import cycle
 
-_FIRST, _BEYOND = 10_000, 32_000
-"""Below those that systems give to outgoing connections, which would take one between its choice and its use."""
+_FIRST, _BEYOND = 10_100, 32_000
+"""
+Below those that systems give to outgoing connections, which would take one between its choice and its use, and
+above 10080, the highest port that browsers refuse.
+"""
 _SHARES = 16
 """So many test processes can run side by side without getting into each other's way."""
 
