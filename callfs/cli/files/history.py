@@ -156,7 +156,7 @@ def _note_readers(client: Client, remote: RemotePath, entry: Entry, failures: Fa
         failures.note(f"{', '.join(names)} can read {entry.path}")
     for private in reversed(found.private):
         blocked = {each.subject for each in others if each.blocked_by and each.blocked_by.path == private.path}
-        is_share = any(each.directory == private.path for each in others)
+        is_share = any(each.directory == private.path for each in found.grants)
         if (names := sorted(blocked - readers - {f"user:{private.owner}"})) and (
             is_moved or (private.path != found.path and not is_share)
         ):

@@ -442,3 +442,7 @@ def test_no_notice_suggests_opening_a_directory_with_only_the_users_own_grant(ru
     team.admin.create_share(f"{team.share}/own", {f"user:{team.ann.me().user}": "manage"})
     team.ann.write(f"{team.share}/docs/own/g", b"x")
     assert run("cp", "-r", "--share", f"{team.share}/docs/own", team.share, user="ann").stderr == ""
+    team.admin.remove(f"{team.share}/own", recursive=True)
+    ran = run("trash", "restore", f"{team.share}/own", "--to", f"{team.share}/other", user="ann")
+    assert "is private" in ran.stderr
+    assert "chmod" not in ran.stderr
