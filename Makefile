@@ -50,6 +50,7 @@ OTHER_PYTHONS ?= 3.12 3.13
 
 test-full: servers $(VENV)/.dev-installed check ## all transports, stores and seeds, lowest dependencies, other Pythons
 	@etc/dev/require awscli:aws
+	@etc/dev/require-minio $(VENV)
 	$(PYTEST) -n $(WORKERS) --tier full --durations 20
 	$(MAKE) test-variant VENV=.venv-lowest LOWEST=yes
 	@for version in $(OTHER_PYTHONS); do \

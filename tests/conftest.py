@@ -14,7 +14,7 @@ from callfs.runtime.imports import frozen_imports
 from tests.support.examples import use_profile
 from tests.support.postgres import end_shared_servers
 
-pytest_plugins = ["tests.tiers"]
+pytest_plugins = ["tests.tiers", "tests.support.minio"]
 
 use_profile()
 
