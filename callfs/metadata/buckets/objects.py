@@ -9,8 +9,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from msgspec.structs import replace
+
 from callfs.errors import FileNotFound
-from callfs.metadata.system_attributes import CHECKSUM, ETAG, IMPLICIT, with_attribute
+from callfs.metadata.system_attributes import ETAG, IMPLICIT, belongs_to_inode
 from callfs.model import Inode
 
 _EMPTY_MD5 = "d41d8cd98f00b204e9800998ecf8427e"
@@ -29,8 +31,9 @@ def etag_of(inode: Inode) -> str:
 
 
 def without_digests(file: Inode) -> Inode:
-    """Return a file as it is listed for a principal who cannot read it. A digest could reveal its content."""
-    return with_attribute(with_attribute(file, ETAG, None), CHECKSUM, None)
+    """Return a file as it is listed for a principal who cannot read it: without its digests, headers and tags."""
+    kept = {name: value for name, value in (file.headers or {}).items() if belongs_to_inode(name)}
+    return replace(file, headers=kept or None)
 
 
 def is_implicit(inode: Inode) -> bool:

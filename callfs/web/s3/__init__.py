@@ -8,6 +8,7 @@ A write computes the MD5 and the client's checksum in a thread, while the backen
 Preconditions accept both the S3 and the REST entity tag, so the transaction decides them.
 
 - ``front_end``, ``operations``, ``request``: authentication, dispatch, and what a handler receives
+- ``parameters``: the query parameters that no operation declares
 - ``auth/``: signatures and ``aws-chunked`` bodies
 - ``errors``, ``xml``, ``keep_alive``: error codes, documents, and responses to slow operations
 - ``keys``, ``lookup``: maps keys to paths, and finds the objects

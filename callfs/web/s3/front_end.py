@@ -31,6 +31,7 @@ from callfs.web.s3 import (
 from callfs.web.s3.attributes import check_supported
 from callfs.web.s3.errors import to_s3_error
 from callfs.web.s3.operations import BUCKET, OBJECT, SERVICE, Operations
+from callfs.web.s3.parameters import with_copied_headers
 from callfs.web.s3.request import Caller, S3Request, S3Services
 from callfs.web.s3.xml import error_response
 from callfs.web.server.http.front_end import FrontEnd, Incoming
@@ -100,6 +101,8 @@ class S3FrontEnd(FrontEnd):
             if address.bucket and operation.name != "CreateBucket":
                 await services.filesystem.buckets.find(VISITOR, keys.bucket_path(address.bucket))
             raise PermissionDenied("this request needs a signature")
+        if query and head.method in ("PUT", "POST"):
+            headers = with_copied_headers(headers, query)
         request = S3Request(
             services=services,
             principal=principal if principal.user else VISITOR,

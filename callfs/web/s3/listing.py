@@ -10,16 +10,18 @@ from typing import Any
 from urllib.parse import quote
 
 from callfs.fs.buckets.pages import KeyPage, KeyRange
+from callfs.metadata import user_attributes
 from callfs.metadata.buckets.objects import etag_of
 from callfs.model import Inode
 from callfs.web.messages import Response
 from callfs.web.s3.acl import owner_element
-from callfs.web.s3.attributes import last_modified
+from callfs.web.s3.attributes import last_modified, object_headers
 from callfs.web.s3.checksums import checksum_of
 from callfs.web.s3.errors import invalid_argument
 from callfs.web.s3.operations import BUCKET, Operations
 from callfs.web.s3.request import S3Request
 from callfs.web.s3.xml import Xml, element, escape, timestamp, xml_response
+from callfs.web.semantics import representation
 
 OPERATIONS = Operations()
 
@@ -30,6 +32,7 @@ Encode = Callable[[str], str]
 """A function that encodes a key, or a part of one, as the client has asked."""
 
 _NEEDS_ENCODING = re.compile("[%+\x00-\x08\x0b-\x1f\ufffe\uffff]")
+_LISTED_HEADERS = ("Content-Type", *representation.STORED_HEADERS)
 _cached_owner = lru_cache(256)(owner_element)
 
 
@@ -84,6 +87,22 @@ def object_elements(inode: Inode, with_owner: bool) -> Xml:
     return Xml(text + _cached_owner(inode.owner) if with_owner else text)
 
 
+def wants_metadata(request: S3Request) -> bool:
+    """Return whether a listing includes :func:`metadata_elements`. Visitors may list more than they read."""
+    return request.query.get("metadata") == "true" and not request.is_anonymous
+
+
+def metadata_elements(inode: Inode) -> Xml:
+    """Return an object's headers and tags in MinIO's form, which ``mc mirror --preserve`` compares and copies."""
+    described = object_headers(inode)
+    found = {name.lower(): described[name] for name in _LISTED_HEADERS if name in described}
+    for key, value in user_attributes.metadata_in(inode.headers).items():
+        found["-".join(word.capitalize() for word in f"x-amz-meta-{key}".split("-"))] = value
+    tags = user_attributes.encode_tags(user_attributes.tags_in(inode.headers))
+    children = (element(name, value) for name, value in found.items())
+    return Xml(element("UserMetadata", *children) + element("UserTags", tags or None))
+
+
 async def _read(request: S3Request, marker: str) -> KeyPage[Inode]:
     keys, buckets = key_range(request, marker), request.fs.buckets
     await buckets.find(request.principal, request.bucket_path)
@@ -92,8 +111,10 @@ async def _read(request: S3Request, marker: str) -> KeyPage[Inode]:
 
 def _result(request: S3Request, page: KeyPage[Inode], encode: Encode, with_owner: bool, *paging: Xml) -> Response:
     with_owner = with_owner and not request.is_anonymous
+    with_metadata = wants_metadata(request)
     contents = [
-        f"<Contents><Key>{escape(encode(key))}</Key>{object_elements(inode, with_owner)}</Contents>"
+        f"<Contents><Key>{escape(encode(key))}</Key>{object_elements(inode, with_owner)}"
+        f"{metadata_elements(inode) if with_metadata else ''}</Contents>"
         for key, inode in page.entries
     ]
     return xml_response(

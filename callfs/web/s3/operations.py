@@ -1,9 +1,4 @@
-"""
-The declaration of operations, and the selection of one by method, target and subresource.
-
-A parameter that the operation does not declare is refused. Otherwise ``DELETE /bucket?website`` would delete the
-bucket.
-"""
+"""The declaration of operations, and the selection of one by method, target and subresource."""
 
 from __future__ import annotations
 
@@ -12,7 +7,8 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass
 
 from callfs.web.messages import Response
-from callfs.web.s3.errors import S3Error, invalid_argument, not_implemented
+from callfs.web.s3.errors import S3Error
+from callfs.web.s3.parameters import BUCKET_SUBRESOURCES, OBJECT_SUBRESOURCES, READ_METHODS, is_harmless, refusal
 from callfs.web.s3.request import S3Request
 
 Handler = Callable[[S3Request], Awaitable[Response]]
@@ -28,8 +24,7 @@ class Target(enum.IntEnum):
 
 SERVICE, BUCKET, OBJECT = Target
 
-_OBJECT_SUBRESOURCES = frozenset({"acl", "annotation", "restore", "select", "torrent", "uploads", "uploadId"})
-"""The only parameters that a read of an object must not ignore. Browsers add others to bypass caches."""
+_PROBES = ("attributes", "legal-hold", "retention", "tagging")
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,13 +84,18 @@ class Operations:
             if (operation := self.all.get((method, target, subresource, is_copy))) is not None:
                 break
         for name in query:
-            if operation is not None and (name in operation.parameters or name[:2].lower() == "x-"):
+            if operation is not None and name in operation.parameters:
                 continue
-            is_read = method in ("GET", "HEAD") and target is OBJECT and operation and not operation.subresource
-            if name == "partNumber":
-                raise invalid_argument(name, query[name], "needs an uploadId")
-            if not is_read or name in _OBJECT_SUBRESOURCES:
-                raise not_implemented(f"{method} with the parameter {name[:64]!r} for this {target.name.lower()}")
+            if method not in READ_METHODS:
+                is_ignored = operation is not None and is_harmless(name)
+            elif target is OBJECT:
+                # HEAD has no subresources, but may repeat the URL of a GET that describes the object.
+                is_probe = method == "HEAD" and name in _PROBES
+                is_ignored = is_probe or name not in OBJECT_SUBRESOURCES
+            else:
+                is_ignored = name not in BUCKET_SUBRESOURCES
+            if not is_ignored:
+                raise refusal(method, target.name.lower(), name, query[name])
         if operation is None:
             if is_copy and method == "PUT":
                 raise S3Error("InvalidRequest", "only an object or a part can be copied")

@@ -39,15 +39,16 @@ async def list_object_versions(request: S3Request) -> Response:
         element("NextVersionIdMarker", None if last is None else last.id),
         element("MaxKeys", request.number("max-keys", listing.MAX_PAGE_SIZE)),
         listing.range_elements(request, page, encode),
-        *(_entry_element(encode(key), entry) for key, entry in page.entries),
+        *(_entry_element(encode(key), entry, listing.wants_metadata(request)) for key, entry in page.entries),
         listing.common_prefixes(page, encode),
     )
 
 
-def _entry_element(key: str, entry: Entry) -> Xml:
+def _entry_element(key: str, entry: Entry, with_metadata: bool) -> Xml:
     named = element("Key", key), element("VersionId", entry.id), element("IsLatest", entry.is_latest)
     if entry.inode is not None:
-        return element("Version", *named, listing.object_elements(entry.inode, with_owner=True))
+        metadata = listing.metadata_elements(entry.inode) if with_metadata else None
+        return element("Version", *named, listing.object_elements(entry.inode, with_owner=True), metadata)
     assert entry.record is not None
     modified = element("LastModified", timestamp(whole_seconds(entry.record.at)))
     return element("DeleteMarker", *named, modified, owner_element(entry.record.owner))

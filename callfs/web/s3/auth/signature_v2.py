@@ -20,6 +20,7 @@ from callfs.web.s3.auth.claims import (
 )
 from callfs.web.s3.errors import S3Error
 from callfs.web.s3.keys import Address
+from callfs.web.s3.parameters import OBJECT_SUBRESOURCES, READ_METHODS, is_harmless
 from callfs.web.semantics.dates import SECOND
 from callfs.web.server.http.request_head import RequestHead
 
@@ -38,7 +39,7 @@ _SIGNED_PARAMETERS = frozenset(
 _EMBEDDED_PARAMETER = re.compile(f"&(?:{'|'.join(_SIGNED_PARAMETERS)})(?:[=&]|$)")
 _PAGING_PARAMETERS = frozenset(("max-parts", "part-number-marker"))
 _COPIED_HEADERS = ("content-md5", "content-type")
-"""Signed headers that boto3 also copies into the query. The request must still send them."""
+"""Signed headers that SDKs also copy into the query. The request must still send them."""
 
 
 def _sign(secret: str, text: bytes) -> str:
@@ -75,11 +76,15 @@ def url_claim(head: RequestHead, address: Address, query: dict[str, str], now: i
     check_expiry(int(expires) * SECOND, now)
     if int(expires) > now // SECOND + MAX_URL_SECONDS + MAX_SKEW_SECONDS:
         raise S3Error("AccessDenied", "a presigned URL must expire within 7 days")
-    for name in _COPIED_HEADERS:
-        query.pop(name, None)
+    for name in [each for each in query if each.lower() in _COPIED_HEADERS]:
+        del query[name]
     headers = move_to_headers(head.headers, query)
     # The holder of a URL could add or change whatever the signature does not cover, such as a listing's prefix.
     unsigned = query.keys() - _SIGNED_PARAMETERS - (_PAGING_PARAMETERS if address.key else frozenset())
+    if address.key and head.method in READ_METHODS:
+        unsigned &= OBJECT_SUBRESOURCES
+    elif address.key:
+        unsigned = {name for name in unsigned if not is_harmless(name)}  # the holder could send these as headers
     # Values are signed without their encoding, so one could be made to swallow the next parameter.
     unsigned |= {name for name, value in query.items() if _EMBEDDED_PARAMETER.search(value)}
     reads_bucket = address.bucket and not address.key and head.method == "GET"

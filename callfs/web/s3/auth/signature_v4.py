@@ -7,6 +7,7 @@ import re
 from collections.abc import Mapping
 from datetime import datetime
 from functools import lru_cache
+from operator import itemgetter
 from urllib.parse import quote_from_bytes, unquote_to_bytes
 
 from callfs.web.s3.auth.claims import (
@@ -135,13 +136,17 @@ def _parse_credential(credential: str, time: str, code: str) -> tuple[str, Scope
 
 
 def _strings_to_sign(head: RequestHead, scope: Scope, names: str, payload: str) -> list[bytes]:
-    query = _canonical_query(head.query) if head.query else ""
-    rest = f"{query}\n{_canonical_headers(head, names)}\n{names}\n{payload}"
-    text = _string_to_sign(scope, f"{head.method}\n{head.path}\n{rest}")
-    if _CANONICAL_PATH.fullmatch(head.path) or (canonical := _reencode(head.path, "/")) == head.path:
-        return [text]
-    # Some clients sign the path as they send it, even if they encode it differently from Amazon's rules.
-    return [_string_to_sign(scope, f"{head.method}\n{canonical}\n{rest}"), text]
+    rest = f"{_canonical_headers(head, names)}\n{names}\n{payload}"
+    paths = [head.path]
+    if not _CANONICAL_PATH.fullmatch(head.path) and (canonical := _reencode(head.path, "/")) != head.path:
+        # Some clients sign the path as they send it, even if they encode it differently from Amazon's rules.
+        paths.insert(0, canonical)
+    elif not head.query:
+        return [_string_to_sign(scope, f"{head.method}\n{head.path}\n\n{rest}")]
+    queries = _canonical_queries(head.query)
+    return [
+        _string_to_sign(scope, f"{head.method}\n{path}\n{query}\n{rest}") for path in paths for query in queries
+    ]
 
 
 def _string_to_sign(scope: Scope, request: str) -> bytes:
@@ -177,11 +182,14 @@ def _canonical_headers(head: RequestHead, names: str) -> str:
     return lines
 
 
-def _canonical_query(query: str) -> str:
+def _canonical_queries(query: str) -> list[str]:
     # A plus sign stands for a space, as it does when the query is decoded.
     pairs = (each.partition("=") for each in query.replace("+", "%20").split("&") if each)
-    encoded = sorted((_reencode(name), _reencode(value)) for name, _, value in pairs)
-    return "&".join(f"{name}={value}" for name, value in encoded if name != "X-Amz-Signature")
+    encoded = [(_reencode(name), _reencode(value)) for name, _, value in pairs]
+    orders = [sorted(encoded)]
+    if len(dict(encoded)) < len(encoded):
+        orders.append(sorted(encoded, key=itemgetter(0)))  # MinIO's SDKs do not sort the values of a repeated name
+    return ["&".join(f"{name}={value}" for name, value in each if name != "X-Amz-Signature") for each in orders]
 
 
 def _reencode(text: str, safe: str = "") -> str:

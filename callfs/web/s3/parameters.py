@@ -1,0 +1,65 @@
+"""
+The query parameters that clients add to a request, apart from those that its operation declares.
+
+A read ignores them unless they name a subresource, because the client would then take an object or a listing for
+the answer. A write accepts only the harmless ones. Otherwise ``DELETE /bucket?unknown`` would delete the bucket.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from callfs.web.s3.errors import S3Error, invalid_argument, not_implemented
+
+READ_METHODS = ("GET", "HEAD")
+
+OBJECT_SUBRESOURCES = frozenset(
+    """
+    acl annotation attributes lambdaArn legal-hold part restore retention select tagging torrent uploadId uploads
+    """.split()  # noqa: SIM905 (a list would take a line per name)
+)
+BUCKET_SUBRESOURCES = frozenset(
+    """
+    abac accelerate acl analytics cors default-storage-class delete encryption events intelligent-tiering inventory
+    lifecycle list-type location logging max-directory-buckets metadataAnnotationTable metadataConfiguration
+    metadataInventoryTable metadataJournalTable metadataTable metrics notification object-lock ownershipControls
+    policy policyStatus publicAccessBlock replication replication-check replication-metrics replication-reset
+    replication-reset-status requestPayment session tagging uploadId uploads versioning versions website Action
+    """.split()  # noqa: SIM905
+)
+"""The parameters that select an operation of Amazon S3 or MinIO. Those of buckets also apply to the service."""
+
+_ATTRIBUTES = frozenset(
+    {"cache-control", "content-disposition", "content-encoding", "content-language", "content-type", "expires"}
+)
+_CHECKS = frozenset({"content-length", "content-md5"})
+"""The headers that SDKs copy into the query of a presigned upload."""
+
+
+def is_harmless(name: str) -> bool:
+    """Return whether a parameter cannot make a write mean another operation."""
+    name = name.lower()
+    return name.startswith(("x-", "response-")) or name in _ATTRIBUTES or name in _CHECKS or name == "_"
+
+
+def with_copied_headers(headers: Mapping[str, str], query: Mapping[str, str]) -> Mapping[str, str]:
+    """Return the headers of an upload with those in its query. As in MinIO, an attribute's header has priority."""
+    merged = dict(headers)
+    for parameter, text in query.items():
+        name, value = parameter.lower(), text.encode().decode("latin-1")
+        if name in _ATTRIBUTES or name == "content-md5":
+            merged.setdefault(name, value)
+        if name in _CHECKS and merged.get(name) != value:
+            raise invalid_argument(parameter, text, "has different values in the query and in the headers")
+    return merged
+
+
+def refusal(method: str, target: str, name: str, value: str) -> S3Error:
+    """Return the error for a parameter that a request to a service, bucket or object must not have."""
+    if name == "partNumber":
+        return invalid_argument(name, value, "needs an uploadId")
+    if name == "events":
+        feature = "MinIO's event stream; use 'callfs watch' or a webhook"
+    else:
+        feature = f"{method} with the parameter {name[:64]!r} for this {target}"
+    return not_implemented(feature)
