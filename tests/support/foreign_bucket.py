@@ -17,10 +17,18 @@ class _Handler(BaseHTTPRequestHandler):
     def do_GET(self):
         url = urlsplit(self.path)
         key = unquote(url.path).removeprefix("/bucket").removeprefix("/")
-        signature = self.headers["Authorization"]
+        signature, subresource = self.headers["Authorization"], url.query.partition("&")[0].rstrip("=")
         # Google rewrites Accept-Encoding before it checks the signature.
         if f"/{REGION}/" not in signature or "accept-encoding" in signature:
             self._send(403, b"<Error><Code>SignatureDoesNotMatch</Code></Error>")
+        elif subresource in self.server.refusals:
+            status, code = self.server.refusals[subresource]
+            self._send(status, f"<Error><Code>{code}</Code></Error>".encode())
+        elif key and subresource == "tagging" and self.server.tags is not None:
+            tags = (
+                f"<Tag><Key>{k}</Key><Value>{v}</Value></Tag>" for k, v in self.server.tags.get(key, {}).items()
+            )
+            self._send(200, f"<Tagging><TagSet>{''.join(tags)}</TagSet></Tagging>".encode())
         elif key:
             self._object(key)
         else:
@@ -82,6 +90,9 @@ def foreign_bucket(objects, headers=None, page_size=2, element="NextMarker", par
     """
     Yield a server of ``s3://bucket``. ``environment`` selects it, and ``downloads`` lists the keys that were read.
 
+    It ignores subresources, except those that ``refusals`` maps to a status and a code. If ``tags`` holds the tags
+    of each key, it serves them, but does not count them in a header.
+
     :param objects: the content of each key.
     :param headers: the headers of each key.
     :param element: the element that names the next page. By default, the server lacks ListObjectsV2.
@@ -90,7 +101,7 @@ def foreign_bucket(objects, headers=None, page_size=2, element="NextMarker", par
     with ThreadingHTTPServer(("127.0.0.1", 0), _Handler) as server:
         server.objects, server.headers, server.downloads = objects, headers or {}, []
         server.page_size, server.element, server.parameter = page_size, element, parameter
-        server.etag_salt = b""
+        server.etag_salt, server.refusals, server.tags = b"", {}, None
         server.environment = {
             "AWS_ENDPOINT_URL": f"http://127.0.0.1:{server.server_port}",
             "AWS_ACCESS_KEY_ID": "key",

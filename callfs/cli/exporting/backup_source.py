@@ -20,7 +20,7 @@ from callfs.cli.files.trees import join
 from callfs.cli.importing.importer import import_tree
 from callfs.cli.importing.node import Node
 from callfs.cli.importing.plan import ImportOptions, is_private, mode_for
-from callfs.cli.importing.source import Content, Source, SourceEntry
+from callfs.cli.importing.source import Attributes, Content, Source, SourceEntry
 from callfs.client.daemon import DaemonFailure
 from callfs.config.schema import Config
 from callfs.grants import settings_of
@@ -110,7 +110,8 @@ class BackupSource(Source):
             return data
 
         with closing(self._reader.read(file.record, check)()) as rest:
-            yield Content(file, read, inode.content_type or DEFAULT_CONTENT_TYPE, of_content(inode.headers))
+            attributes = Attributes(inode.content_type or DEFAULT_CONTENT_TYPE, of_content(inode.headers))
+            yield Content(replace(file, attributes=attributes), read)
 
 
 def _entry(path: str, record: InodeRecord) -> _Entry:

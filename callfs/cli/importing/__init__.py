@@ -11,9 +11,11 @@ tells a later run that it may replace the file. ``--move`` sets it to a constant
 
 - ``command``: the options, and the choice of the source
 - ``source``: the interface of ``directory``, ``bucket`` and ``server``
+- ``bucket_report``: finds what a bucket has that is not imported
 - ``overlap``: the sources that belong to the node itself
 - ``batches``: walks a source and divides it into batches
 - ``plan``: decides what to do with an entry
+- ``attributes``: decides how the tags, metadata and headers of a copy follow the source
 - ``importer``: runs the batches concurrently and reports the result
 - ``run``: the state that the batches share
 - ``batch_job``: imports one batch

@@ -11,14 +11,13 @@ from msgspec.structs import replace
 from callfs import paths
 from callfs.cli.files.failures import EXPECTED_ERRORS, Skipped, continuing
 from callfs.cli.files.trees import parent
-from callfs.cli.importing import plan
+from callfs.cli.importing import attributes, plan
 from callfs.cli.importing.batches import MAX_BATCH_BYTES, MAX_SMALL_BYTES, Batch
 from callfs.cli.importing.directory import DirectorySource
 from callfs.cli.importing.node import sha256_of
 from callfs.cli.importing.run import ImportRun, Stopped
-from callfs.cli.importing.source import Content, SourceEntry
+from callfs.cli.importing.source import Attributes, Content, SourceEntry
 from callfs.client import CallFSError, ChecksumMismatch, ContentChanged, ContentLost
-from callfs.client.bodies import content_type_of
 from callfs.fs.imports.operations import (
     MOVED,
     Existing,
@@ -125,6 +124,8 @@ class BatchJob:
             except OSError as error:
                 results[entry.path] = error
                 continue
+            if isinstance(operation, MakeDirectory) and run.source.has_implicit_directories:
+                operation = replace(operation, is_implicit=True)
             if operation is not None and plan.is_private(operation.mode):
                 run.made_private.add(entry.path)
             # A directory that keeps its mode protects nothing that its parent exposes.
@@ -202,8 +203,8 @@ class BatchJob:
             self._record_merge(entry, directory)
             self._copy(entry, None, directory, origin)
             return
-        if existing.size == entry.size and existing.mtime != entry.mtime:
-            entry = run.source.with_exact_mtime(entry)
+        if existing.size == entry.size:
+            entry = run.source.describe(entry)
         wanted = replace(entry, mode=self._mode(entry, existing, directory))
         if plan.must_copy(path, wanted, existing, origin, run.owner(entry), run.options, lambda: self._hash(entry)):
             self._copy(entry, existing, directory, origin)
@@ -226,15 +227,23 @@ class BatchJob:
         if isinstance(verified, CallFSError):
             verified.add_note("the existing copy could not be verified")
             raise verified
-        run.count(unchanged=1)
         run.meter.add_bytes(entry.size)
         wanted = replace(entry, mode=self._mode(entry, existing, directory))
         self._announce_restriction(path, wanted.mode, existing)
-        update = plan.plan_update(path, wanted, existing, run.origin(entry), run.options.move)
+        update = plan.plan_update(path, wanted, existing, run.origin(entry), run.options)
+        if update is None or not update.changes_attributes:
+            run.count(unchanged=1)
+        elif run.options.dry_run:
+            self._updated(path)
         if update is None or run.options.dry_run:
             self._copies.append(_Copy(entry, existing))
         else:
             self._pending.append((entry, update))
+        run.report_omitted(entry)
+
+    def _updated(self, path: str) -> None:
+        self._run.count(updated=1)
+        self._run.announce(f"{'would update' if self._run.options.dry_run else 'updated'} the attributes of", path)
 
     def _announce_restriction(self, path: str, mode: int | None, existing: Existing | None) -> None:
         if existing is not None and plan.is_private(mode) and not plan.is_private(existing.mode):
@@ -253,27 +262,31 @@ class BatchJob:
         self._announce_restriction(path, self._mode(entry, existing, directory), existing)
         if run.options.dry_run:
             run.source.check_readable(entry)
+            if entry.attributes is None:
+                entry = run.source.describe(entry)
             action = ("move to" if run.options.move else "copy to") if existing is None else "replace"
             run.announce("would repair" if entry.path in self._damaged else f"would {action}", path)
             run.count(copied=1, bytes=entry.size, replaced=int(existing is not None))
+            run.report_omitted(entry)
             return
         with run.source.open(entry) as content:
             entry = content.entry
             run.owners.add(owner := run.owner(entry))
-            if origin is not None and content.omitted is not None:
+            given = entry.attributes or Attributes()
+            if origin is not None and given.omitted is not None:
                 origin += plan.INCOMPLETE
             operation = Store(
                 path,
                 owner,
                 self._mode(entry, existing, directory),
                 entry.mtime,
-                content.content_type or content_type_of(path),
-                content.headers,
+                attributes.content_type(path, entry),
+                given.headers,
                 None if run.options.move else origin,
                 None if existing is None else existing.etag,
                 directory.inside,
                 entry.size,
-                version=entry.version,
+                version=attributes.marked_version(path, entry),
             )
             if entry.size > MAX_SMALL_BYTES:
                 self._stored(entry, operation, run.node.store(operation, self._chunks(content), content.fd))
@@ -281,8 +294,7 @@ class BatchJob:
                 data = b"".join(self._chunks(content))
                 self._pending.append((entry, replace(operation, data=data, sha256=hashlib.sha256(data).digest())))
                 self._pending_bytes += len(data)
-        if content.omitted is not None:
-            run.report(content.omitted, entry.path)
+        run.report_omitted(entry)
 
     def _chunks(self, content: Content, is_progress: bool = True) -> Iterator[bytes]:
         """Yield a file's content, and check its size."""
@@ -309,6 +321,8 @@ class BatchJob:
                 self._stored(entry, operation, result)
             else:
                 self._copies.append(_Copy(entry, result))
+                if isinstance(operation, Update) and operation.changes_attributes:
+                    self._updated(operation.path)
         for error, path in errors:
             self._run.report(error, path)
 

@@ -22,20 +22,26 @@ import urllib3.exceptions
 from msgspec.structs import replace
 
 from callfs.backends.s3.settings import S3Keys
+from callfs.cli.files.excludes import Excludes
 from callfs.cli.files.failures import Skipped, UsageFailure
-from callfs.cli.files.trees import join
-from callfs.cli.importing.source import Content, Source, SourceEntry
+from callfs.cli.files.trees import join, parent
+from callfs.cli.importing.bucket_report import BucketReport, server_name
+from callfs.cli.importing.source import Attributes, Content, Source, SourceEntry
 from callfs.client import CallFSError, ConnectionFailed, ContentChanged
 from callfs.client.values import to_microseconds
 from callfs.config.schema import BackendConfig
 from callfs.errors import BadRequest
 from callfs.metadata.user_attributes import to_headers, with_changes
-from callfs.web.s3.attributes import STORED_HEADERS, as_ascii
+from callfs.model import DEFAULT_CONTENT_TYPE
+from callfs.web.s3.attributes import DIRECTORY_TYPE, STORED_HEADERS, as_ascii
 from callfs.web.semantics import representation
 from callfs.web.semantics.dates import is_representable, parse_rfc3339
 from callfs.web.semantics.representation import storable_header
 
-_GENERIC_TYPES = ("application/octet-stream", "binary/octet-stream")
+_NO_TYPE = "binary/octet-stream"
+"""The type that servers report for an object that was uploaded without one."""
+_COUNTING_SERVERS = ("amazons3", "minio", "callfs")
+"""The servers that send the number of an object's tags to every client that may read them."""
 _OWN_SETTINGS = ("AWS_ACCESS_KEY_ID", "AWS_PROFILE", "AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3")
 _MAX_CONNECTIONS = 65
 _UNREACHABLE = (botocore.exceptions.EndpointConnectionError, botocore.exceptions.ConnectTimeoutError)
@@ -61,6 +67,9 @@ class BucketSource(Source):
     :param backend: the node's settings, whose endpoint and credentials are used unless the environment has others.
     """
 
+    has_attributes = True
+    has_implicit_directories = True
+
     def __init__(self, url: str, backend: BackendConfig, ca_file: str | None) -> None:
         self.bucket, _, prefix = url.removeprefix("s3://").partition("/")
         if not self.bucket:
@@ -75,6 +84,14 @@ class BucketSource(Source):
         self._gzip_client.meta.events.register(
             "before-send", lambda request, **_: request.headers.update({"Accept-Encoding": "gzip"})
         )
+        self._report = BucketReport(self._client, self.bucket)
+        self._is_object = False
+        self._markers: dict[str, SourceEntry] = {}
+        """The markers of the directories that are being imported, by path."""
+        self._counting_methods: set[str] = set()
+        """The client's methods whose responses are known to count the object's tags."""
+        self._shows_tags: bool | None = True
+        """Whether the server answers GetObjectTagging, or ``None`` if it has refused to."""
 
     @property
     def endpoint(self) -> str:
@@ -94,10 +111,26 @@ class BucketSource(Source):
         prefix = join(self.key, "")
         self._check_overlap(prefix)
         if self._first(prefix) is not None or not prefix:
-            return SourceEntry("", True)
-        if self._may_be_object and (found := self._first(self.key)) is not None and found["Key"] == self.key:
-            return _entry("", found)
-        raise FileNotFoundError(f"{self.locate('')} has no objects")
+            root = SourceEntry("", True)
+        elif self._may_be_object and (found := self._first(self.key)) is not None and found["Key"] == self.key:
+            root, self._is_object = _entry("", found), True
+        else:
+            raise FileNotFoundError(f"{self.locate('')} has no objects")
+        self._report.read_settings()
+        return root
+
+    def left_behind(self, excludes: Excludes) -> Iterator[str]:
+        prefix = self.key if self._is_object else join(self.key, "")
+
+        def is_selected(key: str) -> bool:
+            if self._is_object:
+                return key == prefix
+            path, is_directory = key[len(prefix) :].rstrip("/"), key.endswith("/")
+            while path and not excludes.matches(path, is_directory):
+                path, is_directory = parent(path), True
+            return not path
+
+        return self._report.notes(prefix, is_selected)
 
     def _check_overlap(self, prefix: str) -> None:
         own = self._backend.s3_key_prefix
@@ -119,11 +152,11 @@ class BucketSource(Source):
         prefix = join(self._key(directory.path), "")
         with _translated():
             listing = list_bucket(self._client, Bucket=self.bucket, Prefix=prefix, Delimiter="/")
-            # An empty object that is named like its directory only marks that directory.
-            items = (each for each in listing if each.get("Key") != prefix or each["Size"])
-            for found, collides in with_collisions(items):
+            for found, collides in with_collisions(listing):
                 name = name_of(found)[len(prefix) :]
-                if collides:
+                if not name and found.get("Size") == 0:
+                    self._markers[directory.path] = _entry(directory.path, found)
+                elif collides:
                     error = Skipped("skipped because a directory has the same name; rename the object")
                     yield SourceEntry(join(directory.path, name), error=error)
                 elif "Key" in found:
@@ -131,53 +164,90 @@ class BucketSource(Source):
                 else:
                     yield SourceEntry(join(directory.path, name[:-1]), True)
 
-    def _head(self, file: SourceEntry) -> Any:
+    def _request(self, method: str, key: str, size: int) -> Any:
+        """Send GetObject or HeadObject, and return the response for the stored bytes."""
         with _translated():
-            return self._client.head_object(Bucket=self.bucket, Key=self._key(file.path))
+            response = getattr(self._client, method)(Bucket=self.bucket, Key=key)
+            # Accepting gzip in every request would let a proxy compress the other objects.
+            if _was_decompressed(response, size):
+                if "Body" in response:
+                    response["Body"].close()
+                response = getattr(self._gzip_client, method)(Bucket=self.bucket, Key=key)
+        return response
 
-    def with_exact_mtime(self, file: SourceEntry) -> SourceEntry:
-        return _with_mtime(file, original_mtime(self._head(file)))
+    def describe(self, file: SourceEntry) -> SourceEntry:
+        key = self._key(file.path)
+        return self._described(file, key, "head_object", self._request("head_object", key, file.size))
+
+    def marker(self, directory: SourceEntry) -> SourceEntry | None:
+        if (marker := self._markers.pop(directory.path, None)) is None:
+            return None
+        key = join(self._key(directory.path), "")
+        marker = self._described(marker, key, "head_object", self._request("head_object", key, 0))
+        found = marker.attributes or Attributes()
+        if found.content_type in (None, DEFAULT_CONTENT_TYPE, DIRECTORY_TYPE):
+            return marker
+        # A directory has no content type of its own, so the S3 API keeps it as a header.
+        headers = (found.headers or {}) | {"content-type": found.content_type}
+        return replace(marker, attributes=replace(found, headers=headers))
+
+    def _described(self, file: SourceEntry, key: str, method: str, response: Mapping[str, Any]) -> SourceEntry:
+        """Return a listed object with the modification time and the attributes in a response."""
+        if "LastModified" not in response:
+            raise Skipped("skipped because the server sent no readable Last-Modified header")
+        mtime, modified_at = original_mtime(response), to_microseconds(response["LastModified"])
+        # A listing may have fractions of a second, which the header lacks.
+        if file.mtime != mtime and abs(modified_at - (file.mtime or 0)) >= 1_000_000:
+            raise ContentChanged("changed during the import; run the command again")
+        if file.attributes is None:
+            self._report.add_object(key, response)
+        attributes = stored_attributes(response, lambda: self._read_tags(key, method, response))
+        return replace(_with_mtime(file, mtime), attributes=attributes)
+
+    def _read_tags(self, key: str, method: str, response: Mapping[str, Any]) -> Mapping[str, str] | None:
+        """
+        Return the tags of an object, or ``None`` if it is unknown whether it has any.
+
+        A response without a count proves nothing at first. Amazon omits it for a client that may not read tags,
+        and other servers never send it.
+        """
+        count = response["ResponseMetadata"]["HTTPHeaders"].get("x-amz-tagging-count")
+        if count is not None:
+            self._counting_methods.add(method)
+        if count not in (None, "0"):
+            with _translated():
+                found = self._client.get_object_tagging(Bucket=self.bucket, Key=key)
+        elif method in self._counting_methods or self._shows_tags is False or not self._report.has_subresources:
+            return {}
+        elif self._shows_tags is None:
+            return None
+        elif (found := self._report.ask("the tags of objects", "get_object_tagging", Key=key)) is None:
+            self._shows_tags = None
+            return None
+        elif not found:
+            self._shows_tags = not self._report.lacks("get_object_tagging")
+        elif server_name(response) in _COUNTING_SERVERS and not found.get("TagSet"):
+            self._counting_methods.add(method)
+        return {tag["Key"]: tag.get("Value", "") for tag in found.get("TagSet", ())}
 
     def check_readable(self, file: SourceEntry) -> None:
         if isinstance(file, _Object) and file.storage_class in (*_ARCHIVE_CLASSES, "INTELLIGENT_TIERING"):
-            head = self._head(file)
+            head = self._request("head_object", self._key(file.path), file.size)
             is_archived = file.storage_class in _ARCHIVE_CLASSES or head.get("ArchiveStatus")
             if is_archived and 'ongoing-request="false"' not in head.get("Restore", ""):
                 raise Skipped(_ARCHIVED)
 
     @contextmanager
     def open(self, file: SourceEntry) -> Iterator[Content]:
-        arguments = {"Bucket": self.bucket, "Key": self._key(file.path)}
-        with _translated():
-            response = self._client.get_object(**arguments)
-            # Accepting gzip in every request would let a proxy compress the other objects.
-            if _was_decompressed(response, file.size):
-                response["Body"].close()
-                response = self._gzip_client.get_object(**arguments)
+        key = self._key(file.path)
+        response = self._request("get_object", key, file.size)
         with closing(response["Body"]) as body:
 
             def read(size: int) -> bytes:
                 with _translated():
                     return bytes(body.read(size))
 
-            def read_tags() -> dict[str, str]:
-                with _translated():
-                    tags = self._client.get_object_tagging(**arguments)["TagSet"]
-                return {tag["Key"]: tag["Value"] for tag in tags}
-
-            if "LastModified" not in response:
-                raise Skipped("skipped because the server sent no readable Last-Modified header")
-            mtime, modified_at = original_mtime(response), to_microseconds(response["LastModified"])
-            # A listing may have fractions of a second, which the header lacks.
-            if file.mtime != mtime and abs(modified_at - (file.mtime or 0)) >= 1_000_000:
-                raise ContentChanged("changed during the import; run the command again")
-            content_type = representation.storable_content_type(response.get("ContentType"))
-            yield Content(
-                _with_mtime(file, mtime),
-                read,
-                None if content_type in _GENERIC_TYPES else content_type,
-                *stored_attributes(response, read_tags),
-            )
+            yield Content(self._described(file, key, "get_object", response), read)
 
 
 def _was_decompressed(response: Mapping[str, Any], size: int) -> bool:
@@ -292,10 +362,8 @@ def original_mtime(response: Mapping[str, Any]) -> int | None:
     return mtime if mtime is not None and is_representable(mtime) else None
 
 
-def stored_attributes(
-    response: Mapping[str, Any], read_tags: Callable[[], Mapping[str, str]]
-) -> tuple[dict[str, str], Skipped | None]:
-    """Return the attributes that can be stored, and an error that names the others."""
+def stored_attributes(response: Mapping[str, Any], read_tags: Callable[[], Mapping[str, str] | None]) -> Attributes:
+    """Return the attributes that can be stored, with an error that names the others."""
     stored: dict[str, str] = {}
     omitted: dict[str, str] = {}
 
@@ -306,6 +374,10 @@ def stored_attributes(
         except (BadRequest, PermissionError) as error:
             omitted[attribute] = str(error)
 
+    given_type = response.get("ContentType") or _NO_TYPE
+    if (content_type := representation.storable_content_type(given_type)) is None:
+        with omitting("header Content-Type"):  # as in PutObject, only the S3 API serves an invalid type
+            stored["content-type"], content_type = storable_header("Content-Type", given_type), DEFAULT_CONTENT_TYPE
     for name in STORED_HEADERS:
         if value := response["ResponseMetadata"]["HTTPHeaders"].get(name.lower()):
             if name == "Content-Disposition" and not value.isascii():
@@ -315,13 +387,17 @@ def stored_attributes(
     for key, value in sorted(response.get("Metadata", {}).items()):
         with omitting(f"metadata {key}"):
             stored = with_changes(stored, to_headers({}, {key: as_ascii(value)})) or {}
-    if response.get("TagCount"):
-        with omitting("tags"):
-            for key, value in sorted(read_tags().items()):
-                with omitting(f"tag {key}"):
-                    stored = with_changes(stored, to_headers({key: value}, {})) or {}
+    if response.get("MissingMeta"):
+        omitted["complete metadata"] = "the server cannot send some of it as headers"
+    tags = None
+    with omitting("tags"):
+        tags = read_tags()
+    for key, value in sorted((tags or {}).items()):
+        with omitting(f"tag {key}"):
+            stored = with_changes(stored, to_headers({key: value}, {})) or {}
     reasons = "; ".join(dict.fromkeys(omitted.values()))
-    return stored, Skipped(f"imported without its {', '.join(omitted)}: {reasons}") if omitted else None
+    error = Skipped(f"imported without its {', '.join(omitted)}: {reasons}") if omitted else None
+    return Attributes(None if content_type == _NO_TYPE else content_type, stored, error, tags is not None)
 
 
 def _encoded_filename(found: re.Match[str]) -> str:

@@ -11,6 +11,7 @@ from contextlib import closing
 from functools import cache, partial
 
 import click
+from msgspec.structs import replace
 
 from callfs import paths
 from callfs.cli.connect import administrator_client
@@ -27,12 +28,12 @@ from callfs.cli.importing.directory import DirectorySource
 from callfs.cli.importing.node import Node
 from callfs.cli.importing.plan import ImportOptions, is_private
 from callfs.cli.importing.run import ImportRun
-from callfs.cli.importing.source import Source, SourceEntry
+from callfs.cli.importing.source import Attributes, Source, SourceEntry
 from callfs.cli.output import count_text, size_text
 from callfs.client import CallFSError, Client, ContentChanged, FileNotFound
 from callfs.config.schema import Config
 from callfs.errors import InvalidPath
-from callfs.fs.imports.operations import MAX_OPERATIONS, Update
+from callfs.fs.imports.operations import MAX_OPERATIONS, MarkDirectory, Update
 from callfs.model import ROOT_USER
 from callfs.web.semantics.dates import is_representable
 
@@ -77,6 +78,8 @@ def import_tree(
                 _note_merges(run, impatient)
                 if not options.dry_run:
                     _note_private_entries(run, impatient, is_complete)
+    for note in source.left_behind(options.excludes):
+        failures.note(note)
     for owners, text in (
         (run.owners - users, "some owners are not users of this node; add them with `callfs user add`"),
         (
@@ -155,6 +158,8 @@ def _resolve_destination(node: Node, source: Source, root: SourceEntry, destinat
             path = paths.join(path, paths.valid_name(source.locate("").rpartition("/")[2]))
     except InvalidPath as error:
         raise UsageFailure(f"cannot import to {destination}: {error.message}") from None
+    if source.has_attributes and entry.headers is None:
+        raise CallFSError("the daemon is too old for this command; restart it after the upgrade")
     if entry.etag is not None and (root.is_directory or deepest != path):
         raise UsageFailure(f"cannot import to {destination}: {deepest} is a file, not a directory")
     directories = [entry for _, entry in found if entry.etag is None]
@@ -226,9 +231,11 @@ def _run_batches(run: ImportRun, pending: Iterator[Batch]) -> None:
 
 def _finish_directories(run: ImportRun, directories: list[SourceEntry]) -> None:
     """Set the mtimes of directories, which their new entries have changed, and remove the emptied sources."""
-    if run.options.dry_run or run.stopped.is_set():
+    if run.stopped.is_set():
         return
-    copied = [entry for entry in directories if entry.path not in run.failed_directories]
+    copied = [_copy_marker(run, entry) for entry in directories if entry.path not in run.failed_directories]
+    if run.options.dry_run:
+        return
     dated = [entry for entry in copied if entry.mtime is not None and run.target(entry) != paths.ROOT]
     for start in range(0, len(dated), MAX_OPERATIONS):
         part = dated[start : start + MAX_OPERATIONS]
@@ -244,12 +251,26 @@ def _finish_directories(run: ImportRun, directories: list[SourceEntry]) -> None:
                     run.source.remove_if_empty(entry)
 
 
+def _copy_marker(run: ImportRun, directory: SourceEntry) -> SourceEntry:
+    """Make a directory an S3 key if it is one in the source. Return it with the mtime of that key."""
+    with continuing(run.report, directory.path):
+        # The root and the buckets are not keys.
+        if (marker := run.source.marker(directory)) and paths.depth(path := run.target(directory)) > 1:
+            operation = MarkDirectory(path, (marker.attributes or Attributes()).headers or {})
+            for result in run.node.execute([] if run.options.dry_run else [operation]):
+                if isinstance(result, CallFSError):
+                    raise result
+            run.report_omitted(marker)
+            directory = replace(directory, mtime=marker.mtime)
+    return directory
+
+
 def _summary(run: ImportRun, is_complete: bool) -> str:
     totals = run.totals
     verb = "Would import" if run.options.dry_run else run.source.verb
     parts = [f"{verb} {count_text(totals['copied'], 'file')} ({size_text(totals['bytes'])})"]
     parts[0] += f" to {printable(run.destination)}"
-    parts += [f"{totals[kind]} {kind}" for kind in ("replaced", "unchanged") if totals[kind]]
+    parts += [f"{totals[kind]} {kind}" for kind in ("replaced", "updated", "unchanged") if totals[kind]]
     if run.options.move and not run.options.dry_run:
         parts.append(f"{totals['removed']} removed from the source")
     if totals["errors"]:

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from callfs.cli.files.excludes import Excludes
+from callfs.cli.importing import attributes
 from callfs.cli.importing.source import SourceEntry
 from callfs.fs.imports.operations import MOVED, Existing, MakeDirectory, Update, origin_mark
 from callfs.model import DIRECTORY_MODE, FILE_MODE
@@ -92,7 +93,7 @@ def must_copy(
     if existing.is_copy_of(origin + INCOMPLETE):
         return True
     if existing.size == entry.size:
-        is_same_version = existing.mark == origin_mark(origin, existing.sha256, entry.version)
+        is_same_version = existing.is_copy_of(origin) and attributes.source_version(existing) == entry.version
         trusts_mtime = is_same_version and not (options.checksum or options.move or entry.sha256)
         if (trusts_mtime and existing.mtime == entry.mtime) or sha256() == existing.sha256:
             return False
@@ -108,15 +109,25 @@ def must_copy(
     )
 
 
-def plan_update(path: str, entry: SourceEntry, existing: Existing, origin: bytes, is_move: bool) -> Update | None:
-    """Return the operation that brings the attributes of an identical file up to date, if it needs one."""
-    current = origin_mark(origin, existing.sha256, entry.version) if existing.is_copy_of(origin) else None
-    mark = MOVED if is_move else current
+def plan_update(
+    path: str, entry: SourceEntry, existing: Existing, origin: bytes, options: ImportOptions
+) -> Update | None:
+    """
+    Return the operation that brings the attributes of an identical file up to date, if it needs one.
+
+    :raises FileExistsError: the file has attributes that must not be replaced.
+    """
+    is_copy = existing.is_copy_of(origin)
+    changes = attributes.plan_changes(path, entry, existing, is_copy, options.overwrite)
+    current = origin_mark(origin, existing.sha256, changes.version) if is_copy else None
+    mark = MOVED if options.move else current
     update = Update(
         path,
         existing.etag,
         mode=existing.mode & _OWNER_BITS if is_private(entry.mode) and not is_private(existing.mode) else None,
         mtime=None if entry.mtime == existing.mtime else entry.mtime,
         mark=None if mark == existing.mark else mark,
+        content_type=changes.content_type,
+        headers=changes.headers,
     )
     return None if update == Update(path, existing.etag) else update

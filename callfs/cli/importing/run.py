@@ -13,7 +13,7 @@ import click
 
 from callfs import paths
 from callfs.cli.files.common import printable
-from callfs.cli.files.failures import Failures, is_fatal
+from callfs.cli.files.failures import Failures, Skipped, is_fatal
 from callfs.cli.files.progress import ProgressMeter
 from callfs.cli.importing.node import Node
 from callfs.cli.importing.plan import ImportOptions
@@ -41,7 +41,8 @@ class ImportRun:
     :param withheld: the existing directories that got private copies of readable entries, each with one of them.
     :param private_entries: the new entries whose own mode is private, by path in the source, except for those
         below ``made_private``.
-    :param totals: the ``copied``, ``replaced``, ``unchanged`` and ``removed`` files, ``bytes`` and ``errors``.
+    :param totals: the ``copied``, ``replaced``, ``updated``, ``unchanged`` and ``removed`` files, ``bytes`` and
+        ``errors``.
     :param failed_directories: the directories that could not be created, by path in the source.
     :param reported: the paths in the source that errors were reported for.
     :param owners: the owners of the new entries.
@@ -104,6 +105,11 @@ class ImportRun:
         self.count(errors=1)
         self.reported.add(path)
         self.meter.print_above(lambda: self.failures.add(error, self.source.locate(path)))
+
+    def report_omitted(self, entry: SourceEntry) -> None:
+        """Report the attributes of an entry that its copy lacks."""
+        if entry.attributes is not None and (omitted := entry.attributes.omitted) is not None:
+            self.report(Skipped(f"would be {omitted}") if self.options.dry_run else omitted, entry.path)
 
     def stoppable(self, function: Callable[[], object]) -> None:
         """Call a function unless the import has stopped, and stop it if the function fails."""

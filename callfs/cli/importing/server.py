@@ -25,7 +25,7 @@ from callfs import paths
 from callfs.cli.files.failures import Skipped, UsageFailure, is_fatal
 from callfs.cli.files.trees import join
 from callfs.cli.importing.plan import is_private, mode_for
-from callfs.cli.importing.source import Content, Source, SourceEntry
+from callfs.cli.importing.source import Attributes, Content, Source, SourceEntry
 from callfs.client import ApiError, AuthenticationFailed, CallFSError, ConnectionFailed, ContentDamaged, NotCallFS
 from callfs.client.base import PAGE_ENTRIES
 from callfs.client.bodies import DEFAULT_CONTENT_TYPE
@@ -50,6 +50,11 @@ class _Item(msgspec.Struct):
     mtime: Annotated[datetime, msgspec.Meta(tz=True)]
     size: Annotated[int, msgspec.Meta(ge=0)] = 0
     owner: str = ""
+    etag: str | None = None
+
+
+class _File(SourceEntry, frozen=True):
+    """A file on a server that stores attributes, which the Go server does not."""
 
 
 class _Page(msgspec.Struct):
@@ -85,6 +90,7 @@ class ServerSource(Source):
     """A tree on a server, as far as an API key can read it."""
 
     has_foreign_owners = True
+    has_attributes = True
 
     def __init__(self, url: str, path: str, key: str, tls: ssl.SSLContext | None) -> None:
         if not (key.isascii() and key.isprintable()):
@@ -133,6 +139,13 @@ class ServerSource(Source):
                 raise NotCallFS("the server repeats a page of the listing")
             query["cursor"] = page.next_cursor
 
+    def describe(self, file: SourceEntry) -> SourceEntry:
+        if not isinstance(file, _File):
+            return file
+        response = self._get(f"/v1/files{quote(self._absolute(file.path), _UNESCAPED)}", "HEAD")
+        response.read()
+        return replace(file, attributes=_attributes(response.headers))
+
     @contextmanager
     def open(self, file: SourceEntry) -> Iterator[Content]:
         with closing(self._get(f"/v1/files{quote(self._absolute(file.path), _UNESCAPED)}")) as response:
@@ -162,11 +175,11 @@ class ServerSource(Source):
                     raise ContentDamaged("skipped because the download does not match the server's checksum")
                 return data
 
-            yield _with_attributes(Content(file, read), headers)
+            yield Content(replace(file, attributes=_attributes(headers)), read)
 
-    def _get(self, target: str) -> Response:
+    def _get(self, target: str, method: str = "GET") -> Response:
         def attempt() -> Response:
-            response = self._connections.send(Request(method="GET", target=target))
+            response = self._connections.send(Request(method=method, target=target))
             if response.status == HTTPStatus.OK:
                 return response
             raise parse_error_response(response.status, response.reason, response.headers, response.read())
@@ -217,17 +230,19 @@ def _entry(raw: msgspec.Raw, path: str) -> SourceEntry:
     if item.type not in ("file", "directory"):
         return SourceEntry(path, error=Skipped(f"skipped because its type is {item.type}"))
     mode, mtime = int(item.mode, 8) & 0o777, to_microseconds(item.mtime)
-    return SourceEntry(path, item.type == "directory", item.size, mtime, mode, item.owner or None)
+    kind = _File if item.etag else SourceEntry
+    return kind(path, item.type == "directory", item.size, mtime, mode, item.owner or None)
 
 
-def _with_attributes(content: Content, headers: Mapping[str, str]) -> Content:
-    """Add the content type, unless it is the generic one, and the stored headers of a download."""
+def _attributes(headers: Mapping[str, str]) -> Attributes:
+    """Return the content type, unless it is the generic one, and the stored headers of a download."""
     content_type = representation.storable_content_type(headers.get("Content-Type"))
-    content = replace(content, content_type=None if content_type == DEFAULT_CONTENT_TYPE else content_type)
+    found = Attributes(None if content_type == DEFAULT_CONTENT_TYPE else content_type)
     if "Repr-Digest" not in headers:
-        return content  # the Go server stores no headers, so any that it sends are generated
+        return found  # the Go server stores no headers, so any that it sends are generated
     try:
         default = ("cache-control", representation.REVALIDATE)
-        return replace(content, headers=representation.stored_headers(dict(headers.items() - {default})))
+        return replace(found, headers=representation.stored_headers(dict(headers.items() - {default})))
     except BadRequest as error:
-        return replace(content, omitted=Skipped(f"imported without its headers and tags: {error.message}"))
+        omitted = Skipped(f"imported without its headers and tags: {error.message}")
+        return replace(found, omitted=omitted, is_complete=False)

@@ -9,6 +9,7 @@ from contextlib import AbstractContextManager
 
 import msgspec
 
+from callfs.cli.files.excludes import Excludes
 from callfs.cli.files.failures import UsageFailure
 
 _URL = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://")
@@ -27,6 +28,22 @@ def is_local(source: str) -> bool:
     return True
 
 
+class Attributes(msgspec.Struct, frozen=True):
+    """
+    The content type, headers, tags and user metadata of an entry.
+
+    :param content_type: the media type, or ``None`` to derive it from the extension.
+    :param headers: the headers and attributes to store, named as in :attr:`callfs.model.Inode.headers`.
+    :param omitted: the reason why some of the attributes cannot be stored. It is reported as an error.
+    :param is_complete: false if the source may have more attributes, which it did not show.
+    """
+
+    content_type: str | None = None
+    headers: dict[str, str] | None = None
+    omitted: Exception | None = None
+    is_complete: bool = True
+
+
 class SourceEntry(msgspec.Struct, frozen=True):
     """
     A file or directory of a source, as it was when it was listed.
@@ -38,6 +55,7 @@ class SourceEntry(msgspec.Struct, frozen=True):
     :param sha256: the digest of the content, if the listing has it.
     :param error: the reason why the entry cannot be imported. It is then reported and skipped.
     :param version: a value that changes with every write, if ``mtime`` does not.
+    :param attributes: ``None`` in a listing, and if the source has no attributes.
     """
 
     path: str
@@ -49,6 +67,7 @@ class SourceEntry(msgspec.Struct, frozen=True):
     sha256: bytes | None = None
     error: Exception | None = None
     version: str = ""
+    attributes: Attributes | None = None
 
 
 class Content(msgspec.Struct, frozen=True):
@@ -58,17 +77,11 @@ class Content(msgspec.Struct, frozen=True):
     :param entry: the file as it is now, which may differ from the listing.
     :param read: returns up to the given number of bytes. It is called until it returns none, and the copy is
         published only after that. It must raise an error instead if the content was incomplete, damaged or changed.
-    :param content_type: the media type, or ``None`` to derive it from the extension.
-    :param headers: the headers and attributes to store, named as in :attr:`callfs.model.Inode.headers`.
-    :param omitted: the reason why some of the file's attributes cannot be stored. It is reported as an error.
     :param fd: the descriptor of a file on this machine, which can be cloned.
     """
 
     entry: SourceEntry
     read: Callable[[int], bytes]
-    content_type: str | None = None
-    headers: dict[str, str] | None = None
-    omitted: Exception | None = None
     fd: int | None = None
 
 
@@ -83,6 +96,8 @@ class Source(ABC):
     :ivar may_be_destination: whether the source could be a mount of the node's own tree.
     :ivar has_foreign_owners: whether the owners are another server's users, whose names may be impossible here.
     :ivar may_be_download: whether an entry may be private only because it was downloaded from a private directory.
+    :ivar has_attributes: whether entries can have :class:`Attributes`.
+    :ivar has_implicit_directories: whether a directory is only a prefix of keys, unless it has a :meth:`marker`.
     """
 
     verb = "Imported"
@@ -90,6 +105,8 @@ class Source(ABC):
     may_be_destination = False
     has_foreign_owners = False
     may_be_download = False
+    has_attributes = False
+    has_implicit_directories = False
 
     @abstractmethod
     def locate(self, path: str) -> str:
@@ -111,9 +128,17 @@ class Source(ABC):
     def open(self, file: SourceEntry) -> AbstractContextManager[Content]:
         """Open a file."""
 
-    def with_exact_mtime(self, file: SourceEntry) -> SourceEntry:
-        """Return a file with the modification time that :meth:`open` reports, if listings have another one."""
+    def describe(self, file: SourceEntry) -> SourceEntry:
+        """Return a file with the modification time and the attributes that :meth:`open` reports."""
         return file
+
+    def marker(self, directory: SourceEntry) -> SourceEntry | None:
+        """Return the object that stands for a directory, if there is one. Call it once, after its listing."""
+        return None
+
+    def left_behind(self, excludes: Excludes) -> Iterator[str]:
+        """Yield notes on what the source has besides its entries. Call it after the import."""
+        return iter(())
 
     def check_readable(self, file: SourceEntry) -> None:  # noqa: B027 - optional
         """Raise the error that :meth:`open` would raise, if that is cheap to find out."""

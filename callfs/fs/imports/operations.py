@@ -36,6 +36,7 @@ class Existing(msgspec.Struct, frozen=True, array_like=True):
 
     :param etag: the entity tag of a file, or ``None`` for a directory.
     :param mark: :data:`MOVED`, a value of :func:`origin_mark`, or ``None`` if the file was not imported.
+    :param headers: the stored headers of a file's content. Only a node of an older version sends ``None``.
     """
 
     id: str
@@ -46,6 +47,13 @@ class Existing(msgspec.Struct, frozen=True, array_like=True):
     size: int = 0
     sha256: bytes = b""
     mark: str | None = None
+    content_type: str | None = None
+    headers: dict[str, str] | None = None
+
+    @property
+    def version(self) -> str:
+        """The version in the mark."""
+        return (self.mark or "").partition(":")[2]
 
     def is_copy_of(self, origin: bytes) -> bool:
         """Return whether the file is an unmodified copy of any version of a source file."""
@@ -57,10 +65,21 @@ class _Operation(msgspec.Struct, frozen=True, array_like=True, tag=True):
 
 
 class MakeDirectory(_Operation, frozen=True):
-    """Create a directory, unless it exists. It is skipped if the request fails to create an ancestor."""
+    """
+    Create a directory, unless it exists. It is skipped if the request fails to create an ancestor.
+
+    :param is_implicit: whether S3 clients should see it only as a prefix of other keys.
+    """
 
     owner: str
     mode: _Mode | None
+    is_implicit: bool = False
+
+
+class MarkDirectory(_Operation, frozen=True):
+    """Make a directory an S3 key, and add stored headers to it."""
+
+    headers: dict[str, str]
 
 
 class Update(_Operation, frozen=True):
@@ -68,12 +87,20 @@ class Update(_Operation, frozen=True):
     Change the attributes that are not ``None``.
 
     :param etag: the entity tag of the file, or ``None`` for a directory.
+    :param headers: the stored headers to set. An empty value removes one.
     """
 
     etag: str | None = None
     mode: _Mode | None = None
     mtime: int | None = None
     mark: str | None = None
+    content_type: str | None = None
+    headers: dict[str, str] | None = None
+
+    @property
+    def changes_attributes(self) -> bool:
+        """Whether it changes the content type, a header, a tag or user metadata."""
+        return bool(self.content_type or self.headers)
 
 
 class Store(_Operation, frozen=True):
@@ -109,7 +136,7 @@ class Verify(_Operation, frozen=True):
     sha256: bytes
 
 
-Operation = MakeDirectory | Update | Store | Verify
+Operation = MakeDirectory | MarkDirectory | Update | Store | Verify
 
 
 class Rejection(msgspec.Struct, frozen=True, array_like=True):

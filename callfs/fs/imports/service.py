@@ -21,6 +21,7 @@ from callfs.fs.imports.operations import (
     MOVED,
     Existing,
     MakeDirectory,
+    MarkDirectory,
     Operation,
     Store,
     Update,
@@ -33,6 +34,7 @@ from callfs.fs.uploads.publish import publish_staged
 from callfs.fs.users import Users
 from callfs.fs.write.pipeline import Write
 from callfs.fs.write.spec import ExpectedDigest, Source, WriteSpec
+from callfs.metadata.buckets.directories import DropDirectoryMarker, PutDirectoryMarker
 from callfs.metadata.commands import AttributeChanges
 from callfs.metadata.features import Feature, require
 from callfs.metadata.system_attributes import IMPORTED, of_content
@@ -126,18 +128,42 @@ class Imports:
         match operation:
             case Store():
                 return await self._store(operation, operation.data or b"", operation.sha256)
-            case MakeDirectory(path, owner, mode):
-                principal = Principal(owner, is_admin=True)
-                written = namespace.create_directory(self._context, principal, path, NO_PRECONDITIONS, mode=mode)
-                return (await written).inode
+            case MakeDirectory():
+                return await self._make_directory(operation)
+            case MarkDirectory():
+                return await self._mark_directory(operation)
             case Update():
                 return await self._update(operation)
             case Verify():
                 return await self._verify(operation)
 
+    async def _make_directory(self, operation: MakeDirectory) -> Inode:
+        context, path, principal = self._context, operation.path, Principal(operation.owner, is_admin=True)
+        written = await namespace.create_directory(context, principal, path, NO_PRECONDITIONS, mode=operation.mode)
+        if operation.is_implicit and paths.depth(path) > 1:
+            command = DropDirectoryMarker(
+                at=context.now(), principal=principal, path=path, preconditions=NO_PRECONDITIONS
+            )
+            await context.background.shield(context.metadata.apply(command))
+        return written.inode
+
+    async def _mark_directory(self, operation: MarkDirectory) -> Inode:
+        context, path = self._context, operation.path
+        directory, ids = await read.stat(context, _ADMINISTRATOR, path, True), context.new_ids(path)
+        command = PutDirectoryMarker(
+            at=context.now(),
+            principal=_ADMINISTRATOR,
+            path=path,
+            inode_id=ids[0],
+            parent_ids=ids[1:],
+            headers=of_content((directory.headers or {}) | operation.headers) or {},
+        )
+        return (await context.background.shield(context.metadata.apply(command))).inode
+
     async def _update(self, operation: Update) -> Inode:
         path, etag, mark = operation.path, operation.etag, operation.mark
-        changes = AttributeChanges(operation.mode, operation.mtime, headers={IMPORTED: mark} if mark else None)
+        headers = (of_content(operation.headers) or {}) | ({IMPORTED: mark} if mark else {})
+        changes = AttributeChanges(operation.mode, operation.mtime, operation.content_type, headers=headers or None)
         if etag is None and changes == AttributeChanges(mtime=operation.mtime):
             directory = await read.stat(self._context, _ADMINISTRATOR, path, True)
             if directory.mtime == operation.mtime:
@@ -207,6 +233,7 @@ class Imports:
 
 def _describe(inode: Inode) -> Existing:
     if inode.blob is None:
-        return Existing(inode.id, inode.mode, inode.owner, inode.mtime)
-    mark = (inode.headers or {}).get(IMPORTED)
-    return Existing(inode.id, inode.mode, inode.owner, inode.mtime, inode.etag, inode.size, inode.blob.sha256, mark)
+        return Existing(inode.id, inode.mode, inode.owner, inode.mtime, headers={})
+    headers = dict(of_content(inode.headers) or {})
+    file = (inode.etag, inode.size, inode.blob.sha256, headers.pop(IMPORTED, None), inode.content_type, headers)
+    return Existing(inode.id, inode.mode, inode.owner, inode.mtime, *file)

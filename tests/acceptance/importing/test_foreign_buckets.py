@@ -99,3 +99,31 @@ def test_an_overwrite_that_keeps_the_size_and_the_mtime(node, admin, top):
             server.objects["f"], server.etag_salt = content, salt
             importing(node, URL, top, **server.environment)
             assert (admin.read(f"{top}/f"), len(server.downloads)) == (content, downloads)
+
+
+def test_tags_that_the_server_does_not_count(node, admin, top):
+    with foreign_bucket({"a": b"1", "b": b"2"}) as server:
+        server.refusals, server.tags = {"policy": (501, "NotImplemented")}, {"b": {"k": "v"}}
+        assert importing(node, URL, top, **server.environment).stderr == ""
+    assert admin.stat(f"{top}/b").tags == {"k": "v"}
+
+
+def test_a_refused_check_is_reported_and_removes_nothing(node, admin, top):
+    with foreign_bucket({"f": b"1"}) as server:
+        server.refusals, server.tags = {"policy": (501, "NotImplemented")}, {"f": {"k": "v"}}
+        importing(node, URL, top, **server.environment)
+        server.refusals = dict.fromkeys(("policy", "versioning", "versions", "tagging"), (403, "AccessDenied"))
+        assert importing(node, URL, top, **server.environment).stderr == (
+            "callfs import: not imported, and could not be checked: the bucket's policy, versioning, tags, "
+            "the tags of objects, old versions (AccessDenied)\n"
+        )
+        assert admin.stat(f"{top}/f").tags == {"k": "v"}
+        server.headers["f"] = {"x-amz-tagging-count": "1"}
+        assert "imported without its tags" in importing(node, URL, top, status=1, **server.environment).stderr
+        assert admin.stat(f"{top}/f").tags == {"k": "v"}
+
+
+def test_metadata_that_the_server_withholds(node, top):
+    with foreign_bucket({"f": b"1"}, {"f": {"x-amz-missing-meta": "1"}}) as server:
+        for options, text in ((("--dry-run",), "would be imported without"), ((), ": imported without")):
+            assert text in importing(node, *options, URL, top, status=1, **server.environment).stderr

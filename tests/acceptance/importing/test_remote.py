@@ -114,6 +114,10 @@ def test_a_current_server(node, admin, start_daemon, top):
     alice.stored("/d/+,=:@&$;/+,=:@&$;", b"2")
     assert "2 unchanged" in importing(node, *trusting, f"{old.origin}/d", top, **key).stdout
     assert admin.read(f"{top}/+,=:@&$;/+,=:@&$;") == b"2"
+    assert alice.put("/d/tagged", b"1", headers={"Content-Type": "x/z", "X-CallFS-Tags": "k=w"}).status == 200
+    assert "1 updated; 2 unchanged" in importing(node, *trusting, f"{old.origin}/d", top, **key).stdout
+    entry = admin.stat(f"{top}/tagged")
+    assert (entry.content_type, entry.tags, entry.metadata) == ("x/z", {"k": "w"}, {})
 
 
 def test_a_private_directory_that_merges_into_a_share_is_reported(node, admin, start_daemon, top):
