@@ -17,6 +17,7 @@ from callfs.web.messages import Policy
 ANY_ORIGIN = "*"
 
 _PREFLIGHT_MAX_AGE_SECONDS = 7200
+_FILE_POLICIES = (Policy.STORED, Policy.PASSIVE)
 _HEADER_NAME = re.compile(r"[a-z0-9_.-]+")
 
 
@@ -69,7 +70,7 @@ class CorsPolicy:
             return self._vary_header
         exposed = {"Access-Control-Expose-Headers": ", ".join(vocabulary.response_headers)}
         # Let the page embed the file, which its own embedder policy would otherwise block.
-        embeddable = {"Cross-Origin-Resource-Policy": "cross-origin"} if policy is Policy.STORED else {}
+        embeddable = {"Cross-Origin-Resource-Policy": "cross-origin"} if policy in _FILE_POLICIES else {}
         return {"Access-Control-Allow-Origin": allowed, **exposed, **embeddable, **self._vary_header}
 
     def preflight_headers(self, headers: Mapping[str, str], vocabulary: Vocabulary) -> Mapping[str, str]:

@@ -133,7 +133,11 @@ def may_read_by_cookie(head: RequestHead) -> bool:
         # An upgrade is a GET, but the protocol that follows can write.
         and "upgrade" not in head.headers
         and head.headers.get("sec-fetch-site") in _ALLOWED_FETCH_SITES
-        and "cors" not in tokens(head.headers.get("sec-fetch-mode"))
+        # A script's request has this mode, but so has that of the player for a file that is opened directly.
+        and (
+            "cors" not in tokens(head.headers.get("sec-fetch-mode"))
+            or head.headers.get("sec-fetch-dest") in ("audio", "video")
+        )
     )
 
 

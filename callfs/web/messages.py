@@ -116,6 +116,12 @@ class Policy(enum.Enum):
     STORED = enum.auto()
     """User-uploaded content, which is sandboxed in a unique origin with scripts disabled."""
 
+    PASSIVE = enum.auto()
+    """Stored content of a type that cannot run scripts. It is displayed or played, but never in a frame."""
+
+    EMBEDDABLE = enum.auto()
+    """Passive content whose URL works without the browser's credentials, so that any page may embed it."""
+
     PAGE = enum.auto()
     """The web UI."""
 

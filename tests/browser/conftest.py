@@ -18,6 +18,7 @@ from tests.acceptance.conftest import (  # noqa: F401
     start_daemon,
     worker_share,
 )
+from tests.browser.samples import RECORD
 from tests.support.browser import chromium, sign_in, window
 
 
@@ -31,6 +32,12 @@ def transport():
 def browser(needs_browser):
     with chromium() as running:
         yield running
+
+
+@pytest.fixture(scope="module")
+def video(browser):
+    with window(browser) as page:
+        return bytes(page.evaluate(RECORD))
 
 
 @pytest.fixture

@@ -1,7 +1,5 @@
 """The pages of shared directories and files: the gallery, the viewer and the players."""
 
-import io
-import wave
 from pathlib import Path
 from zipfile import ZipFile
 
@@ -10,38 +8,12 @@ from playwright.sync_api import expect
 
 from tests.acceptance.test_link_previews import share, uses
 from tests.acceptance.test_permission_levels import call
+from tests.browser.samples import silence
 from tests.support.accessibility import assert_accessible
 from tests.support.browser import DESKTOP, PHONE, button, wait_for, window
 from tests.support.images import photo, plain
 
 HOSTILE = "2 <img src=x onerror=alert(1)> \"'#?%&.jpg"
-RECORD = """async () => {
-  const canvas = Object.assign(document.createElement("canvas"), { width: 320, height: 180 });
-  const recorder = new MediaRecorder(canvas.captureStream(), { mimeType: "video/webm;codecs=vp8" });
-  const context = canvas.getContext("2d");
-  recorder.start();
-  for (let frame = 0; frame < 40; frame++) {
-    context.fillStyle = `hsl(${frame * 9} 60% 50%)`;
-    context.fillRect(0, 0, 320, 180);
-    await new Promise((resolve) => setTimeout(resolve, 30));
-  }
-  const { data } = await new Promise((resolve) => { recorder.ondataavailable = resolve; recorder.stop(); });
-  return [...new Uint8Array(await data.arrayBuffer())];
-}"""
-
-
-@pytest.fixture(scope="module")
-def video(browser):
-    with window(browser) as page:
-        return bytes(page.evaluate(RECORD))
-
-
-def silence(seconds):
-    output = io.BytesIO()
-    with wave.open(output, "wb") as sound:
-        sound.setparams((2, 2, 44_100, 0, "NONE", ""))
-        sound.writeframes(bytes(4 * 44_100 * seconds))
-    return output.getvalue()
 
 
 @pytest.fixture

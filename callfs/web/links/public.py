@@ -18,7 +18,7 @@ from callfs.permissions import may_read_entry
 from callfs.web.links.browse import PARAMETERS, listing_response, read_page
 from callfs.web.links.gate import html_response, wants_page
 from callfs.web.links.guard import LinkLimits
-from callfs.web.messages import Request, Response
+from callfs.web.messages import Policy, Request, Response
 from callfs.web.parameters import parse_boolean
 from callfs.web.rest.files import directory_archive, download
 from callfs.web.rest.files.thumbnail import is_thumbnail_request, thumbnail_response
@@ -98,7 +98,8 @@ class PublicResource:
             opened = await self._filesystem.session(VISITOR).open(request.path)
             response = download.get_response(request, opened, "", as_attachment=as_attachment)
         headers = {name: value for name, value in response.headers.items() if not name.startswith("X-CallFS-")}
-        return replace(response, headers=headers)
+        policy = Policy.EMBEDDABLE if response.policy is Policy.PASSIVE else response.policy
+        return replace(response, headers=headers, policy=policy)
 
     async def _list(self, request: Request, chain: Sequence[Inode]) -> Response:
         async def readable_entries(after: str, limit: int) -> list[Inode]:

@@ -23,6 +23,7 @@ from callfs.web.s3.request import S3Request
 from callfs.web.s3.xml import Xml, element, xml_response
 from callfs.web.semantics import conditional, ranges
 from callfs.web.semantics.dates import http_date
+from callfs.web.semantics.passive_types import is_passive
 
 OPERATIONS = Operations()
 
@@ -76,10 +77,12 @@ async def get_object(request: S3Request) -> Response:
         reader.close()
         raise
     if part.length and not isinstance(reader, ContentReader):
-        return Response(status=status, headers=headers, body=BlobBody(reader, (part,)), policy=Policy.STORED)
+        return Response(
+            status=status, headers=headers, body=BlobBody(reader, (part,)), policy=_policy(request, inode)
+        )
     data = reader.content[part.start : part.end] if isinstance(reader, ContentReader) else b""
     reader.close()
-    return Response(status=status, headers=headers, body=data, policy=Policy.STORED)
+    return Response(status=status, headers=headers, body=data, policy=_policy(request, inode))
 
 
 @OPERATIONS.add("HeadObject", "HEAD", OBJECT, parameters=_READ_PARAMETERS, anonymous=True)
@@ -88,7 +91,16 @@ async def head_object(request: S3Request) -> Response:
     inode = await find_object(request)
     status, headers, part = _describe(request, inode, await lifecycle.expiration_headers(request, inode))
     length = None if status == 304 else part.length
-    return Response(status=status, headers=headers, content_length=length, policy=Policy.STORED)
+    return Response(status=status, headers=headers, content_length=length, policy=_policy(request, inode))
+
+
+def _policy(request: S3Request, inode: Inode) -> Policy:
+    """Return the policy of an object. The type in a URL can add the sandbox, but never lifts it."""
+    if is_passive(inode.content_type) and is_passive(
+        request.query.get("response-content-type", inode.content_type)
+    ):
+        return Policy.EMBEDDABLE
+    return Policy.STORED
 
 
 def _whole_headers(inode: Inode, with_checksum: bool) -> dict[str, str]:

@@ -7,6 +7,7 @@ HTTP semantics (RFC 9110) and related formats, implemented as pure functions.
 ``digests.py``             ``Content-Digest``, ``Repr-Digest`` and ``Content-MD5``
 ``dates.py``               RFC 3339 and HTTP dates
 ``representation.py``      The headers and listing entry of a file or directory
+``passive_types.py``       The media types that need no sandbox
 ``user_headers.py``        The headers for tags and user metadata
 ``tus.py``                 The headers of the tus resumable upload protocol
 ``zip_stream.py``          A streaming ZIP archive writer

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from msgspec.structs import replace
+
 from callfs import paths
 from callfs.backends.interfaces import ContentReader, IBlobReader
 from callfs.fs.types import OpenFile
@@ -12,6 +14,7 @@ from callfs.web import write_options
 from callfs.web.messages import BlobBody, Policy, Request, Response
 from callfs.web.query import Parameter
 from callfs.web.semantics import conditional, ranges, representation, user_headers
+from callfs.web.semantics.passive_types import is_passive
 
 RANGE_HEADERS = (
     Parameter("Range", "bytes=first-last. Multiple ranges are returned as multipart/byteranges."),
@@ -36,7 +39,7 @@ def head_response(request: Request, inode: Inode, instance_id: str, *, as_attach
     if _is_not_modified(request, inode):
         return _not_modified(inode, _updated_headers(request, inode))
     headers = _headers(request, inode, instance_id, as_attachment)
-    return Response(headers=headers, content_length=inode.size, policy=Policy.STORED)
+    return Response(headers=headers, content_length=inode.size, policy=_policy(inode))
 
 
 def not_modified_response(request: Request, inode: Inode, *, derived: bool = False) -> Response | None:
@@ -48,7 +51,9 @@ def not_modified_response(request: Request, inode: Inode, *, derived: bool = Fal
     """
     if not _is_not_modified(request, inode):
         return None
-    return _not_modified(inode, derived_cache_headers(request) if derived else _updated_headers(request, inode))
+    if derived:
+        return replace(_not_modified(inode, derived_cache_headers(request)), policy=Policy.STORED)
+    return _not_modified(inode, _updated_headers(request, inode))
 
 
 def get_response(request: Request, opened: OpenFile, instance_id: str, *, as_attachment: bool = False) -> Response:
@@ -83,9 +88,10 @@ def _build_get_response(request: Request, opened: OpenFile, instance_id: str, as
     if range_header and conditional.range_applies(request.headers, inode.etag, conditional.identifying_date(inode)):
         parts = ranges.select(range_header, inode.size)
         if parts is not None:
-            return partial_response(opened.reader, headers, parts, inode.size, f"callfs-{request.request_id}")
+            response = partial_response(opened.reader, headers, parts, inode.size, f"callfs-{request.request_id}")
+            return replace(response, policy=_policy(inode)) if len(parts) == 1 else response
     body = opened.reader.content if isinstance(opened.reader, ContentReader) else full_body(opened)
-    return Response(headers=headers, body=body, policy=Policy.STORED)
+    return Response(headers=headers, body=body, policy=_policy(inode))
 
 
 def partial_response(
@@ -130,7 +136,11 @@ def _updated_headers(request: Request, inode: Inode) -> dict[str, str]:
 def _not_modified(inode: Inode, headers: dict[str, str]) -> Response:
     # A cache replaces its stored headers with these (RFC 9111, section 3.2), so the sandbox policy must be
     # repeated.
-    return Response(status=304, headers=representation.validators(inode) | headers, policy=Policy.STORED)
+    return Response(status=304, headers=representation.validators(inode) | headers, policy=_policy(inode))
+
+
+def _policy(inode: Inode) -> Policy:
+    return Policy.PASSIVE if is_passive(inode.content_type) else Policy.STORED
 
 
 def _headers(request: Request, inode: Inode, instance_id: str, as_attachment: bool) -> Mapping[str, str]:

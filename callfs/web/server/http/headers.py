@@ -22,11 +22,24 @@ _SECURITY: tuple[Field, ...] = (
     ("Cross-Origin-Opener-Policy", "same-origin"),
     ("Cross-Origin-Embedder-Policy", "require-corp"),
 )
+# Browsers show no PDF and play no media in a sandbox. Their own viewers load the file again, from the same URL.
+_PASSIVE = (
+    "default-src 'none'; style-src 'unsafe-inline'; img-src 'self'; media-src 'self'; object-src 'self'; "
+    "base-uri 'none'; form-action 'none'"
+)
+_EMBEDDABLE: tuple[Field, ...] = (
+    *(field for field in _SECURITY if field[0] != "X-Frame-Options"),
+    ("Cross-Origin-Resource-Policy", "cross-origin"),
+    # The copy that an element has cached lacks the CORS headers that a script's request needs.
+    ("Vary", "Origin"),
+)
 _POLICIES = {
     Policy.OWN: "default-src 'none'; frame-ancestors 'none'; base-uri 'none'; form-action 'none'",
     # Stored content may use inline styles and media, but runs in a unique origin with scripts disabled.
     Policy.STORED: "sandbox; default-src 'none'; style-src 'unsafe-inline'; img-src data:; media-src data:; "
     "font-src data:; frame-ancestors 'none'",
+    Policy.PASSIVE: f"{_PASSIVE}; frame-ancestors 'none'",
+    Policy.EMBEDDABLE: _PASSIVE,
     Policy.LINK: "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; media-src 'self'; "
     "connect-src 'self'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'",
     Policy.PAGE: "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' blob:; media-src 'self'; "
@@ -49,7 +62,7 @@ def static_fields(policy: Policy, transport_security: str, alternative: str = ""
     """
     return (
         ("Server", "CallFS"),
-        *_SECURITY,
+        *(_EMBEDDABLE if policy is Policy.EMBEDDABLE else _SECURITY),
         ("Content-Security-Policy", _POLICIES[policy]),
         *((("Strict-Transport-Security", transport_security),) if transport_security else ()),
         *((("Alt-Svc", alternative),) if alternative else ()),
