@@ -5,6 +5,7 @@ Each subpackage describes its contents in its own ``__init__``. The top-level mo
 
 - ``model``: value types shared by all modules
 - ``paths``: path validation and canonicalization
+- ``bucket_names``: the rules for the names of new buckets
 - ``permissions``, ``grants``: access control rules, and the grants that directories store
 - ``errors``: client-facing and operator-facing errors, and their codes
 - ``ids``: random identifiers

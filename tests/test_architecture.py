@@ -24,6 +24,7 @@ VALUES = (
     "callfs.model",
     "callfs.errors",
     "callfs.paths",
+    "callfs.bucket_names",
     "callfs.permissions",
     "callfs.grants",
     "callfs.ids",

@@ -12,8 +12,9 @@ from pathlib import Path
 
 import click
 
-from callfs.cli.options import config_option, config_path, load_configuration
+from callfs.cli.options import config_option, config_path, exit_if_invalid, load_configuration
 from callfs.config.display import render_config
+from callfs.config.loader import check_short_names
 from callfs.config.rules import worker_count
 from callfs.config.scalars import text_from_bytes
 from callfs.config.schema import AUTO
@@ -93,6 +94,8 @@ def init(directory: Path | None, data: Path | None) -> None:
     only by its owner. An existing file is never overwritten. The administrator's API key is printed.
     """
     target = target_file(config_path(), directory)
+    with exit_if_invalid():
+        check_short_names(os.environ, Path.cwd())
     key = new_key()
     content = initial_configuration(Path("data") if data is None else data.absolute(), new_key, key)
     try:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -52,16 +53,24 @@ def load_configuration(path: Path | None, *, warn: bool = True) -> Any:
     :return: a :class:`callfs.config.loader.LoadedConfig`.
     """
     from callfs.config.loader import load
+
+    with exit_if_invalid():
+        loaded = load(path, os.environ, Path.cwd())
+    for warning in loaded.warnings if warn else ():
+        click.echo(f"Warning: {warning}", err=True)
+    return loaded
+
+
+@contextmanager
+def exit_if_invalid() -> Iterator[None]:
+    """List the problems of a configuration error in the block, and exit with status 2."""
     from callfs.config.sources import ConfigurationError
 
     try:
-        loaded = load(path, os.environ, Path.cwd())
+        yield
     except ConfigurationError as error:
         count = len(error.problems)
         click.echo(f"The configuration has {count} problem{'s' if count > 1 else ''}:", err=True)
         for problem in error.problems:
             click.echo(f"  {problem}", err=True)
         sys.exit(USAGE_STATUS)
-    for warning in loaded.warnings if warn else ():
-        click.echo(f"Warning: {warning}", err=True)
-    return loaded

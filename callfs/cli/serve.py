@@ -21,14 +21,18 @@ from callfs.cli.files.failures import FAILURE_STATUS, report_failures
 from callfs.cli.importing.directory import DirectorySource
 from callfs.cli.importing.overlap import check_directory
 from callfs.cli.importing.source import is_local
-from callfs.cli.options import USAGE_STATUS, config_path, load_configuration
+from callfs.cli.options import USAGE_STATUS, config_path, exit_if_invalid, load_configuration
 from callfs.cli.server import run_server
 from callfs.client.daemon import DaemonClient, DaemonFailure
 from callfs.config.addresses import addresses_conflict, default_base_url, parse_host_port
-from callfs.config.schema import Config
+from callfs.config.files import read_value
+from callfs.config.loader import check_short_names
+from callfs.config.schema import BUCKET, Config
+from callfs.config.sources import Origin
 
 _STARTUP_TIMEOUT_SECONDS = 30
 _S3_ADDRESS = "127.0.0.1:9000"
+_ROOT_PASSWORD = "$CALLFS_ROOT_PASSWORD"  # noqa: S105 - the name of the variable
 
 
 @click.command()
@@ -36,15 +40,28 @@ _S3_ADDRESS = "127.0.0.1:9000"
 @click.option(
     "--import", "source", metavar="SOURCE", help="Copy a directory, s3:// prefix or server into the node."
 )
+@click.option(
+    "--bucket",
+    "buckets",
+    metavar="NAME[:public]",
+    multiple=True,
+    help="Create a bucket unless it exists. With :public, anyone can download from a new bucket, but not list it. "
+    "Repeatable; overrides CALLFS_BUCKETS and s3.buckets.",
+)
 @click.argument("folder", metavar="DIR", type=click.Path(file_okay=False, path_type=Path))
-def serve(folder: Path, listen: str | None, source: str | None) -> None:
+def serve(folder: Path, listen: str | None, source: str | None, buckets: tuple[str, ...]) -> None:
     """
     Start a server that keeps its configuration and data in DIR.
 
     DIR must be new, empty, or created by an earlier `callfs serve` or `callfs config init`. CallFS stores files in
     its own layout. To try it with existing files, add --import SOURCE, which copies them to / as `callfs import`
     does and leaves the originals untouched. Once the node is ready, a working curl command and the settings for S3
-    clients are printed. Unless s3.listen_addr is set, the S3 API listens on 127.0.0.1:9000.
+    clients are printed. Unless s3.listen_addr is set, the S3 API listens on 127.0.0.1:9000. Unless
+    s3.default_cors_origins is set, pages on any origin can use presigned URLs and read public objects.
+
+    To choose an administrator's credentials, set CALLFS_ROOT_USER and CALLFS_ROOT_PASSWORD (at least 16
+    characters), or name a file in CALLFS_ROOT_PASSWORD_FILE. They are the S3 access key ID and secret key, and the
+    password is also the user's API key. It is never printed or stored, so it works only as long as it is set.
 
     Exit status: the same as for callfs server, or that of the import if it failed or did not finish.
     """
@@ -59,12 +76,10 @@ def serve(folder: Path, listen: str | None, source: str | None) -> None:
         os.environ["CALLFS_SERVER__LISTEN_ADDR"] = listen
     if sys.stdout.isatty():
         os.environ.setdefault("CALLFS_LOG__FORMAT", "console")
+    if buckets:
+        _set_buckets(buckets)
     try:
-        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        if not path.exists():
-            _check_empty(folder)
-            write_new(path, initial_configuration(Path("data"), new_key))
-            (folder / "data").mkdir(mode=0o700, exist_ok=True)
+        _create_configuration(path)
     except OSError as error:
         click.echo(f"callfs serve: {error.filename or path}: {error.strerror}", err=True)
         sys.exit(1)
@@ -88,13 +103,17 @@ def serve(folder: Path, listen: str | None, source: str | None) -> None:
         os.environ["CALLFS_METRICS__LISTEN_ADDR"] = ""
     s3_address = _choose_s3_address(config, "s3.listen_addr" in loaded.sources)
     os.environ["CALLFS_S3__LISTEN_ADDR"] = s3_address
+    if s3_address and "s3.default_cors_origins" not in loaded.sources:
+        os.environ["CALLFS_S3__DEFAULT_CORS_ORIGINS"] = "*"
     import_status = 0 if source is None else FAILURE_STATUS
 
     def on_started() -> None:
         nonlocal import_status
-        user, keys = next(iter(config.auth.keys_by_user().items()))
-        if _wait_until_ready(config, keys[0].reveal()):
-            _announce(config, s3_address, user, keys[0].reveal())
+        keys = config.auth.keys_by_user()
+        user = config.auth.root_user or next(iter(keys))
+        key = keys[user][0].reveal()
+        if _wait_until_ready(config, key):
+            _announce(config, s3_address, user, None if config.auth.root_user else key)
         if source is not None:  # the node may be ready even if its external URL is unreachable from here
             import_status = _import(source, path, user)
 
@@ -102,6 +121,31 @@ def serve(folder: Path, listen: str | None, source: str | None) -> None:
     if import_status and not status:
         click.echo("callfs serve: the import was interrupted or reported errors; see its messages above", err=True)
     sys.exit(status or import_status)
+
+
+def _set_buckets(buckets: tuple[str, ...]) -> None:
+    """Make the values of ``--bucket`` override every other source of ``s3.buckets``."""
+    with exit_if_invalid():
+        for bucket in buckets:
+            BUCKET.check("--bucket", bucket, Origin("command line", Path.cwd(), read_value))
+    for name in [name for name in os.environ if name.startswith(("CALLFS_BUCKETS", "CALLFS_S3__BUCKETS"))]:
+        del os.environ[name]
+    os.environ["CALLFS_BUCKETS"] = ",".join(buckets)
+
+
+def _create_configuration(path: Path) -> None:
+    """Create the directory and its configuration, unless they exist."""
+    folder = path.parent
+    if path.exists():
+        if path.stat().st_size or set(os.listdir(folder)) - {path.name, "lost+found"}:
+            return
+        path.unlink()  # the first start was killed before it had written the file
+    with exit_if_invalid():
+        check_short_names(os.environ, Path.cwd())
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    _check_empty(folder)
+    write_new(path, initial_configuration(Path("data"), new_key))
+    (folder / "data").mkdir(mode=0o700, exist_ok=True)
 
 
 def _check_source(source: str, folder: Path) -> None:
@@ -127,6 +171,14 @@ def _choose_s3_address(config: Config, is_configured: bool) -> str:
     address = (config.s3.listen_addr or "") if is_configured else _S3_ADDRESS
     others = (config.server.listen_addr, config.metrics.listen_addr or "")
     if address and (_is_in_use(address) or any(addresses_conflict(address, other) for other in others)):
+        if config.s3.buckets or config.auth.root_user:
+            # An application depends on the S3 API, and would otherwise talk to the other program.
+            click.echo(
+                f"callfs serve: {address} is already in use; stop the other process or choose another address for "
+                "the S3 API, for example with CALLFS_S3__LISTEN_ADDR=127.0.0.1:9002",
+                err=True,
+            )
+            sys.exit(1)
         click.echo(
             f"{address} is already in use; starting without the S3 API. To enable it, set s3.listen_addr to "
             "another address.",
@@ -178,21 +230,27 @@ def _wait_until_ready(config: Config, key: str) -> bool:
     return False
 
 
-def _announce(config: Config, s3_address: str, user: str, key: str) -> None:
-    url = f"{config.external_url}/v1/directories/"
-    click.echo(f"\nCallFS is running. Try:\n\n    curl -H 'Authorization: Bearer {key}' {url}\n", err=True)
+def _announce(config: Config, s3_address: str, user: str, key: str | None) -> None:
+    """Print how to use the node. ``key`` is ``None`` for the root password, which the output must not contain."""
+    header = f"'Authorization: Bearer {key}'" if key else f'"Authorization: Bearer {_ROOT_PASSWORD}"'
+    click.echo(
+        f"\nCallFS is running. Try:\n\n    curl -H {header} {config.external_url}/v1/directories/\n", err=True
+    )
     if config.server.page:
-        click.echo(f"Web UI: {config.external_url}/ (sign in with the key {key})\n", err=True)
+        credentials = f"with the key {key}" if key else f"as {user} with the root password"
+        click.echo(f"Web UI: {config.external_url}/ (sign in {credentials})\n", err=True)
     if s3_address:
-        click.echo(_s3_settings(config, s3_address, user, key), err=True)
+        click.echo(
+            _s3_settings(config, s3_address, user, shlex.quote(key) if key else f'"{_ROOT_PASSWORD}"'), err=True
+        )
 
 
-def _s3_settings(config: Config, address: str, user: str, key: str) -> str:
+def _s3_settings(config: Config, address: str, user: str, quoted_key: str) -> str:
     """Return the shell commands that configure the AWS CLI and the AWS SDKs for this node."""
     endpoint = shlex.quote(default_base_url(address, "https" if config.tls else "http"))
     return (
         "S3 API:\n\n"
         f"    export AWS_ENDPOINT_URL={endpoint} AWS_DEFAULT_REGION={config.s3.region}\n"
-        f"    export AWS_ACCESS_KEY_ID={user} AWS_SECRET_ACCESS_KEY={shlex.quote(key)}\n"
-        f"    aws --endpoint-url {endpoint} s3 mb s3://my-bucket\n"
+        f"    export AWS_ACCESS_KEY_ID={user} AWS_SECRET_ACCESS_KEY={quoted_key}\n"
+        f"    aws --endpoint-url {endpoint} s3 {'ls' if config.s3.buckets else 'mb s3://my-bucket'}\n"
     )

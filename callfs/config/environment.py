@@ -15,6 +15,21 @@ PREFIX = "CALLFS_"
 IGNORED_PREFIXES = ("CALLFS_TEST_", "CALLFS_CLIENT_", "CALLFS_IMPORT_", "CALLFS_JOIN_")
 FILE_SUFFIX = "__FILE"
 
+SHORT_NAMES = {
+    "CALLFS_ROOT_USER": "auth.root_user",
+    "CALLFS_ROOT_PASSWORD": "auth.root_password",
+    "CALLFS_BUCKETS": "s3.buckets",
+}
+"""Second names of variables, modeled on MinIO's. They also take the suffix ``_FILE``, as container images do."""
+
+_MINIO_NAMES = {
+    "MINIO_ROOT_USER": "CALLFS_ROOT_USER",
+    "MINIO_ROOT_PASSWORD": "CALLFS_ROOT_PASSWORD",
+    "MINIO_ROOT_USER_FILE": "CALLFS_ROOT_USER_FILE",
+    "MINIO_ROOT_PASSWORD_FILE": "CALLFS_ROOT_PASSWORD_FILE",
+    "MINIO_DEFAULT_BUCKETS": "CALLFS_BUCKETS",
+}
+
 
 @dataclass(frozen=True)
 class EnvironmentValues:
@@ -44,8 +59,8 @@ def read_environment(environ: Mapping[str, str], base: Path, read_text: Callable
     values: dict[str, RawValue] = {}
     entries: dict[str, dict[str, RawValue]] = {}
     warnings = []
-    for variable in sorted(_callfs_variables(environ), key=lambda name: (name.endswith(FILE_SUFFIX), name)):
-        stem = variable.removesuffix(FILE_SUFFIX)
+    for variable in sorted(_callfs_variables(environ), key=lambda name: (name != _stem(name), name)):
+        stem = _stem(variable)
         target = _target(stem)
         if target is None:
             warnings.append(unknown_variable(variable, stem, _BY_VARIABLE))
@@ -58,7 +73,18 @@ def read_environment(environ: Mapping[str, str], base: Path, read_text: Callable
             values[key] = raw
         else:
             entries.setdefault(key, {})[name] = raw
+    warnings += [
+        f"the environment variable {variable} has no effect; set {own} instead"
+        for variable, own in _MINIO_NAMES.items()
+        if environ.get(variable) and SHORT_NAMES[_stem(own)] not in values
+    ]
     return EnvironmentValues(values, entries, tuple(warnings))
+
+
+def _stem(variable: str) -> str:
+    """Return the name of a variable without the suffix that makes it a path."""
+    short = variable.removesuffix("_FILE")
+    return short if short in SHORT_NAMES else variable.removesuffix(FILE_SUFFIX)
 
 
 def _callfs_variables(environ: Mapping[str, str]) -> Iterator[str]:
@@ -70,7 +96,7 @@ def variable_name(key: str) -> str:
     return PREFIX + key.upper().replace(".", "__")
 
 
-_BY_VARIABLE = {variable_name(key): key for key in VALUE_TYPES}
+_BY_VARIABLE = {variable_name(key): key for key in VALUE_TYPES} | SHORT_NAMES
 
 
 def _target(stem: str) -> tuple[str, str | None] | None:

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from callfs.config.environment import read_environment
+from callfs.config.environment import SHORT_NAMES, read_environment
 from callfs.config.files import DEFAULT_FILE_NAMES, SYSTEM_FILE, find_file, read_file, read_text, read_value
 from callfs.config.merge import assemble, flatten_tree, with_implied
 from callfs.config.rules import rule_problems, rule_warnings, unsupported_options
@@ -64,6 +64,21 @@ def load(
         raise ConfigurationError(dict.fromkeys(problems))
     config, sources = with_implied(config, sources)
     return LoadedConfig(config, sources, (*environment.warnings, *rule_warnings(config)), path)
+
+
+def check_short_names(environ: Mapping[str, str], cwd: Path) -> None:
+    """
+    Validate the root user and the buckets in the environment, before a configuration file is created.
+
+    :raises callfs.config.sources.ConfigurationError: they are invalid.
+    """
+    config, sources, problems = assemble({}, read_environment(environ, cwd, read_value), cwd)
+    rejected = {problem.key for problem in problems}
+    problems += [
+        _with_source(each, sources) for each in rule_problems(config) if not _is_consequence(each.key, rejected)
+    ]
+    if found := [each for each in problems if each.key.startswith(tuple(SHORT_NAMES.values()))]:
+        raise ConfigurationError(found)
 
 
 def _no_file_problem(cwd: Path, system_file: Path) -> Problem:

@@ -9,13 +9,12 @@ from itertools import combinations
 from operator import attrgetter
 
 from callfs.config.addresses import addresses_conflict, is_secure_url
-from callfs.config.schema import AUTO, Config
-from callfs.config.secret import Secret
+from callfs.config.schema import AUTO, PUBLIC_SUFFIX, Config
+from callfs.config.secret import MIN_SECRET_LENGTH, Secret
 from callfs.config.sources import Problem
 from callfs.model import INTERNAL_USER, MAX_INLINE_BYTES, MAX_LINK_SECONDS, MAX_SHARDS, ROOT_USER
 
 _LISTEN_KEYS = ("server.listen_addr", "metrics.listen_addr", "s3.listen_addr")
-MIN_SECRET_LENGTH = 16
 EXAMPLE_API_KEYS = frozenset(("default-api-key",))
 EXAMPLE_INTERNAL_SECRETS = frozenset(("change-me-internal-secret",))
 EXAMPLE_LINK_SECRETS = frozenset(("change-me-link-secret",))
@@ -56,10 +55,10 @@ _USED_WHEN: Mapping[str, tuple[str, Callable[[Config], bool]]] = {
 }
 """The condition under which each key or key prefix has an effect. The first match applies."""
 
-_EXEMPT_FROM_UNUSED_WARNING = ("raft.data_dir",)
+_EXEMPT_FROM_UNUSED_WARNING = ("raft.data_dir", "s3.buckets")
 """
-Keys that are exempt from the unused-option warning. This one is only a location, and its default is relative to a
-directory that is not known here.
+Keys that are exempt from the unused-option warning. The first is only a location, and its default is relative to a
+directory that is not known here. The buckets are directories, which all front ends serve.
 """
 
 
@@ -137,13 +136,35 @@ def _users(config: Config) -> Iterator[Problem]:
             yield Problem(f"auth.admins[{i}]", f"{user} already has all permissions: remove it")
 
 
+def _root_user(config: Config) -> Iterator[Problem]:
+    user, password = config.auth.root_user, config.auth.root_password
+    if user is None and password is not None:
+        yield Problem("auth.root_user", "missing: set CALLFS_ROOT_USER together with CALLFS_ROOT_PASSWORD")
+    if user is not None and password is None:
+        yield Problem(
+            "auth.root_password",
+            f"missing: set CALLFS_ROOT_PASSWORD to a secret of at least {MIN_SECRET_LENGTH} characters, together "
+            "with CALLFS_ROOT_USER",
+        )
+    if user is not None and (user in RESERVED_USERS or _LEGACY_USER.fullmatch(user)):
+        yield Problem("auth.root_user", f"the user id {user} is reserved: choose another, such as admin")
+
+
+def _buckets(config: Config) -> Iterator[Problem]:
+    for name in dict.fromkeys(config.s3.buckets):
+        if name + PUBLIC_SUFFIX in config.s3.buckets:
+            yield Problem("s3.buckets", f"{name} is listed both with and without {PUBLIC_SUFFIX}: remove one")
+
+
 def _named_keys(config: Config) -> Iterator[tuple[str, Secret]]:
     """Yield every API key with the full key of the option that contains it."""
     for user, keys in config.auth.api_key_users.items():
-        for i, key in enumerate(keys):
+        for i, key in enumerate(() if user == config.auth.root_user else keys):
             yield f"auth.api_key_users.{user}" + (f"[{i}]" if len(keys) > 1 else ""), key
     for i, key in enumerate(config.auth.api_keys):
         yield f"auth.api_keys[{i}]", key
+    if config.auth.root_password is not None:
+        yield "auth.root_password", config.auth.root_password
 
 
 def _api_keys(config: Config) -> Iterator[Problem]:
@@ -153,7 +174,7 @@ def _api_keys(config: Config) -> Iterator[Problem]:
         if key in first:
             yield Problem(name, f"the same key as {first[key]}: every key must be unique")
         first.setdefault(key, name)
-    if not first:
+    if not first and config.auth.root_user is None:
         yield Problem(
             "auth.api_key_users", "no API key: nobody could authenticate; add at least one entry, user id: key"
         )
@@ -181,7 +202,11 @@ def _secrets(config: Config) -> Iterator[Problem]:
 
 def _strength(name: str, secret: Secret, examples: frozenset[str]) -> Iterator[Problem]:
     if any(hmac.compare_digest(secret.reveal().encode(), known.encode()) for known in examples):
-        yield Problem(name, "a publicly known example value from the documentation: choose your own secret")
+        yield Problem(
+            name,
+            "a publicly known example value from the documentation: choose your own secret "
+            f"of at least {MIN_SECRET_LENGTH} characters",
+        )
     elif len(secret) < MIN_SECRET_LENGTH:
         yield Problem(name, f"too short: at least {MIN_SECRET_LENGTH} characters are needed")
 
@@ -341,6 +366,8 @@ def _erasure(config: Config) -> Iterator[Problem]:
 
 _RULES: tuple[Callable[[Config], Iterator[Problem]], ...] = (
     _users,
+    _root_user,
+    _buckets,
     _api_keys,
     _secrets,
     _oidc,

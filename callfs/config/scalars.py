@@ -14,7 +14,7 @@ from decimal import Decimal
 from pathlib import Path
 
 from callfs.config.addresses import base_url, is_listen_address, parse_host_port
-from callfs.config.secret import Secret
+from callfs.config.secret import MIN_SECRET_LENGTH, Secret
 from callfs.config.sources import Origin, RawText
 from callfs.config.types import ValueType
 
@@ -290,7 +290,8 @@ class SecretText(ValueType):
         :param bearer: whether the secret is sent as a bearer token, which allows only visible ASCII characters.
         """
         pattern = re.compile(r"[\x21-\x7e]+" if bearer else r"[^\x00-\x1f\x7f-\x9f\ud800-\udfff]+")
-        self.allowed = "visible ASCII characters without spaces" if bearer else "text without control characters"
+        token = f"at least {MIN_SECRET_LENGTH} visible ASCII characters without spaces"
+        self.allowed = token if bearer else "text without control characters"
         self._text = Text(self.allowed, lambda text: pattern.fullmatch(text) is not None, secret=True)
 
     def check(self, key: str, value: object, origin: Origin) -> Secret:

@@ -14,6 +14,7 @@ from operator import attrgetter
 from pathlib import Path
 from typing import Annotated, Any, get_type_hints
 
+from callfs.bucket_names import NEW_BUCKET_RULE, is_new_bucket_name
 from callfs.config import addresses
 from callfs.config.scalars import (
     Address,
@@ -56,6 +57,12 @@ TRANSPORT_SECURITY = Matching(
 ORIGIN = Matching(r"\*|https?://[a-z0-9.\-\[\]:]+", "an origin like https://app.example.org, in lower case, or *")
 
 DOMAIN = Matching(r"[a-z0-9-]+(\.[a-z0-9-]+)*", "a domain like s3.example.org, in lower case and without a port")
+
+PUBLIC_SUFFIX = ":public"
+BUCKET = Text(
+    f"NAME or NAME{PUBLIC_SUFFIX}, where NAME has {NEW_BUCKET_RULE}",
+    lambda text: is_new_bucket_name(text.removesuffix(PUBLIC_SUFFIX)),
+)
 
 Flag = Annotated[bool, Boolean()]
 Seconds = Annotated[float, Duration()]
@@ -131,6 +138,8 @@ class AuthConfig:
         default_factory=dict
     )
     admins: Annotated[tuple[str, ...], ListOf(USER_ID)] = ()
+    root_user: Annotated[str | None, Optional(USER_ID)] = None
+    root_password: Annotated[Secret | None, Optional(SecretText(bearer=True))] = None
     api_keys: Annotated[Keys, ListOf(SecretText(bearer=True))] = ()
     internal_proxy_secret: Annotated[Keys, Optional(OneOrMore(SecretText(bearer=True)), empty_value=())] = ()
     single_use_link_secret: Annotated[Keys, Optional(OneOrMore(SecretText()), empty_value=())] = ()
@@ -142,7 +151,17 @@ class AuthConfig:
     def keys_by_user(self) -> dict[str, Keys]:
         """Return all API keys by user. Key n of the legacy list, counting from 0, belongs to ``api-user-<n>``."""
         legacy = {f"api-user-{n}": (key,) for n, key in enumerate(self.api_keys)}
-        return {**self.api_key_users, **legacy}
+        return {**self.named_keys(), **legacy}
+
+    def named_keys(self) -> dict[str, Keys]:
+        """Return the keys of the named users. The root password replaces any other keys of the root user."""
+        if self.root_user is None or self.root_password is None:
+            return dict(self.api_key_users)
+        return {**self.api_key_users, self.root_user: (self.root_password,)}
+
+    def administrators(self) -> tuple[str, ...]:
+        """Return the user IDs of all administrators, starting with the root user."""
+        return self.admins if self.root_user is None else (self.root_user, *self.admins)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -314,6 +333,8 @@ class S3Config:
     listen_addr: Annotated[str | None, Optional(ListenAddress())] = None
     domains: Annotated[tuple[str, ...], ListOf(DOMAIN)] = ()
     region: Annotated[str, Matching(r"[A-Za-z0-9_-]{1,64}", "a name like us-east-1")] = "us-east-1"
+    buckets: Annotated[tuple[str, ...], ListOf(BUCKET)] = ()
+    default_cors_origins: Annotated[tuple[str, ...], ListOf(ORIGIN)] = ()
     signature_v2: Flag = True
     managers_may_lock: Flag = False
     lifecycle_day: Seconds = 86400.0

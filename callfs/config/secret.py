@@ -5,6 +5,8 @@ from __future__ import annotations
 import hmac
 
 MASK = "********"
+MIN_SECRET_LENGTH = 16
+"""The minimum length of API keys and of the secrets in ``auth``."""
 
 
 class Secret:

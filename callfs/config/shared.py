@@ -20,11 +20,14 @@ _PREFIXES = (
     "limits.",
     "webhooks.",
     "s3.region",
+    "s3.default_cors_origins",
     "s3.signature_v2",
     "s3.managers_may_lock",
     "s3.lifecycle_day",
 )
-SHARED_KEYS = tuple(key for key in VALUE_TYPES if key.startswith(_PREFIXES) and key != "erasure.shard_path")
+# A root password that was written to another node's file would outlive its removal from the environment.
+_LOCAL_KEYS = ("auth.root_user", "auth.root_password", "erasure.shard_path")
+SHARED_KEYS = tuple(key for key in VALUE_TYPES if key.startswith(_PREFIXES) and key not in _LOCAL_KEYS)
 
 
 def shared_settings(config: Config) -> dict[str, Any]:

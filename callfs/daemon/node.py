@@ -522,9 +522,10 @@ def build(
     api = site(resources, front_ends, certificates.server)
     s3_api = None
     if config.s3.listen_addr:
-        from callfs.daemon.s3_api import S3Api
+        from callfs.daemon.s3_api import S3Api, in_main_process
 
-        s3_api = S3Api(config, reactor, filesystem, storage.jobs, authenticator, api, certificates.server)
+        check = in_main_process(readiness, processes)
+        s3_api = S3Api(config, reactor, filesystem, storage.jobs, authenticator, api, certificates.server, check)
     return Node(
         instance_id=instance_id,
         metrics=metrics,

@@ -4,16 +4,20 @@ from __future__ import annotations
 
 from typing import Any
 
+import msgspec
 from twisted.internet.protocol import Factory
 
 from callfs.auth.authenticator import Authenticator
 from callfs.config.schema import Config
 from callfs.daemon.process import CLOCK
+from callfs.daemon.process_model import ProcessModel
 from callfs.daemon.tls.server_tls import HTTP1TLS, ServerTLS
 from callfs.fs.filesystem import Filesystem
 from callfs.runtime.threads import JobRunner
+from callfs.web.rest.system import ReadinessCheck
 from callfs.web.s3.auth.authenticator import S3Authenticator
 from callfs.web.s3.front_end import S3FrontEnd
+from callfs.web.s3.health import HealthChecks
 from callfs.web.s3.request import S3Services, S3Settings
 from callfs.web.server.site import CallFSSite
 
@@ -34,11 +38,13 @@ class S3Api:
         authenticator: Authenticator,
         site: CallFSSite,
         tls: ServerTLS | None,
+        readiness: ReadinessCheck,
     ) -> None:
         self._services = S3Services(
             filesystem=filesystem, settings=_settings(config), now=CLOCK.likeliest, clock=reactor, jobs=jobs
         )
-        front_end = S3FrontEnd(self._services, S3Authenticator(self._services, authenticator))
+        checks = HealthChecks(self._services, readiness, config.backend.default_backend)
+        front_end = S3FrontEnd(self._services, S3Authenticator(self._services, authenticator), checks)
         self.listener: Factory = site.add_listener(front_end, None if tls is None else HTTP1TLS(tls))
 
     def reload(self, config: Config) -> None:
@@ -46,10 +52,17 @@ class S3Api:
         self._services.settings = _settings(config)
 
 
+def in_main_process(readiness: ReadinessCheck, processes: ProcessModel) -> ReadinessCheck:
+    """Return a readiness check that workers can call too."""
+    procedure = processes.procedure("readiness", lambda _: readiness().addCallback(msgspec.msgpack.encode))
+    return lambda: procedure(b"").addCallback(msgspec.msgpack.decode)
+
+
 def _settings(config: Config) -> S3Settings:
     return S3Settings(
         region=config.s3.region,
         domains=config.s3.domains,
+        default_cors_origins=config.s3.default_cors_origins,
         signature_v2=config.s3.signature_v2,
         managers_may_lock=config.s3.managers_may_lock,
         max_retention_seconds=config.limits.max_retention,

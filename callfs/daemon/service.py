@@ -24,6 +24,7 @@ from callfs.config.reload import Changes, apply_reload, reloadable_changes
 from callfs.config.schema import Config
 from callfs.config.sources import ConfigurationError
 from callfs.daemon.foreign_files import bucket_notice, data_directory_notice, refuse_reserved_names
+from callfs.daemon.initial_buckets import create_buckets
 from callfs.daemon.listen import listen, serve_http_3
 from callfs.daemon.node import build
 from callfs.daemon.process import (
@@ -194,6 +195,7 @@ class NodeService(Service):
         await self._remove_staged_blobs()
         await self._node.filesystem.uploads.start()
         await self._node.filesystem.accounts.forget_configured()
+        await self._retry_until_available(lambda: create_buckets(config, node.filesystem))
         self._node.jobs.startService()
         if not self._is_stopping:
             await self._node.processes.start_workers(self._node, self._config)

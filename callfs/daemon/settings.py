@@ -57,7 +57,7 @@ def scrub_settings(config: Config) -> ScrubSettings:
 def configured_users(config: Config) -> list[Principal]:
     """Return every user who can authenticate."""
     auth = config.auth
-    users = [Principal(user, user == ROOT_USER or user in auth.admins) for user in auth.keys_by_user()]
+    users = [Principal(user, user == ROOT_USER or user in auth.administrators()) for user in auth.keys_by_user()]
     return [*users, INTERNAL] if auth.internal_proxy_secret else users
 
 
@@ -65,9 +65,9 @@ def load_keys(keys: ApiKeys, config: Config) -> None:
     """Replace the accepted keys with those of this configuration."""
     auth = config.auth
     keys.replace(
-        {user: [key.reveal() for key in user_keys] for user, user_keys in auth.api_key_users.items()},
+        {user: [key.reveal() for key in user_keys] for user, user_keys in auth.named_keys().items()},
         [key.reveal() for key in auth.api_keys],
-        auth.admins,
+        auth.administrators(),
         [secret.reveal() for secret in auth.internal_proxy_secret],
         encode_secrets(auth.single_use_link_secret),
     )

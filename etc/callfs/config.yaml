@@ -60,6 +60,9 @@ auth:
   #api_key_users: {}
   # Users with full access
   #admins: []
+  # An administrator and their API key, usually from CALLFS_ROOT_USER and CALLFS_ROOT_PASSWORD
+  #root_user: null
+  #root_password: null
   # Legacy: the n-th key belongs to the user api-user-<n>
   #api_keys: []
   # Both secrets are required, need at least 16 characters, and must differ from all API keys. To rotate one, give a
@@ -264,6 +267,10 @@ s3:
   #domains: []
   # The region that buckets report. Signatures may name any region.
   #region: us-east-1
+  # Buckets to create at startup unless they exist, as in [uploads, "assets:public"]
+  #buckets: []
+  # Origins whose pages may use the buckets that have no CORS rules, or "*" for all
+  #default_cors_origins: []
   # Accept Signature Version 2, which boto3 uses for presigned URLs by default
   #signature_v2: true
   # Let users who manage a bucket enable object lock, not only administrators

@@ -13,7 +13,8 @@ server: {listen_addr: ":8443", protocol: auto, hsts: max-age=31536000, enable_qu
   shutdown_timeout: 30s,
   min_free_bytes: 1GiB, max_upload_bytes: 10GiB, max_websocket_upload_bytes: 100MiB, page: true,
   upload_expiry: 168h, basic_over_http: false, workers: auto, trusted_proxies: [], cors_origins: []}
-auth: {admins: [], api_keys: [], stored_users: false, restrict_new_users: false}
+auth: {admins: [], root_user: null, root_password: null,
+  api_keys: [], stored_users: false, restrict_new_users: false}
 log: {level: info, format: json}
 metrics: {listen_addr: "127.0.0.1:9090"}
 backend: {default_backend: localfs, localfs_root_path: /var/lib/callfs, inline_max_size: "0", garbage_delay: 1h,
@@ -37,7 +38,7 @@ auth: {oidc: {issuer: null, client_id: null, client_secret: null, name: single s
   allowed_domains: [], allowed_groups: [], userinfo: true}}
 webhooks: {allowed_networks: []}
 s3: {listen_addr: null, domains: [], region: us-east-1, signature_v2: true, managers_may_lock: false,
-  lifecycle_day: 24h}
+  lifecycle_day: 24h, buckets: [], default_cors_origins: []}
 thumbnails: {enabled: true, cache_size: 512MiB}
 """
 

@@ -131,7 +131,7 @@ class TestMeantAsText:
         """A key of digits alone has to be in quotes, and its value isn't shown."""
         problem = folder.problem("auth:\n  api_key_users:\n    bob: 12345678901234567890\n")
         assert problem == (
-            "auth.api_key_users.bob: a number given, allowed: visible ASCII characters without spaces; "
+            "auth.api_key_users.bob: a number given, allowed: at least 16 visible ASCII characters without spaces; "
             "numeric text must be in quotes (/config.yaml, line 3)"
         )
         assert folder.load('auth: {api_key_users: {bob: "12345678901234567890"}}')

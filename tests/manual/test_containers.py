@@ -106,6 +106,56 @@ def test_one_node(host):
     assert "Clean" in host.run(block("containers", "callfs restore"))
 
 
+def application_service(secret):
+    text = block("containers", "CALLFS_BUCKETS").replace("${S3_SECRET_KEY}", secret)
+    return yaml.safe_load(text)["services"]["minio"]
+
+
+def preflight(container):
+    asked = {"Origin": "https://app.example.org", "Access-Control-Request-Method": "PUT"}
+    return container.client(None, 9000).request("OPTIONS", "/uploads/a", None, asked).status
+
+
+def test_s3_for_an_application(host):
+    """Another container reaches http://minio:9000. The next container has another password, from a secret."""
+    old, new = new_key(), new_key()
+    (host.path("files") / "config.yaml").touch()  # as a killed first start leaves it
+    service = application_service(old)
+    first = host.create(service, "minio").wait_healthy()
+    first.client(old).stored("/assets/a", b"content")
+    application = host.create(SERVICE).wait_healthy()
+    fetch = "import urllib.request as u; print(u.urlopen('http://minio:9000/assets/a').read())"
+    assert application.exec("python3", "-c", fetch).stdout == "b'content'\n"
+    assert first.client(None, 9000).request("GET", "/assets").status == 403
+    assert preflight(first) == preflight(application) == 200
+    assert first.exec("callfs", "config", "validate").stderr == ""
+    assert not re.search(rf'{old}|API key|"level": ?"(warn|error|critical)', first.log)
+    first.stop(signal.SIGKILL)
+
+    (directory(host, "/srv/secrets") / "password").write_text(f"{new}\n")
+    del service["environment"]["CALLFS_ROOT_PASSWORD"]
+    service["environment"]["CALLFS_ROOT_PASSWORD_FILE"] = "/secrets/password"
+    service["volumes"].append("/srv/secrets:/secrets:ro")
+    with (host.path("files") / "config.yaml").open("a") as file:
+        file.write("s3: {default_cors_origins: []}\n")
+    second = host.create(service, "minio").wait_healthy()
+    assert second.client(old).get("/").status == 401
+    assert second.client(new).names("/") == ["assets", "uploads"]
+    assert preflight(second) == 403
+
+
+@pytest.mark.parametrize(
+    ("secret", "command", "message"),
+    [("minioadmin", "server", "at least 16 characters"), (new_key(), "server /data", "Remove the command")],
+    ids=["short secret", "command"],
+)
+def test_leftovers_from_minio(host, secret, command, message):
+    container = host.create(application_service(secret) | {"command": command})
+    assert container.wait() != 0
+    assert message in container.log
+    assert os.listdir(host.path("files")) == []
+
+
 @pytest.mark.full
 def test_without_compose(host):
     key = printed_key(host.run(block("containers", "docker build")))

@@ -286,7 +286,7 @@ def _local_accounts(target: Target, local: LoadedConfig) -> tuple[Sequence[Accou
     accounts = {name: each for name, each in known.items() if not each.configured_keys}
     for name, keys in auth.keys_by_user().items():
         account = known.get(name) or replace(_BLANK, user=name)
-        accounts[name] = replace(account, is_admin=name in auth.admins, configured_keys=len(keys))
+        accounts[name] = replace(account, is_admin=name in auth.administrators(), configured_keys=len(keys))
     return [accounts[name] for name in sorted(accounts)], failure
 
 

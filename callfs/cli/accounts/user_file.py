@@ -53,6 +53,7 @@ class UserFile:
 
     def add(self, name: str, is_admin: bool) -> str:
         """Add a user, and return their key."""
+        self._refuse_root_user(name)
         if name in self.keys:
             raise UserChangeError(f"user {name} already exists; 'callfs user rotate {name}' generates a new key")
         self.keys[name] = key = new_key()
@@ -84,9 +85,15 @@ class UserFile:
 
         :raises UserChangeError: the user does not exist.
         """
+        self._refuse_root_user(name)
         if name not in self.keys:
             raise UserChangeError(f"there is no user {name} in {self._path}; 'callfs user list' shows all users")
         return name
+
+    def _refuse_root_user(self, name: str) -> None:
+        if name == self._loaded.config.auth.root_user:
+            source = self._loaded.sources["auth.root_user"]
+            raise UserChangeError(f"nothing was changed: {name} is the root user ({source}). Make the change there")
 
     def _write(self, name: str, key: str | None) -> None:
         """

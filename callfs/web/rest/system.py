@@ -94,9 +94,14 @@ class HealthResource:
     async def ready(self, request: Request) -> Response:
         """Check whether every component is ready."""
         parts = await self._readiness()
-        is_ready = all(part.get("ok") is True for part in parts.values())
-        body = Readiness("ready" if is_ready else "unavailable", parts)
-        return json_response(request, body, 200 if is_ready else 503, NO_STORE)
+        if is_ready(parts):
+            return json_response(request, Readiness("ready", parts), 200, NO_STORE)
+        return json_response(request, Readiness("unavailable", parts), 503, NO_STORE)
+
+
+def is_ready(parts: Mapping[str, Mapping[str, Any]]) -> bool:
+    """Return whether the result of a readiness check says that every component is ready."""
+    return all(part.get("ok") is True for part in parts.values())
 
 
 class MetricsResource:

@@ -11,6 +11,7 @@ Preconditions accept both the S3 and the REST entity tag, so the transaction dec
 - ``parameters``: the query parameters that no operation declares
 - ``auth/``: signatures and ``aws-chunked`` bodies
 - ``errors``, ``xml``, ``keep_alive``: error codes, documents, and responses to slow operations
+- ``health``: MinIO's health checks
 - ``keys``, ``lookup``: maps keys to paths, and finds the objects
 - ``attributes``, ``content``, ``checksums``: the headers and the verified body of an object
 - ``buckets``, ``acl``, ``cors``, ``lifecycle``, ``tagging``: buckets and settings

@@ -8,7 +8,6 @@ from collections.abc import Mapping, Sequence
 import msgspec
 
 from callfs.errors import FileNotFound
-from callfs.fs.filesystem import Filesystem
 from callfs.model import Level
 from callfs.web.links.public import VISITOR
 from callfs.web.messages import Response
@@ -16,7 +15,7 @@ from callfs.web.s3 import keys
 from callfs.web.s3.content import read_xml
 from callfs.web.s3.errors import S3Error
 from callfs.web.s3.operations import BUCKET, Operations
-from callfs.web.s3.request import S3Request
+from callfs.web.s3.request import S3Request, S3Services
 from callfs.web.s3.xml import Node, Xml, element, malformed, xml_response
 from callfs.web.server.http.request_head import MAX_HEADERS, TOKEN, tokens
 
@@ -63,6 +62,15 @@ class Rule(msgspec.Struct, frozen=True, omit_defaults=True):
         return {name: value for name, value in fields.items() if value} | _VARY
 
 
+class _DefaultRule(Rule, frozen=True):
+    """The rule of buckets without rules. The pages that it allows can never send cookies or other credentials."""
+
+    def response_headers(self, origin: str, headers: Sequence[str]) -> dict[str, str]:
+        found = super().response_headers(origin, headers)
+        found.pop("Access-Control-Allow-Credentials", None)
+        return found
+
+
 _DECODER = msgspec.json.Decoder(list[Rule])
 
 
@@ -71,15 +79,19 @@ def _matches(pattern: str, text: str) -> bool:
     return text.startswith(prefix) and text[len(prefix) :].endswith(suffix) if wildcard else text == pattern
 
 
-async def _rules(filesystem: Filesystem, name: str) -> list[Rule]:
-    """Return the rules of a bucket, or none if it does not exist. Browsers apply them before anyone signs in."""
+async def _rules(services: S3Services, name: str) -> list[Rule]:
+    """Return the rules of a bucket, or else the default rule. Browsers apply them before anyone signs in."""
+    filesystem, origins = services.filesystem, services.settings.default_cors_origins
     try:
         stored = keys.is_bucket_name(name) and await filesystem.buckets.setting(
             await filesystem.buckets.find(VISITOR, "/" + name), _SETTING
         )
     except FileNotFound:
-        return []
-    return _DECODER.decode(stored) if stored else []
+        stored = None
+    if stored:
+        return _DECODER.decode(stored)
+    # ETag is named because some libraries look for it, although the wildcard covers it.
+    return [_DefaultRule(list(origins), list(_METHODS), ["*"], ["ETag", "*"])] if origins else []
 
 
 def _first_match(rules: list[Rule], origin: str, method: str, headers: Sequence[str] = ()) -> dict[str, str]:
@@ -89,15 +101,15 @@ def _first_match(rules: list[Rule], origin: str, method: str, headers: Sequence[
 
 
 async def response_headers(
-    filesystem: Filesystem, bucket: str, method: str, headers: Mapping[str, str]
+    services: S3Services, bucket: str, method: str, headers: Mapping[str, str]
 ) -> dict[str, str]:
     """Return the CORS headers for the response to a request that has an ``Origin``."""
-    rules = await _rules(filesystem, bucket)
+    rules = await _rules(services, bucket)
     found = _first_match(rules, headers["origin"], headers.get("access-control-request-method", method))
     return found or (_VARY if rules else {})
 
 
-async def preflight(filesystem: Filesystem, bucket: str, headers: Mapping[str, str]) -> Response:
+async def preflight(services: S3Services, bucket: str, headers: Mapping[str, str]) -> Response:
     """Respond to OPTIONS. A signature in the URL is not checked, because it is that of the actual request."""
     origin, method = headers.get("origin"), headers.get("access-control-request-method")
     if not origin:
@@ -107,7 +119,7 @@ async def preflight(filesystem: Filesystem, bucket: str, headers: Mapping[str, s
     requested = [name for name in tokens(headers.get("access-control-request-headers")) if name]
     if len(requested) > MAX_HEADERS:
         raise S3Error("BadRequest", f"a request cannot have more than {MAX_HEADERS} headers")
-    rules = await _rules(filesystem, bucket)
+    rules = await _rules(services, bucket)
     if found := _first_match(rules, origin, method, requested):
         return Response(headers=found)
     problem = (

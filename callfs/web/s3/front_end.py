@@ -17,6 +17,7 @@ from callfs.web.s3 import (
     copies,
     cors,
     deletes,
+    health,
     keys,
     lifecycle,
     listing,
@@ -53,7 +54,8 @@ class S3FrontEnd(FrontEnd):
     vocabulary = Vocabulary(methods=("GET", "HEAD", "PUT", "POST", "DELETE", "OPTIONS"))
     id_header = b"x-amz-request-id"
 
-    def __init__(self, services: S3Services, authenticate: Authenticate) -> None:
+    def __init__(self, services: S3Services, authenticate: Authenticate, checks: health.HealthChecks) -> None:
+        self._checks = checks
         self._services = services
         self._authenticate = authenticate
 
@@ -61,9 +63,15 @@ class S3FrontEnd(FrontEnd):
         """Claim every request."""
         return True
 
+    def is_served_before_ready(self, head: RequestHead) -> bool:
+        """See :class:`FrontEnd`."""
+        return self._checks.is_check(head) and not health.is_signed(head)
+
     async def respond(self, incoming: Incoming) -> Response:
         """See :class:`FrontEnd`."""
         services, head = self._services, incoming.head
+        if head.path in health.PATHS and (verdict := await self._checks.respond(incoming)) is not None:
+            return verdict
         if head.body_length == 0 and "expect" in head.headers:
             incoming.body.request()  # without 100 Continue, older botocore misreads the connection's next response
         filesystem = services.filesystem
@@ -72,10 +80,10 @@ class S3FrontEnd(FrontEnd):
         cross_origin: Mapping[str, str] = {}
         if head.method == "OPTIONS":
             incoming.route = "s3:Preflight"
-            response = await cors.preflight(filesystem, address.bucket, head.headers)
+            response = await cors.preflight(services, address.bucket, head.headers)
         else:
             if "origin" in head.headers:
-                cross_origin = await cors.response_headers(filesystem, address.bucket, head.method, head.headers)
+                cross_origin = await cors.response_headers(services, address.bucket, head.method, head.headers)
             try:
                 response = await self._dispatch(incoming, address)
             except CallFSError as error:

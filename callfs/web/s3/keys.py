@@ -12,6 +12,7 @@ from typing import NamedTuple
 from urllib.parse import unquote_to_bytes
 
 from callfs import paths
+from callfs.bucket_names import NEW_BUCKET_RULE, is_new_bucket_name
 from callfs.errors import InvalidPath
 from callfs.web.s3.errors import S3Error
 
@@ -19,9 +20,6 @@ MAX_KEY_BYTES = 1024
 """The limit for new keys. Longer paths from other front ends can be read and deleted."""
 
 _BUCKET = re.compile(r"(?!\.\.?\Z)[A-Za-z0-9._-]{1,255}")
-_NEW_BUCKET = re.compile(r"(?![0-9]+(?:\.[0-9]+){3}\Z)(?!.*(?:\.\.|\.-|-\.))[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]")
-_RESERVED_PREFIXES = ("xn--", "sthree-", "amzn-s3-demo-")
-_RESERVED_SUFFIXES = ("-s3alias", "--ol-s3", ".mrap", "--x-s3", "--table-s3")
 _SIMPLE_KEY = re.compile(r"[\w-][\w.-]*(?:/[\w-][\w.-]*)*", re.ASCII)
 
 
@@ -75,13 +73,8 @@ def bucket_path(name: str) -> str:
 
 def check_new_bucket_name(name: str) -> None:
     """Apply Amazon's rules for the names of new buckets."""
-    if not _NEW_BUCKET.fullmatch(name) or name.startswith(_RESERVED_PREFIXES) or name.endswith(_RESERVED_SUFFIXES):
-        raise S3Error(
-            "InvalidBucketName",
-            "a new bucket's name needs 3 to 63 lowercase letters, digits, '.' or '-', with a letter or digit at "
-            "both ends and around each dot; it must not be an IP address, or have an affix that Amazon reserves",
-            BucketName=name,
-        )
+    if not is_new_bucket_name(name):
+        raise S3Error("InvalidBucketName", f"a new bucket's name needs {NEW_BUCKET_RULE}", BucketName=name)
 
 
 def path_of(bucket: str, key: str) -> str | None:

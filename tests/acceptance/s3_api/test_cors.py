@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.s3_api import error_of, refused, target_of
+from tests.support.s3_api import RawS3, error_of, new_bucket, refused, s3_client, target_of
 
 APP = "https://app.example.org"
 RULES = [
@@ -103,3 +103,29 @@ def test_responses_and_errors(raw, shared):
         assert (answer.status, answer["Access-Control-Allow-Origin"]) == (status, APP)
     other = raw("GET", f"/{shared}/a", None, {"Origin": "https://other.test"})
     assert (other.status, cors_headers(other), "Origin" in other["Vary"]) == (200, {}, True)
+
+
+@pytest.mark.parametrize("allowed", ["*", APP])
+def test_default_origins(start_s3, allowed):
+    """The default allows every request without credentials, until the bucket has its own rules."""
+    daemon = start_s3({"s3": {"default_cors_origins": [allowed]}})
+    s3, raw = s3_client(daemon), RawS3(daemon)
+    bucket = new_bucket(s3)
+    asked = cors_headers(preflight(raw, f"/{bucket}/a", method="DELETE", headers="x-any"))
+    assert (asked["allow-origin"], asked["allow-headers"]) == (allowed, "x-any")
+    assert "allow-credentials" not in asked
+    refusal = raw.send("PUT", f"/{bucket}/a", b"", {"Origin": APP})
+    for answer in (
+        refusal,
+        raw("PUT", f"/{bucket}/a", b"", {"Origin": APP}),
+        raw("GET", "/gone", None, {"Origin": APP}),
+    ):
+        found = cors_headers(answer)
+        assert (found["allow-origin"], found["expose-headers"]) == (allowed, "ETag, *")
+        assert "allow-credentials" not in found
+    assert refusal.status == 403
+    assert preflight(raw, f"/{bucket}/a", "https://other.test").status == (200 if allowed == "*" else 403)
+    with refused(404, "NoSuchCORSConfiguration"):
+        s3.get_bucket_cors(Bucket=bucket)
+    s3.put_bucket_cors(Bucket=bucket, CORSConfiguration={"CORSRules": RULES})
+    assert preflight(raw, f"/{bucket}/a", method="DELETE").status == 403

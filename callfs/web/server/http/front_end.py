@@ -49,6 +49,10 @@ class SiteServices(Protocol):
     """The services that a site offers to all of its front ends. A front end may use its own instead."""
 
     @property
+    def ready(self) -> bool:
+        """Whether the node has completed its startup."""
+
+    @property
     def application(self) -> Application:
         """The routes of the site's resources."""
 
