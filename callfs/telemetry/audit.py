@@ -58,6 +58,8 @@ class AuditDetails(msgspec.Struct, omit_defaults=True):
     :param version_id: the version of an S3 object that the request changes or deletes.
     :param objects: the number of objects in an S3 batch delete, or of operations in a batch of an import.
     :param close_code: the WebSocket close code that the server sent, which is the result of an upload.
+    :param s3_error: the error code of a refused S3 request. Such a request has a ``path`` even if it is a read.
+    :param reason: the message of that error, or of one for a request that could not be parsed.
     """
 
     path: str | None = None
@@ -69,6 +71,8 @@ class AuditDetails(msgspec.Struct, omit_defaults=True):
     version_id: str | None = None
     objects: int | None = None
     close_code: int | None = None
+    s3_error: str | None = None
+    reason: str | None = None
 
 
 _NO_DETAILS = AuditDetails()
@@ -210,6 +214,8 @@ class AuditLog:
 
 def _is_change(event: LogEvent) -> bool:
     """Return whether a request names a path to change, or tried a change and failed before its path was known."""
+    if "s3_error" in event:
+        return event["method"] not in _READ_METHODS
     return "path" in event or (
         event["method"] not in _READ_METHODS and not event["route"].startswith(_UNAUDITED_ROUTES)
     )

@@ -41,6 +41,7 @@ _TWISTED_FIELDS = ("log_logger", "log_level", "log_namespace", "log_source", "lo
 
 _UNTRUSTED_FIELDS = ("user", "client_address", "link_of", "subject", "origin_request_id", "origin_user")
 """Fields of an access event whose values can be influenced from outside this server."""
+_MASKED_FIELDS = (*PATH_FIELDS, "reason")
 
 _MAX_TEXT = 16 * 1024
 _MAX_DEPTH = 6
@@ -199,7 +200,7 @@ def access_record(event: LogEvent, redaction: Redactor) -> dict[str, Any]:
         if name in result and (value := result[name]):
             result[name] = redaction.text(value)
     if "path" in result:
-        for name in PATH_FIELDS:
+        for name in _MASKED_FIELDS:
             if name in result:
                 result[name] = redaction.mask_known(result[name])
     return result

@@ -33,7 +33,16 @@ from callfs.metadata.sql.walk import Entry, walk, walk_all
 from callfs.metadata.storage.policy import NEW_STORE_POLICY, own_policy, with_policy
 from callfs.metadata.storage.stored import recorded
 from callfs.metadata.storage.topology import topology_of
-from callfs.metadata.system_attributes import CHECKSUM, ETAG, IMPORTED, PARTS, RETAINED, STORED, with_attribute
+from callfs.metadata.system_attributes import (
+    CHECKSUM,
+    ETAG,
+    IMPORTED,
+    PART_CHECKSUMS,
+    PARTS,
+    RETAINED,
+    STORED,
+    with_attribute,
+)
 from callfs.model import (
     FIRM_ID,
     HISTORY_ID,
@@ -253,7 +262,7 @@ class SalvagedTree:
             # These attributes may describe other content.
             saved = self._remains.saved("id", inode.id)
             is_same = note != OUTDATED and saved is not None and saved.inode.blob == blob
-            for name in () if is_same else (STORED, ETAG, CHECKSUM, PARTS, IMPORTED):
+            for name in () if is_same else (STORED, ETAG, CHECKSUM, PARTS, PART_CHECKSUMS, IMPORTED):
                 inode = with_attribute(inode, name, None)
         item = _Item(inode, (*item.notes, note) if note else item.notes)
         return _closed(item) if note == OUTDATED else item  # the earlier content may have been private

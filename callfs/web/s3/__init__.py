@@ -10,7 +10,8 @@ Preconditions accept both the S3 and the REST entity tag, so the transaction dec
 - ``front_end``, ``operations``, ``request``: authentication, dispatch, and what a handler receives
 - ``parameters``: the query parameters that no operation declares
 - ``auth/``: signatures and ``aws-chunked`` bodies
-- ``errors``, ``xml``, ``keep_alive``: error codes, documents, and responses to slow operations
+- ``errors``, ``refusals``: error codes, and their description in the access log
+- ``xml``, ``keep_alive``: documents, and responses to slow operations
 - ``health``: MinIO's health checks
 - ``keys``, ``lookup``: maps keys to paths, and finds the objects
 - ``attributes``, ``content``, ``checksums``: the headers and the verified body of an object

@@ -25,6 +25,8 @@ DIRECTORY_TYPE = "application/x-directory"
 _STORED_NAMES = {name.lower(): name for name in STORED_HEADERS}
 _READ_CONDITIONS = ("if-match", "if-none-match", "if-modified-since", "if-unmodified-since")
 _METADATA_PREFIX = "x-amz-meta-"
+_STORAGE_CLASSES = ("STANDARD", "REDUCED_REDUNDANCY", "")
+"""The accepted values of the header. Every object is stored and reported as STANDARD, which promises more."""
 _ENCRYPTION = ("", "-aws-kms-key-id", "-bucket-key-enabled", "-context")
 _CUSTOMER_KEY = ("-customer-algorithm", "-customer-key", "-customer-key-md5")
 _UNSUPPORTED = frozenset(
@@ -55,13 +57,15 @@ async def attributes_from(request: S3Request, path: str, headers: Mapping[str, s
     stored, metadata, content_type = {}, {}, None
     for name, value in headers.items():
         if name.startswith(_METADATA_PREFIX):
+            if name == "x-amz-meta-snowball-auto-extract" and value.lower() == "true":
+                raise not_implemented("MinIO's snowball uploads; upload the archive's members one by one")
             metadata[name[len(_METADATA_PREFIX) :]] = as_ascii(value)
         elif name in _STORED_NAMES:
             stored[name] = _storable(name, _without_aws_chunked(value) if name == "content-encoding" else value)
         elif name == "content-type" and (content_type := representation.storable_content_type(value)) is None:
             stored[name] = _storable(name, value)  # Amazon accepts any text, but other front ends cannot serve it
-        elif name == "x-amz-storage-class" and value != "STANDARD":
-            raise S3Error("InvalidStorageClass", "the only storage class is STANDARD")
+        elif name == "x-amz-storage-class" and value not in _STORAGE_CLASSES:
+            raise S3Error("InvalidStorageClass", "the storage class must be STANDARD or REDUCED_REDUNDANCY")
         elif name == "x-amz-acl" or name.startswith("x-amz-grant-"):
             await acl.check_requested(request, path, headers)
         elif name == "x-amz-tagging":

@@ -100,7 +100,8 @@ async def _read_configuration(request: S3Request) -> dict[str, str]:
     root = parse(body, "CreateBucketConfiguration").only("LocationConstraint", "Tags", "Location", "Bucket")
     if root.children("Location") or root.children("Bucket"):
         raise not_implemented("directory buckets")
-    if (root.text("LocationConstraint") or region) != region:
+    # Configuration files may spell out the default, so only another value shows that the region was chosen.
+    if (root.text("LocationConstraint") or region) != region and region != _DEFAULT_REGION:
         raise S3Error("IllegalLocationConstraintException", f"this server's only region is {region}")
     tags = root.child("Tags")
     return {} if tags is None else tagging.bucket_tags(tags)

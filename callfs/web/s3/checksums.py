@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import base64
 import hashlib
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from types import MappingProxyType
 from typing import NamedTuple, Protocol
 
 import anycrc
 
-from callfs.metadata.system_attributes import CHECKSUM
+from callfs.metadata.system_attributes import CHECKSUM, PART_CHECKSUMS
 from callfs.model import Inode
 from callfs.web.s3.errors import S3Error, not_implemented
 from callfs.web.s3.xml import Xml, element
@@ -22,6 +22,8 @@ CRC_MODELS = MappingProxyType(
     {"CRC32": anycrc.Model("CRC32"), "CRC32C": anycrc.Model("CRC32C"), "CRC64NVME": anycrc.Model("CRC64-NVME")}
 )
 _PREFIX = "x-amz-checksum-"
+_MAX_PART_CHECKSUMS_LENGTH = 9000
+"""Enough for 1,000 parts with a CRC32, or 200 with a SHA-256."""
 _UNSUPPORTED = ("XXHASH3", "XXHASH64", "XXHASH128")
 
 
@@ -90,6 +92,20 @@ def checksum_of(inode: Inode) -> Checksum | None:
     return Checksum(*inode.headers[CHECKSUM].split()) if inode.headers and CHECKSUM in inode.headers else None
 
 
+def part_attributes(parts: Sequence[Inode]) -> dict[str, str]:
+    """Return the attribute with the checksums of an object's parts, unless it would be too long for an inode."""
+    text = ",".join(checksum.value for checksum in map(checksum_of, parts) if checksum)
+    return {PART_CHECKSUMS: text} if len(text) <= _MAX_PART_CHECKSUMS_LENGTH else {}
+
+
+def part_checksums(inode: Inode, count: int) -> list[Checksum]:
+    """Return the checksums of a file's ``count`` parts, or none if they were not stored."""
+    checksum, text = checksum_of(inode), (inode.headers or {}).get(PART_CHECKSUMS)
+    if checksum is None or text is None or text.count(",") + 1 != count:
+        return []
+    return [checksum._replace(value=value) for value in text.split(",")]
+
+
 def header_name(algorithm: str) -> str:
     """Return the name of the header that carries a checksum."""
     return _PREFIX + algorithm.lower()
@@ -111,6 +127,15 @@ def decode_value(algorithm: str, text: str) -> bytes | None:
     except ValueError:
         return None
     return value if len(value) == _SIZES[algorithm] else None
+
+
+def required_value(algorithm: str, text: str) -> bytes:
+    """Decode the checksum in a header or trailer. A malformed one is an invalid request, not a mismatch."""
+    value = decode_value(algorithm, text)
+    if value is None:
+        name = header_name(algorithm)
+        raise S3Error("InvalidRequest", f"the value of {name} is missing or is not a valid checksum in Base64")
+    return value
 
 
 def declared_algorithm(headers: Mapping[str, str]) -> str | None:

@@ -127,6 +127,8 @@ def object_attributes(
         raise S3Error("InvalidRequest", f"x-amz-mp-object-size differs from the parts' total of {sum(sizes)} bytes")
     attributes = {ETAG: joined_etag(listed) or "", PARTS: encode_part_sizes(sizes)}
     checksum = _verified_checksum(parts, state, headers)
+    if checksum is not None and checksum.type == COMPOSITE:
+        attributes |= checksums.part_attributes(parts)
     return attributes if checksum is None else attributes | {CHECKSUM: checksum.encode()}
 
 
@@ -138,6 +140,8 @@ def _verified_checksum(parts: Sequence[Inode], state: UploadState, headers: Mapp
     if declared not in (None, algorithm):
         raise S3Error("InvalidRequest", f"the upload has a {algorithm} checksum, but the request has {declared}")
     value = None if declared is None else headers.get(checksums.header_name(declared), "")
+    if value is not None:
+        checksums.required_value(algorithm, value.partition("-")[0])
     kind = state.checksum_type or (
         FULL_OBJECT if algorithm in CRC_MODELS and "-" not in (value or "") else COMPOSITE
     )

@@ -107,11 +107,7 @@ class DeclaredDigests(Digests):
 
 
 def _checksum_in(headers: Mapping[str, str], algorithm: str) -> bytes:
-    name = checksums.header_name(algorithm)
-    value = checksums.decode_value(algorithm, headers.get(name, ""))
-    if value is None:
-        raise S3Error("InvalidRequest", f"the value of {name} is missing or is not a valid checksum in Base64")
-    return value
+    return checksums.required_value(algorithm, headers.get(checksums.header_name(algorithm), ""))
 
 
 async def _collect(payload: Payload, max_bytes: int) -> bytes:

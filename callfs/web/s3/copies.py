@@ -42,6 +42,7 @@ async def open_source(request: S3Request) -> tuple[ObjectName, OpenFile]:
     bucket, _, key = keys.decode(location).removeprefix("/").partition("/")
     if not bucket or not key or (query and not query.startswith("versionId=")):
         raise invalid_argument(_SOURCE, text, "must be BUCKET/KEY, percent-encoded, with an optional ?versionId=ID")
+    key = keys.without_root(key)
     name = ObjectName(bucket, key, keys.decode(query.partition("=")[2]) if query else None)
     request.audit.source = f"/{bucket}/{key}"
     if (owner := request.headers.get("x-amz-source-expected-bucket-owner")) is not None:
@@ -92,7 +93,7 @@ async def _copy(request: S3Request, path: str) -> Response:
         source = opened.inode
         new = _attributes_of_copy(request, source, given)
         is_in_place = name == ObjectName(request.bucket, request.key) and algorithm is None
-        if is_in_place and not _replaces(request, "metadata") and "x-amz-storage-class" not in request.headers:
+        if is_in_place and not _replaces(request, "metadata") and not request.headers.get("x-amz-storage-class"):
             raise S3Error("InvalidRequest", "copying an object to itself needs x-amz-metadata-directive: REPLACE")
         if request.key.endswith("/"):
             if source.size:

@@ -16,8 +16,9 @@ from callfs.web.messages import Response
 from callfs.web.s3 import keys, versioning
 from callfs.web.s3.attributes import entity_tags, refuse_conditions
 from callfs.web.s3.content import read_xml
-from callfs.web.s3.errors import S3Error, invalid_argument, to_s3_error
+from callfs.web.s3.errors import S3Error, invalid_argument, not_implemented, to_s3_error
 from callfs.web.s3.operations import BUCKET, OBJECT, Operations
+from callfs.web.s3.refusals import note_refusal
 from callfs.web.s3.request import S3Request
 from callfs.web.s3.versioning import Deleted
 from callfs.web.s3.xml import Node, Xml, element, malformed, xml_response
@@ -32,9 +33,13 @@ _IN_FLIGHT = 32
 
 
 class _Deletion(NamedTuple):
-    key: str
+    given_key: str
     version_id: str | None
     conditions: Preconditions
+
+    @property
+    def key(self) -> str:
+        return keys.without_root(self.given_key)
 
 
 def _conditions(etag: str | None, size: int | None, modified: str | None) -> Preconditions:
@@ -50,7 +55,7 @@ def _conditions(etag: str | None, size: int | None, modified: str | None) -> Pre
 
 
 async def _delete(request: S3Request, deletion: _Deletion) -> Deleted:
-    key, version_id, conditions = deletion
+    key, version_id, conditions = deletion.key, deletion.version_id, deletion.conditions
     buckets, path = request.fs.buckets, keys.path_of(request.bucket, key)
     try:
         if path is not None and not key.endswith("/"):
@@ -77,6 +82,8 @@ async def delete_object(request: S3Request) -> Response:
     """Delete an object or one of its versions."""
     headers, size = request.headers, request.number("x-amz-if-match-size", -1, maximum=2**62)
     refuse_conditions(headers, "if-none-match", "if-unmodified-since")
+    if request.flag("x-minio-force-delete"):
+        raise not_implemented("MinIO's forced deletion of a prefix; delete its objects and versions one by one")
     conditions = _conditions(
         headers.get("if-match"), None if size < 0 else size, headers.get("x-amz-if-match-last-modified-time")
     )
@@ -103,6 +110,10 @@ async def delete_objects(request: S3Request) -> Response:
         raise malformed(f"a request must name 1 to {MAX_KEYS} objects")
     is_quiet, request.audit.objects = root.boolean("Quiet"), len(deletions)
     results = await request.fs.buckets.in_background(_delete_all(request, deletions))
+    for deletion, result in zip(deletions, results, strict=True):
+        if isinstance(result, S3Error):
+            note_refusal(request.audit, result, f"/{request.bucket}", f"{deletion.key}: ")
+            break
     shown = [pair for pair in zip(deletions, results, strict=True) if not is_quiet or isinstance(pair[1], S3Error)]
     return xml_response("DeleteResult", *(_result(*pair) for pair in shown))
 
@@ -137,7 +148,7 @@ async def _delete_all(request: S3Request, deletions: Sequence[_Deletion]) -> lis
 
 
 def _result(deletion: _Deletion, result: Deleted | S3Error) -> Xml:
-    named = element("Key", deletion.key), element("VersionId", deletion.version_id)
+    named = element("Key", deletion.given_key), element("VersionId", deletion.version_id)
     if isinstance(result, S3Error):
         return element("Error", *named, element("Code", result.s3_code), element("Message", result.message))
     marker = element("DeleteMarker", True), element("DeleteMarkerVersionId", result.version_id)

@@ -30,9 +30,10 @@ from callfs.web.s3 import (
     versioning,
 )
 from callfs.web.s3.attributes import check_supported
-from callfs.web.s3.errors import to_s3_error
+from callfs.web.s3.errors import S3Error, not_implemented, to_s3_error
 from callfs.web.s3.operations import BUCKET, OBJECT, SERVICE, Operations
 from callfs.web.s3.parameters import with_copied_headers
+from callfs.web.s3.refusals import note_refusal
 from callfs.web.s3.request import Caller, S3Request, S3Services
 from callfs.web.s3.xml import error_response
 from callfs.web.server.http.front_end import FrontEnd, Incoming
@@ -42,6 +43,10 @@ Authenticate = Callable[[Incoming, keys.Address], Awaitable[Caller]]
 
 _MODULES = (acl, buckets, copies, cors, deletes, lifecycle, listing, multipart, object_lock, objects, post_form)
 OPERATIONS = Operations(module.OPERATIONS for module in (*_MODULES, tagging, version_listing, versioning))
+
+
+def _is_minio_api(address: keys.Address) -> bool:
+    return address.bucket == "minio" and address.key.startswith(("admin/v", "kms/v"))
 
 
 class S3FrontEnd(FrontEnd):
@@ -88,6 +93,10 @@ class S3FrontEnd(FrontEnd):
                 response = await self._dispatch(incoming, address)
             except CallFSError as error:
                 refusal = to_s3_error(error)
+                if refusal.s3_code in ("NoSuchBucket", "NotImplemented") and _is_minio_api(address):
+                    refusal = not_implemented(
+                        "MinIO's admin API; use 'callfs user', 'callfs key' or 'callfs status'"
+                    )
                 refusal.headers = {**refusal.headers, **cross_origin}
                 if refusal.s3_code == "NoSuchBucket" and "x-amz-copy-source" not in head.headers:
                     refusal.fields["BucketName"] = address.bucket
@@ -131,6 +140,16 @@ class S3FrontEnd(FrontEnd):
         if "x-amz-expected-bucket-owner" in headers and address.bucket:
             await acl.check_owner(request, address.bucket, headers["x-amz-expected-bucket-owner"])
         return await operation.handle(request)
+
+    def note_error(self, incoming: Incoming, error: CallFSError) -> None:
+        """See :class:`FrontEnd`."""
+        head = incoming.head
+        try:
+            address = keys.address_of(head.host, head.path, self._services.settings.domains)
+            path = f"/{address.bucket}/{address.key}".removesuffix("/")
+        except S3Error:
+            path = head.path
+        note_refusal(incoming.audit, to_s3_error(error), path)
 
     def error_response(self, error: CallFSError, head: RequestHead, request_id: str) -> Response:
         """See :class:`FrontEnd`."""

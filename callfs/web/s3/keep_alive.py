@@ -16,6 +16,7 @@ from callfs.web.errors import internal_error
 from callfs.web.messages import Response
 from callfs.web.s3 import xml
 from callfs.web.s3.errors import to_s3_error
+from callfs.web.s3.refusals import note_refusal
 from callfs.web.s3.request import S3Request
 
 INTERVAL_SECONDS = 10.0
@@ -74,7 +75,9 @@ async def respond_when_done(
             abandon()
         (response,) = outcomes
         if isinstance(response, CallFSError):
-            response = xml.error_response(to_s3_error(response), request.request_id)
+            error = to_s3_error(response)
+            note_refusal(request.audit, error, request.bucket_path)
+            response = xml.error_response(error, request.request_id)
         assert isinstance(response.body, bytes)
         yield response.body.removeprefix(xml.DECLARATION.encode())
 

@@ -1,7 +1,8 @@
 """
 Bucket names and keys, and their mapping to paths.
 
-A key is stored exactly or refused. It is never normalized, because ``..`` could then lead to another bucket.
+Leading slashes are dropped, as in MinIO. Otherwise a key is stored exactly or refused, because resolving ``..``
+could lead to another bucket.
 """
 
 from __future__ import annotations
@@ -42,11 +43,16 @@ def address_of(host: str, target: str, domains: Sequence[str]) -> Address:
         name = host.lower().partition(":")[0]
         for domain in () if name in domains else sorted(domains, key=len, reverse=True):
             if name.endswith("." + domain):
-                return Address(name[: -len(domain) - 1], decode(target[1:]), is_virtual_host=True)
+                return Address(name[: -len(domain) - 1], without_root(decode(target[1:])), is_virtual_host=True)
     bucket, _, key = decode(target[1:]).partition("/")
     if key and not bucket:
         raise S3Error("InvalidURI", "the URL has a key, but no bucket")
-    return Address(bucket, key)
+    return Address(bucket, without_root(key))
+
+
+def without_root(key: str) -> str:
+    """Drop a key's leading slashes. A key of only slashes stays invalid, or it would name its bucket."""
+    return key.lstrip("/") or key
 
 
 def decode(text: str) -> str:

@@ -141,10 +141,10 @@ def _parse_expiration(node: Node) -> tuple[int | None, int | None, bool | None]:
 
 def _parse_filter(rule: Node) -> Filter:
     prefix, node = rule.text("Prefix"), rule.child("Filter")
-    if (prefix is None) == (node is None):
-        raise malformed("a rule needs either a Filter or a Prefix")
+    if prefix is not None and node is not None:
+        raise malformed("a rule cannot have both a Filter and a Prefix")
     if node is None:
-        return Filter("Prefix", _checked_prefix(prefix))
+        return Filter("Filter" if prefix is None else "Prefix", _checked_prefix(prefix))
     if len(node.only("And", *_CONDITIONS).nodes) > 1:
         raise malformed("a Filter with several conditions needs And")
     node = (node.child("And") or node).only(*_CONDITIONS)

@@ -73,29 +73,35 @@ def common_prefixes(page: KeyPage[Any], encode: Encode) -> Xml:
     return Xml("".join(element("CommonPrefixes", element("Prefix", encode(each))) for each in page.common_prefixes))
 
 
-def object_elements(inode: Inode, with_owner: bool) -> Xml:
+def object_elements(inode: Inode, with_owner: bool, with_metadata: bool) -> Xml:
     """Return the elements that describe a listed object or version, apart from its key."""
+    # mc takes a copy with a rounded time for older than a source from the same second.
+    modified_at = representation.modified_at(inode) if with_metadata else last_modified(inode)
     # This runs a thousand times per page, so it does not build each element separately.
     text = (
-        f"<LastModified>{timestamp(last_modified(inode))}</LastModified>"
+        f"<LastModified>{timestamp(modified_at)}</LastModified>"
         f"<ETag>&quot;{escape(etag_of(inode)[1:-1])}&quot;</ETag>"
         f"<Size>{inode.size}</Size><StorageClass>STANDARD</StorageClass>"
     )
     if (checksum := checksum_of(inode)) is not None:
         text += f"<ChecksumAlgorithm>{checksum.algorithm}</ChecksumAlgorithm>"
         text += f"<ChecksumType>{checksum.type}</ChecksumType>"
+    if with_metadata:
+        text += _metadata_elements(inode)
     return Xml(text + _cached_owner(inode.owner) if with_owner else text)
 
 
 def wants_metadata(request: S3Request) -> bool:
-    """Return whether a listing includes :func:`metadata_elements`. Visitors may list more than they read."""
+    """Return whether a listing includes headers and tags. Visitors may list more than they read."""
     return request.query.get("metadata") == "true" and not request.is_anonymous
 
 
-def metadata_elements(inode: Inode) -> Xml:
+def _metadata_elements(inode: Inode) -> Xml:
     """Return an object's headers and tags in MinIO's form, which ``mc mirror --preserve`` compares and copies."""
     described = object_headers(inode)
-    found = {name.lower(): described[name] for name in _LISTED_HEADERS if name in described}
+    found = {
+        name.lower(): representation.header_text(described[name]) for name in _LISTED_HEADERS if name in described
+    }
     for key, value in user_attributes.metadata_in(inode.headers).items():
         found["-".join(word.capitalize() for word in f"x-amz-meta-{key}".split("-"))] = value
     tags = user_attributes.encode_tags(user_attributes.tags_in(inode.headers))
@@ -113,8 +119,7 @@ def _result(request: S3Request, page: KeyPage[Inode], encode: Encode, with_owner
     with_owner = with_owner and not request.is_anonymous
     with_metadata = wants_metadata(request)
     contents = [
-        f"<Contents><Key>{escape(encode(key))}</Key>{object_elements(inode, with_owner)}"
-        f"{metadata_elements(inode) if with_metadata else ''}</Contents>"
+        f"<Contents><Key>{escape(encode(key))}</Key>{object_elements(inode, with_owner, with_metadata)}</Contents>"
         for key, inode in page.entries
     ]
     return xml_response(

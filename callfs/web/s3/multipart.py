@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import re
 from collections.abc import Sequence
 from contextlib import aclosing, closing
@@ -262,6 +263,8 @@ async def list_multipart_uploads(request: S3Request) -> Response:
     """List a page of the uploads that the principal could abort."""
     buckets, encode = request.fs.buckets, listing.encoder(request)
     wanted = listing.key_range(request, request.query.get("key-marker", ""), "max-uploads")
+    # Unlike its listings of objects, MinIO finds the uploads of a key with leading slashes.
+    wanted = dataclasses.replace(wanted, prefix=keys.without_root(wanted.prefix))
     after_id = request.query.get("upload-id-marker", "") if wanted.marker else ""
     bucket = await buckets.find(request.principal, request.bucket_path)
     page = await buckets.multipart.page(request.principal, bucket, wanted, after_id or None)

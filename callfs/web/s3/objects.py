@@ -11,17 +11,18 @@ from callfs.errors import RangeNotSatisfiable
 from callfs.metadata.buckets.objects import etag_of
 from callfs.metadata.buckets.parts import part_sizes
 from callfs.metadata.system_attributes import RETENTION
+from callfs.metadata.user_attributes import encode_tags, tags_in
 from callfs.model import ByteRange, Inode
 from callfs.web import write_options
 from callfs.web.messages import BlobBody, Policy, Response
 from callfs.web.s3 import attributes, content, keys, lifecycle, versioning
-from callfs.web.s3.checksums import checksum_of
+from callfs.web.s3.checksums import checksum_of, part_checksums
 from callfs.web.s3.errors import S3Error, invalid_argument
 from callfs.web.s3.lookup import find_object, open_object
 from callfs.web.s3.operations import OBJECT, Operations
 from callfs.web.s3.request import S3Request
 from callfs.web.s3.xml import Xml, element, xml_response
-from callfs.web.semantics import conditional, ranges
+from callfs.web.semantics import conditional, ranges, representation
 from callfs.web.semantics.dates import http_date
 from callfs.web.semantics.passive_types import is_passive
 
@@ -117,13 +118,19 @@ def _describe(request: S3Request, inode: Inode, extra: dict[str, str]) -> tuple[
     if conditional.is_conditional(given) and attributes.is_not_modified(given, inode):
         current = _whole_headers(inode, with_checksum=False) | extra
         return 304, {name: current[name] for name in _NOT_MODIFIED_HEADERS if name in current}, ByteRange(0, 0)
+    wants_checksum = given.get("x-amz-checksum-mode", "").upper() == "ENABLED"
     if "partNumber" in request.query:
-        part = _numbered_part(request, inode, extra)
+        part = _numbered_part(request, inode, extra, wants_checksum)
     elif "range" in given:
         part = _requested_range(given, inode)
     # Clients compare the checksum with the bytes that they receive.
-    wants_checksum = given.get("x-amz-checksum-mode", "").upper() == "ENABLED"
     headers = _whole_headers(inode, wants_checksum and (part is None or part.length == size))
+    if (
+        "x-amz-tagging-count" in headers
+        and given.get("x-amz-tagging-directive") == "ACCESS"
+        and request.principal.user
+    ):
+        headers["x-amz-tagging"] = encode_tags(tags_in(inode.headers))  # MinIO's way to let mc copy the tags
     if part is None or not part.length:
         return 200, headers | extra, part or ByteRange(0, size)
     return 206, headers | extra | {"Content-Range": ranges.content_range(part, size)}, part
@@ -135,13 +142,13 @@ def _overrides(request: S3Request) -> dict[str, str]:
         value = request.query[parameter]
         if request.is_anonymous:
             raise S3Error("InvalidRequest", f"{parameter} needs a signature")
-        if not value.isprintable():
+        found[_OVERRIDES[parameter]] = encoded = representation.header_value(value)
+        if representation.has_control_character(encoded):
             raise invalid_argument(parameter, value, "must not contain control characters")
-        found[_OVERRIDES[parameter]] = value.encode().decode("latin-1")
     return found
 
 
-def _numbered_part(request: S3Request, inode: Inode, headers: dict[str, str]) -> ByteRange:
+def _numbered_part(request: S3Request, inode: Inode, headers: dict[str, str], with_checksum: bool) -> ByteRange:
     number, sizes = request.number("partNumber", 1, 1, 10_000), part_sizes(inode)
     if "range" in request.headers:
         raise S3Error("InvalidRequest", "a request cannot have both Range and partNumber")
@@ -151,6 +158,8 @@ def _numbered_part(request: S3Request, inode: Inode, headers: dict[str, str]) ->
     if number > len(sizes):
         message = f"the object has only {len(sizes)} parts"
         raise S3Error("InvalidPartNumber", message, PartNumberRequested=number, ActualPartCount=len(sizes))
+    if with_checksum and len(sizes) > 1 and (sums := part_checksums(inode, len(sizes))):
+        headers.update(sums[number - 1].headers())
     start = sum(sizes[: number - 1])
     return ByteRange(start, start + sizes[number - 1])
 
@@ -215,5 +224,9 @@ def _parts(request: S3Request, inode: Inode) -> Xml | None:
         "MaxParts": limit,
         "IsTruncated": marker + limit < len(sizes),
     }
-    parts = [element("Part", element("PartNumber", number), element("Size", size)) for number, size in page]
+    sums = [element("Checksum" + each.algorithm, each.value) for each in part_checksums(inode, len(sizes))]
+    parts = [
+        element("Part", element("PartNumber", number), element("Size", size), *sums[number - 1 : number])
+        for number, size in page
+    ]
     return Xml("".join([*(element(name, value) for name, value in fields.items()), *parts]))

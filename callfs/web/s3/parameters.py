@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from callfs.web.s3.errors import S3Error, invalid_argument, not_implemented
+from callfs.web.semantics.representation import header_value
 
 READ_METHODS = ("GET", "HEAD")
 
@@ -46,7 +47,7 @@ def with_copied_headers(headers: Mapping[str, str], query: Mapping[str, str]) ->
     """Return the headers of an upload with those in its query. As in MinIO, an attribute's header has priority."""
     merged = dict(headers)
     for parameter, text in query.items():
-        name, value = parameter.lower(), text.encode().decode("latin-1")
+        name, value = parameter.lower(), header_value(text)
         if name in _ATTRIBUTES or name == "content-md5":
             merged.setdefault(name, value)
         if name in _CHECKS and merged.get(name) != value:

@@ -14,6 +14,7 @@ from callfs.web.messages import Response
 from callfs.web.s3.attributes import check_supported
 from callfs.web.s3.errors import S3Error
 from callfs.web.s3.form_data import MAX_FIELD_BYTES, FormReader
+from callfs.web.s3.keys import without_root
 from callfs.web.s3.objects import put_object
 from callfs.web.s3.operations import BUCKET, Operations
 from callfs.web.s3.post_policy import PostPolicy, parse_policy
@@ -74,7 +75,7 @@ async def post_object(request: S3Request) -> Response:
     if fields.setdefault("bucket", request.bucket) != request.bucket:
         raise S3Error("AccessDenied", "the form's bucket is not the one in the URL")
     policy.check(fields, request.services.now())
-    key, headers = fields["key"], _as_headers(fields)
+    key, headers = without_root(fields["key"]), _as_headers(fields)
     request.audit.path = f"/{request.bucket}/{key}".removesuffix("/")
     if not key:
         raise S3Error("InvalidArgument", "the key is empty, because the file has no name", ArgumentName="key")

@@ -12,8 +12,8 @@ from callfs.web.s3.errors import S3Error
 from callfs.web.semantics.dates import parse_rfc3339
 
 UNCOVERED_FIELDS = frozenset(("policy", "x-amz-signature", "signature", "awsaccesskeyid"))
-IGNORED_PREFIX = "x-ignore-"
-"""The fields that need no condition."""
+UNCOVERED_PREFIXES = ("x-ignore-", "x-amz-checksum-")
+"""The fields that need no condition. The signer cannot know a checksum, and it can only make an upload fail."""
 
 _MAX_SIZE = 1 << 63
 _STRING_OR_LAST_COMMA = re.compile(r'("(?:[^"\\]|\\.)*+"?)|,(?=\s*+[\]}])', re.DOTALL)
@@ -61,7 +61,7 @@ class PostPolicy:
                     f"Policy Condition failed: {json.dumps([each.operator, f'${each.field}', each.value])}"
                 )
         uncovered = fields.keys() - UNCOVERED_FIELDS - {each.field for each in self.conditions}
-        if extra := sorted(name for name in uncovered if not name.startswith(IGNORED_PREFIX)):
+        if extra := sorted(name for name in uncovered if not name.startswith(UNCOVERED_PREFIXES)):
             raise _denied(f"Extra input fields: {', '.join(extra)}")
 
 

@@ -163,7 +163,10 @@ def content_type_to_store(text: str | None) -> str | None:
 
 STORED_HEADERS = ("Content-Encoding", "Content-Language", "Content-Disposition", "Cache-Control")
 """The upload headers, other than ``Content-Type``, that are stored with a file and sent with every download."""
-MAX_STORED_HEADER_CHARACTERS = 1024
+MAX_STORED_HEADER_BYTES = 1024
+MAX_DISPOSITION_BYTES = 4096
+"""Enough for a name of 255 Chinese characters, both in UTF-8 and percent-encoded."""
+_CONTROL = re.compile(r"[\x00-\x1f\x7f]|\xc2[\x80-\x9f]")
 
 
 def stored_headers(request: Mapping[str, str]) -> dict[str, str] | None:
@@ -182,16 +185,34 @@ def stored_headers(request: Mapping[str, str]) -> dict[str, str] | None:
 
 def storable_header(name: str, text: str) -> str:
     """
-    Return the trimmed value of a stored header.
+    Return the trimmed value of a stored header. It is stored and served as the bytes that the client sent.
 
+    :param text: the bytes, read as Latin-1.
     :raises BadRequest: the value could not be served later.
     """
     value = text.strip(" \t").replace("\t", " ")
-    if len(value) <= MAX_STORED_HEADER_CHARACTERS and value.isascii() and value.isprintable():
+    limit = MAX_DISPOSITION_BYTES if name.lower() == "content-disposition" else MAX_STORED_HEADER_BYTES
+    if len(value) > limit or has_control_character(value):
+        raise BadRequest(f"{name} must have at most {limit} bytes, and no control characters")
+    return value
+
+
+def header_value(text: str) -> str:
+    """Return text as the value of a header: its UTF-8, read as Latin-1."""
+    return text.encode().decode("latin-1")
+
+
+def header_text(value: str) -> str:
+    """Return the text in a header's value, which is taken for Latin-1 if it is not UTF-8."""
+    try:
+        return value.encode("latin-1").decode()
+    except UnicodeError:
         return value
-    has_name = name.lower() == "content-disposition" and not value.isascii()
-    advice = "; percent-encode the name, as in filename*=UTF-8''Gr%C3%BC%C3%9Fe.pdf" if has_name else ""
-    raise BadRequest(f"{name} must be at most {MAX_STORED_HEADER_CHARACTERS} visible ASCII characters{advice}")
+
+
+def has_control_character(value: str) -> bool:
+    """Return whether a header's value has a control character of ASCII, or one of Unicode in UTF-8."""
+    return _CONTROL.search(value) is not None
 
 
 def modified_at(inode: Inode) -> int:

@@ -79,8 +79,6 @@ def test_deletion(s3, raw, bucket):
 
 def test_settings(s3, raw, bucket):
     assert s3.get_bucket_location(Bucket=bucket)["LocationConstraint"] is None
-    with refused(400, "IllegalLocationConstraintException"):
-        new_bucket(s3, CreateBucketConfiguration={"LocationConstraint": "eu-west-1"})
     tagged = new_bucket(s3, CreateBucketConfiguration={"Tags": TAGS["TagSet"]})
     assert s3.get_bucket_tagging(Bucket=tagged)["TagSet"] == TAGS["TagSet"]
     s3.delete_bucket_tagging(Bucket=tagged)

@@ -78,7 +78,7 @@ def test_invalid_rules(s3, bucket):
     for status, code, *rules in (
         (400, "MalformedXML"),
         (400, "MalformedXML", {"Status": "enabled", **ONE_DAY}),
-        (400, "MalformedXML", {"Filter": None, **ONE_DAY}),
+        (400, "MalformedXML", {"Prefix": "a", **ONE_DAY}),
         (400, "MalformedXML", {"Filter": {"Prefix": "a", "Tag": TAG}, **ONE_DAY}),
         (400, "MalformedXML", {"Expiration": {"Days": 1, "Date": PAST}}),
         (400, "InvalidArgument", {"Expiration": {"Days": 0}}),

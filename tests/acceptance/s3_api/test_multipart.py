@@ -57,6 +57,24 @@ def encoded(digest):
     return base64.b64encode(digest).decode()
 
 
+def test_the_checksums_of_parts_are_kept(s3, alice, bucket):
+    upload = Upload.begin(s3, bucket, ChecksumAlgorithm="SHA256").add(FIRST, LAST, ChecksumAlgorithm="SHA256")
+    with refused(400, "InvalidRequest"):
+        upload.complete(ChecksumSHA256="malformed")
+    upload.complete()
+    sums, where = (
+        [encoded(hashlib.sha256(each).digest()) for each in (FIRST, LAST)],
+        {"Bucket": bucket, "Key": "key"},
+    )
+    found = s3.get_object_attributes(**where, ObjectAttributes=["Checksum", "ObjectParts"])
+    assert found["Checksum"]["ChecksumType"] == "COMPOSITE"
+    assert [part["ChecksumSHA256"] for part in found["ObjectParts"]["Parts"]] == sums
+    second = upload.read(PartNumber=2, ChecksumMode="ENABLED")
+    assert (second["ChecksumSHA256"], second["Body"].read()) == (sums[1], LAST)
+    Upload.begin(s3, bucket).add(FIRST, b"other").complete()
+    assert "ChecksumSHA256" not in upload.read(PartNumber=2, ChecksumMode="ENABLED")
+
+
 def test_an_upload(s3, alice, bucket):
     upload = Upload.begin(s3, bucket, "a b/c", ContentType="video/mp4", Metadata={"camera": "x"}, Tagging="a=b")
     upload.add(FIRST, b"unused", LAST)

@@ -65,7 +65,7 @@ def test_unusual_headers_are_kept(raw, bucket):
     assert "sandbox" in got["Content-Security-Policy"]
 
 
-@pytest.mark.parametrize("key", ["a//b", "/a", "a/./b", "../other/x", "a/..", "a%5Cb", "a%00b", "x" * 256, "a//"])
+@pytest.mark.parametrize("key", ["a//b", "/", "a/./b", "../other/x", "a/..", "a%5Cb", "a%00b", "x" * 256, "a//"])
 def test_keys_that_are_not_paths(s3, raw, bucket, key):
     key = key.replace("..", "%2E%2E") if key.startswith("..") else key
     assert error_of(raw("PUT", f"/{bucket}/{key}", b"")) == (400, "InvalidArgument")

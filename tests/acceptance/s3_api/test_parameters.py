@@ -98,6 +98,15 @@ def test_the_event_stream_is_refused_by_name(raw, bucket, monkeypatch):
     assert (error_of(answer), b"callfs watch" in answer.body) == (NOT_IMPLEMENTED, True)
 
 
+def test_mc_gets_the_tags_with_the_object_and_exact_times_in_a_listing(alice, raw, bucket):
+    raw("PUT", f"/{bucket}/a", b"content", {"x-amz-tagging": "a=b+c"})
+    assert raw("GET", f"/{bucket}/a", None, {"x-amz-tagging-directive": "ACCESS"})["x-amz-tagging"] == "a=b%20c"
+    assert raw("GET", f"/{bucket}/a").get("x-amz-tagging") is None
+    assert alice.patch(f"/{bucket}/a", mtime="2020-01-01T00:00:00.25Z").status == 200
+    assert b"T00:00:00.250Z" in raw("GET", f"/{bucket}?list-type=2&metadata=true").body
+    assert b"T00:00:00.000Z" in raw("GET", f"/{bucket}?list-type=2").body
+
+
 def listed_metadata(answer):
     (entry,) = [each for each in ElementTree.fromstring(answer.body) if each.find("{*}Key") is not None]
     found = {each.tag.partition("}")[2]: each.text for each in entry.findall("{*}UserMetadata/*")}

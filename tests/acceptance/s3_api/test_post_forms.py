@@ -64,6 +64,22 @@ def test_forms_from_boto3(daemon, s3, raw, bucket, version):
         assert error_of(raw.send("POST", f"/{bucket}", *form_request(rest))) == INVALID
 
 
+def test_a_policy_applies_to_the_key_as_it_was_sent(post, raw, bucket):
+    assert error_of(post({"key": "/in/a"}, [["starts-with", "$key", "in/"]])) == DENIED
+    assert error_of(post({"key": "//out/a"}, [["starts-with", "$key", "/in/"]])) == DENIED
+    assert error_of(post({"key": "/"})) == INVALID
+    assert post({"key": "/in/a"}, [["starts-with", "$key", "/in/"]])["Location"].endswith(f"/{bucket}/in/a")
+    assert raw("GET", f"/{bucket}/in/a").body == b"content"
+
+
+def test_a_checksum_needs_no_condition_and_is_verified(post):
+    checksum = base64.b64encode(hashlib.sha256(b"content").digest()).decode()
+    fields, conditions = {"x-amz-checksum-algorithm": "SHA256", "x-amz-checksum-sha256": checksum}, [{"key": "a"}]
+    assert post(fields, conditions)["x-amz-checksum-sha256"] == checksum
+    assert error_of(post(fields, conditions, content=b"other")) == (400, "BadDigest")
+    assert error_of(post({"x-amz-checksum-algorithm": "SHA256"}, conditions)) == (400, "InvalidRequest")
+
+
 def test_fields_become_attributes(post, s3, bucket):
     tagging = "<Tagging><TagSet><Tag><Key>a b</Key><Value>é+</Value></Tag></TagSet></Tagging>"
     checksum = base64.b64encode(hashlib.sha256(b"content").digest()).decode()

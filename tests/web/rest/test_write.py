@@ -91,7 +91,7 @@ class TestPost(RouteCase):
         for name, value, advice in (
             ("Content-Type", "text/plain\r\nX: y", "media type"),
             ("Content-Type", "text/" + "x" * 300, "255"),
-            ("Content-Disposition", 'attachment; filename="Grüße.pdf"', "filename*="),
+            ("Content-Disposition", 'attachment; filename="\xc2\x9b.pdf"', "control characters"),
             ("Cache-Control", "x" * 1025, "1024"),
         ):
             answer = await self.send("PUT", "/v1/files/f", b"x", {name: value})

@@ -171,6 +171,13 @@ def _check_conditions(command: DeleteObject, file: Inode | None) -> None:
         raise PreconditionFailed("If-Match failed: this version is a delete marker")
 
 
+def _check_marker(command: DeleteObject, marker: Version) -> None:
+    """Evaluate the size and time conditions for a delete marker, whose removal would bring an object back."""
+    conditions = command.preconditions
+    if conditions.if_size or conditions.if_modified_at not in (None, marker.at // 1_000_000 * 1_000_000):
+        raise PreconditionFailed("this version is a delete marker with a different size or modification time")
+
+
 def _removal(command: DeleteObject) -> Remove:
     return Remove(
         at=command.at,
@@ -190,6 +197,8 @@ def _delete_version(command: DeleteObject, target: _Target, lookup: PathLookup, 
             raise access.refusal(Level.MANAGE, command.path, f"deleting a version of {command.path} needs manage")
         _check_not_locked(command, file)
     _check_conditions(command, file)
+    if file is None and record is not None and facts.rules >= 4:
+        _check_marker(command, record)
     is_live = lookup.inode is not None and not lookup.inode.is_directory
     if file is not None and record is not None:
         ancestors = directories_above(lookup.chain, command.path)

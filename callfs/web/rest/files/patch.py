@@ -21,6 +21,7 @@ from callfs.web.schemas import DateTime, documented
 from callfs.web.semantics.representation import (
     MAX_CONTENT_TYPE_CHARACTERS,
     STORED_HEADERS,
+    header_value,
     storable_content_type,
     storable_header,
 )
@@ -160,7 +161,7 @@ def _headers(changes: dict[str, str]) -> dict[str, str]:
             f"{', '.join(sorted(unknown))} cannot be stored with a file; the supported headers are "
             f"{', '.join(STORED_HEADERS)}"
         )
-    return {name: storable_header(name, value) for name, value in normalized.items()}
+    return {name: storable_header(name, header_value(value)) for name, value in normalized.items()}
 
 
 def _content_type(text: str) -> str:

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import hashlib
 import hmac
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from functools import partial
 
 from callfs.auth.authenticator import ANONYMOUS, Authenticator
@@ -12,7 +13,8 @@ from callfs.web.messages import Sender
 from callfs.web.query import query_parameters
 from callfs.web.s3.auth import signature_v2, signature_v4
 from callfs.web.s3.auth.claims import Claim, move_to_headers
-from callfs.web.s3.auth.payloads import payload_of
+from callfs.web.s3.auth.payloads import HashedPayload, missing_payload_header, payload_of
+from callfs.web.s3.auth.signature_v4 import ALGORITHM, PAYLOAD_HEADER
 from callfs.web.s3.errors import S3Error
 from callfs.web.s3.keys import Address
 from callfs.web.s3.request import Caller, S3Services
@@ -43,8 +45,24 @@ class S3Authenticator:
         if claim is None:
             payload = payload_of(incoming.body, headers, None, "")
             return Caller(ANONYMOUS, payload, headers, query, partial(self._authenticate_form, incoming))
+        if PAYLOAD_HEADER not in head.headers and head.headers.get("authorization", "").startswith(ALGORITHM):
+            return Caller(*await self._verify_with_body(incoming, claim, headers), headers, query)
         principal, secret = await self._verify(incoming, claim)
         return Caller(principal, payload_of(incoming.body, headers, claim, secret), headers, query)
+
+    async def _verify_with_body(
+        self, incoming: Incoming, without_body: Claim, headers: Mapping[str, str]
+    ) -> tuple[Principal, HashedPayload]:
+        """Verify a signature that covers the body's hash although no header declares it, as in curl 7."""
+        head, signed_at = incoming.head, self._services.now()
+        _, secrets = await self._find_signer(incoming, without_body)
+        payload = await HashedPayload.read(incoming.body, headers)
+        if payload.data and _secret_of(without_body, secrets) is not None:
+            raise missing_payload_header("a body that the signature does not cover, as with curl --upload-file")
+        digest = await self._services.jobs.run(hashlib.sha256, payload.data)
+        claim = signature_v4.header_claim(head, head.headers["authorization"], signed_at, digest.hexdigest())
+        principal, _ = await self._verify(incoming, claim)
+        return principal, payload
 
     def _parse(
         self, head: RequestHead, address: Address, query: dict[str, str]
@@ -100,21 +118,21 @@ class S3Authenticator:
         incoming.attribute_to(principal)
         return principal
 
-    async def _verify(self, incoming: Incoming, claim: Claim) -> tuple[Principal, str]:
-        """Return the signer and the secret that they used."""
+    async def _find_signer(self, incoming: Incoming, claim: Claim) -> tuple[Principal, Iterable[str]]:
         signer = await self._authenticator.find_signer(claim.access_key, incoming.client_address)
         if signer is None:
             self._authenticator.count_failure(incoming.client_address)
             raise _unknown_key()
-        principal, secrets = signer
-        signature = claim.signature.encode()
-        for secret in secrets:
-            for text in claim.texts:
-                if hmac.compare_digest(claim.sign(secret, text).encode(), signature):
-                    if not incoming.body.complete:
-                        again = partial(self._verify_again, claim.access_key, secret, incoming.client_address)
-                        incoming.body.sender = Sender(principal, again)
-                    return principal, secret
+        return signer
+
+    async def _verify(self, incoming: Incoming, claim: Claim) -> tuple[Principal, str]:
+        """Return the signer and the secret that they used."""
+        principal, secrets = await self._find_signer(incoming, claim)
+        if (secret := _secret_of(claim, secrets)) is not None:
+            if not incoming.body.complete:
+                again = partial(self._verify_again, claim.access_key, secret, incoming.client_address)
+                incoming.body.sender = Sender(principal, again)
+            return principal, secret
         self._authenticator.count_failure(incoming.client_address)
         # Unlike Amazon's, this error omits the canonical request, which could reveal a cookie to a web page.
         raise S3Error(
@@ -133,6 +151,16 @@ class S3Authenticator:
     def _check_v2_enabled(self) -> None:
         if not self._services.settings.signature_v2:
             raise _unsupported_mechanism()
+
+
+def _secret_of(claim: Claim, secrets: Iterable[str]) -> str | None:
+    """Return the secret that made a signature, if it is one of these."""
+    signature = claim.signature.encode()
+    for secret in secrets:
+        for text in claim.texts:
+            if hmac.compare_digest(claim.sign(secret, text).encode(), signature):
+                return secret
+    return None
 
 
 def _check_no_session(fields: Mapping[str, str]) -> None:

@@ -14,6 +14,9 @@ from callfs.web.s3.request import Payload
 from callfs.web.server.http.request_body import BodyStream
 from callfs.web.server.http.request_head import tokens
 
+MAX_UNDECLARED_BYTES = 1024**2
+"""The longest body that is held in memory for a sender whose signature is not verified yet."""
+
 _DECODED_LENGTH = "x-amz-decoded-content-length"
 _SHA256 = re.compile("[0-9A-Fa-f]{64}")
 _STREAMING = {
@@ -78,6 +81,45 @@ class ChunkedPayload(PlainPayload):
         data = self._decoder.feed(encoded)
         self.trailers = self._decoder.finish()
         return data
+
+
+class HashedPayload(PlainPayload):
+    """A body that was read in advance, because its hash was needed to verify the signature."""
+
+    def __init__(self, body: BodyStream, data: bytes) -> None:
+        super().__init__(body, len(data))
+        self.data = data
+
+    @classmethod
+    async def read(cls, body: BodyStream, headers: Mapping[str, str]) -> HashedPayload:
+        """Read the body of a signed request that lacks ``x-amz-content-sha256``."""
+        data = bytearray()
+        is_encoded = _DECODED_LENGTH in headers or "x-amz-trailer" in headers
+        if not is_encoded and (body.declared_length or 0) <= MAX_UNDECLARED_BYTES:
+            async for chunk in body:
+                data += chunk
+                if len(data) > MAX_UNDECLARED_BYTES:
+                    break
+            else:
+                return cls(body, bytes(data))
+        raise missing_payload_header(f"a body that is aws-chunked or longer than {MAX_UNDECLARED_BYTES} bytes")
+
+    async def __aiter__(self) -> AsyncIterator[bytes]:
+        if self.data:
+            yield self.data
+
+    def read_if_buffered(self, max_bytes: int) -> bytes | None:
+        """See :class:`callfs.web.s3.request.Payload`."""
+        return self.data if len(self.data) <= max_bytes else None
+
+
+def missing_payload_header(case: str) -> S3Error:
+    """Return the error for a body that cannot be verified."""
+    return S3Error(
+        "InvalidRequest",
+        f"Missing required header for this request: {PAYLOAD_HEADER}. For {case}, set it to the body's SHA-256 "
+        f"or to {UNSIGNED_PAYLOAD}",
+    )
 
 
 def payload_of(body: BodyStream, headers: Mapping[str, str], claim: Claim | None, secret: str) -> Payload:

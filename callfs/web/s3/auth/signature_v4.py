@@ -7,6 +7,7 @@ import re
 from collections.abc import Mapping
 from datetime import datetime
 from functools import lru_cache
+from itertools import product
 from operator import itemgetter
 from urllib.parse import quote_from_bytes, unquote_to_bytes
 
@@ -23,11 +24,13 @@ from callfs.web.s3.auth.claims import (
 )
 from callfs.web.s3.errors import S3Error
 from callfs.web.semantics.dates import SECOND, rfc3339
+from callfs.web.semantics.representation import header_text, header_value
 from callfs.web.server.http.request_head import RequestHead
 
 ALGORITHM = "AWS4-HMAC-SHA256"
 PAYLOAD_HEADER = "x-amz-content-sha256"
 UNSIGNED_PAYLOAD = "UNSIGNED-PAYLOAD"
+EMPTY_SHA256 = hashlib.sha256().hexdigest()
 URL_PARAMETERS = (
     "X-Amz-Algorithm",
     "X-Amz-Credential",
@@ -49,8 +52,12 @@ _CANONICAL_TEXT = re.compile(r"[A-Za-z0-9\-._~]*")
 _BLANKS = re.compile(r"[ \t]+")
 
 
-def header_claim(head: RequestHead, authorization: str, now: int) -> Claim:
-    """Parse the signature in an ``Authorization`` header that starts with :data:`ALGORITHM`."""
+def header_claim(head: RequestHead, authorization: str, now: int, body_sha256: str = EMPTY_SHA256) -> Claim:
+    """
+    Parse the signature in an ``Authorization`` header that starts with :data:`ALGORITHM`.
+
+    :param body_sha256: the hash of the body, for a request without :data:`PAYLOAD_HEADER`.
+    """
     usual = _USUAL_HEADER.fullmatch(authorization)
     credential, names, signature = usual.groups() if usual else _header_fields(authorization)
     headers = head.headers
@@ -61,9 +68,10 @@ def header_claim(head: RequestHead, authorization: str, now: int) -> Claim:
     check_skew(signed_at, now)
     access_key, scope = _parse_credential(credential, time, _BAD_HEADER)
     payload = headers.get(PAYLOAD_HEADER)
-    if payload is None:
+    if payload is None and PAYLOAD_HEADER in names:
         raise S3Error("InvalidRequest", f"Missing required header for this request: {PAYLOAD_HEADER}")
-    return Claim(access_key, signature, _strings_to_sign(head, scope, names, payload), scope.sign, scope)
+    texts = _strings_to_sign(head, scope, names, body_sha256 if payload is None else payload, payload is None)
+    return Claim(access_key, signature, texts, scope.sign, scope)
 
 
 def _header_fields(authorization: str) -> tuple[str, ...]:
@@ -135,18 +143,24 @@ def _parse_credential(credential: str, time: str, code: str) -> tuple[str, Scope
     return access_key, Scope(scope, time)
 
 
-def _strings_to_sign(head: RequestHead, scope: Scope, names: str, payload: str) -> list[bytes]:
+def _strings_to_sign(
+    head: RequestHead, scope: Scope, names: str, payload: str, is_curl: bool = False
+) -> list[bytes]:
+    """Return the text that Amazon documents, and those of clients that spell the same request differently."""
     rest = f"{_canonical_headers(head, names)}\n{names}\n{payload}"
-    paths = [head.path]
-    if not _CANONICAL_PATH.fullmatch(head.path) and (canonical := _reencode(head.path, "/")) != head.path:
-        # Some clients sign the path as they send it, even if they encode it differently from Amazon's rules.
-        paths.insert(0, canonical)
-    elif not head.query:
+    if not head.query and rest.isascii() and _CANONICAL_PATH.fullmatch(head.path):
         return [_string_to_sign(scope, f"{head.method}\n{head.path}\n\n{rest}")]
-    queries = _canonical_queries(head.query)
-    return [
-        _string_to_sign(scope, f"{head.method}\n{path}\n{query}\n{rest}") for path in paths for query in queries
-    ]
+    # Some clients sign the path as they send it, and curl before version 8 also the query.
+    paths = (_reencode(head.path, "/"), head.path)
+    queries = _canonical_queries(head.query) + ([head.query] if is_curl else [])
+    rests = (rest,) if rest.isascii() else (rest, _with_plain_spaces(rest))
+    requests = dict.fromkeys(product((head.method,), paths, queries, rests))
+    return [_string_to_sign(scope, "\n".join(request)) for request in requests]
+
+
+def _with_plain_spaces(lines: str) -> str:
+    """Replace the spaces of Unicode in canonical headers, as the SDKs for Python, JavaScript and MinIO do."""
+    return "\n".join(header_value(" ".join(header_text(line).split())) for line in lines.split("\n"))
 
 
 def _string_to_sign(scope: Scope, request: str) -> bytes:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from twisted.logger import LogLevel
 
-from callfs.telemetry.audit import RequestSummary, log_request
+from callfs.telemetry.audit import AuditDetails, RequestSummary, log_request
 from callfs.web.server.http.context import Context
 
 NO_ROUTE = "(none)"
@@ -47,7 +47,9 @@ def report_if_slow(context: Context, method: str, route: str, seconds: float, re
     )
 
 
-def report_rejection(context: Context, request_id: str, status: int, bytes_out: int, client_address: str) -> None:
+def report_rejection(
+    context: Context, request_id: str, status: int, bytes_out: int, client_address: str, reason: str
+) -> None:
     """Log and count a request that could not be parsed."""
     context.metrics.request_started()
     report(
@@ -63,5 +65,6 @@ def report_rejection(context: Context, request_id: str, status: int, bytes_out: 
             user="",
             client_address=client_address,
             aborted=False,
+            audit=AuditDetails(reason=reason),
         ),
     )

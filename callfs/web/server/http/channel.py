@@ -364,7 +364,7 @@ class Channel(ResponseWriter):
         response = self._context.front_ends.refusal(error, request_id)
         self.begin(head_of(response, request_id, ""), response.body if isinstance(response.body, bytes) else b"")
         self.end()
-        report_rejection(self._context, request_id, response.status, self.bytes_sent, self.peer_host)
+        report_rejection(self._context, request_id, response.status, self.bytes_sent, self.peer_host, error.message)
         self._linger()
 
     def _linger(self) -> None:

@@ -183,6 +183,7 @@ class Exchange:
         return None if self._disconnected and isinstance(error, CancelledError) else self._internal_error_response()
 
     def _error_response(self, error: CallFSError) -> Response:
+        self._front_end.note_error(self, error)
         return self._front_end.error_response(error, self.head, self.request_id)
 
     def client_uses_tls(self) -> bool:

@@ -144,6 +144,9 @@ class FrontEnd(ABC):
     def error_response(self, error: CallFSError, head: RequestHead, request_id: str) -> Response:
         """Return the response for an error, which may also come from the server itself. Its body must be bytes."""
 
+    def note_error(self, incoming: Incoming, error: CallFSError) -> None:  # noqa: B027 (it is optional)
+        """Add the details of an error that the client receives to ``incoming.audit``."""
+
     def is_served_before_ready(self, head: RequestHead) -> bool:
         """Return whether a request is handled while the node is still starting. Other requests wait."""
         return False

@@ -166,7 +166,7 @@ class Stream:
         request_id = self._context.token_bytes(REQUEST_ID_BYTES).hex()
         response = self._context.front_ends.refusal(error, request_id, method, path)
         try_send_immediately(self, head_of(response, request_id, ""))
-        report_rejection(self._context, request_id, response.status, self.bytes_sent, self.peer_host)
+        report_rejection(self._context, request_id, response.status, self.bytes_sent, self.peer_host, error.message)
         self.exchange_ended()
 
     def received(self, data: bytes, last: bool) -> None:
