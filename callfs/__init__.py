@@ -7,6 +7,7 @@ Each subpackage describes its contents in its own ``__init__``. The top-level mo
 - ``paths``: path validation and canonicalization
 - ``bucket_names``: the rules for the names of new buckets
 - ``permissions``, ``grants``: access control rules, and the grants that directories store
+- ``publishing``: the policy, ACL and public access block that a bucket stores
 - ``errors``: client-facing and operator-facing errors, and their codes
 - ``ids``: random identifiers
 - ``tap``: the ``twistd`` entry point of the daemon

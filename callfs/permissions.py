@@ -12,7 +12,8 @@ Grants
     A grant on a directory applies to everything below it, whatever its ancestors allow. A closed inode blocks
     inherited grants for everyone but its owner.
 
-Administrators may do everything that their key allows.
+Administrators may do everything that their key allows. For clients without credentials, see
+:mod:`callfs.publishing`.
 
 Commands carry their principal, and ``Access.along`` derives its level from the inodes along a path. Decisions read
 those inodes anyway, so grants cost them no query. The index of grants serves only :mod:`callfs.fs.access`.
@@ -28,6 +29,7 @@ from callfs import paths
 from callfs.errors import PermissionDenied
 from callfs.grants import settings_of
 from callfs.model import DIRECTORY_MODE, Inode, InodeType, Level, Principal
+from callfs.publishing import LISTER, PUBLISHED_ATTRIBUTE, publication_of
 
 OTHERS_MAY_READ = 0o004
 PRIVATE_FILE_MODE = 0o600
@@ -68,14 +70,21 @@ class Access(msgspec.Struct, frozen=True):
         if principal.is_admin or principal.is_limited_admin:
             return Access(principal, chain, chain, _MANAGE, _MANAGE, _MANAGE)
         user, is_reachable, others_level, granted = principal.user, not principal.is_restricted, _APPEND, _NONE
-        is_parent_readable, seen = True, (0, False, _NONE, _NONE, _NONE)
+        has_grants, is_parent_readable, seen = True, True, (0, False, _NONE, _NONE, _NONE)
         for length, inode in enumerate(chain, 1):
             on_parent = granted
             if not inode.mode & OTHERS_MAY_READ and inode.owner != user and enforces_mode:
                 is_reachable, granted = False, _NONE
             if inode.headers:
                 settings = settings_of(inode)
-                granted = max(granted, settings.level_of(principal))
+                if not user and PUBLISHED_ATTRIBUTE in inode.headers:
+                    publication = publication_of(inode)
+                    if publication.blocks.restrict_public_buckets:
+                        has_grants, granted = False, _NONE
+                    if principal == LISTER and publication.listings:
+                        granted = _READ
+                if has_grants:
+                    granted = max(granted, settings.level_of(principal))
                 if settings.others_may_create is not None:
                     others_level = _APPEND if settings.others_may_create else _READ
             if is_parent_readable or granted:

@@ -27,6 +27,7 @@ VALUES = (
     "callfs.bucket_names",
     "callfs.permissions",
     "callfs.grants",
+    "callfs.publishing",
     "callfs.ids",
 )
 ADAPTERS = ("metadata", "backends", "locks", "cluster")
@@ -98,6 +99,7 @@ KNOW_THE_UPGRADE_LEVEL = {
         "cli.metadata.commands",
         "fs.imports.service",
         "fs.links.shared",
+        "fs.publishing",
         "jobs.redundancy.safe_stop",
         "jobs.redundancy.scans",
         "web.internal.nodes",

@@ -25,7 +25,7 @@ FIELDS = ("survive", "min_survive", "shards", "shards_from", "s3_after")
 QUOTA_FIELDS = {"quota": "bytes", "quota_files": "files"}
 """The names of a quota's limits on the command line and in the API."""
 HISTORY_FIELDS = ("keep", "overwrites", "firm")
-OTHERS_MAY_CREATE = "others_may_create"
+OTHERS_MAY_CREATE, MAY_PUBLISH = "others_may_create", "may_publish"
 PREVIEW_SECONDS = 5.0
 """How long a change examines files for its estimate. A dry run examines all."""
 
@@ -80,6 +80,11 @@ def show(path: str, server: str, as_json: bool) -> None:
 @click.option(
     "--others-may-create", type=bool, metavar="yes|no", help="Whether users without a grant may create entries."
 )
+@click.option(
+    "--may-publish",
+    type=click.Choice(("administrators", "managers", "writers")),
+    help="Who may publish in this bucket. With writers, they may also upload objects as public-read.",
+)
 @_dry_run_option
 @server_options
 @json_option
@@ -96,6 +101,7 @@ def set_command(
     quota: str | None,
     quota_files: str | None,
     others_may_create: bool | None,
+    may_publish: str | None,
     dry_run: bool,
     server: str,
     as_json: bool,
@@ -111,7 +117,8 @@ def set_command(
         values = (survive, min_survive, shards, parse_size(shards_from), _parse_age(s3_after, "never"))
         fields = {name: value for name, value in zip(FIELDS, values, strict=True) if value is not None}
         limits = parse_quota(quota, quota_files)
-        access = {} if others_may_create is None else {OTHERS_MAY_CREATE: others_may_create}
+        given = {OTHERS_MAY_CREATE: others_may_create, MAY_PUBLISH: may_publish}
+        access = {name: value for name, value in given.items() if value is not None}
         retention = zip(HISTORY_FIELDS, (_parse_age(keep, "0"), overwrites, firm), strict=True)
         history = {name: value for name, value in retention if value is not None}
         if not (fields or limits or access or history):
@@ -130,18 +137,18 @@ def unset(path: str, fields: tuple[str, ...], unset_all: bool, dry_run: bool, se
     """
     Unset fields of a directory's policy, so that it inherits them.
 
-    The fields are keep, overwrites, firm, survive, min-survive, shards, shards-from, s3-after, quota, quota-files
-    and others-may-create.
+    The fields are keep, overwrites, firm, survive, min-survive, shards, shards-from, s3-after, quota, quota-files,
+    others-may-create and may-publish.
     """
     with _directory("unset", path, server) as (client, directory):
-        known = (*HISTORY_FIELDS, *FIELDS, *QUOTA_FIELDS, OTHERS_MAY_CREATE)
+        known = (*HISTORY_FIELDS, *FIELDS, *QUOTA_FIELDS, OTHERS_MAY_CREATE, MAY_PUBLISH)
         names = [name.replace("-", "_") for name in fields]
         if bool(names) == unset_all or not set(names) <= set(known):
             raise UsageFailure(f"specify either --all, or some of {', '.join(known).replace('_', '-')}")
         storage = dict.fromkeys(name for name in names or known if name in FIELDS)
         limits = dict.fromkeys(QUOTA_FIELDS[name] for name in names or known if name in QUOTA_FIELDS)
         history = dict.fromkeys(name for name in names if name in HISTORY_FIELDS)
-        access = dict.fromkeys({OTHERS_MAY_CREATE} & set(names))
+        access = dict.fromkeys(name for name in names if name in (OTHERS_MAY_CREATE, MAY_PUBLISH))
         _change(client, directory, storage, limits, history, access, dry_run, as_json)
 
 
@@ -161,12 +168,12 @@ def _change(
     fields: Mapping[str, PolicyValue],
     limits: Mapping[str, int | None],
     history: Mapping[str, int | bool | None],
-    access: Mapping[str, bool | None],
+    access: Mapping[str, Any],
     dry_run: bool,
     as_json: bool,
 ) -> None:
     if access and dry_run:
-        raise UsageFailure("others-may-create needs no space, and cannot be part of a dry run")
+        raise UsageFailure(f"{min(access).replace('_', '-')} needs no space, and cannot be part of a dry run")
     if history and dry_run:
         raise UsageFailure("keep, overwrites and firm apply only to later changes, and cannot be part of a dry run")
     # Only a change of the storage policy has a cost to estimate.
@@ -178,7 +185,9 @@ def _change(
         result = preview.policy
     elif fields or limits or history:
         result = client.set_policy(path, storage=fields, quota=limits, history=history)
-    if access:
+    if MAY_PUBLISH in access:
+        result = client.set_may_publish(path, access[MAY_PUBLISH])
+    if OTHERS_MAY_CREATE in access:
         result = client.set_others_may_create(path, access[OTHERS_MAY_CREATE])
     if as_json:
         estimate = None
@@ -217,6 +226,8 @@ def _print_policy(found: Policy) -> None:
         rows.append(
             ("others-may-create", "yes" if found.others_may_create else "no", found.others_may_create_source)
         )
+    if found.may_publish is not None:
+        rows.append(("may-publish", found.may_publish, "/" + found.path.split("/")[1]))
     if found.s3 is not None:
         rows += [(name, printable(value), found.s3["source"]) for name, value in _s3_fields(found.s3)]
     click.echo("\n".join(table(("FIELD", "VALUE", "FROM"), rows)))

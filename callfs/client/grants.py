@@ -31,12 +31,20 @@ class Grant:
     :ivar subject: ``user:NAME``, ``group:NAME`` or ``anyone``.
     :ivar directory: the directory that has the grant.
     :ivar blocked_by: the private entry that keeps the grant from reaching the path, except for that entry's owner.
+    :ivar source: ``grant``, or for ``anyone`` also ``policy`` or ``acl``. A file's ACL has it as the directory.
+    :ivar allows: ``all``, or the part of the level that a policy or an ACL gives: ``download`` or ``list``.
+    :ivar description: what a policy or an ACL lets anyone do.
+    :ivar is_suspended: whether the public access block keeps clients without credentials out.
     """
 
     subject: str
     level: str
     directory: str
     blocked_by: PrivateEntry | None
+    source: str = "grant"
+    allows: str = "all"
+    description: str | None = None
+    is_suspended: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -162,6 +170,7 @@ def _parse(response: Mapping[str, Any]) -> Access:
             level=each["level"],
             directory=each["directory"],
             blocked_by=each["blocked_by"] and _private(each["blocked_by"]),
+            **{name: each[name] for name in ("source", "allows", "description", "is_suspended") if name in each},
         )
         for each in response["grants"]
     )

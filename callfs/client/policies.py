@@ -40,6 +40,7 @@ class Policy:
     :ivar held_keep: the earlier firm ``keep`` that still applies after it was reduced, if any.
     :ivar held_until: when that reduction takes effect.
     :ivar s3: the bucket's versioning, object lock and lifecycle rules in the API's format, if it has any.
+    :ivar may_publish: who may publish in the bucket, if it sets that.
     """
 
     path: str
@@ -59,6 +60,7 @@ class Policy:
     held_until: datetime | None
     quota_warnings: tuple[str, ...] = ()
     s3: Mapping[str, Any] | None = None
+    may_publish: str | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -108,6 +110,10 @@ class PolicyMethods(BaseClient):
     def set_others_may_create(self, path: ServerPath, value: bool | None) -> Policy:
         """Set whether users without a grant may create entries in a directory. ``None`` inherits the value."""
         return _parse(self._json(_patch(_target(path), {"others_may_create": value})))
+
+    def set_may_publish(self, path: ServerPath, value: str | None) -> Policy:
+        """Set who may publish in a bucket: ``administrators``, ``managers``, ``writers`` or ``None``."""
+        return _parse(self._json(_patch(_target(path), {"may_publish": value})))
 
     def preview_policy(
         self,
@@ -170,4 +176,5 @@ def _parse(response: Mapping[str, Any]) -> Policy:
         held_keep=held and held["keep"],
         held_until=held and datetime.fromisoformat(held["until"]),
         s3=response["effective"].get("s3"),
+        may_publish=response["effective"].get("may_publish", {}).get("value"),
     )

@@ -337,6 +337,7 @@ class S3Config:
     default_cors_origins: Annotated[tuple[str, ...], ListOf(ORIGIN)] = ()
     signature_v2: Flag = True
     managers_may_lock: Flag = False
+    managers_may_publish: Flag = False
     lifecycle_day: Seconds = 86400.0
 
 

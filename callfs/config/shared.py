@@ -23,6 +23,7 @@ _PREFIXES = (
     "s3.default_cors_origins",
     "s3.signature_v2",
     "s3.managers_may_lock",
+    "s3.managers_may_publish",
     "s3.lifecycle_day",
 )
 # A root password that was written to another node's file would outlive its removal from the environment.

@@ -444,6 +444,7 @@ def build(
     render = processes.metrics_renderer(metrics)
     sign_in = SignIn(config, reactor, filesystem, storage)
     filesystem.policies.max_keep = int(config.limits.max_retention)
+    filesystem.users.managers_may_publish = config.s3.managers_may_publish
     reports = NodeReports(config, storage, disk, bucket, peer_clients.client, queries, readiness)
     inspector = Inspector(
         storage, reports, monitor.raft_status, config.metadata_store.type, config.integrity.max_backup_age

@@ -8,6 +8,7 @@ The users' file operations, built on :mod:`callfs.storage`, the metadata store a
 - ``namespace``, ``replace``, ``relocation``: directories, removal, moves, editors' saves, and moves of content
 - ``listing``, ``search``, ``actions``, ``tree_reader``: list, filter and read directories
 - ``access``, ``entry_points``, ``grants``: permission checks, the paths of a user's grants, and changes to grants
+- ``publishing``: bucket policies, ACLs, and reads without credentials
 - ``prefetch``: runs the metadata layer's pure functions outside a transaction
 - ``users``, ``accounts/``: the current users, and the management of users, groups and keys
 - ``quotas``, ``usage/``, ``usage_reports``: admission under quotas, and the totals behind them

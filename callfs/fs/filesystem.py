@@ -17,6 +17,7 @@ from callfs.fs.links import links
 from callfs.fs.links.shared import SharedLinks
 from callfs.fs.links.tokens import LinkTokens
 from callfs.fs.policies import Policies
+from callfs.fs.publishing import Publishing
 from callfs.fs.session import Session
 from callfs.fs.thumbnails.service import Thumbnails
 from callfs.fs.types import OpenFile
@@ -43,6 +44,7 @@ class Filesystem:
     :ivar buckets: the operations of the S3 API.
     :ivar imports: the operations of ``callfs import``.
     :ivar grants: the access settings of directories.
+    :ivar publishing: the policies and ACLs that make buckets and objects public.
     :ivar history: the deleted and overwritten content that is retained.
     :ivar usage: the usage of directories and users.
     :ivar policies: the storage policies, history policies and quotas of directories.
@@ -69,6 +71,7 @@ class Filesystem:
         self.imports = Imports(context, upload_store)
         self.links = SharedLinks(context, tokens)
         self.grants = Grants(context)
+        self.publishing = Publishing(context)
         self.buckets = Buckets(context)
         self.history = History(context, lambda: tokens.derived_key(b"history cursors"))
         self.usage = UsageReports(context, self.history)

@@ -4,15 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
+from typing import Literal
 
 from callfs import paths
 from callfs.errors import BadRequest, PermissionDenied
 from callfs.fs.access import access_to, checked, entry_points
 from callfs.fs.context import FileContext
-from callfs.grants import GROUP, USER, check_subject, settings_of, subjects_of
+from callfs.grants import ANYONE, GROUP, USER, check_subject, settings_of, subjects_of
+from callfs.metadata.buckets.publishing import SetObjectAcl, first_private, has_public_acl
 from callfs.metadata.decisions.namespace.grants import SetAccess
 from callfs.model import Inode, Level, Principal
 from callfs.permissions import OTHERS_MAY_READ, Access
+from callfs.publishing import NO_POLICY, PublicPolicy, escaped, key_of, literal_start, prefix_of, publication_of
 
 
 @dataclass(frozen=True)
@@ -23,12 +27,21 @@ class Grant:
     :param directory: the path of the directory that has the grant.
     :param blocked_by: the first closed entry between that directory and the path that stops the grant, if any. A
         closed entry's own owner is exempt.
+    :param source: ``grant``, or for ``anyone`` also ``policy`` or ``acl``. For the ACL of a file, ``directory`` is
+        that file.
+    :param allows: ``all``, or only ``download`` or ``list``.
+    :param description: what a policy or an ACL publishes.
+    :param is_suspended: whether the public access block keeps clients without credentials out.
     """
 
     subject: str
     level: Level
     directory: str
     blocked_by: Inode | None
+    source: Literal["grant", "policy", "acl"] = "grant"
+    allows: Literal["all", "download", "list"] = "all"
+    description: str | None = None
+    is_suspended: bool = False
 
 
 @dataclass(frozen=True)
@@ -86,6 +99,9 @@ async def change_grants(
             grants=dict(grants),
             others_may_create=others_may_create,
             inherit_others_may_create=inherit_others_may_create,
+            managers_may_publish=context.users.managers_may_publish
+            and not principal.is_admin
+            and bool(grants.get(ANYONE)),
         )
     )
 
@@ -108,6 +124,12 @@ class Grants:
             check_subject(subject)
             if level:
                 await self._check_exists(subject)
+        if grants == {ANYONE: Level.NONE} and access.inode.path == path and has_public_acl(access.chain):
+            command = SetObjectAcl(
+                at=self._context.now(), principal=principal, path=path, request=None, version_id=None
+            )
+            await self._context.metadata.apply(command)
+            return await self.explain(principal, path)
         changed = await change_grants(self._context, principal, path, grants)
         ancestors = access.whole_chain[: paths.depth(path)]
         return await self._explain(principal, principal, (*ancestors, changed))
@@ -144,8 +166,15 @@ class Grants:
         owned = {each.owner: each.path for each in (*closed, inode)}
         users = {name: await self._context.users.resolve(name) for name in owned}
         owner = users[inode.owner]
+        is_restricted = any(publication_of(each).blocks.restrict_public_buckets for each in chain[1:2])
         grants = [
-            Grant(subject, level, directory.path, _blocker(subject, directory, closed))
+            Grant(
+                subject,
+                level,
+                directory.path,
+                _blocker(subject, directory, closed),
+                is_suspended=is_restricted and subject == ANYONE,
+            )
             for directory in chain
             for subject, level in settings_of(directory).grants.items()
         ]
@@ -158,15 +187,19 @@ class Grants:
             or each.subject in own
             or Access.along(caller, chain[: paths.depth(each.directory) + 1]).level_at(each.directory)
         ]
-        access = Access.along(principal, chain)
+        access, published = Access.along(principal, chain), list(_published(chain))
+        reasons = list(_reasons(access, grants, closed))
+        reasons += [
+            f"anyone can {each.description}" for each in published if not (each.blocked_by or each.is_suspended)
+        ]
         return Explanation(
             inode=inode,
             user=principal.user,
             level=access.level_at(inode.path),
-            reasons=list(_reasons(access, grants, closed)),
+            reasons=reasons,
             owner_level=Level.NONE if owner is None else _by_ownership(owner, chain),
             others_level=_by_ownership(Principal(""), chain),
-            grants=grants,
+            grants=[*grants, *published],
             closed=closed,
             owners=[
                 Owner(name, owned[name], Access.along(user, chain).level_at(inode.path))
@@ -187,6 +220,42 @@ class Grants:
         found = entry_points(self._context.metadata, await self._principal_of(caller, user), paths.ROOT)
         by_path = {access.inode.path: access async for access in found}
         return [by_path[path] for path in sorted(by_path)]
+
+
+def _published(chain: Sequence[Inode]) -> Iterator[Grant]:
+    """Yield the parts of the bucket's publication that can apply to the end of a chain, or to an entry below it."""
+    if len(chain) < 2:
+        return
+    inode, bucket, publication = chain[-1], chain[1].path, publication_of(chain[1])
+    policy, block, key = publication.policy or NO_POLICY, publication.blocks, key_of(inode.path)
+    if inode.is_directory:
+        key = prefix_of(inode.path)
+        patterns = [each for each in policy.downloads if _overlap(key, literal_start(each))]
+        prefixes = [each for each in policy.listings if _overlap(key, each)]
+    else:
+        patterns = [each for each in policy.downloads if PublicPolicy((each,)).allows_download(key)]
+        prefixes = [each for each in policy.listings if key.startswith(each)]
+    grant = partial(Grant, ANYONE, Level.READ, directory=bucket, blocked_by=first_private(chain))
+    by_policy = partial(grant, source="policy", is_suspended=block.restrict_public_buckets)
+    by_acl = partial(grant, source="acl", is_suspended=block.ignore_public_acls)
+    for pattern in patterns:
+        yield by_policy(allows="download", description=f"download {bucket}/{pattern} by the bucket policy")
+    for prefix in prefixes:
+        yield by_policy(allows="list", description=f"list {bucket}/{escaped(prefix)}* by the bucket policy")
+    if publication.is_listed:
+        yield by_acl(allows="list", description=f"list {bucket}/* by the bucket's ACL")
+    if inode.is_directory and publication.acl_token is not None:
+        yield by_acl(
+            allows="download", description=f"download any objects in {bucket} that have the ACL public-read"
+        )
+    elif has_public_acl(chain):
+        yield by_acl(
+            directory=inode.path, allows="download", description="download this object by its ACL public-read"
+        )
+
+
+def _overlap(prefix: str, other: str) -> bool:
+    return prefix.startswith(other) or other.startswith(prefix)
 
 
 def _by_ownership(principal: Principal, chain: Sequence[Inode]) -> Level:

@@ -25,6 +25,7 @@ from callfs.metadata.storage.policy import (
 )
 from callfs.metadata.storage.stored import COPIES, Goal, shard_counts, stored_of, written_at
 from callfs.model import Inode, Level, Principal, Quota
+from callfs.publishing import publication_of
 from callfs.storage.cluster_state import read_cluster
 from callfs.storage.context import StorageContext
 from callfs.storage.placement.cluster import Cluster, NodeState
@@ -69,6 +70,7 @@ class PolicyView:
     The policy of a directory.
 
     :param others_may_create: see :class:`callfs.grants.DirectoryAccess`.
+    :param may_publish: the :class:`callfs.publishing.Publishers` of the bucket, if it sets them.
     :param warnings: the parts of the effective policy that the cluster is too small for.
     :param quota: the directory's own quota.
     :param quotas: the quotas that apply, by path, except those of ancestors that the principal may not read.
@@ -81,6 +83,7 @@ class PolicyView:
     quotas: dict[str, Quota]
     others_may_create: EffectiveValue
     history: HistoryView
+    may_publish: EffectiveValue
 
 
 @dataclass
@@ -283,6 +286,7 @@ def _view(principal: Principal, chain: Sequence[Inode], cluster: Cluster, now: i
         for part, quota in quotas_along(chain)
         if permissions.Access.along(principal, part).level_at(part[-1].path) >= Level.READ
     }
+    publishers = publication_of(chain[1]).publishers if len(chain) > 1 else None
     return PolicyView(
         own_policy(chain[-1]),
         effective,
@@ -291,6 +295,7 @@ def _view(principal: Principal, chain: Sequence[Inode], cluster: Cluster, now: i
         quotas,
         others_may_create,
         _history_view(chain, now),
+        EffectiveValue(publishers.value, chain[1].path) if publishers else EffectiveValue(None, None),
     )
 
 

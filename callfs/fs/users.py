@@ -58,7 +58,10 @@ class Users:
     :param metadata: the store, or ``None`` if only those users exist.
     :param now: returns the current wall-clock timestamp.
     :param seconds: a monotonic clock.
+    :ivar managers_may_publish: the value of ``s3.managers_may_publish``.
     """
+
+    managers_may_publish = False
 
     def __init__(
         self,

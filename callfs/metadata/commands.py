@@ -93,6 +93,8 @@ def _feature_of_headers(headers: dict[str, str] | None) -> Feature:
 
 
 def _feature_of_write(command: CreateFile | PutFile) -> Feature:
+    if command.headers and system_attributes.PUBLIC in command.headers:
+        return Feature.FORMAT_4
     if command.goal is not None or command.usage is not None or command.preconditions.in_bucket:
         return Feature.FORMAT_3
     if command.mtime is not None or command.succeeds is not None or command.preconditions.inside is not None:

@@ -130,7 +130,7 @@ def feature_of(record: Record) -> Feature:
             return Feature.FORMAT_3
         case LinkRecord() if record.link.terms.closed is not None:
             return Feature.FORMAT_4
-        case InodeRecord(inode=inode) if system_attributes.LINEAGE in (inode.headers or ()):
+        case InodeRecord(inode=inode) if not system_attributes.OF_FORMAT_4.isdisjoint(inode.headers or ()):
             return Feature.FORMAT_4
         case LinkRecord() if record.link.more is not msgspec.UNSET:
             return Feature.FORMAT_3 if record.link.terms.needs_format_3 else Feature.FORMAT_2

@@ -21,6 +21,7 @@ from msgspec.structs import replace
 
 from callfs import paths
 from callfs.metadata import system_attributes
+from callfs.metadata.buckets.publishing import CreateAclToken, SetObjectAcl, SetPublication
 from callfs.metadata.commands import (
     ClaimLink,
     Command,
@@ -79,6 +80,9 @@ _ACTIONS: Mapping[type[Command[Any]], str] = {
     Remove: "deleting permanently",
     RepairInline: "repairing inline content",
     SetAccess: "changing the access to a directory",
+    SetPublication: "changing the public access to a bucket",
+    CreateAclToken: "publishing an object",
+    SetObjectAcl: "publishing an object",
 }
 """What the user asked for if a command is refused. The message names other commands by their tag."""
 

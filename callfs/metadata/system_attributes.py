@@ -12,6 +12,7 @@ import msgspec
 
 from callfs.grants import ACCESS_ATTRIBUTE
 from callfs.model import Inode
+from callfs.publishing import PUBLISHED_ATTRIBUTE
 
 LOCKED = ":locked"
 """A timestamp by which all locks on the inode have expired. An inode without it has no locks."""
@@ -48,6 +49,8 @@ IMPLICIT = ":implicit"
 """Marks a directory that was created as a missing parent. It is not an S3 key, and S3 deletes prune it."""
 SETTINGS = ":settings"
 """The names of a bucket's setting records, separated by spaces."""
+PUBLIC = ":public"
+"""The ACL ``public-read`` of a file; see :mod:`callfs.metadata.buckets.publishing`."""
 IMPORTED = ":imported"
 """The source of imported content; see :func:`callfs.fs.imports.operations.origin_mark`."""
 
@@ -59,11 +62,12 @@ It predates format 3, so it has no colon.
 """
 
 _OF_INODE = frozenset(
-    {IMPLICIT, SETTINGS, VERSIONING, VERSION, RETENTION}
+    {IMPLICIT, SETTINGS, VERSIONING, VERSION, RETENTION, PUBLIC, PUBLISHED_ATTRIBUTE}
     | {ACCESS_ATTRIBUTE, QUOTA, WRITER, LOCKED, STORED, STORAGE_POLICY, TOPOLOGY}
     | {HISTORY_POLICY, RETAINED, RESTORED, LINEAGE, INHERITED_STORAGE}
 )
 """The attributes that belong to an inode rather than to its content. Only decisions set them."""
+OF_FORMAT_4 = frozenset({LINEAGE, PUBLIC, PUBLISHED_ATTRIBUTE})
 
 
 def has_any(headers: Mapping[str, str] | None) -> bool:

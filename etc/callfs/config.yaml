@@ -275,6 +275,8 @@ s3:
   #signature_v2: true
   # Let users who manage a bucket enable object lock, not only administrators
   #managers_may_lock: false
+  # Let users who manage a bucket publish it, not only administrators
+  #managers_may_publish: false
   # The length of a day in lifecycle rules. Shorten it only for testing.
   #lifecycle_day: 24h
 

@@ -56,6 +56,8 @@ def revoke(path: str, subject: str) -> None:
     """
     Remove a grant from a directory. SUBJECT is user:NAME (or just NAME), group:NAME or anyone.
 
+    Revoking anyone on a bucket also ends its bucket policy and every ACL in it. On a file, it ends the file's ACL.
+
     It is an error if the directory has no such grant, or if a grant on a parent still gives the subject access. Any
     other access that remains is a warning.
     """
@@ -67,7 +69,14 @@ def revoke(path: str, subject: str) -> None:
         after = client.set_grants(remote.path, {subject: None}) if has_grant else before
         for each in _inherited(after, subject):
             done = "the grant was removed, but " if has_grant else ""
-            raise ValueError(f"{done}{subject} still has {each.level} through the grant on {each.directory}")
+            if each.source == "grant":
+                raise ValueError(f"{done}{subject} still has {each.level} through the grant on {each.directory}")
+            command = f"callfs revoke {quoted(RemotePath(remote.server, each.directory))} anyone"
+            message = f"{done}anyone can still {each.description}; '{command}' ends all public access to it"
+            # A directory need not contain any of the objects that have an ACL.
+            if (each.source, each.allows) != ("acl", "download"):
+                raise ValueError(message)
+            failures.note(f"warning: {message}")
         if remaining := _remaining_access(client, remote.server, after, subject):
             failures.note(f"warning: {remaining}")
         if not has_grant:
@@ -91,7 +100,9 @@ def _remaining_access(client: Client, server: str, after: Access, subject: str) 
     elif subject == _ANYONE and after.others_level != "none":
         return f"unrestricted users can still read {after.path}, because it is not private{advice}"
     elif kind == "group":
-        if any(each.subject == _ANYONE and each.blocked_by is None for each in after.grants):
+        if any(
+            each.subject == _ANYONE and each.blocked_by is None and each.source == "grant" for each in after.grants
+        ):
             return f"the members of {name} can still read {after.path}, because it is published to anyone"
         if after.others_level != "none":
             return f"unrestricted members of {name} can still read {after.path}, because it is not private{advice}"
@@ -135,6 +146,9 @@ def access(path: str | None, user: str | None, as_json: bool) -> None:
             fields = asdict(client.access(remote.path, user=user))
             for link in fields["links"] or ():
                 link["expires_at"] = utc_time(link["expires_at"])
+            for each in fields["grants"]:
+                if each["source"] == "grant" and not each["is_suspended"]:
+                    del each["source"], each["allows"], each["description"], each["is_suspended"]
             del fields["copy_is_private"]
             print_json(**fields)
         else:
@@ -150,6 +164,18 @@ def _print_shared(shared: list[SharedDirectory], as_json: bool) -> None:
         click.echo("\n".join(table(("DIRECTORY", "LEVEL", "OWNER"), rows)))
 
 
+def _level_and_reason(grant: Grant) -> tuple[str, str]:
+    level = grant.level if grant.allows != "list" else "list"
+    why = grant.description or f"grant on {grant.directory}"
+    if grant.is_suspended and grant.source == "grant" and grant.blocked_by is None:
+        return level, f"{why}, but the public access block requires signing in"
+    why += ", without signing in" * (grant.subject == _ANYONE)
+    if grant.blocked_by is not None:
+        blocker = f"{grant.blocked_by.path} is private to {grant.blocked_by.owner}"
+        return "none", f"{why if grant.description else f'{level} {why}'}, but {blocker}"
+    return ("none", f"{why}, but the public access block suspends that") if grant.is_suspended else (level, why)
+
+
 def _print_access(found: Access) -> None:
     private = "".join(f"{each.path} is private" for each in found.private[:1])
     level = next((each.level for each in found.owners if each.user == found.owner), "-")
@@ -159,12 +185,7 @@ def _print_access(found: Access) -> None:
         if other.user != found.owner and other.level != "none":
             rows.append((f"user:{other.user}", other.level, f"owner of the private directory {other.path}"))
     for each in found.grants:
-        why = f"grant on {each.directory}" + (", without signing in" if each.subject == _ANYONE else "")
-        if each.blocked_by is None:
-            rows.append((each.subject, each.level, why))
-        else:
-            blocker = f"{each.blocked_by.path} is private to {each.blocked_by.owner}"
-            rows.append((each.subject, "none", f"{each.level} {why}, but {blocker}"))
+        rows.append((each.subject, *_level_and_reason(each)))
     for link in found.links or ():
         why = f"{link.kind} link to {link.path} from {link.created_by}, until {local_time(link.expires_at)}"
         level = "append" if link.kind == "upload" else "read"

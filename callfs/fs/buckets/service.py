@@ -113,11 +113,6 @@ class Buckets:
         bucket_of(access.whole_chain, path)
         return access
 
-    async def is_public(self, path: str) -> bool:
-        """Return whether an ``anyone`` grant covers the files of the deepest existing directory above a path."""
-        access = await self._access(Principal("", is_restricted=True), paths.parent(path))
-        return access.chain == access.whole_chain and access.level >= Level.READ
-
     async def usable(self, principal: Principal, after: str) -> AsyncIterator[Inode]:
         """Yield the buckets for which :meth:`find_usable` succeeds, in order and starting after a name."""
         shared = None

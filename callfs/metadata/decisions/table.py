@@ -59,7 +59,7 @@ from callfs.metadata.commands import (
 )
 from callfs.metadata.decisions import legacy
 from callfs.metadata.decisions.activate import activate
-from callfs.metadata.decisions.buckets import directories, multipart, settings, versions
+from callfs.metadata.decisions.buckets import directories, multipart, publishing, settings, versions
 from callfs.metadata.decisions.buckets.settings import drop_settings
 from callfs.metadata.decisions.effects import AddInode, Decision, Effect, RemoveInode
 from callfs.metadata.decisions.facts import Facts
@@ -157,6 +157,7 @@ _UNINDEXED: Mapping[type[Command[Any]], Callable[[Any, Facts], Decision]] = Mapp
         **settings.DECISIONS,
         **multipart.DECISIONS,
         **versions.DECISIONS,
+        **publishing.DECISIONS,
     }
 )
 

@@ -60,6 +60,7 @@ from callfs.offline.catalog import File
 from callfs.offline.salvage.file_content import DAMAGED, OUTDATED, UNVERIFIED, ContentFinder
 from callfs.offline.salvage.recovered_tree import RECOVERED, hash_id
 from callfs.offline.salvage.remains import BLOB_INDEX, NAME_INDEX, Remains, scratch_database
+from callfs.publishing import PUBLISHED_ATTRIBUTE, publication_of
 from callfs.storage.display import ExportedPaths
 
 _TABLES = """
@@ -347,6 +348,9 @@ class SalvagedTree:
             if (access := settings_of(inode)).grants and self._is("adrift", inode.id):
                 inode = with_attribute(inode, ACCESS_ATTRIBUTE, encode_settings(replace(access, grants={})))
                 notes.append(f"grants removed ({_describe_grants(access)})")
+            if PUBLISHED_ATTRIBUTE in (inode.headers or ()) and self._is("adrift", inode.id):
+                inode = with_attribute(inode, PUBLISHED_ATTRIBUTE, None)
+                notes.append("public access settings removed")
             file = File(inode, exported.former(inode), item.data)
             if inode.is_directory:
                 yield file.record
@@ -396,6 +400,7 @@ def _closed(item: _Item) -> _Item:
         return item
     if (grants := _describe_grants(settings_of(inode))) or inode.owner != ROOT_USER or inode.mode & 0o077:
         note += f" (last known: {', '.join(filter(None, (inode.owner, f'{inode.mode:o}', grants)))})"
+    inode = with_attribute(inode, PUBLISHED_ATTRIBUTE, None)
     inode = replace(with_attribute(inode, ACCESS_ATTRIBUTE, None), owner=ROOT_USER, mode=inode.mode & 0o700)
     return replace(item, inode=inode, notes=(*item.notes, note))
 
@@ -404,11 +409,14 @@ def _describe_grants(access: DirectoryAccess) -> str:
     return ", ".join(f"{subject} {level.label}" for subject, level in access.grants.items())
 
 
+_DECODERS = (settings_of, publication_of, own_history, own_policy, recorded, topology_of)
+
+
 def _is_valid(inode: Inode) -> bool:
     """Return whether an inode's name, place and attributes are well-formed."""
     try:
         msgspec.convert(inode.headers, dict[str, str] | None)
-        for decode in (settings_of, own_history, own_policy, recorded, topology_of) if inode.headers else ():
+        for decode in _DECODERS if inode.headers else ():
             decode(inode)
     except _INVALID:
         return False

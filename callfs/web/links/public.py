@@ -1,9 +1,10 @@
-"""Directories that are granted to ``anyone``, without credentials: ``/public/{path}``."""
+"""Public files and directories, without credentials: ``/public/{path}``."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import aclosing
+from itertools import takewhile
 from urllib.parse import quote
 
 from klein import Klein
@@ -12,9 +13,11 @@ from msgspec.structs import replace
 from callfs import paths
 from callfs.errors import FileNotFound, NotADirectory, NotAFile, PermissionDenied
 from callfs.fs.filesystem import Filesystem
+from callfs.fs.publishing import public_file, visitor_of
 from callfs.grants import ANYONE, settings_of
-from callfs.model import Inode, Level, Principal
+from callfs.model import Inode, Principal
 from callfs.permissions import may_read_entry
+from callfs.publishing import VISITOR
 from callfs.web.links.browse import PARAMETERS, listing_response, read_page
 from callfs.web.links.gate import html_response, wants_page
 from callfs.web.links.guard import LinkLimits
@@ -25,9 +28,6 @@ from callfs.web.rest.files.thumbnail import is_thumbnail_request, thumbnail_resp
 from callfs.web.routing import Access, Operation, route
 from callfs.web.schemas import BYTES
 from callfs.web.ui import gallery
-
-VISITOR = Principal("", is_restricted=True, level=Level.READ)
-"""A client without credentials. Only grants to ``anyone`` apply to it."""
 
 
 class PublicResource:
@@ -57,32 +57,42 @@ class PublicResource:
         returns=BYTES,
     )
     async def read(self, request: Request) -> Response:
-        """Download or list what is granted to anyone, without credentials."""
+        """Download or list what is public, without credentials."""
         try:
-            access = await self._filesystem.session(VISITOR).access(request.path)
-            if not access.level_at(request.path):
-                raise FileNotFound(request.path)
-            if request.directory_expected and not access.inode.is_directory:
+            chain = (await self._filesystem.session(VISITOR).access(request.path)).whole_chain
+            if chain[-1].is_directory:
+                return await self._directory(request, chain)
+            if request.directory_expected:
                 raise NotADirectory(request.path)
+            inode = public_file(chain, request.path)
             if is_thumbnail_request(request):
-                self._limits.check_use(request.client_address, is_embedded=True)
-                return await thumbnail_response(self._filesystem, request, access.inode)
-            if access.inode.is_directory:
-                if directory_archive.is_requested(request):
-                    return await self._archive(request, access.inode)
-                return await self._list(request, access.chain)
+                return await self._thumbnail(request, inode)
             if parse_boolean("preview", request.query("preview")) and wants_page(request):
-                return html_response(gallery.file_page(self._presentation, access.inode, self._trail(access.chain)))
-            return await self._file(request, access.inode)
+                return html_response(gallery.file_page(self._presentation, inode, self._trail(chain)))
+            return await self._file(request, inode)
         except (FileNotFound, PermissionDenied, NotADirectory, NotAFile):
             raise FileNotFound(f"{request.path} does not exist or is not public") from None
 
-    async def _archive(self, request: Request, directory: Inode) -> Response:
+    async def _directory(self, request: Request, chain: Sequence[Inode]) -> Response:
+        visitor = visitor_of(chain)
+        if visitor is None or chain[-1].path != request.path:
+            raise FileNotFound(request.path)
+        if is_thumbnail_request(request):
+            return await self._thumbnail(request, chain[-1])
+        if directory_archive.is_requested(request):
+            return await self._archive(request, visitor, chain[-1])
+        return await self._list(request, visitor, chain)
+
+    async def _thumbnail(self, request: Request, inode: Inode) -> Response:
+        self._limits.check_use(request.client_address, is_embedded=True)
+        return await thumbnail_response(self._filesystem, request, inode)
+
+    async def _archive(self, request: Request, visitor: Principal, directory: Inode) -> Response:
         self._limits.check_use(request.client_address)
         return await directory_archive.archive_response(
             self._filesystem,
             request,
-            VISITOR,
+            visitor,
             directory.path,
             directory.id,
             closed=directory_archive.Closed.SKIPPED,
@@ -95,19 +105,19 @@ class PublicResource:
         elif (unchanged := download.not_modified_response(request, inode)) is not None:
             response = unchanged
         else:
-            opened = await self._filesystem.session(VISITOR).open(request.path)
+            opened = await self._filesystem.publishing.open(request.path)
             response = download.get_response(request, opened, "", as_attachment=as_attachment)
         headers = {name: value for name, value in response.headers.items() if not name.startswith("X-CallFS-")}
         policy = Policy.EMBEDDABLE if response.policy is Policy.PASSIVE else response.policy
         return replace(response, headers=headers, policy=policy)
 
-    async def _list(self, request: Request, chain: Sequence[Inode]) -> Response:
+    async def _list(self, request: Request, visitor: Principal, chain: Sequence[Inode]) -> Response:
         async def readable_entries(after: str, limit: int) -> list[Inode]:
             found: list[Inode] = []
-            listing = await self._filesystem.session(VISITOR).listing(request.path, after=after)
+            listing = await self._filesystem.session(visitor).listing(request.path, after=after)
             async with aclosing(listing.pages()) as pages:
                 async for page in pages:
-                    found += [entry for entry in page.entries if may_read_entry(VISITOR, entry)]
+                    found += [entry for entry in page.entries if may_read_entry(visitor, entry)]
                     if len(found) >= limit:
                         break
             return found[:limit]
@@ -118,6 +128,9 @@ class PublicResource:
         return html_response(gallery.directory_page(self._presentation, self._trail(chain), entries, cursor))
 
     def _trail(self, chain: Sequence[Inode]) -> gallery.Trail:
-        top = next(each.path for each in reversed(chain) if ANYONE in settings_of(each).grants)
+        """Return the way from the deepest grant, or else from the highest directory that visitors can list."""
+        listed = list(takewhile(visitor_of, (chain[:end] for end in range(len(chain) - 1, 0, -1))))
+        tops = [chain[-1], *(each[-1] for each in listed)]
+        top = next((each for each in tops if ANYONE in settings_of(each).grants), tops[-1]).path
         names = [paths.name(each.path) or "Files" for each in chain[paths.depth(top) :]]
         return gallery.Trail(f"{self._root}public{quote(paths.subtree_start(top))}", names)

@@ -43,17 +43,25 @@ class _Private(Struct):
     owner: str
 
 
-class _Grant(Struct):
+class _Grant(Struct, omit_defaults=True):
     """
     :param subject: the grantee: user:NAME, group:NAME or anyone.
     :param directory: the directory that has the grant.
     :param blocked_by: the private entry that keeps the grant from reaching the path, except for its owner.
+    :param source: present if a bucket policy or an ACL gives the access. A file's ACL has the file as directory.
+    :param allows: the part of the level that the policy or the ACL gives.
+    :param description: what the policy or the ACL lets anyone do.
+    :param is_suspended: present if the public access block keeps clients without credentials out.
     """
 
     subject: str
     level: _AnyLevel
     directory: str
     blocked_by: _Private | None
+    source: Literal["grant", "policy", "acl"] = "grant"
+    allows: Literal["all", "download", "list"] = "all"
+    description: str | None = None
+    is_suspended: bool = False
 
 
 class _Owner(Struct):
@@ -146,7 +154,11 @@ class GrantResource:
     @route(router, "/v1/grants/{path}", methods=("PATCH",), headers={})
     @Operation("changeGrants", "directories", "The access after the change.", errors=(403, 404, 409, 504, 507))
     async def change(self, request: Request, body: GrantChange) -> Access:
-        """Set or revoke grants of a directory."""
+        """
+        Set or revoke grants of a directory.
+
+        Revoking anyone also ends a bucket's policy and all ACLs in it, or the ACL of a file.
+        """
         levels = {who: Level.NONE if name is None else parse_level(name) for who, name in body.grants.items()}
         found = await self._grants.change(request.principal, request.path, levels)
         return _describe(found, await self._links_to(request.principal, found))
@@ -191,6 +203,10 @@ def _describe(found: Explanation, links: list[_Link] | None, copy_is_private: bo
                 each.level.label,
                 each.directory,
                 _private(each.blocked_by) if each.blocked_by else None,
+                each.source,
+                each.allows,
+                each.description,
+                each.is_suspended,
             )
             for each in found.grants
         ],

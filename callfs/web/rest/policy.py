@@ -19,6 +19,7 @@ from callfs.metadata.history.policy import HistoryPolicy
 from callfs.metadata.storage.policy import MAX_S3_AFTER, MAX_SHARDS_FROM, MAX_SURVIVE, StoragePolicy
 from callfs.model import Level, Principal
 from callfs.paths import ROOT
+from callfs.publishing import Publishers
 from callfs.web.bodies import JsonBody
 from callfs.web.messages import Request
 from callfs.web.query import Parameter
@@ -73,6 +74,7 @@ class PolicyChange(JsonBody, frozen=True):
     The changes to a policy. null unsets a field, and omitted fields are unchanged.
 
     :param others_may_create: whether users without a grant may create entries. null inherits the value.
+    :param may_publish: who may publish in a top-level directory. null leaves it to s3.managers_may_publish.
     """
 
     max_bytes = 16 * 1024
@@ -81,6 +83,7 @@ class PolicyChange(JsonBody, frozen=True):
     quota: QuotaChange = {}
     history: _HistoryChange = _HistoryChange()
     others_may_create: bool | UnsetType | None = UNSET
+    may_publish: Literal["administrators", "managers", "writers"] | UnsetType | None = UNSET
 
 
 class _Value(Struct):
@@ -164,6 +167,7 @@ class _Effective(Struct):
     :param quotas: the quotas of the directory and of the ancestors that you may read.
     :param held: a reduction of firm retention that is held back.
     :param s3: the versioning and lifecycle rules that were set through the S3 API, if any.
+    :param may_publish: present if the bucket sets who may publish in it.
     """
 
     storage: _EffectiveStorage
@@ -172,6 +176,7 @@ class _Effective(Struct):
     history: _EffectiveHistory
     held: _Held | None
     s3: _Bucket | None
+    may_publish: _Value | UnsetType = UNSET
 
 
 class PolicyEstimate(Struct):
@@ -274,8 +279,9 @@ class PolicyResource:
             if CURSOR.of(request) is not None:
                 raise BadRequest("cursor applies only with dry_run=true")
             return await self._describe(path, await self._apply(request.principal, path, body))
-        if body.others_may_create is not UNSET:
-            raise BadRequest("others_may_create needs no space, and can't be part of a dry run")
+        for name in ("others_may_create", "may_publish"):
+            if getattr(body, name) is not UNSET:
+                raise BadRequest(f"{name} needs no space, and can't be part of a dry run")
         after = position(request, path, recursive=True)
         view, estimate = await self._policies.preview(request.principal, path, _parse(body), after)
         page = asdict(estimate)
@@ -289,7 +295,12 @@ class PolicyResource:
     async def _apply(self, principal: Principal, path: str, body: PolicyChange) -> PolicyView:
         """Apply the fields that need the most permissions first, so that a refused request changes nothing."""
         change = _parse(body)
-        if change != Change() or body.others_may_create is UNSET:
+        if body.may_publish is not UNSET:
+            if change != Change() or body.others_may_create is not UNSET:
+                raise BadRequest("may_publish can't be combined with other fields")
+            publishers = None if body.may_publish is None else Publishers(body.may_publish)
+            await self._filesystem.publishing.set_publishers(principal, path, publishers)
+        elif change != Change() or body.others_may_create is UNSET:
             await self._policies.change(principal, path, change)
         if body.others_may_create is not UNSET:
             await self._filesystem.grants.set_others_may_create(principal, path, body.others_may_create)
@@ -320,6 +331,7 @@ def _describe(
         history=_EffectiveHistory(**_values(view.history.effective)),
         held=held and _Held(held[0], rfc3339(held[1])),
         s3=None if bucket is None else _bucket(bucket),
+        may_publish=_Value(**asdict(view.may_publish)) if view.may_publish.source else UNSET,
     )
     storage, history = _Storage(**msgspec.to_builtins(view.own)), msgspec.convert(view.history.own, _History)
     quota = Quota.of(view.quota)

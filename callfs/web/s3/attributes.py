@@ -54,7 +54,7 @@ def check_supported(headers: Mapping[str, str]) -> None:
 
 async def attributes_from(request: S3Request, path: str, headers: Mapping[str, str]) -> ObjectAttributes:
     """Return the attributes for the object at ``path``, from request headers or the fields of a form."""
-    stored, metadata, content_type = {}, {}, None
+    stored, metadata, content_type, has_acl = {}, {}, None, False
     for name, value in headers.items():
         if name.startswith(_METADATA_PREFIX):
             if name == "x-amz-meta-snowball-auto-extract" and value.lower() == "true":
@@ -67,12 +67,14 @@ async def attributes_from(request: S3Request, path: str, headers: Mapping[str, s
         elif name == "x-amz-storage-class" and value not in _STORAGE_CLASSES:
             raise S3Error("InvalidStorageClass", "the storage class must be STANDARD or REDUCED_REDUNDANCY")
         elif name == "x-amz-acl" or name.startswith("x-amz-grant-"):
-            await acl.check_requested(request, path, headers)
+            has_acl = True
         elif name == "x-amz-tagging":
             stored |= tag_headers(_parse_tags(value))
     if metadata:
         stored |= _metadata_headers(metadata)
     stored |= await object_lock.lock_attributes(request, path, headers)
+    if has_acl:
+        stored |= await acl.requested_attributes(request, path, headers)
     return ObjectAttributes(content_type, {name: value for name, value in stored.items() if value})
 
 

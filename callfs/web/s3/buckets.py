@@ -7,6 +7,7 @@ import base64
 from callfs import paths
 from callfs.errors import PermissionDenied
 from callfs.model import Level
+from callfs.publishing import may_list, publication_of
 from callfs.web.messages import Response
 from callfs.web.s3 import acl, keys, object_lock, tagging
 from callfs.web.s3.content import SMALL_BYTES, read_body
@@ -17,6 +18,7 @@ from callfs.web.s3.xml import Content, element, parse, timestamp, xml_response
 
 OPERATIONS = Operations()
 
+_OWNERSHIPS = ("ObjectWriter", "BucketOwnerEnforced")
 _MAX_BUCKETS = 10_000
 _DEFAULT_REGION = "us-east-1"
 
@@ -64,9 +66,9 @@ def _decode_token(token: str) -> str:
 async def create_bucket(request: S3Request) -> Response:
     """Create a bucket. If the principal already has it, the request succeeds, but may not ask for any settings."""
     headers, buckets, path = request.headers, request.fs.buckets, request.bucket_path
-    await acl.check_requested(request, None, headers)
-    if headers.get("x-amz-object-ownership", "BucketOwnerEnforced") != "BucketOwnerEnforced":
-        raise not_implemented("ACLs, so the object ownership is always BucketOwnerEnforced")
+    is_listed = acl.is_public_requested(headers)
+    if headers.get("x-amz-object-ownership", "ObjectWriter") not in _OWNERSHIPS:
+        raise not_implemented("this object ownership; an object belongs to the user who first wrote its key")
     tags = await _read_configuration(request)
     if headers.get("x-amz-bucket-namespace", "global") != "global":
         raise not_implemented("bucket namespaces")
@@ -75,6 +77,8 @@ async def create_bucket(request: S3Request) -> Response:
     is_locked = request.flag("x-amz-bucket-object-lock-enabled")
     if is_locked:
         object_lock.check_may_enable_lock(request)
+    if is_listed:
+        request.fs.publishing.check_may_publish_new(request.principal, path)
 
     async def create() -> bool:
         if await buckets.has_share_in(request.principal, path):
@@ -85,9 +89,13 @@ async def create_bucket(request: S3Request) -> Response:
             await object_lock.enable_lock(request)
         if is_new and tags:
             await tagging.set_bucket_tags(request, tags)
+        if is_new and is_listed:
+            await request.fs.publishing.set_listed(
+                request.principal, await buckets.find(request.principal, path), True
+            )
         return is_new
 
-    if not await buckets.in_background(create()) and (is_locked or tags):
+    if not await buckets.in_background(create()) and (is_locked or tags or is_listed):
         raise S3Error("BucketAlreadyOwnedByYou", "the bucket exists, and its settings were not changed")
     return Response(headers={"Location": path})
 
@@ -112,7 +120,8 @@ async def head_bucket(request: S3Request) -> Response:
     """Report whether a bucket exists and is accessible."""
     headers = {"x-amz-bucket-region": request.services.settings.region}
     try:
-        await request.fs.buckets.find_usable(request.principal, request.bucket_path)
+        if not may_list(await request.fs.buckets.find(request.principal, request.bucket_path), ""):
+            await request.fs.buckets.find_usable(request.principal, request.bucket_path)
     except PermissionDenied as error:
         raise S3Error("AccessDenied", error.message, headers) from None
     return Response(headers=headers, content_length=0)
@@ -121,7 +130,9 @@ async def head_bucket(request: S3Request) -> Response:
 @OPERATIONS.add("GetBucketLocation", "GET", BUCKET, "location", anonymous=True)
 async def get_bucket_location(request: S3Request) -> Response:
     """Report the region. Amazon's default region has an empty name here."""
-    await request.fs.buckets.find_usable(request.principal, request.bucket_path)
+    bucket = await request.fs.buckets.find(request.principal, request.bucket_path)
+    if not publication_of(bucket).active_policy.shows_location:
+        await request.fs.buckets.find_usable(request.principal, request.bucket_path)
     region = request.services.settings.region
     return xml_response("LocationConstraint", None if region == _DEFAULT_REGION else region)
 
@@ -158,10 +169,8 @@ def _add_default_setting(name: str, subresource: str, root: str, content: Conten
 
 _add_missing_setting("BucketEncryption", "encryption", "ServerSideEncryptionConfigurationNotFoundError")
 _add_missing_setting("BucketOwnershipControls", "ownershipControls", "OwnershipControlsNotFoundError")
-_add_missing_setting("BucketPolicy", "policy", "NoSuchBucketPolicy")
 _add_missing_setting("BucketReplication", "replication", "ReplicationConfigurationNotFoundError")
 _add_missing_setting("BucketWebsite", "website", "NoSuchWebsiteConfiguration")
-_add_missing_setting("PublicAccessBlock", "publicAccessBlock", "NoSuchPublicAccessBlockConfiguration")
 _add_default_setting("BucketAccelerateConfiguration", "accelerate", "AccelerateConfiguration")
 _add_default_setting("BucketLogging", "logging", "BucketLoggingStatus")
 _add_default_setting("BucketNotificationConfiguration", "notification", "NotificationConfiguration")

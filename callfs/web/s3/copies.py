@@ -13,7 +13,7 @@ from callfs.metadata import user_attributes
 from callfs.metadata.buckets.objects import etag_of
 from callfs.metadata.commands import AttributeChanges
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
-from callfs.metadata.system_attributes import RETENTION
+from callfs.metadata.system_attributes import PUBLIC, RETENTION
 from callfs.model import DEFAULT_CONTENT_TYPE, IN_BUCKET, Inode
 from callfs.permissions import PRIVATE_FILE_MODE
 from callfs.web import write_options
@@ -99,7 +99,7 @@ async def _copy(request: S3Request, path: str) -> Response:
             if source.size:
                 raise S3Error("InvalidRequest", "a key that ends with '/' is a directory, and cannot have content")
             inode = await put_directory(request, path, new)
-        elif is_in_place and RETENTION not in new.headers and not await _is_versioned(request):
+        elif is_in_place and not _needs_new_content(source, new) and not await _is_versioned(request):
             inode = await _replace_attributes(request, source, new)
         else:
             inode = await _copy_content(request, path, name, opened, new, algorithm)
@@ -111,6 +111,11 @@ async def _copy(request: S3Request, path: str) -> Response:
         checksum and checksum.elements(),
         headers=source_headers(name, source) | versioning.version_headers(inode) | expiration,
     )
+
+
+def _needs_new_content(source: Inode, new: ObjectAttributes) -> bool:
+    """Return whether a copy in place sets a lock or changes the ACL, which only a write can."""
+    return RETENTION in new.headers or PUBLIC in new.headers or PUBLIC in (source.headers or ())
 
 
 async def _is_versioned(request: S3Request) -> bool:
@@ -126,7 +131,7 @@ def _replaces(request: S3Request, subject: str) -> bool:
 
 
 def _attributes_of_copy(request: S3Request, source: Inode, given: ObjectAttributes) -> ObjectAttributes:
-    """Take the metadata and the tags from the source or from the request. A lock is never copied."""
+    """Take the metadata and the tags from the source or from the request. A lock or an ACL is never copied."""
     own = ObjectAttributes(source.content_type, source.headers or {})
     content_type, of_metadata = given if _replaces(request, "metadata") else own
     of_tags = (given if _replaces(request, "tagging") else own).headers
@@ -134,8 +139,7 @@ def _attributes_of_copy(request: S3Request, source: Inode, given: ObjectAttribut
     headers |= user_attributes.to_headers(
         user_attributes.tags_in(of_tags), user_attributes.metadata_in(of_metadata)
     )
-    if RETENTION in given.headers:
-        headers[RETENTION] = given.headers[RETENTION]
+    headers |= {name: given.headers[name] for name in (RETENTION, PUBLIC) if name in given.headers}
     return ObjectAttributes(content_type, headers)
 
 

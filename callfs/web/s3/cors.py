@@ -9,7 +9,7 @@ import msgspec
 
 from callfs.errors import FileNotFound
 from callfs.model import Level
-from callfs.web.links.public import VISITOR
+from callfs.publishing import VISITOR
 from callfs.web.messages import Response
 from callfs.web.s3 import keys
 from callfs.web.s3.content import read_xml

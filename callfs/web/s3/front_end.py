@@ -7,8 +7,8 @@ from collections.abc import Awaitable, Callable, Mapping
 from msgspec.structs import replace
 
 from callfs.errors import CallFSError, PermissionDenied
+from callfs.publishing import VISITOR
 from callfs.web.cors import Vocabulary
-from callfs.web.links.public import VISITOR
 from callfs.web.messages import Response
 from callfs.web.query import MUTATING_METHODS
 from callfs.web.s3 import (
@@ -25,6 +25,7 @@ from callfs.web.s3 import (
     object_lock,
     objects,
     post_form,
+    public_access,
     tagging,
     version_listing,
     versioning,
@@ -42,7 +43,9 @@ from callfs.web.server.http.request_head import RequestHead
 Authenticate = Callable[[Incoming, keys.Address], Awaitable[Caller]]
 
 _MODULES = (acl, buckets, copies, cors, deletes, lifecycle, listing, multipart, object_lock, objects, post_form)
-OPERATIONS = Operations(module.OPERATIONS for module in (*_MODULES, tagging, version_listing, versioning))
+OPERATIONS = Operations(
+    module.OPERATIONS for module in (*_MODULES, public_access, tagging, version_listing, versioning)
+)
 
 
 def _is_minio_api(address: keys.Address) -> bool:

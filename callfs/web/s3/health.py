@@ -7,8 +7,8 @@ from contextlib import suppress
 from twisted.internet.defer import Deferred
 
 from callfs.errors import CallFSError, FileNotFound, MetadataUnavailable
+from callfs.publishing import VISITOR
 from callfs.runtime.deferreds import with_timeout
-from callfs.web.links.public import VISITOR
 from callfs.web.messages import Response
 from callfs.web.query import query_parameters
 from callfs.web.responses import NO_STORE

@@ -9,10 +9,15 @@ from functools import lru_cache, partial
 from typing import Any
 from urllib.parse import quote
 
+from msgspec.structs import replace
+
+from callfs.errors import PermissionDenied
 from callfs.fs.buckets.pages import KeyPage, KeyRange
 from callfs.metadata import user_attributes
 from callfs.metadata.buckets.objects import etag_of
 from callfs.model import Inode
+from callfs.permissions import is_in_scope
+from callfs.publishing import LISTER, may_list
 from callfs.web.messages import Response
 from callfs.web.s3.acl import owner_element
 from callfs.web.s3.attributes import last_modified, object_headers
@@ -109,10 +114,18 @@ def _metadata_elements(inode: Inode) -> Xml:
     return Xml(element("UserMetadata", *children) + element("UserTags", tags or None))
 
 
-async def _read(request: S3Request, marker: str) -> KeyPage[Inode]:
+async def _read(request: S3Request, marker: str) -> tuple[S3Request, KeyPage[Inode]]:
+    """Return a page, and the request as it was served: anonymously, if only the bucket's publication allows it."""
     keys, buckets = key_range(request, marker), request.fs.buckets
-    await buckets.find(request.principal, request.bucket_path)
-    return await buckets.keys.page(request.principal, request.bucket_path, keys)
+    bucket = await buckets.find(request.principal, request.bucket_path)
+    is_public = may_list(bucket, keys.prefix) and is_in_scope(request.principal, bucket.path)
+    if not (is_public and request.is_anonymous):
+        try:
+            return request, await buckets.keys.page(request.principal, bucket.path, keys)
+        except PermissionDenied:
+            if not is_public:
+                raise
+    return replace(request, principal=LISTER), await buckets.keys.page(LISTER, bucket.path, keys)
 
 
 def _result(request: S3Request, page: KeyPage[Inode], encode: Encode, with_owner: bool, *paging: Xml) -> Response:
@@ -138,7 +151,7 @@ def _result(request: S3Request, page: KeyPage[Inode], encode: Encode, with_owner
 async def list_objects(request: S3Request) -> Response:
     """List a page of keys. Without a delimiter, the client continues from the last key."""
     encode, marker = encoder(request), request.query.get("marker", "")
-    page = await _read(request, marker)
+    request, page = await _read(request, marker)
     next_marker = encode(page.last) if page.is_truncated and request.query.get("delimiter") else None
     return _result(
         request, page, encode, True, element("Marker", encode(marker)), element("NextMarker", next_marker)
@@ -161,7 +174,7 @@ async def list_objects_v2(request: S3Request) -> Response:
     if (fetch_owner := query.get("fetch-owner", "false").lower()) not in ("true", "false"):
         raise invalid_argument("fetch-owner", fetch_owner, "must be true or false")
     token, start_after = query.get("continuation-token"), query.get("start-after")
-    page = await _read(request, _marker_in(token) if token else start_after or "")
+    request, page = await _read(request, _marker_in(token) if token else start_after or "")
     next_token = base64.urlsafe_b64encode(page.last.encode()).decode() if page.is_truncated else None
     return _result(
         request,

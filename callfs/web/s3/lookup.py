@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import NamedTuple, TypeVar
 
 from callfs.backends.interfaces import ContentReader
 from callfs.errors import FileNotFound, NotAFile, PermissionDenied
 from callfs.fs.types import OpenFile
 from callfs.metadata.buckets.objects import is_implicit
 from callfs.model import Inode, Level
-from callfs.permissions import may_read_entry
+from callfs.permissions import is_in_scope, may_read_entry
+from callfs.publishing import LISTER, may_list
 from callfs.web.s3 import keys, versioning
 from callfs.web.s3.errors import S3Error
 from callfs.web.s3.request import S3Request
+
+T = TypeVar("T")
 
 
 class ObjectName(NamedTuple):
@@ -46,7 +51,7 @@ async def find_object(request: S3Request, name: ObjectName | None = None) -> Ino
 
 
 async def open_object(request: S3Request, name: ObjectName | None = None) -> OpenFile:
-    """Like :func:`find_object`, but also open the content. The caller must close the reader."""
+    """Like :func:`stat_object`, but also open the content. The caller must close the reader."""
     name = name or name_of(request)
     path = _path(request, name)
     if path is None or name.key.endswith("/"):
@@ -54,9 +59,40 @@ async def open_object(request: S3Request, name: ObjectName | None = None) -> Ope
     try:
         if name.version_id is not None:
             return await versioning.open_version(request, path, name.version_id)
-        return await request.session.open(path)
+        return await _own_or_public(request, path, request.session.open, request.fs.publishing.open)
     except (FileNotFound, NotAFile):
         raise await _missing(request, name, path) from None
+
+
+async def stat_object(request: S3Request) -> Inode:
+    """Like :func:`find_object`, but also return an object that is only public."""
+    name = name_of(request)
+    path = _path(request, name)
+    if path is None or name.key.endswith("/") or name.version_id is not None:
+        return await find_object(request, name)
+    with suppress(FileNotFound):
+        inode = await _own_or_public(request, path, request.session.stat, request.fs.publishing.stat)
+        if not inode.is_directory:
+            return inode
+    raise await _missing(request, name, path)
+
+
+async def _own_or_public(
+    request: S3Request, path: str, own: Callable[[str], Awaitable[T]], public: Callable[[str], Awaitable[T]]
+) -> T:
+    """Read with the principal's own permissions, or else with those that everybody has."""
+    if request.is_anonymous:
+        try:
+            return await public(path)
+        except FileNotFound:
+            return await own(path)  # for its error
+    try:
+        return await own(path)
+    except (FileNotFound, PermissionDenied):
+        if is_in_scope(request.principal, path):
+            with suppress(FileNotFound):
+                return await public(path)
+        raise
 
 
 def _path(request: S3Request, name: ObjectName) -> str | None:
@@ -77,7 +113,19 @@ async def _find_marker(request: S3Request, path: str) -> Inode | None:
 
 async def _missing(request: S3Request, name: ObjectName, path: str | None) -> S3Error:
     """Return the error for a missing object, unless the bucket is missing or the principal may not know."""
-    await request.fs.buckets.check_missing(request.principal, path or keys.bucket_path(name.bucket), Level.READ)
+    buckets, bucket = request.fs.buckets, keys.bucket_path(name.bucket)
+    try:
+        await buckets.check_missing(request.principal, path or bucket, Level.READ)
+    except PermissionDenied:
+        if name.version_id is not None or not may_list(await buckets.find(request.principal, bucket), name.key):
+            raise
+        access = await request.fs.session(LISTER).access(path or bucket)
+        # A key that is listed, or that may lie in a private directory, is not missing.
+        if not access.level or (
+            access.inode.path == path and (name.key.endswith("/") or not access.inode.is_directory)
+        ):
+            raise
+        return S3Error("NoSuchKey", "the key does not exist", Key=name.key)
     if name.version_id is not None:
         return S3Error("NoSuchVersion", "the version does not exist", Key=name.key, VersionId=name.version_id)
     headers = {} if path is None or name.key.endswith("/") else await versioning.missing_headers(request, path)

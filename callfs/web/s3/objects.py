@@ -18,7 +18,7 @@ from callfs.web.messages import BlobBody, Policy, Response
 from callfs.web.s3 import attributes, content, keys, lifecycle, versioning
 from callfs.web.s3.checksums import checksum_of, part_checksums
 from callfs.web.s3.errors import S3Error, invalid_argument
-from callfs.web.s3.lookup import find_object, open_object
+from callfs.web.s3.lookup import find_object, open_object, stat_object
 from callfs.web.s3.operations import OBJECT, Operations
 from callfs.web.s3.request import S3Request
 from callfs.web.s3.xml import Xml, element, xml_response
@@ -89,7 +89,7 @@ async def get_object(request: S3Request) -> Response:
 @OPERATIONS.add("HeadObject", "HEAD", OBJECT, parameters=_READ_PARAMETERS, anonymous=True)
 async def head_object(request: S3Request) -> Response:
     """Send the headers that GetObject would."""
-    inode = await find_object(request)
+    inode = await stat_object(request)
     status, headers, part = _describe(request, inode, await lifecycle.expiration_headers(request, inode))
     length = None if status == 304 else part.length
     return Response(status=status, headers=headers, content_length=length, policy=_policy(request, inode))

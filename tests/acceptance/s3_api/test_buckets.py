@@ -85,11 +85,11 @@ def test_settings(s3, raw, bucket):
     assert error_of(raw("GET", f"/{tagged}?tagging")) == (404, "NoSuchTagSet")
     assert error_of(raw("GET", f"/{bucket}?policy")) == (404, "NoSuchBucketPolicy")
     assert raw("GET", f"/{bucket}?logging").status == 200
-    for subresource in ("policy", "encryption", "website", "logging", "notification", "replication"):
+    for subresource in ("encryption", "website", "logging", "notification", "replication"):
         assert error_of(raw("PUT", f"/{bucket}?{subresource}", b"<a/>")) == (501, "NotImplemented")
 
 
-def test_acls_are_disabled(s3, carol, bucket):
+def test_acls_of_a_user_who_may_not_publish(s3, carol, bucket):
     s3.put_object(Bucket=bucket, Key="key", ACL="bucket-owner-full-control")
     acl = s3.get_object_acl(Bucket=bucket, Key="key")
     assert [(each["Grantee"]["ID"], each["Permission"]) for each in acl["Grants"]] == [("alice", "FULL_CONTROL")]

@@ -46,7 +46,7 @@ from callfs.model import (
 )
 from tests.support.commands import Commands
 
-WIRE_FORMAT = "ce8eb8e1d80fb623c9ddd36e006a332000aeb4330107c81f33180de8e47e0ba4"
+WIRE_FORMAT = "8c42b7a5628364107ca7f718c807f4cf2ad82a4e3a106cbbd93353a6e413532d"
 """
 Of all kinds and their fields. When it changes, commands in the logs of older nodes mean something else, or can't be
 read. A new command declares ``since``. A new field is omitted while it is unused, and is otherwise reported by

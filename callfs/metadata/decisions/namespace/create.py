@@ -40,6 +40,7 @@ from callfs.metadata.decisions.tree.lookup import (
 )
 from callfs.metadata.decisions.tree.preconditions import check_inside, check_preconditions
 from callfs.metadata.decisions.tree.properties import with_new_headers
+from callfs.metadata.decisions.tree.publishing import with_public_acl
 from callfs.metadata.decisions.tree.quotas import admit_write
 from callfs.metadata.decisions.tree.write_locks import check_locks
 from callfs.metadata.feed import ChangeKind
@@ -154,6 +155,7 @@ def _new_file(command: CreateFile | PutFile, lookup: PathLookup, facts: Facts) -
     inode, versioned = _versioned(command, inode, lookup, facts)
     replication = replication_effects(command.blob.id, inode.id, command.replicate, command.at)
     inode, links = _succeeding(command, inode, lookup, facts)
+    inode = _with_requested_acl(command, inode, lookup, facts)
     return _creation(
         command,
         inode,
@@ -187,6 +189,7 @@ def _replace_content(command: PutFile, old: Inode, old_blob: BlobRef, lookup: Pa
         )
     replaced = ReplaceBlob(inode.id, old_blob, command.blob, retention, command.content, heir)
     inode, links = _succeeding(command, inode, lookup, facts)
+    inode = _with_requested_acl(command, inode, lookup, facts)
     before, after = (old, lookup.ancestors), (inode, lookup.ancestors)
     appends = changes.record(facts, ChangeKind.WRITE, command.at, command.principal.user, before, after)
     effects = (ChangeInode(inode), replaced, *replication, *links, *reindex(old, inode), *appends, *retaining)
@@ -199,6 +202,11 @@ def _succeeding(
     if command.succeeds is None:
         return inode, ()
     return succeed_renamed(facts, command.at, command.principal, command.succeeds, (*lookup.ancestors, inode))
+
+
+def _with_requested_acl(command: CreateFile | PutFile, inode: Inode, lookup: PathLookup, facts: Facts) -> Inode:
+    request = command.headers and command.headers.get(system_attributes.PUBLIC)
+    return with_public_acl(command.principal, (*lookup.ancestors, inode), request, facts) if request else inode
 
 
 def _versioned(

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace
 
-from callfs.errors import BadRequest, NotADirectory, PermissionDenied
+from callfs.errors import BadRequest, NotADirectory
 from callfs.grants import (
     ACCESS_ATTRIBUTE,
     ANYONE,
@@ -25,11 +25,13 @@ from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.history.protection import check_may_regulate
 from callfs.metadata.decisions.tree import changes
 from callfs.metadata.decisions.tree.lookup import check_may_manage, existing_entry
+from callfs.metadata.decisions.tree.publishing import blocked, check_may_publish
 from callfs.metadata.features import Feature
 from callfs.metadata.feed import ChangeKind
 from callfs.metadata.records import SEPARATOR, DropRecords, RecordKind, key_range
 from callfs.model import Inode, Level, Principal
 from callfs.permissions import Access
+from callfs.publishing import PUBLISHED_ATTRIBUTE, publication_of
 
 SHARED = RecordKind("shared", bool)
 """One record for each grant, named by the subject, the separator and the directory's ID. The value is unused."""
@@ -39,13 +41,14 @@ class SetAccess(Command[Inode], omit_defaults=True, frozen=True, kw_only=True, t
     """
     Change the access settings of a directory, which may be the root.
 
-    :param grants: the new level of each listed subject. ``NONE`` revokes a grant.
+    :param grants: the new level of each listed subject. ``NONE`` revokes a grant. For ``anyone``, it also ends a
+        bucket's policy and its ACLs, and those of its objects.
     :param others_may_create: the new value, or ``None`` to keep it.
     :param inherit_others_may_create: whether to remove the directory's own value.
+    :param managers_may_publish: the value of ``s3.managers_may_publish``, if ``anyone`` gets a grant.
     :raises callfs.errors.FileNotFound: the path does not exist.
     :raises callfs.errors.NotADirectory: the path is a file.
-    :raises callfs.errors.PermissionDenied: the principal does not manage the directory, or publishes it without
-        being an administrator.
+    :raises callfs.errors.PermissionDenied: the principal does not manage the directory, or may not publish it.
     :raises callfs.errors.BadRequest: a subject or level is invalid, or there would be too many grants.
     """
 
@@ -54,8 +57,12 @@ class SetAccess(Command[Inode], omit_defaults=True, frozen=True, kw_only=True, t
     grants: dict[str, Level] = {}
     others_may_create: bool | None = None
     inherit_others_may_create: bool = False
+    managers_may_publish: bool = False
 
     since = Feature.FORMAT_3
+
+    def required_feature(self) -> Feature:
+        return Feature.FORMAT_4 if self.managers_may_publish else self.since
 
     def locks(self) -> tuple[str, ...]:
         return (self.path, *(f"grants of {subject}" for subject in {*self.grants, USER + self.principal.user}))
@@ -70,8 +77,12 @@ def set_access(command: SetAccess, facts: Facts) -> Decision:
     check_may_manage(access, facts, "access")
     check_may_regulate(facts, access, access.chain)
     old = settings_of(directory)
-    new = _changed(command, old, access)
-    if new == old:
+    new = _changed(command, old, access, facts)
+    changed = system_attributes.with_attribute(directory, ACCESS_ATTRIBUTE, encode_settings(new))
+    if command.grants.get(ANYONE) == Level.NONE:
+        ended = publication_of(directory).ended()
+        changed = system_attributes.with_attribute(changed, PUBLISHED_ATTRIBUTE, ended.encode())
+    if new == old and publication_of(changed) == publication_of(directory):
         return Decision(directory)
     effects: list[Effect] = list(unindex(directory, sorted(old.grants.keys() - new.grants.keys())))
     for subject in sorted(new.grants.keys() - old.grants.keys()):
@@ -81,7 +92,6 @@ def set_access(command: SetAccess, facts: Facts) -> Decision:
                 f"{subject} already has grants on {MAX_GRANTS_PER_SUBJECT} directories; share a parent instead"
             )
         effects.append(index(directory, subject))
-    changed = system_attributes.with_attribute(directory, ACCESS_ATTRIBUTE, encode_settings(new))
     changed = replace(changed, ctime=command.at, generation=directory.generation + 1)
     appends = changes.record(
         facts,
@@ -94,13 +104,13 @@ def set_access(command: SetAccess, facts: Facts) -> Decision:
     return Decision(changed, (ChangeInode(changed), *effects, *appends))
 
 
-def _changed(command: SetAccess, old: DirectoryAccess, access: Access) -> DirectoryAccess:
+def _changed(command: SetAccess, old: DirectoryAccess, access: Access, facts: Facts) -> DirectoryAccess:
     for subject in command.grants:
         check_subject(subject)
     others_may_create = None if command.inherit_others_may_create else old.others_may_create
     if command.grants.get(ANYONE):
-        if not command.principal.is_admin:
-            raise PermissionDenied("only administrators may make a directory public")
+        check_may_publish(command.principal, access.chain, command.managers_may_publish, facts)
+        _check_not_blocked(access.chain)
         if command.grants[ANYONE] > Level.READ:
             raise BadRequest("anyone can only be granted read")
         others_may_create = False  # otherwise every user could publish files here
@@ -113,6 +123,13 @@ def _changed(command: SetAccess, old: DirectoryAccess, access: Access) -> Direct
     return DirectoryAccess(
         grants, others_may_create if command.others_may_create is None else command.others_may_create
     )
+
+
+def _check_not_blocked(chain: Sequence[Inode]) -> None:
+    for bucket in chain[1:2]:
+        block = publication_of(bucket).blocks
+        if block.block_public_policy or block.restrict_public_buckets:
+            raise blocked(bucket, "BlockPublicPolicy" if block.block_public_policy else "RestrictPublicBuckets")
 
 
 def is_at_limit(subject: str, facts: Facts) -> bool:

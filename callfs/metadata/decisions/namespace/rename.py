@@ -60,6 +60,7 @@ from callfs.metadata.decisions.tree.lookup import (
 )
 from callfs.metadata.decisions.tree.preconditions import check_inside, check_preconditions
 from callfs.metadata.decisions.tree.properties import property_names
+from callfs.metadata.decisions.tree.publishing import after_move
 from callfs.metadata.decisions.tree.quotas import charged_after_move, check_move_fits
 from callfs.metadata.decisions.tree.write_locks import check_locks, end_locks
 from callfs.metadata.feed import ChangeKind
@@ -330,7 +331,7 @@ def _foreign_count_effects(
 
 def _updated_inode(command: Move, inode: Inode, parent_id: str) -> Inode:
     """Return the inode with its new path and attributes. As in POSIX, a plain move does not change the mtime."""
-    attributes = command.attributes
+    attributes, inode = command.attributes, after_move(inode, command.destination)
     updated = msgspec.structs.replace(
         inode,
         path=command.destination,

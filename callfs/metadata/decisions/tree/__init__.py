@@ -5,6 +5,7 @@ The rules that all changes to the directory tree share, and the decisions for it
 - ``preconditions``: evaluates preconditions such as ``If-Match``
 - ``quotas``: refuses growth beyond a quota
 - ``charges``: charges content to the user who moves it away from its writers
+- ``publishing``: who may make something public
 - ``changes``: the feed entries for a change
 - ``foreign_entries``: the counts that show whether a whole tree has one owner
 - ``write_locks``, ``lock_records``, ``properties``: WebDAV locks, their storage, and properties

@@ -12,7 +12,12 @@ from collections.abc import Mapping
 from callfs.metadata import system_attributes
 from callfs.model import Inode
 
-_OF_ONE_VERSION = (system_attributes.RESTORED, system_attributes.VERSION, system_attributes.RETENTION)
+_OF_ONE_VERSION = (
+    system_attributes.RESTORED,
+    system_attributes.VERSION,
+    system_attributes.RETENTION,
+    system_attributes.PUBLIC,
+)
 
 
 def property_names(headers: Mapping[str, str]) -> tuple[str, ...]:

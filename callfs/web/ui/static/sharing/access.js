@@ -18,17 +18,20 @@ export function subjectText(subject) {
 
 const setGrant = (path, subject, level) => call("PATCH", urlOf(path, {}, "grants"), { grants: { [subject]: level } });
 
-/** List every way in: owners, grants, links and other users. With `onChanged`, the folder's own grants can be removed. */
-export function AccessList({ access, onChanged }) {
+/** List every way in: owners, grants, links and other users. A manager can remove a folder's own grants, and a writer a file's ACL. */
+export function AccessList({ access, mayManage, mayWrite, onChanged }) {
   const line = (who, level, note, button, index) => html`
-    <li key=${`${who} ${note} ${index}`}><span><bdi>${who}</bdi><small>${LEVELS[level] ?? "Can upload"}${note && ` · ${note}`}</small></span>${button}</li>
+    <li key=${`${who} ${note} ${index}`}><span><bdi>${who}</bdi><small>${LEVELS[level] ?? `Can ${level}`}${note && ` · ${note}`}</small></span>${button}</li>
   `;
-  function grant({ subject, level, directory, blocked_by: blocked }) {
+  function grant({ subject, level, directory, blocked_by: blocked, allows, description, is_suspended: isSuspended }) {
     const isOwn = directory === access.path;
     const remove = () => setGrant(directory, subject, null).then(onChanged);
-    const button = isOwn && onChanged && html`<${Action} aria-label="Remove ${subjectText(subject)}" run=${remove}>Remove<//>`;
-    if (blocked) return line(subjectText(subject), "none", `the grant on ${directory} is blocked, because ${blocked.path} is private`);
-    return line(subjectText(subject), level, isOwn ? "" : `from ${directory}`, button);
+    const mayRemove = isOwn && (access.type === "directory" ? mayManage : mayWrite);
+    const button = mayRemove && html`<${Action} aria-label="Remove ${subjectText(subject)}" run=${remove}>Remove<//>`;
+    if (blocked) return line(subjectText(subject), "none", `the grant on ${directory} is blocked, because ${blocked.path} is private`, button);
+    if (isSuspended && description) return line(subjectText(subject), "none", `the public access block suspends: ${description}`, button);
+    const who = isSuspended ? "Anyone who signs in" : subjectText(subject);
+    return line(who, allows === "list" ? "list" : level, description ?? (isOwn ? "" : `from ${directory}`), button);
   }
   function link({ path, created_by: creator, kind, expires_at: expiry, has_password: hasPassword }, index) {
     const target = path === access.path ? "" : ` to ${path}`;

@@ -1,0 +1,101 @@
+"""The rules about who may publish, which grants, bucket policies and ACLs share."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from callfs import paths
+from callfs.errors import S3_CODE, Conflict, PermissionDenied
+from callfs.metadata.buckets.publishing import REQUEST_OF_MANAGER, first_private, is_public, seal_of
+from callfs.metadata.decisions.facts import Facts
+from callfs.metadata.system_attributes import PUBLIC, with_attribute
+from callfs.model import Inode, Principal
+from callfs.permissions import Access
+from callfs.publishing import PUBLISHED_ATTRIBUTE, Publishers, publication_of
+
+
+def may_publish(
+    principal: Principal, chain: Sequence[Inode], managers_may_publish: bool, foreign_entries: int
+) -> bool:
+    """
+    Return whether a principal may publish any part of the bucket of a chain.
+
+    :param foreign_entries: that count of the bucket.
+    """
+    if principal.is_admin or len(chain) < 2:
+        return principal.is_admin
+    publishers, access = publication_of(chain[1]).publishers, Access.along(principal, chain[:2])
+    is_allowed = managers_may_publish if publishers is None else publishers is not Publishers.ADMINISTRATORS
+    return is_allowed and access.inode is chain[1] and access.may_manage(foreign_entries)
+
+
+def check_may_publish(
+    principal: Principal, chain: Sequence[Inode], managers_may_publish: bool, facts: Facts, by_acl: bool = False
+) -> None:
+    """Raise :class:`PermissionDenied` unless :func:`may_publish`."""
+    foreign_entries = facts.foreign_entries(chain[1].id) if len(chain) > 1 else 0
+    if not may_publish(principal, chain, managers_may_publish, foreign_entries):
+        raise not_a_publisher(chain[:2][-1].path, "managers", by_acl)
+
+
+def not_a_publisher(bucket: str, publishers: str, by_acl: bool) -> PermissionDenied:
+    """Return the error for a principal who may not publish, unless the bucket allows it to ``publishers``."""
+    advice = f", unless one runs 'callfs policy set {bucket} --may-publish {publishers}'" * (bucket != paths.ROOT)
+    details = {S3_CODE: "AccessControlListNotSupported"} if by_acl else {}  # as in a bucket whose ACLs are disabled
+    return PermissionDenied(f"only administrators may make a directory or an object public{advice}", **details)
+
+
+def blocked(bucket: Inode, flag: str) -> PermissionDenied:
+    """Return the error for a request that a flag of the public access block forbids."""
+    return PermissionDenied(f"the public access block of {bucket.path} has {flag} set")
+
+
+def object_acl_refusal(
+    principal: Principal, chain: Sequence[Inode], managers_may_publish: bool, foreign_entries: int
+) -> PermissionDenied | None:
+    """Return why a principal who may write an object in the bucket of a chain may not give it ``public-read``."""
+    publication = publication_of(chain[1])
+    if publication.blocks.block_public_acls:
+        return blocked(chain[1], "BlockPublicAcls")
+    if publication.publishers is Publishers.WRITERS:
+        return None
+    is_allowed = may_publish(principal, chain, managers_may_publish, foreign_entries)
+    return None if is_allowed else not_a_publisher(chain[1].path, "writers", by_acl=True)
+
+
+def check_not_private(chain: Sequence[Inode]) -> None:
+    """Refuse ``public-read`` for the end of a chain if a private entry would keep it from taking effect."""
+    if (private := first_private(chain)) is not None:
+        raise Conflict(f"public-read has no effect, because {private.path} is private", s3_code="AccessDenied")
+
+
+def with_public_acl(principal: Principal, chain: Sequence[Inode], request: str, facts: Facts) -> Inode:
+    """
+    Return the file at the end of a chain with the ACL ``public-read``.
+
+    Any writer may ask for that ACL on a file that is public anyway. The file then does not get it.
+    """
+    file, bucket = with_attribute(chain[-1], PUBLIC, None), chain[1]
+    refusal = object_acl_refusal(principal, chain, request == REQUEST_OF_MANAGER, facts.foreign_entries(bucket.id))
+    is_blocked = publication_of(bucket).blocks.block_public_acls
+    if (refusal or first_private(chain)) and not is_blocked and is_public(chain):
+        return chain[-1]
+    if refusal is not None:
+        raise refusal
+    check_not_private(chain)
+    if (seal := seal_of(chain)) is None:
+        raise Conflict(f"the public access to {bucket.path} was ended during this request")
+    return with_attribute(file, PUBLIC, seal)
+
+
+def after_move(inode: Inode, destination: str) -> Inode:
+    """Return an entry without what a move ends: a file's ACL, or the publication of a former bucket."""
+    if not inode.headers or destination == inode.path:
+        return inode
+    if paths.depth(destination) > 1:
+        if publication_of(inode).blocks.restrict_public_buckets:
+            raise Conflict(
+                f"a bucket with a public access block cannot move to {destination}; delete the block first"
+            )
+        inode = with_attribute(inode, PUBLISHED_ATTRIBUTE, None)
+    return with_attribute(inode, PUBLIC, None)
