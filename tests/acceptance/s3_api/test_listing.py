@@ -82,3 +82,10 @@ def test_permissions(daemon, alice, s3, s3_bob, s3_anonymous, filled):
         s3_anonymous.list_objects(Bucket=filled)
     readable, _, private = s3_bob.list_objects(Bucket=filled)["Contents"]
     assert private["ETag"] != readable["ETag"], "the MD5 of an unreadable file is shown"
+
+
+def test_only_minio_clients_get_milliseconds(raw, alice, bucket):
+    """``mc diff`` reports a copy whose listed time is before that of its source."""
+    assert alice.put(f"/{bucket}/f", b"1", headers={"X-CallFS-Set-MTime": "2020-01-02T03:04:05.678Z"}).status == 201
+    for agent, time in (("MinIO (linux; amd64) minio-go/v7.0.90 mc/1", b"05.678Z"), ("Boto3/1", b"05.000Z")):
+        assert time in raw("GET", f"/{bucket}?list-type=2", None, {"User-Agent": agent}).body
