@@ -10,6 +10,7 @@ from callfs.config.schema import PUBLIC_SUFFIX, Config
 from callfs.errors import FileAlreadyExists, FileNotFound, StartupError
 from callfs.fs.filesystem import Filesystem
 from callfs.model import ROOT_USER, Inode, Principal
+from callfs.publishing import publication_of
 from callfs.runtime.deferreds import returns_deferred
 
 _log = Logger()
@@ -30,7 +31,8 @@ async def create_buckets(config: Config, filesystem: Filesystem) -> None:
             bucket = await filesystem.buckets.find(owner, path)
         except FileNotFound:
             with suppress(FileAlreadyExists):  # by a file, or by another node that is starting
-                await filesystem.buckets.create(owner, path)
+                # One command, because a bucket that a crash had left private would never be published.
+                await filesystem.buckets.create(owner, path, is_public)
             try:
                 bucket = await filesystem.buckets.find(owner, path)
             except FileNotFound:
@@ -45,10 +47,18 @@ async def _report_differences(filesystem: Filesystem, bucket: Inode, name: str, 
     owner = await filesystem.users.resolve(bucket.owner)
     if owner is not None and not owner.is_admin:
         _warn(name, f"belongs to {bucket.owner}, who can read and change its objects")
-    if is_public:
+    if is_public and not await _allows_downloads(filesystem, bucket):
         _warn(
-            name, f"stays private: {PUBLIC_SUFFIX} applies only to a new bucket. To publish it, set a bucket policy"
+            name,
+            f"stays private, wholly or in part: {PUBLIC_SUFFIX} applies only to a new bucket. To publish it, "
+            "set a bucket policy",
         )
+
+
+async def _allows_downloads(filesystem: Filesystem, bucket: Inode) -> bool:
+    policy = await filesystem.publishing.policy_of(bucket)
+    is_suspended = publication_of(bucket).blocks.restrict_public_buckets
+    return policy is not None and policy.allows_downloads_below("") and not is_suspended
 
 
 def _warn(name: str, reason: str) -> None:

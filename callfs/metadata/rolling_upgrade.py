@@ -21,6 +21,7 @@ from msgspec.structs import replace
 
 from callfs import paths
 from callfs.metadata import system_attributes
+from callfs.metadata.buckets.directories import CreateBucket
 from callfs.metadata.buckets.publishing import CreateAclToken, SetObjectAcl, SetPublication
 from callfs.metadata.commands import (
     ClaimLink,
@@ -73,6 +74,7 @@ _SKIPPED: Mapping[type[Command[Any]], Purged | None] = {
 """The bookkeeping commands that an older cluster does without, and their results in that case."""
 
 _ACTIONS: Mapping[type[Command[Any]], str] = {
+    CreateBucket: "creating this bucket",
     CreateDirectory: "creating a directory with a mode",
     IssueLink: "creating a link with a password, for several uses or for a directory",
     LockPath: "locking",

@@ -140,7 +140,10 @@ def test_a_new_node_gets_the_shared_settings(member, node):
     assert (ours["auth.stored_users"], ours["metadata_store.initial_keep"]) == (True, 7 * 86400)
     assert ours["auth.key_secret"]
     assert (ours["s3.region"], ours["s3.managers_may_lock"]) == ("eu-west-1", True)
-    assert {key for key in VALUE_TYPES if key.startswith("auth.")} <= set(SHARED_KEYS)
+    assert {key for key in VALUE_TYPES if key.startswith("auth.")} - set(SHARED_KEYS) == {
+        "auth.root_user",
+        "auth.root_password",
+    }
 
 
 def test_files_are_private_and_durable(node, tmp_path):

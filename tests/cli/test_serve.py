@@ -2,7 +2,9 @@
 
 import base64
 import re
+import signal
 import socket
+import sys
 from contextlib import closing
 
 import pytest
@@ -15,6 +17,19 @@ from tests.support.waiting import eventually
 OTHER_PASSWORD = "another-password-0123"
 BUCKETS = ("--bucket", "uploads", "--bucket", "assets:public")
 PREFLIGHT = {"Origin": "https://app.example.org", "Access-Control-Request-Method": "PUT"}
+KILLED_AFTER_A_CREATION = """
+import itertools, os, signal
+from callfs.cli import main
+from callfs.fs.buckets.service import Buckets
+
+async def create(*arguments, original=Buckets.create, counter=itertools.count(1)):
+    await original(*arguments)
+    if next(counter) == {commits}:
+        os.kill(os.getpid(), signal.SIGKILL)
+
+Buckets.create = create
+main()
+"""
 
 
 @pytest.fixture
@@ -133,6 +148,17 @@ def test_names_that_were_taken(node):
     node.options = ("--bucket", "file")
     status, output = node.launch().wait_ended(), node.log_text()
     assert (status, "/file is a file" in output, " is ready" in output) == (1, True, False), output
+
+
+@pytest.mark.parametrize("commits", [1, 2])
+def test_a_kill_between_the_buckets(node, commits):
+    """The next start creates the rest. A bucket is public from the moment that it exists."""
+    node.options = ("--bucket", "one:public", "--bucket", "two:public")
+    node.launch(launcher=(sys.executable, "-c", KILLED_AFTER_A_CREATION.format(commits=commits)))
+    assert node.wait_ended() == -signal.SIGKILL
+    assert " is ready" not in node.log_text()
+    assert not warnings(node.start())
+    assert (is_public(node, "one"), is_public(node, "two")) == (True, True)
 
 
 def test_a_kill_before_the_configuration_was_written(node):

@@ -106,6 +106,10 @@ class TestPermissions(EngineCase):
         explanation = await self.filesystem.grants.explain(replace(BOB, is_restricted=True), "/top")
         assert explanation.reasons[0] == "restricted, so only grants count"
 
+    async def test_only_an_administrator_creates_a_public_bucket(self):
+        await self.refused(PermissionDenied, self.filesystem.buckets.create(BOB, "/new", is_public=True))
+        assert await self.filesystem.buckets.create(ADMIN, "/new", is_public=True)
+
     async def test_the_number_of_buckets_is_limited_except_for_administrators(self):
         self.patch(directories, "is_at_limit", lambda subject, facts: True)
         await self.refused(BadRequest, self.filesystem.buckets.create(BOB, "/new"))

@@ -246,6 +246,7 @@ def test_three_nodes(host):
     token = (host.path("join") / "token").read_text().strip()
     assert not [each for each in first if token in each.log]
     assert not [each for each in first[1:] if host.key in each.log]
+    assert yaml.safe_load((host.path("node-2") / "config.yaml").read_text())["s3"]["default_cors_origins"] == ["*"]
 
 
 @pytest.mark.full

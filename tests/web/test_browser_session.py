@@ -88,7 +88,8 @@ def test_name_and_headers() -> None:
     assert "Max-Age=0" in session_headers("h:1", False, "", None)["Set-Cookie"]
 
 
-def test_not_for_cors_requests():
-    headers = {"sec-fetch-mode": "cors"}
+@pytest.mark.parametrize("destination", ["empty", "video"])
+def test_cors_requests_only_from_players(destination):
+    headers = {"sec-fetch-mode": "cors", "sec-fetch-dest": destination}
     head = RequestHead(method="GET", path="/v1/files/a", query="", host="h", headers=headers, body_length=0)
-    assert not may_read_by_cookie(head)
+    assert may_read_by_cookie(head) is (destination == "video")

@@ -127,10 +127,12 @@ class Buckets:
                 if await shared.get(inode.path) is not None:
                     yield inode
 
-    async def create(self, principal: Principal, path: str) -> bool:
+    async def create(self, principal: Principal, path: str, is_public: bool = False) -> bool:
         """Create a bucket, and return whether it is new. Raises the error of :meth:`has_share_in`."""
         context = self._context
-        command = CreateBucket(at=context.now(), principal=principal, path=path, inode_id=context.new_inode_id())
+        command = CreateBucket(
+            at=context.now(), principal=principal, path=path, inode_id=context.new_inode_id(), is_public=is_public
+        )
         try:
             await context.metadata.apply(command)
         except FileAlreadyExists:

@@ -7,20 +7,26 @@ from callfs.metadata.features import Feature
 from callfs.model import Inode, Preconditions, Principal
 
 
-class CreateBucket(Command[Inode], frozen=True, kw_only=True, tag="create_bucket"):
+class CreateBucket(Command[Inode], omit_defaults=True, frozen=True, kw_only=True, tag="create_bucket"):
     """
     Create a closed top-level directory with a ``manage`` grant for the principal.
 
+    :param is_public: whether it gets a policy that lets anyone download its objects, but not list them.
     :raises callfs.errors.FileAlreadyExists: the path exists.
     :raises callfs.errors.BadRequest: the principal has too many grants.
+    :raises callfs.errors.PermissionDenied: the bucket is to be public, and the principal is not an administrator.
     """
 
     principal: Principal
     path: str
     inode_id: str
+    is_public: bool = False
 
     since = Feature.FORMAT_3
     needs_space = True
+
+    def required_feature(self) -> Feature:
+        return Feature.FORMAT_4 if self.is_public else self.since
 
     def locks(self) -> tuple[str, ...]:
         return (self.path, f"grants of user:{self.principal.user}")

@@ -55,7 +55,9 @@ class HealthChecks:
             return None
         incoming.route = head.path
         if head.path == _CLUSTER and query_parameters(head.query).get("maintenance") == "true":
-            raise S3Error("NotImplemented", "to see whether this node can be stopped, run 'callfs status'")
+            raise S3Error(
+                "NotImplemented", "to see whether this node can be stopped, run 'callfs node safe-to-stop'"
+            )
         is_healthy = True
         if head.path != _LIVE:
             parts = await self._readiness()

@@ -6,6 +6,7 @@ from msgspec.structs import replace
 from twisted.trial.unittest import TestCase
 
 from callfs.errors import Conflict, PreconditionFailed, ServiceUnavailable
+from callfs.metadata.buckets.directories import CreateBucket
 from callfs.metadata.buckets.multipart import UploadState
 from callfs.metadata.commands import MarkDamaged, RepairInline, WriteRecords
 from callfs.metadata.features import Feature
@@ -108,6 +109,11 @@ class TestFormat2(SingleLogBinding, StoreTests, TestCase):
 
 class TestFormat3(SingleLogBinding, StoreTests, TestCase):
     version = Feature.FORMAT_3
+
+    async def test_a_public_bucket_is_not_created_private(self):
+        command = CreateBucket(at=1, principal=replace(ALICE, is_admin=True), path="/b", inode_id="b" * 32)
+        await self.refused(replace(command, is_public=True), ServiceUnavailable)
+        assert (await self.apply(command)).path == "/b"
 
     async def test_the_private_directory_of_a_move_is_still_checked(self):
         await self.apply(self.make.create("/f"))

@@ -8,7 +8,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from callfs import paths
-from callfs.errors import BadRequest
+from callfs.errors import BadRequest, PermissionDenied
 from callfs.grants import ACCESS_ATTRIBUTE, MAX_GRANTS_PER_SUBJECT, USER, DirectoryAccess, encode_settings
 from callfs.metadata.buckets.directories import (
     CreateBucket,
@@ -45,8 +45,10 @@ from callfs.metadata.feed import ChangeKind
 from callfs.metadata.system_attributes import IMPLICIT, RESTORED, with_attribute
 from callfs.model import NO_PRECONDITIONS, Inode, Level
 from callfs.permissions import OTHERS_MAY_READ, Access
+from callfs.publishing import PUBLISHED_ATTRIBUTE, Publication, PublicPolicy
 
 _CLOSED_MODE = 0o700
+_DOWNLOADS = Publication(policy=PublicPolicy(downloads=("*",)))
 
 
 def create_bucket(command: CreateBucket, facts: Facts) -> Decision:
@@ -62,8 +64,13 @@ def create_bucket(command: CreateBucket, facts: Facts) -> Decision:
         parent_ids=(),
         mode=_CLOSED_MODE,
     )
-    grants = encode_settings(DirectoryAccess({subject: Level.MANAGE})) or ""
-    decision = _with_headers(create_directory(creation, facts), {ACCESS_ATTRIBUTE: grants})
+    access, headers = DirectoryAccess({subject: Level.MANAGE}), {}
+    if command.is_public:
+        if not principal.is_admin:
+            raise PermissionDenied("only administrators may create a public bucket")
+        access, headers = replace(access, others_may_create=False), {PUBLISHED_ATTRIBUTE: _DOWNLOADS.encode() or ""}
+    headers[ACCESS_ATTRIBUTE] = encode_settings(access) or ""
+    decision = _with_headers(create_directory(creation, facts), headers)
     if not principal.is_admin and is_at_limit(subject, facts):
         message = f"{principal.user} already has grants on {MAX_GRANTS_PER_SUBJECT} directories"
         raise BadRequest(message, s3_code="TooManyBuckets")
