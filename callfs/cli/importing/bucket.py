@@ -10,10 +10,9 @@ import hashlib
 import os
 import re
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager
 from decimal import Decimal
 from typing import Any
-from urllib.parse import quote
 
 import botocore.config
 import botocore.exceptions
@@ -52,7 +51,6 @@ Listed = Mapping[str, Any]
 """An object with its ``Key``, or a common prefix with its ``Prefix``."""
 
 _SECONDS = re.compile(r"-?[0-9]{1,12}(\.[0-9]+)?")
-_FILENAME = re.compile(r';\s*filename\s*=\s*(?:"((?:[^"\\]|\\.)*)"|([^;]*))', re.IGNORECASE)
 
 
 class _Object(SourceEntry, frozen=True):
@@ -380,8 +378,6 @@ def stored_attributes(response: Mapping[str, Any], read_tags: Callable[[], Mappi
             stored["content-type"], content_type = storable_header("Content-Type", given_type), DEFAULT_CONTENT_TYPE
     for name in STORED_HEADERS:
         if value := response["ResponseMetadata"]["HTTPHeaders"].get(name.lower()):
-            if name == "Content-Disposition" and not value.isascii():
-                value = _FILENAME.sub("" if "filename*" in value.lower() else _encoded_filename, value)
             with omitting(f"header {name}"):
                 stored[name.lower()] = storable_header(name, value)
     for key, value in sorted(response.get("Metadata", {}).items()):
@@ -398,11 +394,3 @@ def stored_attributes(response: Mapping[str, Any], read_tags: Callable[[], Mappi
     reasons = "; ".join(dict.fromkeys(omitted.values()))
     error = Skipped(f"imported without its {', '.join(omitted)}: {reasons}") if omitted else None
     return Attributes(None if content_type == _NO_TYPE else content_type, stored, error, tags is not None)
-
-
-def _encoded_filename(found: re.Match[str]) -> str:
-    """Return a ``filename`` parameter in the encoding of RFC 8187."""
-    name = found[2] if found[1] is None else re.sub(r"\\(.)", r"\1", found[1])
-    with suppress(UnicodeError):  # headers are decoded as Latin-1, but most are UTF-8
-        name = name.encode("latin-1").decode()
-    return f"; filename*=UTF-8''{quote(name, safe='')}"

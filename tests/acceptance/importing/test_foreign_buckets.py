@@ -55,14 +55,13 @@ def test_the_stored_bytes_are_imported(node, admin, top):
 
 def test_an_unusable_header_costs_only_itself(node, admin, top):
     usable = {"Content-Disposition": 'attachment; filename="Grüße 1.pdf"', "x-amz-meta-a": "b"}
-    with foreign_bucket({"f": b"1"}, {"f": {"Content-Language": "ü", "x-amz-meta-a+b": "c"} | usable}) as server:
+    with foreign_bucket(
+        {"f": b"1"}, {"f": {"Content-Language": "x" * 1025, "x-amz-meta-a+b": "c"} | usable}
+    ) as server:
         done = importing(node, URL, top, status=1, **server.environment)
     assert "without its header Content-Language, metadata a+b:" in done.stderr
     assert admin.stat(f"{top}/f").metadata == {"a": "b"}
-    assert (
-        node.client().get(f"{top}/f")["Content-Disposition"]
-        == "attachment; filename*=UTF-8''Gr%C3%BC%C3%9Fe%201.pdf"
-    )
+    assert node.client().get(f"{top}/f")["Content-Disposition"] == 'attachment; filename="Grüße 1.pdf"'
 
 
 def test_the_modification_time_of_rclone(node, admin, top):
