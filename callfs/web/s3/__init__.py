@@ -8,7 +8,7 @@ A write computes the MD5 and the client's checksum in a thread, while the backen
 Preconditions accept both the S3 and the REST entity tag, so the transaction decides them.
 
 - ``front_end``, ``operations``, ``request``: authentication, dispatch, and what a handler receives
-- ``parameters``: the query parameters that no operation declares
+- ``parameters``: undeclared query parameters, and empty options
 - ``auth/``: signatures and ``aws-chunked`` bodies
 - ``errors``, ``refusals``: error codes, and their description in the access log
 - ``xml``, ``keep_alive``: documents, and responses to slow operations

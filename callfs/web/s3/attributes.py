@@ -25,7 +25,7 @@ DIRECTORY_TYPE = "application/x-directory"
 _STORED_NAMES = {name.lower(): name for name in STORED_HEADERS}
 _READ_CONDITIONS = ("if-match", "if-none-match", "if-modified-since", "if-unmodified-since")
 _METADATA_PREFIX = "x-amz-meta-"
-_STORAGE_CLASSES = ("STANDARD", "REDUCED_REDUNDANCY", "")
+_STORAGE_CLASSES = ("STANDARD", "REDUCED_REDUNDANCY")
 """The accepted values of the header. Every object is stored and reported as STANDARD, which promises more."""
 _ENCRYPTION = ("", "-aws-kms-key-id", "-bucket-key-enabled", "-context")
 _CUSTOMER_KEY = ("-customer-algorithm", "-customer-key", "-customer-key-md5")
@@ -49,7 +49,9 @@ class ObjectAttributes(NamedTuple):
 def check_supported(headers: Mapping[str, str]) -> None:
     """Refuse the headers of features that CallFS lacks, whatever the operation."""
     if not _UNSUPPORTED.isdisjoint(headers):
-        raise not_implemented(f"the header {min(_UNSUPPORTED.intersection(headers))}")
+        for name in sorted(_UNSUPPORTED.intersection(headers)):
+            if not (name.endswith("-bucket-key-enabled") and headers[name].lower() == "false"):
+                raise not_implemented(f"the header {name}")
 
 
 async def attributes_from(request: S3Request, path: str, headers: Mapping[str, str]) -> ObjectAttributes:

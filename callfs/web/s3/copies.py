@@ -43,7 +43,7 @@ async def open_source(request: S3Request) -> tuple[ObjectName, OpenFile]:
     if not bucket or not key or (query and not query.startswith("versionId=")):
         raise invalid_argument(_SOURCE, text, "must be BUCKET/KEY, percent-encoded, with an optional ?versionId=ID")
     key = keys.without_root(key)
-    name = ObjectName(bucket, key, keys.decode(query.partition("=")[2]) if query else None)
+    name = ObjectName(bucket, key, keys.decode(query.partition("=")[2]) or None)
     request.audit.source = f"/{bucket}/{key}"
     if (owner := request.headers.get("x-amz-source-expected-bucket-owner")) is not None:
         await acl.check_owner(request, bucket, owner)
@@ -93,7 +93,7 @@ async def _copy(request: S3Request, path: str) -> Response:
         source = opened.inode
         new = _attributes_of_copy(request, source, given)
         is_in_place = name == ObjectName(request.bucket, request.key) and algorithm is None
-        if is_in_place and not _replaces(request, "metadata") and not request.headers.get("x-amz-storage-class"):
+        if is_in_place and not _replaces(request, "metadata") and "x-amz-storage-class" not in request.headers:
             raise S3Error("InvalidRequest", "copying an object to itself needs x-amz-metadata-directive: REPLACE")
         if request.key.endswith("/"):
             if source.size:

@@ -33,7 +33,7 @@ from callfs.web.s3 import (
 from callfs.web.s3.attributes import check_supported
 from callfs.web.s3.errors import S3Error, not_implemented, to_s3_error
 from callfs.web.s3.operations import BUCKET, OBJECT, SERVICE, Operations
-from callfs.web.s3.parameters import with_copied_headers
+from callfs.web.s3.parameters import with_copied_headers, without_empty_options
 from callfs.web.s3.refusals import note_refusal
 from callfs.web.s3.request import Caller, S3Request, S3Services
 from callfs.web.s3.xml import error_response
@@ -110,6 +110,8 @@ class S3FrontEnd(FrontEnd):
         services, head = self._services, incoming.head
         principal, payload, headers, query, authenticate_form = await self._authenticate(incoming, address)
         incoming.attribute_to(principal)
+        if query or "" in headers.values():
+            headers, query = without_empty_options(head.method, headers, query)
         target = OBJECT if address.key else BUCKET if address.bucket else SERVICE
         is_copy = head.method == "PUT" and "x-amz-copy-source" in headers
         operation = OPERATIONS.select(head.method, target, query, is_copy)

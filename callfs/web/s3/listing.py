@@ -82,10 +82,10 @@ def object_elements(inode: Inode, with_owner: bool, with_metadata: bool, is_exac
     """
     Return the elements that describe a listed object or version, apart from its key.
 
-    :param is_exact: whether the time has milliseconds even without metadata, as in MinIO's listings.
+    :param is_exact: whether the time has milliseconds, as in MinIO's listings.
     """
     # mc takes a copy with a rounded time for older than a source from the same second.
-    modified_at = representation.modified_at(inode) if with_metadata or is_exact else last_modified(inode)
+    modified_at = representation.modified_at(inode) if is_exact else last_modified(inode)
     # This runs a thousand times per page, so it does not build each element separately.
     text = (
         f"<LastModified>{timestamp(modified_at)}</LastModified>"
@@ -135,7 +135,7 @@ async def _read(request: S3Request, marker: str) -> tuple[S3Request, KeyPage[Ino
 def _result(request: S3Request, page: KeyPage[Inode], encode: Encode, with_owner: bool, *paging: Xml) -> Response:
     with_owner = with_owner and not request.is_anonymous
     with_metadata = wants_metadata(request)
-    is_exact = request.headers.get("user-agent", "").startswith("MinIO ")  # mc diff does not ask for metadata
+    is_exact = request.headers.get("user-agent", "").startswith("MinIO ")
     contents = [
         f"<Contents><Key>{escape(encode(key))}</Key>"
         f"{object_elements(inode, with_owner, with_metadata, is_exact)}</Contents>"

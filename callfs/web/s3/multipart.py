@@ -229,7 +229,7 @@ async def list_parts(request: S3Request) -> Response:
     """List a page of an upload's parts."""
     uploads, encode = request.fs.buckets.multipart, listing.encoder(request)
     limit = min(request.number("max-parts", listing.MAX_PAGE_SIZE), listing.MAX_PAGE_SIZE)
-    marker = request.number("part-number-marker", 0) if request.query.get("part-number-marker") else 0
+    marker = request.number("part-number-marker", 0)
     upload = await uploads.inspect(request.principal, _path(request), request.query["uploadId"])
     found = await uploads.parts(upload, marker, limit + 1) if limit else []
     page = found[:limit]

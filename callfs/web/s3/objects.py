@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 
 from msgspec.structs import replace
 
 from callfs.backends.interfaces import ContentReader
-from callfs.errors import RangeNotSatisfiable
+from callfs.errors import PermissionDenied, RangeNotSatisfiable
 from callfs.metadata.buckets.objects import etag_of
 from callfs.metadata.buckets.parts import part_sizes
 from callfs.metadata.system_attributes import RETENTION
@@ -73,7 +74,10 @@ async def get_object(request: S3Request) -> Response:
     opened = await open_object(request)
     inode, reader = opened.inode, opened.reader
     try:
-        status, headers, part = _describe(request, inode, await lifecycle.expiration_headers(request, inode))
+        extra = await lifecycle.expiration_headers(request, inode)
+        if "x-amz-tagging-directive" in request.headers:
+            extra |= await _tag_header(request)
+        status, headers, part = _describe(request, inode, extra)
     except BaseException:
         reader.close()
         raise
@@ -90,9 +94,21 @@ async def get_object(request: S3Request) -> Response:
 async def head_object(request: S3Request) -> Response:
     """Send the headers that GetObject would."""
     inode = await stat_object(request)
-    status, headers, part = _describe(request, inode, await lifecycle.expiration_headers(request, inode))
+    extra = await lifecycle.expiration_headers(request, inode)
+    if "x-amz-tagging-directive" in request.headers:
+        extra |= await _tag_header(request)
+    status, headers, part = _describe(request, inode, extra)
     length = None if status == 304 else part.length
     return Response(status=status, headers=headers, content_length=length, policy=_policy(request, inode))
+
+
+async def _tag_header(request: S3Request) -> dict[str, str]:
+    """Return the tags in the header from which mc copies them, if GetObjectTagging would report them."""
+    if request.headers["x-amz-tagging-directive"] == "ACCESS" and not request.is_anonymous:
+        with suppress(PermissionDenied, S3Error):  # the object is only public
+            if tags := tags_in((await find_object(request)).headers):
+                return {"x-amz-tagging": encode_tags(tags)}
+    return {}
 
 
 def _policy(request: S3Request, inode: Inode) -> Policy:
@@ -125,12 +141,6 @@ def _describe(request: S3Request, inode: Inode, extra: dict[str, str]) -> tuple[
         part = _requested_range(given, inode)
     # Clients compare the checksum with the bytes that they receive.
     headers = _whole_headers(inode, wants_checksum and (part is None or part.length == size))
-    if (
-        "x-amz-tagging-count" in headers
-        and given.get("x-amz-tagging-directive") == "ACCESS"
-        and request.principal.user
-    ):
-        headers["x-amz-tagging"] = encode_tags(tags_in(inode.headers))  # MinIO's way to let mc copy the tags
     if part is None or not part.length:
         return 200, headers | extra, part or ByteRange(0, size)
     return 206, headers | extra | {"Content-Range": ranges.content_range(part, size)}, part

@@ -1,8 +1,8 @@
 """
-The query parameters that clients add to a request, apart from those that its operation declares.
+The query parameters and empty options that clients add to a request.
 
-A read ignores them unless they name a subresource, because the client would then take an object or a listing for
-the answer. A write accepts only the harmless ones. Otherwise ``DELETE /bucket?unknown`` would delete the bucket.
+A read ignores unknown parameters, but no subresource: the client would take an object or a listing for the
+answer. A write accepts only the harmless ones. Otherwise ``DELETE /bucket?unknown`` would delete the bucket.
 """
 
 from __future__ import annotations
@@ -35,6 +35,35 @@ _ATTRIBUTES = frozenset(
 )
 _CHECKS = frozenset({"content-length", "content-md5"})
 """The headers that SDKs copy into the query of a presigned upload."""
+
+_OPTIONAL_ON_READS = frozenset(
+    """
+    encoding-type fetch-owner max-buckets max-keys max-parts max-uploads part-number-marker partNumber versionId
+    """.split()  # noqa: SIM905
+)
+_OPTIONAL_HEADERS = frozenset(
+    f"x-amz-{name}"
+    for name in """
+    acl bucket-object-lock-enabled bypass-governance-retention checksum-algorithm checksum-type grant-full-control
+    grant-read grant-read-acp grant-write grant-write-acp metadata-directive object-ownership sdk-checksum-algorithm
+    storage-class tagging-directive website-redirect-location
+    """.split()  # noqa: SIM905
+)
+"""
+The options that clients send empty if they are not configured. An empty condition, checksum, encryption key or
+version to delete is a mistake instead, which must not remove a safeguard.
+"""
+
+
+def without_empty_options(
+    method: str, headers: Mapping[str, str], query: Mapping[str, str]
+) -> tuple[Mapping[str, str], Mapping[str, str]]:
+    """Return the headers and the query without the options whose empty value means that they are not set."""
+    optional = _OPTIONAL_ON_READS if method in READ_METHODS else ()
+    return (
+        {name: value for name, value in headers.items() if value or name not in _OPTIONAL_HEADERS},
+        {name: value for name, value in query.items() if value or name not in optional},
+    )
 
 
 def is_harmless(name: str) -> bool:

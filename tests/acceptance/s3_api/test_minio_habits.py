@@ -118,6 +118,18 @@ def test_storage_classes(s3, raw, bucket, storage_class):
     assert s3.list_objects_v2(Bucket=bucket)["Contents"][0]["StorageClass"] == "STANDARD"
 
 
+def test_empty_options_are_absent_unless_they_are_safeguards(raw, bucket):
+    names = ("acl", "grant-read", "metadata-directive", "checksum-algorithm", "website-redirect-location")
+    empty = {f"x-amz-{name}": "" for name in names} | {"x-amz-server-side-encryption-bucket-key-enabled": "false"}
+    assert raw("PUT", f"/{bucket}/a", b"content", empty).status == 200
+    assert raw("PUT", f"/{bucket}/b", b"", empty | {"x-amz-copy-source": f"{bucket}/a?versionId="}).status == 200
+    assert raw("GET", f"/{bucket}/b?versionId=&partNumber=").body == b"content"
+    assert b"<Key>b</Key>" in raw("GET", f"/{bucket}?list-type=2&max-keys=&encoding-type=&fetch-owner=").body
+    assert raw("DELETE", f"/{bucket}/a?versionId=").status == 400
+    for name, status in (("If-Match", 412), ("x-amz-checksum-crc32", 400), ("x-amz-server-side-encryption", 501)):
+        assert raw("PUT", f"/{bucket}/a", b"other", {name: ""}).status == status
+
+
 def test_a_lifecycle_rule_without_a_filter_applies_to_all_objects(s3, bucket):
     rule = {"ID": "all", "Status": "Enabled", "Expiration": {"Days": 1000}}
     s3.put_bucket_lifecycle_configuration(Bucket=bucket, LifecycleConfiguration={"Rules": [rule]})

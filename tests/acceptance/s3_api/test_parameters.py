@@ -11,7 +11,7 @@ from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
 from tests.acceptance.test_permission_levels import call
-from tests.support.s3_api import RawS3, error_of, s3_client, s3_endpoint, target_of
+from tests.support.s3_api import RawS3, error_of, new_bucket, s3_client, s3_endpoint, target_of
 
 NOT_IMPLEMENTED = (501, "NotImplemented")
 MINIO_SUBRESOURCES = ["events", "replication-check", "replication-metrics", "replication-reset-status"]
@@ -98,13 +98,19 @@ def test_the_event_stream_is_refused_by_name(raw, bucket, monkeypatch):
     assert (error_of(answer), b"callfs watch" in answer.body) == (NOT_IMPLEMENTED, True)
 
 
-def test_mc_gets_the_tags_with_the_object_and_exact_times_in_a_listing(alice, raw, bucket):
+def test_mc_gets_the_tags_with_the_object(raw, bucket):
     raw("PUT", f"/{bucket}/a", b"content", {"x-amz-tagging": "a=b+c"})
     assert raw("GET", f"/{bucket}/a", None, {"x-amz-tagging-directive": "ACCESS"})["x-amz-tagging"] == "a=b%20c"
     assert raw("GET", f"/{bucket}/a").get("x-amz-tagging") is None
-    assert alice.patch(f"/{bucket}/a", mtime="2020-01-01T00:00:00.25Z").status == 200
-    assert b"T00:00:00.250Z" in raw("GET", f"/{bucket}?list-type=2&metadata=true").body
-    assert b"T00:00:00.000Z" in raw("GET", f"/{bucket}?list-type=2").body
+
+
+def test_a_publication_does_not_include_the_tags(daemon, s3_admin):
+    bucket = new_bucket(s3_admin, ACL="public-read")
+    s3_admin.put_object(Bucket=bucket, Key="a", Tagging="a=b", ACL="public-read")
+    for stranger in (RawS3(daemon, "bob"), RawS3(daemon, None)):
+        answer = stranger("GET", f"/{bucket}/a", None, {"x-amz-tagging-directive": "ACCESS"})
+        assert (answer.status, answer.get("x-amz-tagging")) == (200, None)
+        assert listed_metadata(stranger("GET", f"/{bucket}?list-type=2&metadata=true")) == ({}, None)
 
 
 def listed_metadata(answer):
