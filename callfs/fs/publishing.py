@@ -172,7 +172,7 @@ class Publishing:
         context, managers_may_publish = self._context, self._context.users.managers_may_publish
         chain = await context.metadata.get_chain(path)
         publication = publication_of(bucket_of(chain, path))
-        refusal = object_acl_refusal(principal, chain, managers_may_publish, foreign_entries=0)
+        refusal = object_acl_refusal(principal, chain, managers_may_publish)
         can_seal = refusal is None and first_private(chain) is None and context.metadata.supports(Feature.FORMAT_4)
         if not (can_seal or publication.blocks.block_public_acls) and is_public(_with_file(chain, path)):
             return None

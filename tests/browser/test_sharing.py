@@ -6,8 +6,10 @@ from urllib.parse import urlsplit
 import pytest
 from playwright.sync_api import expect
 
+from tests.acceptance.s3_api.test_public_reads import document, statement
 from tests.support.accessibility import assert_accessible
 from tests.support.browser import PHONE, button, dialog, entry, select, sign_in, window
+from tests.support.s3_api import RawS3, s3_client, s3_settings
 from tests.support.waiting import eventually
 
 
@@ -132,3 +134,32 @@ def test_a_copy_into_a_share_asks(page, alice, bob, admin, home, answer, status)
     page.wait_for_selector('[role=option]:has-text("box (copy)")')
     eventually(lambda: alice.exists(f"{home}/team/box (copy)/a.txt"))
     assert bob.get(f"{home}/team/box (copy)/a.txt").status == status
+
+
+def test_the_dialog_shows_and_ends_public_reads(blank, start_daemon):
+    daemon = start_daemon(s3_settings())
+    s3, visitor = s3_client(daemon, "carol"), RawS3(daemon, None)
+    s3.create_bucket(Bucket="media")
+    for key in ("a.txt", "b.txt", "c.png"):
+        s3.put_object(Bucket="media", Key=key, ACL="public-read" if key.endswith("txt") else "private")
+    s3.put_bucket_policy(Bucket="media", Policy=document(statement("media", resource="/*.png")))
+
+    def statuses():
+        return [visitor("GET", f"/media/{key}").status for key in ("a.txt", "b.txt", "c.png")]
+
+    sign_in(blank, daemon.origin, daemon.keys["carol"], "/media")
+    share(blank, "a.txt")
+    access = blank.get_by_label("Access", exact=True)
+    expect(access).to_contain_text("Anyone, without signing inCan view · download this object")
+    button(access, "Remove Anyone, without signing in").click()
+    expect(access).not_to_contain_text("Anyone")
+    assert statuses() == [403, 200, 200]
+    button(dialog(blank), "Close").click()
+    blank.get_by_role("link", name="Files").first.click()
+    share(blank, "media")
+    expect(access).to_contain_text("download /media/*.png by the bucket policy")
+    expect(access).to_contain_text("objects in /media that have the ACL public-read")
+    assert_accessible(blank)
+    button(access, "Remove Anyone, without signing in").first.click()
+    expect(access).not_to_contain_text("Anyone")
+    assert statuses() == [403, 403, 403]

@@ -29,6 +29,7 @@ from tests.contract.metadata_modes import ModeContract
 from tests.contract.metadata_moving import MovingContract
 from tests.contract.metadata_multipart import MultipartContract
 from tests.contract.metadata_nodes import NodesOfCopiesContract
+from tests.contract.metadata_publishing import PublishingContract
 from tests.contract.metadata_queues import GarbageContract, InstanceContract, LinkContract, SweepContract
 from tests.contract.metadata_races import RaceContract
 from tests.contract.metadata_reading import ListingContract, ReadingContract
@@ -79,5 +80,6 @@ class MetadataContract(
     KeyListingContract,
     MultipartContract,
     VersionContract,
+    PublishingContract,
 ):
     """The whole contract."""

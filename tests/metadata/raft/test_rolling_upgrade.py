@@ -16,6 +16,7 @@ from callfs.metadata.system_attributes import RENAMED_FROM
 from callfs.model import (
     IN_BUCKET,
     DamagedShards,
+    Level,
     LinkTerms,
     LocalPlacement,
     Preconditions,
@@ -25,6 +26,7 @@ from callfs.model import (
 from tests.contract.metadata_base import StoreTests, failure
 from tests.contract.metadata_keys import ALICE, filesystem_over
 from tests.metadata.raft.binding import SingleLogBinding
+from tests.support.commands import ADMIN
 from tests.support.engine import as_write, started
 
 A, B, S3 = LocalPlacement("a"), LocalPlacement("b"), S3Placement()
@@ -136,6 +138,20 @@ class TestFormat3(SingleLogBinding, StoreTests, TestCase):
         assert refusal.message.startswith("copying a private file in parts is unavailable until all nodes")
         assert await uploads.parts(begun) == []
         await uploads.put_part(ALICE, begun, 1, spec, source, 10, 60)
+
+    async def test_only_a_grant_can_publish(self):
+        await self.apply(self.make.put("/b/k"))
+        filesystem = filesystem_over(self)
+        publishing, bucket = filesystem.publishing, await filesystem.buckets.find(ADMIN, "/b")
+        for attempt in (publishing.publish(ADMIN, "/b"), publishing.request_acl(ADMIN, "/b/k")):
+            assert "is unavailable until all nodes" in (await failure(started(attempt), ServiceUnavailable)).message
+        await filesystem.grants.change(ADMIN, "/b", {"anyone": Level.READ})
+        assert await publishing.request_acl(ADMIN, "/b/k") is None
+        await publishing.set_acl(ADMIN, "/b/k", False, None)
+        await publishing.set_listed(ADMIN, bucket, False)
+        await publishing.set_block(ADMIN, bucket, None)
+        await publishing.set_policy(ADMIN, bucket, None)
+        assert await publishing.policy_of(bucket) is None
 
     async def test_only_format_4_is_refused(self):
         assert (await self.apply(self.make.put("/f", mtime=7))).inode.mtime == 7

@@ -5,6 +5,6 @@ The model test of a team's working day. It runs seeded days of ordinary work aga
 - ``office``: the users of one day, and the front ends through which they act
 - ``oracle``: the expected tree, readers and history, computed without the product's code
 - ``checks``: compares the server with the oracle
-- ``work``, ``sharing`` and ``recovery``: the steps of a day
+- ``work``, ``sharing``, ``publishing`` and ``recovery``: the steps of a day
 - ``day``: chooses the steps
 """

@@ -66,7 +66,10 @@ def check_file(office, file, user):
         ["/v1/files", "/dav", "S3"] if file.area is office.share else ["/v1/files", "/dav"]
     )
     answer = office.s3_client(user)("GET", path) if route == "S3" else office.get(user, route + path)
-    assert (answer.status == 200) == may_read, f"rule 1: {user} gets {answer.status} for {path} through {route}"
+    is_served = answer.status == 200
+    if route == "S3" and not may_read:  # a signature does not keep a user from what visitors get
+        is_served = is_served != (office.get(None, f"/public{path}").status == 200)
+    assert is_served == may_read, f"rule 1: {user} gets {answer.status} for {path} through {route}"
     assert not may_read or answer.body == file.content.data, f"rule 5: {path} has other content"
     level = office.get(ADMIN, f"/v1/grants{path}?user={user}").json()["level"]
     assert (level != "none") == may_read, f"rule 1: the report gives {user} the level {level} on {path}"
@@ -105,7 +108,7 @@ def check_names(office, user):
         target: office.get(user, target).body
         for target in (f"/v1/directories{path}?recursive=true", f"/v1/search{path}", f"/v1/files{path}?archive=zip")
     }
-    if area is office.share:
+    if area is office.share and not office.published.is_listed:
         answers["an S3 listing"] = office.s3_client(user)("GET", f"{path}?list-type=2").body
     visible = {entry.name for entry in oracle.below(area) if entry.parent in readable}
     for route, body in answers.items():

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from tests.model.workday import checks, recovery, sharing, work
+from tests.model.workday import checks, publishing, recovery, sharing, work
 from tests.model.workday.office import NotPossible
 
-STEPS = {**work.STEPS, **sharing.STEPS, **recovery.STEPS}
+STEPS = {**work.STEPS, **sharing.STEPS, **recovery.STEPS, **publishing.STEPS}
 """The steps, with their weights."""
 
 MORNING = (work.make_directory, work.create, work.create)
@@ -14,6 +14,7 @@ LENGTH = 16
 
 def run_day(office):
     office.open()
+    office.published = publishing.Published()
     for user in office.users:
         office.cursors[user] = office.get(user, f"/v1/changes/home/{user}").json()["cursor"]
     for step in MORNING:
@@ -39,6 +40,7 @@ def take(office, step):
         return False
     checks.check_tree(office)
     checks.check_readers(office, {entry: readers for entry, readers in expected.items() if readers is not None})
+    publishing.check_visitors(office, after_recovery=step in recovery.STEPS)
     oracle.learn_names()
     if files := [entry for entry in oracle.tree.values() if entry.content is not None]:
         checks.check_file(office, office.pick(files), office.pick(office.users))

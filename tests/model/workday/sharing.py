@@ -91,6 +91,8 @@ def receive_through_a_link(office):
 
 def publish_for_a_while(office):
     share = office.share
+    if office.published.has_begun:
+        raise NotPossible  # the revocation would end that too
     office.cli(ADMIN, "grant", share.path, "anyone", "read")
     for file in (entry for entry in office.oracle.below(share) if entry.content is not None):
         is_served = office.get(None, f"/public{file.path}").status == 200

@@ -54,9 +54,7 @@ def set_publication(command: SetPublication, facts: Facts) -> Decision:
     if command.is_listed is True and old.blocks.block_public_acls:
         raise blocked(bucket, "BlockPublicAcls")
     if _publishes_more(old, new, command.has_public_grants):
-        check_may_publish(
-            command.principal, access.chain, command.managers_may_publish, facts, command.is_listed is True
-        )
+        check_may_publish(command.principal, access.chain, command.managers_may_publish, command.is_listed is True)
     changed = with_attribute(bucket, PUBLISHED_ATTRIBUTE, new.encode())
     if command.policy or command.is_listed is True:  # otherwise every user could publish files here
         closed = replace(settings_of(bucket), others_may_create=False)
@@ -83,8 +81,7 @@ def create_acl_token(command: CreateAclToken, facts: Facts) -> Decision:
         check_may_create(lookup.access, command.path)
     else:
         check_may_write(lookup.access)
-    foreign_entries = facts.foreign_entries(bucket.id)
-    if refusal := object_acl_refusal(command.principal, chain, command.managers_may_publish, foreign_entries):
+    if refusal := object_acl_refusal(command.principal, chain, command.managers_may_publish):
         raise refusal
     old = publication_of(bucket)
     new = replace(old, acl_token=old.acl_token or command.token)
@@ -102,9 +99,7 @@ def set_object_acl(command: SetObjectAcl, facts: Facts) -> Decision:
         raise Conflict(f"{command.path} was replaced during this request")
     if command.request is None:
         return _change(command, access.chain, with_attribute(access.inode, PUBLIC, None), facts)
-    return _change(
-        command, access.chain, with_public_acl(command.principal, access.chain, command.request, facts), facts
-    )
+    return _change(command, access.chain, with_public_acl(command.principal, access.chain, command.request), facts)
 
 
 def _change(

@@ -155,7 +155,7 @@ def _new_file(command: CreateFile | PutFile, lookup: PathLookup, facts: Facts) -
     inode, versioned = _versioned(command, inode, lookup, facts)
     replication = replication_effects(command.blob.id, inode.id, command.replicate, command.at)
     inode, links = _succeeding(command, inode, lookup, facts)
-    inode = _with_requested_acl(command, inode, lookup, facts)
+    inode = _with_requested_acl(command, inode, lookup)
     return _creation(
         command,
         inode,
@@ -189,7 +189,7 @@ def _replace_content(command: PutFile, old: Inode, old_blob: BlobRef, lookup: Pa
         )
     replaced = ReplaceBlob(inode.id, old_blob, command.blob, retention, command.content, heir)
     inode, links = _succeeding(command, inode, lookup, facts)
-    inode = _with_requested_acl(command, inode, lookup, facts)
+    inode = _with_requested_acl(command, inode, lookup)
     before, after = (old, lookup.ancestors), (inode, lookup.ancestors)
     appends = changes.record(facts, ChangeKind.WRITE, command.at, command.principal.user, before, after)
     effects = (ChangeInode(inode), replaced, *replication, *links, *reindex(old, inode), *appends, *retaining)
@@ -204,9 +204,9 @@ def _succeeding(
     return succeed_renamed(facts, command.at, command.principal, command.succeeds, (*lookup.ancestors, inode))
 
 
-def _with_requested_acl(command: CreateFile | PutFile, inode: Inode, lookup: PathLookup, facts: Facts) -> Inode:
+def _with_requested_acl(command: CreateFile | PutFile, inode: Inode, lookup: PathLookup) -> Inode:
     request = command.headers and command.headers.get(system_attributes.PUBLIC)
-    return with_public_acl(command.principal, (*lookup.ancestors, inode), request, facts) if request else inode
+    return with_public_acl(command.principal, (*lookup.ancestors, inode), request) if request else inode
 
 
 def _versioned(

@@ -77,7 +77,7 @@ def set_access(command: SetAccess, facts: Facts) -> Decision:
     check_may_manage(access, facts, "access")
     check_may_regulate(facts, access, access.chain)
     old = settings_of(directory)
-    new = _changed(command, old, access, facts)
+    new = _changed(command, old, access)
     changed = system_attributes.with_attribute(directory, ACCESS_ATTRIBUTE, encode_settings(new))
     if command.grants.get(ANYONE) == Level.NONE:
         ended = publication_of(directory).ended()
@@ -104,12 +104,12 @@ def set_access(command: SetAccess, facts: Facts) -> Decision:
     return Decision(changed, (ChangeInode(changed), *effects, *appends))
 
 
-def _changed(command: SetAccess, old: DirectoryAccess, access: Access, facts: Facts) -> DirectoryAccess:
+def _changed(command: SetAccess, old: DirectoryAccess, access: Access) -> DirectoryAccess:
     for subject in command.grants:
         check_subject(subject)
     others_may_create = None if command.inherit_others_may_create else old.others_may_create
     if command.grants.get(ANYONE):
-        check_may_publish(command.principal, access.chain, command.managers_may_publish, facts)
+        check_may_publish(command.principal, access.chain, command.managers_may_publish)
         _check_not_blocked(access.chain)
         if command.grants[ANYONE] > Level.READ:
             raise BadRequest("anyone can only be granted read")

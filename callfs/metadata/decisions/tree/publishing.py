@@ -7,34 +7,26 @@ from collections.abc import Sequence
 from callfs import paths
 from callfs.errors import S3_CODE, Conflict, PermissionDenied
 from callfs.metadata.buckets.publishing import REQUEST_OF_MANAGER, first_private, is_public, seal_of
-from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.system_attributes import PUBLIC, with_attribute
-from callfs.model import Inode, Principal
+from callfs.model import Inode, Level, Principal
 from callfs.permissions import Access
 from callfs.publishing import PUBLISHED_ATTRIBUTE, Publishers, publication_of
 
 
-def may_publish(
-    principal: Principal, chain: Sequence[Inode], managers_may_publish: bool, foreign_entries: int
-) -> bool:
-    """
-    Return whether a principal may publish any part of the bucket of a chain.
-
-    :param foreign_entries: that count of the bucket.
-    """
+def may_publish(principal: Principal, chain: Sequence[Inode], managers_may_publish: bool) -> bool:
+    """Return whether a principal may publish what they can change in the bucket of a chain."""
     if principal.is_admin or len(chain) < 2:
         return principal.is_admin
-    publishers, access = publication_of(chain[1]).publishers, Access.along(principal, chain[:2])
+    publishers = publication_of(chain[1]).publishers
     is_allowed = managers_may_publish if publishers is None else publishers is not Publishers.ADMINISTRATORS
-    return is_allowed and access.inode is chain[1] and access.may_manage(foreign_entries)
+    return is_allowed and Access.along(principal, chain[:2]).level_at(chain[1].path) >= Level.MANAGE
 
 
 def check_may_publish(
-    principal: Principal, chain: Sequence[Inode], managers_may_publish: bool, facts: Facts, by_acl: bool = False
+    principal: Principal, chain: Sequence[Inode], managers_may_publish: bool, by_acl: bool = False
 ) -> None:
     """Raise :class:`PermissionDenied` unless :func:`may_publish`."""
-    foreign_entries = facts.foreign_entries(chain[1].id) if len(chain) > 1 else 0
-    if not may_publish(principal, chain, managers_may_publish, foreign_entries):
+    if not may_publish(principal, chain, managers_may_publish):
         raise not_a_publisher(chain[:2][-1].path, "managers", by_acl)
 
 
@@ -51,7 +43,7 @@ def blocked(bucket: Inode, flag: str) -> PermissionDenied:
 
 
 def object_acl_refusal(
-    principal: Principal, chain: Sequence[Inode], managers_may_publish: bool, foreign_entries: int
+    principal: Principal, chain: Sequence[Inode], managers_may_publish: bool
 ) -> PermissionDenied | None:
     """Return why a principal who may write an object in the bucket of a chain may not give it ``public-read``."""
     publication = publication_of(chain[1])
@@ -59,7 +51,7 @@ def object_acl_refusal(
         return blocked(chain[1], "BlockPublicAcls")
     if publication.publishers is Publishers.WRITERS:
         return None
-    is_allowed = may_publish(principal, chain, managers_may_publish, foreign_entries)
+    is_allowed = may_publish(principal, chain, managers_may_publish)
     return None if is_allowed else not_a_publisher(chain[1].path, "writers", by_acl=True)
 
 
@@ -69,14 +61,14 @@ def check_not_private(chain: Sequence[Inode]) -> None:
         raise Conflict(f"public-read has no effect, because {private.path} is private", s3_code="AccessDenied")
 
 
-def with_public_acl(principal: Principal, chain: Sequence[Inode], request: str, facts: Facts) -> Inode:
+def with_public_acl(principal: Principal, chain: Sequence[Inode], request: str) -> Inode:
     """
     Return the file at the end of a chain with the ACL ``public-read``.
 
     Any writer may ask for that ACL on a file that is public anyway. The file then does not get it.
     """
     file, bucket = with_attribute(chain[-1], PUBLIC, None), chain[1]
-    refusal = object_acl_refusal(principal, chain, request == REQUEST_OF_MANAGER, facts.foreign_entries(bucket.id))
+    refusal = object_acl_refusal(principal, chain, request == REQUEST_OF_MANAGER)
     is_blocked = publication_of(bucket).blocks.block_public_acls
     if (refusal or first_private(chain)) and not is_blocked and is_public(chain):
         return chain[-1]
