@@ -46,6 +46,15 @@ class Grant:
     description: str | None = None
     is_suspended: bool = False
 
+    @property
+    def covers_new_files(self) -> bool:
+        """Whether it can let others read a file that is added at the path. ACLs and listings do not."""
+        return self.source == "grant" or (self.source, self.allows, self.is_suspended) == (
+            "policy",
+            "download",
+            False,
+        )
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Owner:

@@ -18,6 +18,7 @@ from callfs.offline.blob_tree import BlobTree
 from callfs.offline.generation import generations, read_identity
 from callfs.offline.reporting import SILENT, CommandFailed
 from callfs.offline.saved_secrets import add_secrets
+from tests.acceptance.s3_api.test_public_reads import document, statement
 from tests.acceptance.test_backup import command
 from tests.acceptance.test_cluster_recovery import CODED, PLAIN, running, succeeds
 from tests.acceptance.test_salvage import SETTINGS, Snapshot, call, overwrite
@@ -25,6 +26,7 @@ from tests.cli.test_fsck_bucket import Bucket
 from tests.support.daemon import callfs
 from tests.support.disk_calls import DiskCalls
 from tests.support.s3 import end_shared_servers
+from tests.support.s3_api import RawS3, s3_client, s3_settings
 from tests.support.waiting import eventually
 
 
@@ -273,3 +275,17 @@ def test_the_status_after_a_restore_onto_one_machine(tmp_path, start_daemon):
     output = command(alone.start(), "status").stdout
     assert "No damage is known" in output
     assert not re.search(r"node-\d", output)
+
+
+def test_a_missing_bucket_policy_is_named(start_daemon, backups):
+    node = start_daemon(s3_settings())
+    s3 = s3_client(node, "carol")
+    s3.create_bucket(Bucket="media")
+    s3.put_object(Bucket="media", Key="a", Body=b"a")
+    s3.put_bucket_policy(Bucket="media", Policy=document(statement("media")))
+    assert command(node, "backup", str(backups)).returncode == 0
+    s3.delete_object(Bucket="media", Key="a")
+    s3.delete_bucket_policy(Bucket="media")
+    done = command(node, "restore", backups, "--path", "/media")
+    assert (done.returncode, "bucket policy and ACLs were not restored" in done.stderr) == (1, True), done.stderr
+    assert (node.client("carol").content("/media/a"), RawS3(node, None)("GET", "/media/a").status) == (b"a", 403)

@@ -17,6 +17,7 @@ import pytest
 from callfs import paths
 from callfs.cli.options import load_configuration
 from callfs.metadata.accounts import USERS
+from callfs.metadata.buckets.publishing import is_public
 from callfs.metadata.export_format import InodeRecord, LinkRecord, TableRecord, has_damaged_content
 from callfs.metadata.history.access import access_to_item
 from callfs.metadata.history.places import locate
@@ -33,10 +34,12 @@ from callfs.offline.salvage.pages import PageReader
 from callfs.offline.salvage.remains import Remains
 from callfs.offline.salvage.survey import locked_disk
 from callfs.permissions import Access
+from tests.acceptance.s3_api.test_public_reads import document, statement
 from tests.acceptance.test_backup import Place, command
 from tests.support.daemon import Daemon, callfs_begun
 from tests.support.disk_calls import DiskCalls
 from tests.support.forking import run
+from tests.support.s3_api import s3_client, s3_settings
 from tests.support.waiting import eventually
 
 PAGE = 4096
@@ -96,6 +99,8 @@ class Snapshot:
         )
         for path, digest in self.files.items():
             chain = self.chain(path)
+            if not paths.is_hidden(path) and is_public(chain):
+                ways.add(("anyone", digest))
             for user in (Principal("alice"), Principal("bob"), Principal("dave", is_restricted=True)):
                 if paths.is_hidden(path):
                     access = access_to_item(user, locate(lookups, chain[2:]))
@@ -110,7 +115,7 @@ class Snapshot:
 @pytest.fixture(scope="module")
 def team(tmp_path_factory):
     """A stopped node on which access was reduced in several ways after its backup."""
-    with closing(Daemon(tmp_path_factory.mktemp("team"), SETTINGS)) as node:
+    with closing(Daemon(tmp_path_factory.mktemp("team"), s3_settings(SETTINGS))) as node:
         alice, bob, carol = map(node.start().client, ("alice", "bob", "carol"))
         for user in ("dave", "erin"):
             call(carol, "POST", "/v1/users", user=user)
@@ -124,12 +129,14 @@ def team(tmp_path_factory):
         bob.stored("/closed/of-bob", os.urandom(20_000))
         for directory in ("open", "revoked", "trashed/shared"):
             call(carol, "PATCH", f"/v1/grants/{directory}", grants={"user:dave": "read"})
+        for name in ("revoked", "trashed"):
+            s3_client(node, "carol").put_bucket_policy(Bucket=name, Policy=document(statement(name)))
         key = call(carol, "POST", "/v1/keys", user="dave")
         assert alice.link("/open/5", 3600).status == alice.link("/trashed/shared/5", 3600).status == 201
         assert command(node, "backup", str(node.folder / "backups")).returncode == 0
         call(carol, "DELETE", f"/v1/keys/{key['id']}")
         call(carol, "DELETE", "/v1/users/erin")
-        call(carol, "PATCH", "/v1/grants/revoked", grants={"user:dave": None})
+        call(carol, "PATCH", "/v1/grants/revoked", grants={"user:dave": None, "anyone": None})
         assert carol.patch("/closed", mode="0700").status == 200
         assert carol.patch("/given", mode="0700", owner="bob").status == 200
         assert carol.delete("/trashed", "recursive=true").status < 300

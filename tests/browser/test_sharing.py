@@ -161,5 +161,6 @@ def test_the_dialog_shows_and_ends_public_reads(blank, start_daemon):
     expect(access).to_contain_text("objects in /media that have the ACL public-read")
     assert_accessible(blank)
     button(access, "Remove Anyone, without signing in").first.click()
+    button(blank, "End public access").click()
     expect(access).not_to_contain_text("Anyone")
     assert statuses() == [403, 403, 403]

@@ -30,6 +30,7 @@ from callfs.model import DEFAULT_CONTENT_TYPE, Inode
 from callfs.offline.catalog import Catalog
 from callfs.offline.content import Chunks, ContentReader
 from callfs.offline.generation import read_manifest
+from callfs.publishing import publication_of
 
 _MAX_BUFFERED_BYTES = 4 << 20
 """Larger files are read twice, because the importer cannot start over with another copy."""
@@ -155,7 +156,9 @@ def _report_missing_grants(config: Config, catalog: Catalog, ancestors: list[Ino
         directory = pending.pop()
         if directory not in ancestors:
             pending += (each.inode for each in catalog.children(directory) if each.inode.is_directory)
-        if not (grants := settings_of(directory).grants):
+        grants, publication = settings_of(directory).grants, publication_of(directory)
+        was_published = publication != publication.ended()
+        if not (grants or was_published):
             continue
         try:
             current = daemon.get(f"/v1/grants{quote(directory.path)}")["grants"]
@@ -164,7 +167,11 @@ def _report_missing_grants(config: Config, catalog: Catalog, ancestors: list[Ino
                 OSError(f"its grants were not restored, and cannot be compared: {failure}"), directory.path
             )
             continue
-        subjects = {each["subject"] for each in current if each["directory"] == directory.path}
+        current = [each for each in current if each["directory"] == directory.path]
+        if was_published and not any("source" in each for each in current):
+            message = "its bucket policy and ACLs were not restored; unless they were ended, set them again"
+            failures.add(OSError(message), directory.path)
+        subjects = {each["subject"] for each in current if "source" not in each}
         for subject in sorted(grants.keys() - subjects):
             command = shlex.join(["callfs", "grant", directory.path, subject, grants[subject].label])
             failures.add(OSError(f"a grant was not restored; unless it was revoked, run: {command}"))

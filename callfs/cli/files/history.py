@@ -150,7 +150,7 @@ def _note_readers(client: Client, remote: RemotePath, entry: Entry, failures: Fa
         found = client.access(entry.path, links=False)
     except CallFSError:  # the restore has succeeded, even on an older server or if the user cannot read it
         return
-    others = [each for each in found.grants if each.subject != f"user:{found.user}"]
+    others = [each for each in found.grants if each.covers_new_files and each.subject != f"user:{found.user}"]
     readers = {each.subject for each in others if each.blocked_by is None}
     if is_moved and (names := sorted(readers) + ["unrestricted users"] * (found.others_level != "none")):
         failures.note(f"{', '.join(names)} can read {entry.path}")

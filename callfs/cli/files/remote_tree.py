@@ -81,9 +81,8 @@ class RemoteTree(Tree):
             subjects: set[str] = set()
             with suppress(NotFound, PermissionDenied):  # an older server, or a key for this entry alone
                 found = self.client.access(directory, links=False)
-                subjects = {each.subject for each in found.grants if each.blocked_by is None} - {
-                    f"user:{found.user}"
-                }
+                subjects = {each.subject for each in found.grants if each.covers_new_files and not each.blocked_by}
+                subjects.discard(f"user:{found.user}")
             self._readers[directory] = sorted(subjects)  # only now, because other transfers read the cache
         return self._readers[directory]
 

@@ -140,7 +140,7 @@ def _other_readers(client: Client, directory: str, owner: str | None, with_owner
     except CallFSError:
         return "any other users of the directory"
     own = {f"user:{owner or found.owner}"}
-    subjects = {each.subject for each in found.grants if each.blocked_by is None} - own
+    subjects = {each.subject for each in found.grants if each.covers_new_files and not each.blocked_by} - own
     if with_owners and not subjects:
         subjects = {f"user:{each.owner}" for each in found.private[-1:]} - own
     return ", ".join(sorted(subjects))

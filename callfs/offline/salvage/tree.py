@@ -60,7 +60,7 @@ from callfs.offline.catalog import File
 from callfs.offline.salvage.file_content import DAMAGED, OUTDATED, UNVERIFIED, ContentFinder
 from callfs.offline.salvage.recovered_tree import RECOVERED, hash_id
 from callfs.offline.salvage.remains import BLOB_INDEX, NAME_INDEX, Remains, scratch_database
-from callfs.publishing import PUBLISHED_ATTRIBUTE, publication_of
+from callfs.publishing import PUBLISHED_ATTRIBUTE, Publication, publication_of
 from callfs.storage.display import ExportedPaths
 
 _TABLES = """
@@ -348,9 +348,9 @@ class SalvagedTree:
             if (access := settings_of(inode)).grants and self._is("adrift", inode.id):
                 inode = with_attribute(inode, ACCESS_ATTRIBUTE, encode_settings(replace(access, grants={})))
                 notes.append(f"grants removed ({_describe_grants(access)})")
-            if PUBLISHED_ATTRIBUTE in (inode.headers or ()) and self._is("adrift", inode.id):
-                inode = with_attribute(inode, PUBLISHED_ATTRIBUTE, None)
-                notes.append("public access settings removed")
+            if _unpublished(inode) != inode and self._is("adrift", inode.id):
+                inode = _unpublished(inode)
+                notes.append("bucket policy and ACLs removed")
             file = File(inode, exported.former(inode), item.data)
             if inode.is_directory:
                 yield file.record
@@ -400,9 +400,16 @@ def _closed(item: _Item) -> _Item:
         return item
     if (grants := _describe_grants(settings_of(inode))) or inode.owner != ROOT_USER or inode.mode & 0o077:
         note += f" (last known: {', '.join(filter(None, (inode.owner, f'{inode.mode:o}', grants)))})"
-    inode = with_attribute(inode, PUBLISHED_ATTRIBUTE, None)
-    inode = replace(with_attribute(inode, ACCESS_ATTRIBUTE, None), owner=ROOT_USER, mode=inode.mode & 0o700)
+    inode = replace(
+        with_attribute(_unpublished(inode), ACCESS_ATTRIBUTE, None), owner=ROOT_USER, mode=inode.mode & 0o700
+    )
     return replace(item, inode=inode, notes=(*item.notes, note))
+
+
+def _unpublished(inode: Inode) -> Inode:
+    """Return an entry with only its public access block, which may suspend the grants of its subdirectories."""
+    kept = Publication(block=publication_of(inode).block).encode()
+    return with_attribute(inode, PUBLISHED_ATTRIBUTE, kept)
 
 
 def _describe_grants(access: DirectoryAccess) -> str:

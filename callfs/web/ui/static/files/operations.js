@@ -112,7 +112,8 @@ async function leavesPrivate(entries, folder) {
 /** Return the other users and groups that have a grant on a folder, and whether it is not private. */
 async function readersOf(folder) {
   const access = await get(urlOf(folder, { links: false }, "grants"));
-  const subjects = access.grants.filter((each) => !each.blocked_by && each.subject !== `user:${access.user}`).map((each) => each.subject);
+  const coversNewFiles = ({ source, allows, is_suspended: isSuspended }) => !source || (source === "policy" && allows === "download" && !isSuspended);
+  const subjects = access.grants.filter((each) => coversNewFiles(each) && !each.blocked_by && each.subject !== `user:${access.user}`).map((each) => each.subject);
   return { names: [...new Set(subjects)].map(subjectText).join(", "), isOpen: !access.private.length };
 }
 

@@ -1,6 +1,7 @@
 // Shows and changes who has access to a file or folder.
 
 import { call, get, urlOf } from "../common/api.js";
+import { confirm } from "../common/dialogs.js";
 import { dateText } from "../common/format.js";
 import { useLoad } from "../common/hooks.js";
 import { html } from "../common/preact.js";
@@ -25,7 +26,12 @@ export function AccessList({ access, mayManage, mayWrite, onChanged }) {
   `;
   function grant({ subject, level, directory, blocked_by: blocked, allows, description, is_suspended: isSuspended }) {
     const isOwn = directory === access.path;
-    const remove = () => setGrant(directory, subject, null).then(onChanged);
+    const revoke = () => setGrant(directory, subject, null);
+    const endsAll = subject === "anyone" && access.type === "directory" && access.grants.some((each) => each.source && each.directory === directory);
+    async function remove() {
+      const text = `This removes every row for anyone from ${directory}, including its bucket policy and the ACLs of all its objects. An application must publish them again.`;
+      if (await (endsAll ? confirm("End all public access?", text, "End public access", revoke) : revoke())) onChanged();
+    }
     const mayRemove = isOwn && (access.type === "directory" ? mayManage : mayWrite);
     const button = mayRemove && html`<${Action} aria-label="Remove ${subjectText(subject)}" run=${remove}>Remove<//>`;
     if (blocked) return line(subjectText(subject), "none", `the grant on ${directory} is blocked, because ${blocked.path} is private`, button);
