@@ -29,7 +29,7 @@ from callfs import paths
 from callfs.errors import PermissionDenied
 from callfs.grants import settings_of
 from callfs.model import DIRECTORY_MODE, Inode, InodeType, Level, Principal
-from callfs.publishing import LISTER, PUBLISHED_ATTRIBUTE, publication_of
+from callfs.publishing import PUBLISHED_ATTRIBUTE, publication_of
 
 OTHERS_MAY_READ = 0o004
 PRIVATE_FILE_MODE = 0o600
@@ -81,7 +81,7 @@ class Access(msgspec.Struct, frozen=True):
                     publication = publication_of(inode)
                     if publication.blocks.restrict_public_buckets:
                         has_grants, granted = False, _NONE
-                    if principal == LISTER and publication.listings:
+                    if publication.admits(principal):
                         granted = _READ
                 if has_grants:
                     granted = max(granted, settings.level_of(principal))

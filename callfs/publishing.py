@@ -22,7 +22,11 @@ ESCAPE = re.compile(r"\$\{([*?$])\}")
 VISITOR = Principal("", is_restricted=True, level=Level.READ)
 """A client without credentials. Only grants to ``anyone`` apply to it."""
 LISTER = msgspec.structs.replace(VISITOR, key_id="listing")
-"""A visitor who can also read every bucket that lists any keys. The caller must first check the prefix."""
+"""
+A visitor who can also read every bucket that lists any keys. The caller must first check the prefix.
+
+With a directory as its ``scope``, it needs no such check: it can read that only if everything in it is public.
+"""
 
 
 class Publishers(enum.StrEnum):
@@ -31,6 +35,14 @@ class Publishers(enum.StrEnum):
     ADMINISTRATORS = "administrators"
     MANAGERS = "managers"
     WRITERS = "writers"
+
+
+class Ownership(enum.StrEnum):
+    """A bucket's object ownership. ``ENFORCED`` disables ACLs. Its managers control all objects anyway."""
+
+    WRITER = "ObjectWriter"
+    PREFERRED = "BucketOwnerPreferred"
+    ENFORCED = "BucketOwnerEnforced"
 
 
 class PublicPolicy(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -92,11 +104,17 @@ class Publication(msgspec.Struct, frozen=True, omit_defaults=True):
     acl_token: str | None = None
     block: AccessBlock | None = None
     publishers: Publishers | None = None
+    ownership: Ownership | None = None
 
     @property
     def blocks(self) -> AccessBlock:
-        """The flags of the public access block, which are all false if there is none."""
-        return self.block or NO_BLOCK
+        """The flags of the public access block, with ``ignore_public_acls`` also set if ACLs are disabled."""
+        block = self.block or NO_BLOCK
+        return (
+            msgspec.structs.replace(block, ignore_public_acls=True)
+            if self.ownership is Ownership.ENFORCED
+            else block
+        )
 
     @property
     def active_policy(self) -> PublicPolicy:
@@ -108,9 +126,16 @@ class Publication(msgspec.Struct, frozen=True, omit_defaults=True):
         """The prefixes of the keys that can be listed now."""
         return ("",) if self.is_listed and not self.blocks.ignore_public_acls else self.active_policy.listings
 
+    def admits(self, principal: Principal) -> bool:
+        """Return whether a visitor is a :data:`LISTER` that can read the bucket."""
+        if principal.key_id != LISTER.key_id or principal.scope == LISTER.scope:
+            return principal == LISTER and bool(self.listings)
+        prefix = prefix_of(principal.scope)
+        return prefix.startswith(self.listings) and self.active_policy.allows_downloads_below(prefix)
+
     def ended(self) -> Publication:
         """Return these settings with nothing published."""
-        return Publication(block=self.block, publishers=self.publishers)
+        return Publication(block=self.block, publishers=self.publishers, ownership=self.ownership)
 
     def encode(self) -> str | None:
         """Return the text of the attribute, or ``None`` if the bucket needs none."""

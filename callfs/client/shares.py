@@ -70,7 +70,11 @@ class ShareMethods(FileMethods, GrantMethods, PolicyMethods):
         if not (entry.is_directory and entry.is_private):
             return False
         access = self.access(path, links=False)
-        own = {each.subject: each.level for each in access.grants if each.directory == access.path}
+        own = {
+            each.subject: each.level
+            for each in access.grants
+            if (each.directory, each.source) == (access.path, "grant")
+        }
         if (owner := f"user:{access.owner}") not in grants:
             own.pop(owner, None)
         return own == grants and all(self.policy(path).effective_history[each] for each in ("keep", "overwrites"))

@@ -16,7 +16,16 @@ from callfs.metadata.buckets.publishing import SetObjectAcl, first_private, has_
 from callfs.metadata.decisions.namespace.grants import SetAccess
 from callfs.model import Inode, Level, Principal
 from callfs.permissions import OTHERS_MAY_READ, Access
-from callfs.publishing import NO_POLICY, PublicPolicy, escaped, key_of, literal_start, prefix_of, publication_of
+from callfs.publishing import (
+    NO_POLICY,
+    NO_PUBLICATION,
+    PublicPolicy,
+    escaped,
+    key_of,
+    literal_start,
+    prefix_of,
+    publication_of,
+)
 
 
 @dataclass(frozen=True)
@@ -89,6 +98,7 @@ async def change_grants(
     grants: Mapping[str, Level],
     others_may_create: bool | None = None,
     inherit_others_may_create: bool = False,
+    ends_publication: bool = False,
 ) -> Inode:
     """Apply :class:`SetAccess`, whether or not the subjects exist."""
     return await context.metadata.apply(
@@ -99,6 +109,7 @@ async def change_grants(
             grants=dict(grants),
             others_may_create=others_may_create,
             inherit_others_may_create=inherit_others_may_create,
+            ends_publication=ends_publication,
             managers_may_publish=context.users.managers_may_publish
             and not principal.is_admin
             and bool(grants.get(ANYONE)),
@@ -116,6 +127,8 @@ class Grants:
         """
         Set or revoke grants, and explain the result. Raises the errors of :class:`SetAccess`.
 
+        Revoking ``anyone`` also ends the publication of a bucket, or the ACL of a file.
+
         :raises callfs.errors.BadRequest: a user or group that would get a grant does not exist.
         """
         # Only users who could share the directory learn which names exist.
@@ -130,7 +143,8 @@ class Grants:
             )
             await self._context.metadata.apply(command)
             return await self.explain(principal, path)
-        changed = await change_grants(self._context, principal, path, grants)
+        ends = grants.get(ANYONE) == Level.NONE and publication_of(access.inode) is not NO_PUBLICATION
+        changed = await change_grants(self._context, principal, path, grants, ends_publication=ends)
         ancestors = access.whole_chain[: paths.depth(path)]
         return await self._explain(principal, principal, (*ancestors, changed))
 

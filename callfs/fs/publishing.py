@@ -18,11 +18,10 @@ from callfs.fs.types import OpenFile
 from callfs.grants import ANYONE, settings_of
 from callfs.metadata.buckets.objects import bucket_of
 from callfs.metadata.buckets.publishing import (
-    REQUEST,
-    REQUEST_OF_MANAGER,
     CreateAclToken,
     SetObjectAcl,
     SetPublication,
+    acl_request,
     first_private,
     has_public_acl,
     is_public,
@@ -30,14 +29,15 @@ from callfs.metadata.buckets.publishing import (
 from callfs.metadata.decisions.tree.publishing import not_a_publisher, object_acl_refusal
 from callfs.metadata.features import Feature, require
 from callfs.metadata.interfaces import StoredFile
+from callfs.metadata.user_attributes import ALL_TAGS, tags_in, with_changes
 from callfs.model import ROOT_INODE, Inode, InodeType, Level, Principal
 from callfs.permissions import OTHERS_MAY_READ, Access
 from callfs.publishing import (
     LISTER,
     NO_POLICY,
-    NO_PUBLICATION,
     VISITOR,
     AccessBlock,
+    Ownership,
     PublicPolicy,
     Publishers,
     escaped,
@@ -125,6 +125,16 @@ class Publishing:
                 principal, bucket.path, block=block, has_public_grants=bool(await self._granted(bucket))
             )
 
+    async def set_ownership(self, principal: Principal, bucket: Inode, ownership: Ownership | None) -> None:
+        """Replace or delete a bucket's object ownership. Raises the errors of :class:`SetPublication`."""
+        if ownership is not publication_of(bucket).ownership:
+            await self._change(principal, bucket.path, ownership=ownership)
+
+    async def set_first_ownership(self, creator: Principal, bucket: Inode, ownership: Ownership) -> None:
+        """Like :meth:`set_ownership`, for a new bucket. Format 3 does without it, and any key may set it."""
+        if self._context.metadata.supports(Feature.FORMAT_4):
+            await self.set_ownership(replace(creator, level=Level.MANAGE), bucket, ownership)
+
     async def set_publishers(self, principal: Principal, path: str, publishers: Publishers | None) -> None:
         """Set who may publish in a bucket. Raises the errors of :class:`SetPublication`."""
         await self._change(principal, path, publishers=publishers)
@@ -163,18 +173,21 @@ class Publishing:
         has_acl = chain[-1].id == file.id and has_public_acl(chain)
         return has_acl and not publication_of(chain[1]).blocks.ignore_public_acls
 
-    async def request_acl(self, principal: Principal, path: str) -> str | None:
+    async def request_acl(self, principal: Principal, path: str, is_write: bool = True) -> str | None:
         """
         Return the value of ``:public`` that asks for ``public-read`` in a write, or ``None`` if none is needed.
 
         The write's command decides. This refuses most requests before their content is sent.
+
+        :param is_write: false if the existing file stays, and with it its ACL.
         """
         context, managers_may_publish = self._context, self._context.users.managers_may_publish
         chain = await context.metadata.get_chain(path)
         publication = publication_of(bucket_of(chain, path))
         refusal = object_acl_refusal(principal, chain, managers_may_publish)
         can_seal = refusal is None and first_private(chain) is None and context.metadata.supports(Feature.FORMAT_4)
-        if not (can_seal or publication.blocks.block_public_acls) and is_public(_with_file(chain, path)):
+        result = _with_file(chain, path) if is_write else chain
+        if not (can_seal or publication.blocks.block_public_acls) and is_public(result):
             return None
         if refusal is not None:
             raise refusal
@@ -187,12 +200,12 @@ class Publishing:
                 token=context.new_inode_id(),
             )
             await context.metadata.apply(command)
-        return REQUEST_OF_MANAGER if managers_may_publish else REQUEST
+        return acl_request(managers_may_publish)
 
     async def set_acl(self, principal: Principal, path: str, is_public: bool, version_id: str | None) -> None:
         """Give a live file the ACL ``public-read``, or take it away. Raises the errors of :class:`SetObjectAcl`."""
         context = self._context
-        request = await self.request_acl(principal, path) if is_public else None
+        request = await self.request_acl(principal, path, is_write=False) if is_public else None
         if request is not None or (not is_public and context.metadata.supports(Feature.FORMAT_4)):
             command = SetObjectAcl(
                 at=context.now(), principal=principal, path=path, request=request, version_id=version_id
@@ -202,20 +215,19 @@ class Publishing:
 
 def visitor_of(chain: Sequence[Inode]) -> Principal | None:
     """Return a principal that can list and download the last directory of a chain, if visitors may do both."""
-    path, publication = chain[-1].path, publication_of(chain[1]) if len(chain) > 1 else NO_PUBLICATION
-    prefix = prefix_of(path)
-    is_published = prefix.startswith(publication.listings) and publication.active_policy.allows_downloads_below(
-        prefix
-    )
-    principal = LISTER if is_published else VISITOR
-    return principal if Access.along(principal, chain).level_at(path) else None
+    path = chain[-1].path
+    candidates = (replace(LISTER, scope=path), VISITOR) if len(chain) > 1 else (VISITOR,)
+    return next((each for each in candidates if Access.along(each, chain).level_at(path)), None)
 
 
 def public_file(chain: Sequence[Inode], path: str) -> Inode:
-    """Return the file at a path from the inodes along it if it is public, or raise :class:`FileNotFound`."""
+    """Return a public file from its chain, or raise :class:`FileNotFound`. Only a grant shows its tags."""
     if chain[-1].path != path or chain[-1].is_directory or not is_public(chain):
         raise FileNotFound(f"{path} does not exist or is not public")
-    return chain[-1]
+    file = chain[-1]
+    if tags_in(file.headers) and not Access.along(VISITOR, chain).level_at(path):
+        return replace(file, headers=with_changes(file.headers, {ALL_TAGS: ""}))
+    return file
 
 
 def _with_file(chain: Sequence[Inode], path: str) -> Sequence[Inode]:

@@ -51,6 +51,8 @@ SETTINGS = ":settings"
 """The names of a bucket's setting records, separated by spaces."""
 PUBLIC = ":public"
 """The ACL ``public-read`` of a file; see :mod:`callfs.metadata.buckets.publishing`."""
+ARRIVED = ":arrived"
+"""Changes whenever a directory moves in a bucket whose objects may have ACLs, which ends those below it."""
 IMPORTED = ":imported"
 """The source of imported content; see :func:`callfs.fs.imports.operations.origin_mark`."""
 
@@ -62,12 +64,12 @@ It predates format 3, so it has no colon.
 """
 
 _OF_INODE = frozenset(
-    {IMPLICIT, SETTINGS, VERSIONING, VERSION, RETENTION, PUBLIC, PUBLISHED_ATTRIBUTE}
+    {IMPLICIT, SETTINGS, VERSIONING, VERSION, RETENTION, PUBLIC, ARRIVED, PUBLISHED_ATTRIBUTE}
     | {ACCESS_ATTRIBUTE, QUOTA, WRITER, LOCKED, STORED, STORAGE_POLICY, TOPOLOGY}
     | {HISTORY_POLICY, RETAINED, RESTORED, LINEAGE, INHERITED_STORAGE}
 )
 """The attributes that belong to an inode rather than to its content. Only decisions set them."""
-OF_FORMAT_4 = frozenset({LINEAGE, PUBLIC, PUBLISHED_ATTRIBUTE})
+OF_FORMAT_4 = frozenset({LINEAGE, PUBLIC, ARRIVED, PUBLISHED_ATTRIBUTE})
 
 
 def has_any(headers: Mapping[str, str] | None) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import asdict
 from urllib.parse import quote
@@ -71,16 +72,33 @@ def revoke(path: str, subject: str) -> None:
             done = "the grant was removed, but " if has_grant else ""
             if each.source == "grant":
                 raise ValueError(f"{done}{subject} still has {each.level} through the grant on {each.directory}")
+            if each.is_suspended:
+                continue
             command = f"callfs revoke {quoted(RemotePath(remote.server, each.directory))} anyone"
-            message = f"{done}anyone can still {each.description}; '{command}' ends all public access to it"
+            message = f"{done}anyone can still {each.description}; '{command}' ends that for the whole bucket"
             # A directory need not contain any of the objects that have an ACL.
             if (each.source, each.allows) != ("acl", "download"):
                 raise ValueError(message)
             failures.note(f"warning: {message}")
+        if subject == _ANYONE and after.type == "directory":
+            for directory in _granted_below(client, after.path):
+                failures.note(f"warning: {directory} stays public, because it has its own grant to anyone")
         if remaining := _remaining_access(client, remote.server, after, subject):
             failures.note(f"warning: {remaining}")
         if not has_grant:
             raise FileNotFoundError(f"{before.path} has no grant for {subject}; 'callfs access' lists its grants")
+
+
+def _granted_below(client: Client, directory: str) -> Iterator[str]:
+    """Yield the descendants of a directory that have a grant to ``anyone``."""
+    for path in (each.path for each in client.shared()):
+        if path != directory and path.startswith(directory.rstrip("/") + "/"):
+            with suppress(FileNotFound, PermissionDenied):
+                if any(
+                    (each.subject, each.directory) == (_ANYONE, path)
+                    for each in client.access(path, links=False).grants
+                ):
+                    yield path
 
 
 def _remaining_access(client: Client, server: str, after: Access, subject: str) -> str | None:
@@ -173,7 +191,11 @@ def _level_and_reason(grant: Grant) -> tuple[str, str]:
     if grant.blocked_by is not None:
         blocker = f"{grant.blocked_by.path} is private to {grant.blocked_by.owner}"
         return "none", f"{why if grant.description else f'{level} {why}'}, but {blocker}"
-    return ("none", f"{why}, but the public access block suspends that") if grant.is_suspended else (level, why)
+    return (
+        ("none", f"{why}, but the public access block or the object ownership suspends that")
+        if grant.is_suspended
+        else (level, why)
+    )
 
 
 def _print_access(found: Access) -> None:

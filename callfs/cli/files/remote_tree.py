@@ -65,7 +65,9 @@ class RemoteTree(Tree):
             found = self.client.access(self.locate(path), links=False)
         except NotFound:  # an older server, which has no grants
             return ()
-        granted = {each.subject for each in found.grants if each.directory == found.path} - {f"user:{found.user}"}
+        granted = {
+            each.subject for each in found.grants if each.directory == found.path and each.covers_new_files
+        } - {f"user:{found.user}"}
         return sorted(granted) or ([f"user:{found.owner}"] if with_owner and found.owner != found.user else [])
 
     def has_grants(self, path: str) -> bool:
@@ -73,7 +75,7 @@ class RemoteTree(Tree):
             found = self.client.access(self.locate(path), links=False)
         except NotFound:  # an older server
             return False
-        return any(each.directory == found.path for each in found.grants)
+        return any(each.directory == found.path and each.covers_new_files for each in found.grants)
 
     def excluded_readers(self, path: str) -> Sequence[str]:
         directory = parent(self._absolute(path)) or "/"

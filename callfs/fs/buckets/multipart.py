@@ -51,12 +51,14 @@ from callfs.metadata.buckets.multipart import (
     state_of,
     upload_path,
 )
+from callfs.metadata.buckets.publishing import acl_request
 from callfs.metadata.decisions.buckets.multipart import check_total
 from callfs.metadata.history.items import ITEM_DEPTH, UPLOADS, retained_of, upload_name
 from callfs.metadata.interfaces import StoredFile
 from callfs.metadata.quotas import quotas_along
 from callfs.metadata.records import SEPARATOR, prefix_range, truncated
 from callfs.metadata.rolling_upgrade import require_part_mode
+from callfs.metadata.system_attributes import PUBLIC
 from callfs.model import Inode, Preconditions, Principal
 from callfs.permissions import OTHERS_MAY_READ, Access, check_scope
 from callfs.storage.content.copy_blob import read_source
@@ -264,6 +266,8 @@ class MultipartUploads:
         :raises callfs.errors.PeerUnavailable: a part is on a node that is unavailable.
         """
         context, state, size = self._context, upload.state, sum(part.size for part in parts)
+        if PUBLIC in state.headers:  # the setting may have changed since the upload began
+            headers = headers | {PUBLIC: acl_request(context.users.managers_may_publish)}
         spec = WriteSpec(
             preconditions=preconditions,
             content_type=state.content_type,

@@ -33,7 +33,7 @@ from callfs.metadata.decisions.namespace.restore import (
 from callfs.metadata.history.lineage import lineage_of
 from callfs.metadata.history.policy import SECOND
 from callfs.metadata.interfaces import StoredFile
-from callfs.metadata.system_attributes import IMPLICIT, LINEAGE, of_content
+from callfs.metadata.system_attributes import ARRIVED, IMPLICIT, LINEAGE, of_content
 from callfs.model import DIRECTORY_MODE, NO_PRECONDITIONS, Inode, Level, Preconditions, Principal
 from callfs.permissions import OTHERS_MAY_READ, Access
 from callfs.storage.content.read import require_blob
@@ -252,7 +252,7 @@ class Restoring:
 
 def _is_stand_in(directory: Inode) -> bool:
     """Return whether a directory was created as the parent of a restored entry, and has no settings to lose."""
-    is_plain = directory.mode == DIRECTORY_MODE and (directory.headers or {}).keys() <= {IMPLICIT, LINEAGE}
+    is_plain = directory.mode == DIRECTORY_MODE and (directory.headers or {}).keys() <= {IMPLICIT, LINEAGE, ARRIVED}
     return is_plain and lineage_of(directory).is_stand_in
 
 

@@ -2,8 +2,8 @@
 The commands that change a bucket's :class:`callfs.publishing.Publication`, and the ACL ``public-read`` of objects.
 
 That ACL is the attribute ``:public``. In the headers of a write it is a request, which the decision checks. On a
-file it is a *seal*: a digest of the bucket's token, the key, the file, its content and the restores on its path.
-A seal is therefore void after a copy, an overwrite, a move or a restore, even that of an ancestor.
+file it is a *seal*: a digest of the bucket's token, the key, the file, its content, and the restores and moves
+of the entries along its path. A copy, an overwrite, a move or a restore therefore voids the seal for good.
 """
 
 from __future__ import annotations
@@ -16,13 +16,18 @@ from msgspec import UNSET, UnsetType
 
 from callfs.metadata.commands import Command
 from callfs.metadata.features import Feature
-from callfs.metadata.system_attributes import PUBLIC, RESTORED
+from callfs.metadata.system_attributes import ARRIVED, PUBLIC, RESTORED
 from callfs.model import Inode, Principal
 from callfs.permissions import OTHERS_MAY_READ, Access
-from callfs.publishing import VISITOR, AccessBlock, PublicPolicy, Publishers, key_of, publication_of
+from callfs.publishing import VISITOR, AccessBlock, Ownership, PublicPolicy, Publishers, key_of, publication_of
 
 REQUEST, REQUEST_OF_MANAGER = "request", "request of manager"
 """The values of ``:public`` in a write, without and with ``s3.managers_may_publish``."""
+
+
+def acl_request(managers_may_publish: bool) -> str:
+    """Return the value of ``:public`` by which a write asks for ``public-read``."""
+    return REQUEST_OF_MANAGER if managers_may_publish else REQUEST
 
 
 def seal_of(chain: Sequence[Inode]) -> str | None:
@@ -31,7 +36,8 @@ def seal_of(chain: Sequence[Inode]) -> str | None:
     if token is None:
         return None
     restores = [each.headers[RESTORED] for each in chain if each.headers and RESTORED in each.headers]
-    sealed = msgspec.json.encode((token, key_of(file.path), file.id, file.content_id, restores))
+    moves = [each.headers[ARRIVED] for each in chain[2:] if each.headers and ARRIVED in each.headers]
+    sealed = msgspec.json.encode((token, key_of(file.path), file.id, file.content_id, restores, moves))
     return hashlib.sha256(sealed).hexdigest()[:24]
 
 
@@ -77,6 +83,7 @@ class SetPublication(Command[None], omit_defaults=True, frozen=True, kw_only=Tru
     is_listed: bool | UnsetType = UNSET
     block: AccessBlock | UnsetType | None = UNSET
     publishers: Publishers | UnsetType | None = UNSET
+    ownership: Ownership | UnsetType | None = UNSET
 
     since = Feature.FORMAT_4
 

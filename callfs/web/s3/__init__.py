@@ -16,7 +16,7 @@ Preconditions accept both the S3 and the REST entity tag, so the transaction dec
 - ``keys``, ``lookup``: maps keys to paths, and finds the objects
 - ``attributes``, ``content``, ``checksums``: the headers and the verified body of an object
 - ``buckets``, ``acl``, ``cors``, ``lifecycle``, ``tagging``: buckets and settings
-- ``public_access``, ``policy_documents``: bucket policies and the public access block
+- ``public_access``, ``policy_documents``: bucket policies, the public access block and the object ownership
 - ``objects``, ``copies``, ``deletes``, ``listing``: the operations on objects
 - ``multipart``, ``completion``: multipart uploads
 - ``post_form``, ``post_policy``, ``form_data``: uploads from HTML forms

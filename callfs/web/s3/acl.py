@@ -23,8 +23,8 @@ from callfs.web.s3.xml import Xml, element, malformed, parse, xml_response
 
 OPERATIONS = Operations()
 
-_PRIVATE = ("private", "bucket-owner-full-control")
-_SHARED = ("public-read-write", "authenticated-read", "aws-exec-read", "bucket-owner-read", "log-delivery-write")
+_PRIVATE = ("private", "bucket-owner-full-control", "bucket-owner-read")
+_SHARED = ("public-read-write", "authenticated-read", "aws-exec-read", "log-delivery-write")
 _ALL_USERS = "http://acs.amazonaws.com/groups/global/AllUsers"
 _GRANTEE = '<Grantee xmlns:xsi="http://www.w3.org/2001/XMLSchema-instance" xsi:type="{}">{}</Grantee>'
 
@@ -63,8 +63,10 @@ def is_public_requested(headers: Mapping[str, str]) -> bool:
 
 async def requested_attributes(request: S3Request, path: str, headers: Mapping[str, str]) -> dict[str, str]:
     """Return the stored headers by which a write asks for the ACL in its request."""
-    value = is_public_requested(headers) and await request.fs.publishing.request_acl(request.principal, path)
-    return {PUBLIC: value} if value and not request.key.endswith("/") else {}  # a directory has nothing to download
+    if not is_public_requested(headers) or request.key.endswith("/"):  # a directory has nothing to download
+        return {}
+    value = await request.fs.publishing.request_acl(request.principal, path)
+    return {} if value is None else {PUBLIC: value}
 
 
 def _not_supported(what: str) -> S3Error:
@@ -130,8 +132,8 @@ async def put_object_acl(request: S3Request) -> Response:
     await request.fs.buckets.check_missing(request.principal, path, Level.WRITE)
     is_public, version_id = await _read_acl(request, inode.owner), request.query.get("versionId")
     if inode.is_directory:
-        await requested_attributes(request, path, {"x-amz-acl": "public-read" if is_public else "private"})
-    elif RETAINED not in (inode.headers or ()):
+        return Response()
+    if RETAINED not in (inode.headers or ()):
         await request.fs.publishing.set_acl(request.principal, path, is_public, version_id)
     elif is_public:
         raise _not_supported("public-read on a noncurrent version")

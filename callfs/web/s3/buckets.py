@@ -7,9 +7,9 @@ import base64
 from callfs import paths
 from callfs.errors import PermissionDenied
 from callfs.model import Level
-from callfs.publishing import may_list, publication_of
+from callfs.publishing import Ownership, may_list, publication_of
 from callfs.web.messages import Response
-from callfs.web.s3 import acl, keys, object_lock, tagging
+from callfs.web.s3 import acl, keys, object_lock, public_access, tagging
 from callfs.web.s3.content import SMALL_BYTES, read_body
 from callfs.web.s3.errors import S3Error, invalid_argument, not_implemented
 from callfs.web.s3.operations import BUCKET, SERVICE, Operations
@@ -18,7 +18,6 @@ from callfs.web.s3.xml import Content, element, parse, timestamp, xml_response
 
 OPERATIONS = Operations()
 
-_OWNERSHIPS = ("ObjectWriter", "BucketOwnerEnforced")
 _MAX_BUCKETS = 10_000
 _DEFAULT_REGION = "us-east-1"
 
@@ -67,8 +66,9 @@ async def create_bucket(request: S3Request) -> Response:
     """Create a bucket. If the principal already has it, the request succeeds, but may not ask for any settings."""
     headers, buckets, path = request.headers, request.fs.buckets, request.bucket_path
     is_listed = acl.is_public_requested(headers)
-    if headers.get("x-amz-object-ownership", "ObjectWriter") not in _OWNERSHIPS:
-        raise not_implemented("this object ownership; an object belongs to the user who first wrote its key")
+    ownership = (text := headers.get("x-amz-object-ownership")) and public_access.parse_ownership(text)
+    if is_listed and ownership is Ownership.ENFORCED:
+        raise S3Error("InvalidBucketAclWithObjectOwnership", f"{ownership} disables ACLs such as public-read")
     tags = await _read_configuration(request)
     if headers.get("x-amz-bucket-namespace", "global") != "global":
         raise not_implemented("bucket namespaces")
@@ -89,10 +89,11 @@ async def create_bucket(request: S3Request) -> Response:
             await object_lock.enable_lock(request)
         if is_new and tags:
             await tagging.set_bucket_tags(request, tags)
-        if is_new and is_listed:
-            await request.fs.publishing.set_listed(
-                request.principal, await buckets.find(request.principal, path), True
-            )
+        if is_new and (ownership or is_listed):
+            publishing, bucket = request.fs.publishing, await buckets.find(request.principal, path)
+            if ownership:
+                await publishing.set_first_ownership(request.principal, bucket, ownership)
+            await publishing.set_listed(request.principal, bucket, is_listed)
         return is_new
 
     if not await buckets.in_background(create()) and (is_locked or tags or is_listed):
@@ -168,7 +169,6 @@ def _add_default_setting(name: str, subresource: str, root: str, content: Conten
 
 
 _add_missing_setting("BucketEncryption", "encryption", "ServerSideEncryptionConfigurationNotFoundError")
-_add_missing_setting("BucketOwnershipControls", "ownershipControls", "OwnershipControlsNotFoundError")
 _add_missing_setting("BucketReplication", "replication", "ReplicationConfigurationNotFoundError")
 _add_missing_setting("BucketWebsite", "website", "NoSuchWebsiteConfiguration")
 _add_default_setting("BucketAccelerateConfiguration", "accelerate", "AccelerateConfiguration")

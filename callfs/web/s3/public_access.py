@@ -1,12 +1,12 @@
-"""Bucket policies and the public access block."""
+"""Bucket policies, the public access block and the object ownership."""
 
 from __future__ import annotations
 
 from callfs.model import Inode, Level
-from callfs.publishing import AccessBlock, publication_of
+from callfs.publishing import AccessBlock, Ownership, publication_of
 from callfs.web.messages import Response
 from callfs.web.s3.content import SMALL_BYTES, read_body
-from callfs.web.s3.errors import S3Error
+from callfs.web.s3.errors import S3Error, invalid_argument
 from callfs.web.s3.operations import BUCKET, Operations
 from callfs.web.s3.policy_documents import MAX_BYTES, format_policy, malformed_policy, parse_policy
 from callfs.web.s3.request import S3Request
@@ -87,4 +87,39 @@ async def put_public_access_block(request: S3Request) -> Response:
 async def delete_public_access_block(request: S3Request) -> Response:
     """Delete the public access block."""
     await request.fs.publishing.set_block(request.principal, await _bucket(request, Level.MANAGE), None)
+    return Response(status=204)
+
+
+def parse_ownership(text: str) -> Ownership:
+    """Return the object ownership with a name, or raise ``InvalidArgument``."""
+    try:
+        return Ownership(text)
+    except ValueError:
+        raise invalid_argument("ObjectOwnership", text, f"must be one of {', '.join(Ownership)}") from None
+
+
+@OPERATIONS.add("GetBucketOwnershipControls", "GET", BUCKET, "ownershipControls")
+async def get_bucket_ownership_controls(request: S3Request) -> Response:
+    """Report the object ownership."""
+    ownership = publication_of(await _bucket(request, Level.READ)).ownership
+    if ownership is None:
+        message = "the bucket has no ownership controls"
+        raise S3Error("OwnershipControlsNotFoundError", message, BucketName=request.bucket)
+    return xml_response("OwnershipControls", element("Rule", element("ObjectOwnership", ownership.value)))
+
+
+@OPERATIONS.add("PutBucketOwnershipControls", "PUT", BUCKET, "ownershipControls")
+async def put_bucket_ownership_controls(request: S3Request) -> Response:
+    """Set the object ownership, which decides whether ACLs apply."""
+    bucket = await _bucket(request, Level.MANAGE)
+    rule = parse(await read_body(request, SMALL_BYTES), "OwnershipControls").only("Rule").required("Rule")
+    ownership = parse_ownership(rule.only("ObjectOwnership").required("ObjectOwnership").value)
+    await request.fs.publishing.set_ownership(request.principal, bucket, ownership)
+    return Response()
+
+
+@OPERATIONS.add("DeleteBucketOwnershipControls", "DELETE", BUCKET, "ownershipControls")
+async def delete_bucket_ownership_controls(request: S3Request) -> Response:
+    """Delete the object ownership, so that ACLs apply."""
+    await request.fs.publishing.set_ownership(request.principal, await _bucket(request, Level.MANAGE), None)
     return Response(status=204)

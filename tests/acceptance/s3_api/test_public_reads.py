@@ -116,6 +116,9 @@ def test_a_policy_allows_downloads_without_listing(site, s3, s3_bob, bucket):
     for operation, key in [(s3_bob.get_object_tagging, {"Key": "a"}), (s3_bob.list_objects_v2, {})]:
         with refused(*DENIED):
             operation(Bucket=bucket, **key)
+    copy = {"Bucket": new_bucket(s3_bob), "Key": "copy"}
+    s3_bob.copy_object(**copy, CopySource=f"{bucket}/a")
+    assert s3_bob.get_object_tagging(**copy)["TagSet"] == []
     assert s3.get_bucket_policy(Bucket=bucket)["Policy"] == document(statement(bucket))
     assert s3.get_bucket_policy_status(Bucket=bucket)["PolicyStatus"] == {"IsPublic": True}
     s3.delete_bucket_policy(Bucket=bucket)
@@ -196,6 +199,16 @@ def test_publishing_an_open_directory_keeps_others_from_adding_to_it(site, alice
     assert bob.put(f"/{bucket}/before").status == 201
     site.allow()
     assert bob.put(f"/{bucket}/after").status == 403
+
+
+def test_a_move_does_not_publish_the_files_of_others(site, alice, bob, bucket):
+    top = f"/{bucket}-open"
+    for name in (f"{top}/", f"{top}-tree/"):
+        assert alice.post(name).status == 201
+    bob.stored(f"{top}-tree/of-bob")
+    site.name = top[1:]
+    site.allow()
+    assert alice.patch(f"{top}-tree", destination=f"{top}/tree").status == 403
 
 
 UNSUPPORTED = {
@@ -279,6 +292,15 @@ def test_grants_are_part_of_the_policy(site, s3, carol, bucket):
         s3.get_bucket_policy(Bucket=bucket)
 
 
+def test_a_policy_replaces_the_grant_on_its_bucket(site, s3, carol, bucket):
+    site.put("a")
+    site.publish("acl")
+    for change, expected in [(site.allow, ["a", "acl"]), (lambda: s3.delete_bucket_policy(Bucket=bucket), ["acl"])]:
+        call(carol, "PATCH", f"/v1/grants/{bucket}", grants={"anyone": "read"})
+        change()
+        assert (site.public("a", "acl"), site.listed()) == (expected, None)
+
+
 def test_a_policy_is_not_deleted_while_a_grant_would_stay(start_s3):
     daemon = start_s3()
     s3, carol = s3_client(daemon), daemon.client("carol")
@@ -323,6 +345,9 @@ def test_the_command_line_shows_and_ends_everything(site, s3, bucket):
     site.cli("revoke", "/BUCKET", "anyone", user="alice")
     assert (site.public("d/b.png", "e/two"), site.listed()) == ([], None)
     assert "anyone" not in site.cli("access", "/BUCKET")
+    site.cli("grant", "/BUCKET/d", "anyone", "read")
+    site.publish("old")
+    assert "/BUCKET/d stays public" in site.cli("revoke", "/BUCKET", "anyone")
     site.publish("new")
     assert site.public("new", "e/two") == ["new"]
 
@@ -337,9 +362,10 @@ def grantees(acl):
 def test_public_read_on_an_object(site, s3, s3_bob, bucket):
     site.put("a", "b")
     site.publish("new/c")
-    site.admin.put_object(Bucket=bucket, Key="directory/", ACL="public-read")
+    s3.put_object(Bucket=bucket, Key="directory/", ACL="public-read")
     site.admin.put_object_acl(Bucket=bucket, Key="a", ACL="public-read")
     assert (site.public("a", "b", "new/c"), site.listed()) == (["a", "new/c"], None)
+    s3.put_object_acl(Bucket=bucket, Key="a", ACL="public-read")  # she may not publish, but it changes nothing
     acl = s3.get_object_acl(Bucket=bucket, Key="a")
     assert grantees(acl) == [("alice", "FULL_CONTROL"), (ALL_USERS, "READ")]
     site.admin.put_object_acl(Bucket=bucket, Key="b", AccessControlPolicy={"Grants": acl["Grants"]})
@@ -380,7 +406,10 @@ def test_every_kind_of_write_can_publish(site, bucket):
 
 def test_the_acl_belongs_to_one_content_at_one_key(site, s3, alice, carol, bucket):
     call(carol, "PATCH", f"/v1/policy/{bucket}", history={"keep": 3600, "overwrites": True})
-    top, names = f"/v1/files/{bucket}", ["s3", "rest", "dav", "moved", "deleted", "d/moved", "e/deleted", "old"]
+    top, names = (
+        f"/v1/files/{bucket}",
+        ["s3", "rest", "dav", "moved", "deleted", "d/moved", "e/deleted", "f/1", "f/2", "g/back", "old"],
+    )
     site.publish(*names[:-1], "source")
     s3.copy_object(Bucket=bucket, Key="copy-1", CopySource=f"{bucket}/source")
     assert alice.request("POST", f"{top}/copy-2?copy_from=/{bucket}/source", b"").status == 201
@@ -392,10 +421,13 @@ def test_the_acl_belongs_to_one_content_at_one_key(site, s3, alice, carol, bucke
     site.put("s3", "old")
     for target in (f"{top}/rest", f"/dav/{bucket}/dav"):
         assert alice.request("PUT", target, b"new").status < 300
-    for source, destination in [("moved", "away"), ("away", "moved"), ("d", "renamed")]:
+    for source, destination in [("moved", "away"), ("away", "moved"), ("d", "renamed"), ("g", "h"), ("h", "g")]:
         call(alice, "PATCH", f"{top}/{source}", destination=f"/{bucket}/{destination}")
     for name in ("deleted", "e"):
         site.cli("rm", "-r", f"/BUCKET/{name}")
+        site.cli("trash", "restore", f"/BUCKET/{name}")
+    site.cli("rm", "-r", "/BUCKET/f")
+    for name in ("f/1", "f"):
         site.cli("trash", "restore", f"/BUCKET/{name}")
     (item,) = carol.request("GET", f"/v1/history/{bucket}/old").json()["items"]
     site.publish("old")
@@ -405,6 +437,9 @@ def test_the_acl_belongs_to_one_content_at_one_key(site, s3, alice, carol, bucke
     keys = [name.replace("d/", "renamed/") for name in names] + ["copy-1", "copy-2", "copy-3", "source"]
     assert all(s3.head_object(Bucket=bucket, Key=key) for key in keys)
     assert site.public(*keys) == ["source"]
+    site.publish("g/new")
+    s3.put_object(Bucket=bucket, Key="g/", Metadata={"k": "v"})
+    assert site.public("g/new", "g/back") == ["g/new"]
 
 
 def test_versions_are_never_public(site, s3, s3_bob, bucket):
@@ -595,15 +630,42 @@ def test_a_block_suspends_existing_settings(site, s3, carol, bucket, way):
     assert site.is_public("d/a") or site.listed("d/")
 
 
+def test_enforced_ownership_disables_acls(site, s3, alice):
+    key = call(alice, "POST", "/v1/keys", s3=True, level="append")
+    site.name = new_bucket(
+        s3_client(site.daemon, (key["access_key_id"], key["key"])), ObjectOwnership="BucketOwnerEnforced"
+    )
+
+    def own(client, name):
+        client.put_bucket_ownership_controls(
+            Bucket=site.name, OwnershipControls={"Rules": [{"ObjectOwnership": name}]}
+        )
+
+    rules = s3.get_bucket_ownership_controls(Bucket=site.name)["OwnershipControls"]["Rules"]
+    assert (rules, attempts(site, "carol")) == ([{"ObjectOwnership": "BucketOwnerEnforced"}], ["policy", "grant"])
+    own(s3, "BucketOwnerPreferred")
+    site.publish("a")
+    own(s3, "BucketOwnerEnforced")
+    assert not site.is_public("a")
+    with refused(*DENIED):
+        own(s3, "ObjectWriter")
+    with refused(400, "InvalidArgument"):
+        own(s3, "Nobody")
+    site.admin.delete_bucket_ownership_controls(Bucket=site.name)
+    assert site.is_public("a")
+    with refused(400, "InvalidBucketAclWithObjectOwnership"):
+        new_bucket(site.admin, ObjectOwnership="BucketOwnerEnforced", ACL="public-read")
+
+
 def test_the_settings_need_a_level(site, alice, bucket):
     bob = RawS3(site.daemon, "bob")
     site.allow()
     site.block()
-    reads = ("policy", "policyStatus", "publicAccessBlock")
-    assert [error_of(bob("GET", f"/{bucket}?{name}")) for name in reads] == [DENIED] * 3
+    reads = ("policy", "policyStatus", "publicAccessBlock", "ownershipControls")
+    assert [error_of(bob("GET", f"/{bucket}?{name}")) for name in reads] == [DENIED] * 4
     call(alice, "PATCH", f"/v1/grants/{bucket}", grants={"user:bob": "write"})
-    assert [bob("GET", f"/{bucket}?{name}").status for name in reads] == [200] * 3
+    assert [bob("GET", f"/{bucket}?{name}").status for name in reads] == [200, 200, 200, 404]
     site.admin.delete_bucket_policy(Bucket=bucket)
     site.admin.delete_public_access_block(Bucket=bucket)
     for method in ("PUT", "DELETE"):
-        assert [error_of(bob(method, f"/{bucket}?{name}", b"x")) for name in reads[::2]] == [DENIED] * 2
+        assert [error_of(bob(method, f"/{bucket}?{name}", b"x")) for name in (reads[0], *reads[2:])] == [DENIED] * 3

@@ -46,7 +46,7 @@ from callfs.model import (
 )
 from tests.support.commands import Commands
 
-WIRE_FORMAT = "7559829209871e32f4c65736d73e5f0f977ed343d3276c813b614b53f9ff8c99"
+WIRE_FORMAT = "2ae7dfe56b70dbc11331c3f5e9b714765300e62724fd0b885aab99b8533610e2"
 """
 Of all kinds and their fields. When it changes, commands in the logs of older nodes mean something else, or can't be
 read. A new command declares ``since``. A new field is omitted while it is unused, and is otherwise reported by

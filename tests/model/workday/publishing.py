@@ -18,7 +18,7 @@ class Published:
     What the share offers to visitors.
 
     :param prefix: the start of the keys that the policy lets them download, or ``None``.
-    :param acls: for each file with ``public-read``, the content, parent, name and key that it had then.
+    :param acls: for each file with ``public-read``, the content, area and key that it had then.
     :param unsure: the files whose ACL a restore or a rollback may have ended.
     """
 
@@ -35,7 +35,7 @@ def _key(entry):
 
 
 def _place(file):
-    return file.content, file.parent, file.name, _key(file)
+    return file.content, file.area, _key(file)
 
 
 def _publication(office):
@@ -43,19 +43,26 @@ def _publication(office):
     return office.published
 
 
-def set_a_policy(office):
+def set_a_policy(office, is_free=True):
+    """:param is_free: false for a policy of the administrator that allows no listing."""
     share, published = office.share, _publication(office)
     entry = office.pick(office.oracle.below(share))
-    arn, prefix, is_listed = f"arn:aws:s3:::{share.path[1:]}", _key(entry), office.random.random() < 0.3
+    arn, prefix, is_listed = f"arn:aws:s3:::{share.path[1:]}", _key(entry), is_free and office.random.random() < 0.4
     actions, resources = ["s3:GetObject", *["s3:ListBucket"] * is_listed], [arn, f"{arn}/{prefix}*"]
     statement = {"Effect": "Allow", "Principal": "*", "Action": actions, "Resource": resources}
-    user = office.pick([ADMIN, ADMIN, office.users[0]])
+    user = office.pick([ADMIN, ADMIN, *office.users[:is_free]])
     answer = office.s3(
         user, "PUT", f"{share.path}?policy", json.dumps({"Statement": statement}).encode(), check=False
     )
     assert (answer.status == 204) == (user == ADMIN), "rule 10: only administrators publish"
     if user == ADMIN:
         published.prefix, published.is_listed = prefix, is_listed
+
+
+def replace_a_grant_by_a_policy(office):
+    if not office.published.is_suspended:
+        office.cli(ADMIN, "grant", office.share.path, "anyone", "read")
+    set_a_policy(office, is_free=False)
 
 
 def publish_an_object(office):
@@ -99,10 +106,8 @@ def check_visitors(office, after_recovery):
     share, published, visitor = office.share, office.published, RawS3(office.daemon, None)
     if not published.has_begun:
         return
-    # The ACL ends with the content or the name. It only pauses while a directory above the file is elsewhere.
-    published.acls = {
-        file: was for file, was in published.acls.items() if file.is_live and was[:3] == _place(file)[:3]
-    }
+    # The ACL ends with the content or the name.
+    published.acls = {file: was for file, was in published.acls.items() if file.is_live and was == _place(file)}
     published.unsure |= published.acls.keys() if after_recovery else set()
     for file in (entry for entry in office.oracle.tree.values() if entry.content is not None):
         answer = office.pick([lambda path: visitor("GET", path), lambda path: office.get(None, f"/public{path}")])(
@@ -126,4 +131,4 @@ def check_visitors(office, after_recovery):
     assert names == {each.name for each in listed if not each.private_to}, f"rule 1: visitors list {names}"
 
 
-STEPS = {set_a_policy: 0.7, publish_an_object: 1.5, end_public_access: 0.7}
+STEPS = {set_a_policy: 0.7, replace_a_grant_by_a_policy: 0.3, publish_an_object: 1.5, end_public_access: 0.7}

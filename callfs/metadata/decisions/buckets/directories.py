@@ -42,7 +42,7 @@ from callfs.metadata.decisions.tree.preconditions import check_inside, check_pre
 from callfs.metadata.decisions.tree.properties import with_new_headers
 from callfs.metadata.decisions.tree.write_locks import check_locks
 from callfs.metadata.feed import ChangeKind
-from callfs.metadata.system_attributes import IMPLICIT, RESTORED, with_attribute
+from callfs.metadata.system_attributes import ARRIVED, IMPLICIT, RESTORED, with_attribute
 from callfs.model import NO_PRECONDITIONS, Inode, Level
 from callfs.permissions import OTHERS_MAY_READ, Access
 from callfs.publishing import PUBLISHED_ATTRIBUTE, Publication, PublicPolicy
@@ -133,7 +133,7 @@ def _change(
 
 def is_prunable(directory: Inode) -> bool:
     """Return whether a directory is implicit and has nothing of its own that pruning would lose."""
-    is_plain = directory.headers is not None and directory.headers.keys() == {IMPLICIT}
+    is_plain = directory.headers is not None and directory.headers.keys() - {ARRIVED} == {IMPLICIT}
     return is_plain and bool(directory.mode & OTHERS_MAY_READ) and paths.depth(directory.path) > 1
 
 

@@ -26,6 +26,7 @@ from callfs.metadata.decisions.tree.lookup import (
     resolve_path,
 )
 from callfs.metadata.decisions.tree.publishing import (
+    acls_disabled,
     blocked,
     check_may_publish,
     object_acl_refusal,
@@ -34,9 +35,9 @@ from callfs.metadata.decisions.tree.publishing import (
 from callfs.metadata.feed import ChangeKind
 from callfs.metadata.system_attributes import PUBLIC, with_attribute
 from callfs.model import Inode
-from callfs.publishing import NO_POLICY, PUBLISHED_ATTRIBUTE, Publication, publication_of
+from callfs.publishing import NO_POLICY, PUBLISHED_ATTRIBUTE, Ownership, Publication, publication_of
 
-_FIELDS = ("policy", "is_listed", "block", "publishers")
+_FIELDS = ("policy", "is_listed", "block", "publishers", "ownership")
 
 
 def set_publication(command: SetPublication, facts: Facts) -> Decision:
@@ -53,11 +54,14 @@ def set_publication(command: SetPublication, facts: Facts) -> Decision:
         raise blocked(bucket, "BlockPublicPolicy")
     if command.is_listed is True and old.blocks.block_public_acls:
         raise blocked(bucket, "BlockPublicAcls")
+    if command.is_listed is True and old.ownership is Ownership.ENFORCED:
+        raise acls_disabled(bucket)
+    changed = with_attribute(bucket, PUBLISHED_ATTRIBUTE, new.encode())
     if _publishes_more(old, new, command.has_public_grants):
         check_may_publish(command.principal, access.chain, command.managers_may_publish, command.is_listed is True)
-    changed = with_attribute(bucket, PUBLISHED_ATTRIBUTE, new.encode())
-    if command.policy or command.is_listed is True:  # otherwise every user could publish files here
-        closed = replace(settings_of(bucket), others_may_create=False)
+        closed = replace(
+            settings_of(bucket), others_may_create=False
+        )  # otherwise every user could publish files here
         changed = with_attribute(changed, ACCESS_ATTRIBUTE, encode_settings(closed))
     return _change(command, access.chain, changed, facts)
 

@@ -41,11 +41,11 @@ class SetAccess(Command[Inode], omit_defaults=True, frozen=True, kw_only=True, t
     """
     Change the access settings of a directory, which may be the root.
 
-    :param grants: the new level of each listed subject. ``NONE`` revokes a grant. For ``anyone``, it also ends a
-        bucket's policy and its ACLs, and those of its objects.
+    :param grants: the new level of each listed subject. ``NONE`` revokes a grant.
     :param others_may_create: the new value, or ``None`` to keep it.
     :param inherit_others_may_create: whether to remove the directory's own value.
     :param managers_may_publish: the value of ``s3.managers_may_publish``, if ``anyone`` gets a grant.
+    :param ends_publication: whether to end a bucket's policy and its ACL, and the ACLs of its objects.
     :raises callfs.errors.FileNotFound: the path does not exist.
     :raises callfs.errors.NotADirectory: the path is a file.
     :raises callfs.errors.PermissionDenied: the principal does not manage the directory, or may not publish it.
@@ -58,11 +58,12 @@ class SetAccess(Command[Inode], omit_defaults=True, frozen=True, kw_only=True, t
     others_may_create: bool | None = None
     inherit_others_may_create: bool = False
     managers_may_publish: bool = False
+    ends_publication: bool = False
 
     since = Feature.FORMAT_3
 
     def required_feature(self) -> Feature:
-        return Feature.FORMAT_4 if self.managers_may_publish else self.since
+        return Feature.FORMAT_4 if self.managers_may_publish or self.ends_publication else self.since
 
     def locks(self) -> tuple[str, ...]:
         return (self.path, *(f"grants of {subject}" for subject in {*self.grants, USER + self.principal.user}))
@@ -79,7 +80,7 @@ def set_access(command: SetAccess, facts: Facts) -> Decision:
     old = settings_of(directory)
     new = _changed(command, old, access)
     changed = system_attributes.with_attribute(directory, ACCESS_ATTRIBUTE, encode_settings(new))
-    if command.grants.get(ANYONE) == Level.NONE:
+    if command.ends_publication:
         ended = publication_of(directory).ended()
         changed = system_attributes.with_attribute(changed, PUBLISHED_ATTRIBUTE, ended.encode())
     if new == old and publication_of(changed) == publication_of(directory):

@@ -68,6 +68,7 @@ from callfs.metadata.history.items import Kind
 from callfs.metadata.history.lineage import with_lineage
 from callfs.model import Inode, Level, Preconditions
 from callfs.permissions import Access, may_change_owner
+from callfs.publishing import publication_of
 
 _MAX_PATH_BYTES_BY_RULES_1 = 2048
 """The path length limit under rules version 1. It must never change, so that old log entries keep their meaning."""
@@ -184,7 +185,11 @@ def _check_takeover(source: Access, destination: PathLookup, facts: Facts) -> No
     """Refuse to bring other users' entries under new grants, unless the principal could also delete them."""
     if not source.inode.is_directory or source.may_delete_foreign():
         return
-    shared = {ancestor.id for ancestor in destination.ancestors if settings_of(ancestor).grants}
+    shared = {
+        each.id
+        for each in destination.ancestors
+        if settings_of(each).grants or publication_of(each).policy or publication_of(each).is_listed
+    }
     if shared.difference(ancestor.id for ancestor in source.chain) and facts.foreign_entries(source.inode.id):
         raise PermissionDenied(
             f"something in {source.inode.path} belongs to another user, so it can't move to a shared directory"
@@ -232,7 +237,8 @@ def move_effects(
     :param replaced_as: the kind of item that a replaced entry becomes, if not the usual one.
     """
     parents, parent_id = new_parents(facts, lookup, command.parent_ids, command.principal.user, command.at)
-    moved, effects = _move_locks(command, inode, _updated_inode(command, inode, parent_id), lookup, facts)
+    moved = _updated_inode(command, after_move(inode, command.destination, lookup.ancestors), parent_id)
+    moved, effects = _move_locks(command, inode, moved, lookup, facts)
     moved, goal_effects = moved_goals(facts, moved, ancestors, lookup.ancestors, command.at)
     if _succeeds_replaced(command, inode, lookup):
         effects += moved_links(facts.links_of(lookup.chain[-1].id), moved)
@@ -331,7 +337,7 @@ def _foreign_count_effects(
 
 def _updated_inode(command: Move, inode: Inode, parent_id: str) -> Inode:
     """Return the inode with its new path and attributes. As in POSIX, a plain move does not change the mtime."""
-    attributes, inode = command.attributes, after_move(inode, command.destination)
+    attributes = command.attributes
     updated = msgspec.structs.replace(
         inode,
         path=command.destination,

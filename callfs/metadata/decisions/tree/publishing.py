@@ -7,10 +7,10 @@ from collections.abc import Sequence
 from callfs import paths
 from callfs.errors import S3_CODE, Conflict, PermissionDenied
 from callfs.metadata.buckets.publishing import REQUEST_OF_MANAGER, first_private, is_public, seal_of
-from callfs.metadata.system_attributes import PUBLIC, with_attribute
+from callfs.metadata.system_attributes import ARRIVED, PUBLIC, with_attribute
 from callfs.model import Inode, Level, Principal
 from callfs.permissions import Access
-from callfs.publishing import PUBLISHED_ATTRIBUTE, Publishers, publication_of
+from callfs.publishing import PUBLISHED_ATTRIBUTE, Ownership, Publishers, publication_of
 
 
 def may_publish(principal: Principal, chain: Sequence[Inode], managers_may_publish: bool) -> bool:
@@ -42,6 +42,12 @@ def blocked(bucket: Inode, flag: str) -> PermissionDenied:
     return PermissionDenied(f"the public access block of {bucket.path} has {flag} set")
 
 
+def acls_disabled(bucket: Inode) -> PermissionDenied:
+    """Return the error for ``public-read`` in a bucket whose object ownership is enforced."""
+    message = f"ACLs are disabled, because the object ownership of {bucket.path} is {Ownership.ENFORCED}"
+    return PermissionDenied(message, s3_code="AccessControlListNotSupported")
+
+
 def object_acl_refusal(
     principal: Principal, chain: Sequence[Inode], managers_may_publish: bool
 ) -> PermissionDenied | None:
@@ -49,6 +55,8 @@ def object_acl_refusal(
     publication = publication_of(chain[1])
     if publication.blocks.block_public_acls:
         return blocked(chain[1], "BlockPublicAcls")
+    if publication.ownership is Ownership.ENFORCED:
+        return acls_disabled(chain[1])
     if publication.publishers is Publishers.WRITERS:
         return None
     is_allowed = may_publish(principal, chain, managers_may_publish)
@@ -80,14 +88,18 @@ def with_public_acl(principal: Principal, chain: Sequence[Inode], request: str) 
     return with_attribute(file, PUBLIC, seal)
 
 
-def after_move(inode: Inode, destination: str) -> Inode:
-    """Return an entry without what a move ends: a file's ACL, or the publication of a former bucket."""
-    if not inode.headers or destination == inode.path:
+def after_move(inode: Inode, destination: str, ancestors: Sequence[Inode]) -> Inode:
+    """
+    Return an entry without what a move ends: the ACLs at and below it, or the publication of a former bucket.
+
+    :param ancestors: the existing ancestors of the destination.
+    """
+    if destination == inode.path or (inode.is_directory and paths.depth(destination) == 1):
         return inode
-    if paths.depth(destination) > 1:
-        if publication_of(inode).blocks.restrict_public_buckets:
-            raise Conflict(
-                f"a bucket with a public access block cannot move to {destination}; delete the block first"
-            )
-        inode = with_attribute(inode, PUBLISHED_ATTRIBUTE, None)
-    return with_attribute(inode, PUBLIC, None)
+    if not inode.is_directory:
+        return with_attribute(inode, PUBLIC, None)
+    if publication_of(inode).blocks.restrict_public_buckets:
+        raise Conflict(f"a bucket with a public access block cannot move to {destination}; delete the block first")
+    if any(publication_of(bucket).acl_token for bucket in ancestors[1:2]):
+        inode = with_attribute(inode, ARRIVED, str(inode.generation))
+    return with_attribute(inode, PUBLISHED_ATTRIBUTE, None)

@@ -30,12 +30,12 @@ export function AccessList({ access, mayManage, mayWrite, onChanged }) {
     const endsAll = subject === "anyone" && access.type === "directory" && access.grants.some((each) => each.source && each.directory === directory);
     async function remove() {
       const text = `This removes every row for anyone from ${directory}, including its bucket policy and the ACLs of all its objects. An application must publish them again.`;
-      if (await (endsAll ? confirm("End all public access?", text, "End public access", revoke) : revoke())) onChanged();
+      if (await (endsAll ? confirm("End public access?", text, "End public access", revoke) : revoke())) onChanged();
     }
     const mayRemove = isOwn && (access.type === "directory" ? mayManage : mayWrite);
     const button = mayRemove && html`<${Action} aria-label="Remove ${subjectText(subject)}" run=${remove}>Remove<//>`;
     if (blocked) return line(subjectText(subject), "none", `the grant on ${directory} is blocked, because ${blocked.path} is private`, button);
-    if (isSuspended && description) return line(subjectText(subject), "none", `the public access block suspends: ${description}`, button);
+    if (isSuspended && description) return line(subjectText(subject), "none", `suspended by the bucket's settings: ${description}`, button);
     const who = isSuspended ? "Anyone who signs in" : subjectText(subject);
     return line(who, allows === "list" ? "list" : level, description ?? (isOwn ? "" : `from ${directory}`), button);
   }
