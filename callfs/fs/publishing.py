@@ -109,10 +109,6 @@ class Publishing:
 
         await self._context.background.run(apply())
 
-    async def publish(self, principal: Principal, path: str) -> None:
-        """Let anyone download the objects of a new bucket, but not list them."""
-        await self._change(principal, path, policy=PublicPolicy(downloads=("*",)))
-
     async def set_listed(self, principal: Principal, bucket: Inode, is_listed: bool) -> None:
         """Give a bucket the ACL ``public-read``, or take it away. Raises the errors of :class:`SetPublication`."""
         if publication_of(bucket).is_listed or is_listed:

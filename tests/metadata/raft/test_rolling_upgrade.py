@@ -143,7 +143,7 @@ class TestFormat3(SingleLogBinding, StoreTests, TestCase):
         await self.apply(self.make.put("/b/k"))
         filesystem = filesystem_over(self)
         publishing, bucket = filesystem.publishing, await filesystem.buckets.find(ADMIN, "/b")
-        for attempt in (publishing.publish(ADMIN, "/b"), publishing.request_acl(ADMIN, "/b/k")):
+        for attempt in (publishing.set_listed(ADMIN, bucket, True), publishing.request_acl(ADMIN, "/b/k")):
             assert "is unavailable until all nodes" in (await failure(started(attempt), ServiceUnavailable)).message
         await filesystem.grants.change(ADMIN, "/b", {"anyone": Level.READ})
         assert await publishing.request_acl(ADMIN, "/b/k") is None
