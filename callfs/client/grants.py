@@ -94,6 +94,7 @@ class Access:
     :ivar private: the private entries among the path and its ancestors.
     :ivar links: the working links of all users, or ``None`` if they were not requested or the server is too old.
     :ivar copy_is_private: the answer to ``copy_to``, or ``None`` without it or if the server is too old.
+    :ivar public_below: the descendants that have their own grant to ``anyone``. They are looked up with the links.
     """
 
     path: str
@@ -109,6 +110,7 @@ class Access:
     owners: tuple[Owner, ...] = ()
     links: tuple[AccessLink, ...] | None = None
     copy_is_private: bool | None = None
+    public_below: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -196,4 +198,5 @@ def _parse(response: Mapping[str, Any]) -> Access:
         ),
         links=None if response.get("links") is None else tuple(map(_link, response["links"])),
         copy_is_private=response.get("copy_is_private"),
+        public_below=tuple(response.get("public_below", ())),
     )

@@ -19,6 +19,7 @@ from callfs.permissions import OTHERS_MAY_READ, Access
 from callfs.publishing import (
     NO_POLICY,
     NO_PUBLICATION,
+    VISITOR,
     PublicPolicy,
     escaped,
     key_of,
@@ -222,6 +223,11 @@ class Grants:
             ],
             chain=chain,
         )
+
+    async def public_below(self, directory: str) -> list[str]:
+        """Return the descendants of a directory that visitors can read through a grant of their own."""
+        found = entry_points(self._context.metadata, VISITOR, directory)
+        return [access.inode.path async for access in found if access.inode.path != directory]
 
     async def shared_with(self, caller: Principal, user: str | None = None) -> list[Access]:
         """

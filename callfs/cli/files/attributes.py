@@ -14,7 +14,7 @@ from callfs.cli.files.common import json_option, print_json, printable
 from callfs.cli.files.failures import STATUS_HELP, Failures, UsageFailure, report_failures
 from callfs.cli.files.remote_paths import Servers
 from callfs.cli.files.remote_tree import RemoteTree
-from callfs.client import Client, Entry, NotAFile, NotFound
+from callfs.client import CallFSError, Client, Entry, NotAFile, NotFound
 
 _CLAUSE = re.compile(r"([ugoa]*)([-+=])([rwxX]*)")
 _CLASSES = {"u": 0o700, "g": 0o070, "o": 0o007, "a": 0o777}
@@ -40,6 +40,17 @@ def chmod(mode: str, paths: tuple[str, ...], recursive: bool) -> None:
             with failures.continuing(entry.path):
                 if new_mode(entry) != entry.mode:
                     client.change(entry.path, mode=f"{new_mode(entry):04o}")
+                if entry.is_directory and not new_mode(entry) & 0o004 and _is_published(client, entry.path):
+                    failures.note(f"warning: anyone can still read in {entry.path}; 'callfs access' shows why")
+
+
+def _is_published(client: Client, directory: str) -> bool:
+    """Return whether a directory has public access of its own, which making it private does not end."""
+    try:
+        grants = client.access(directory, links=False).grants
+    except CallFSError:  # the change has succeeded, even on an older server or if the user can no longer read it
+        return False
+    return any(each.subject == "anyone" and not (each.blocked_by or each.is_suspended) for each in grants)
 
 
 def _parse_mode(text: str) -> Callable[[Entry], int]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import asdict
 from urllib.parse import quote
@@ -65,7 +64,7 @@ def revoke(path: str, subject: str) -> None:
     with report_failures("revoke") as failures:
         remote, subject = parse(path), _subject(subject)
         client = Servers().client(remote)
-        before = client.access(remote.path, links=False)
+        before = client.access(remote.path, links=subject == _ANYONE)
         has_grant = any((each.subject, each.directory) == (subject, before.path) for each in before.grants)
         after = client.set_grants(remote.path, {subject: None}) if has_grant else before
         for each in _inherited(after, subject):
@@ -80,25 +79,12 @@ def revoke(path: str, subject: str) -> None:
             if (each.source, each.allows) != ("acl", "download"):
                 raise ValueError(message)
             failures.note(f"warning: {message}")
-        if subject == _ANYONE and after.type == "directory":
-            for directory in _granted_below(client, after.path):
-                failures.note(f"warning: {directory} stays public, because it has its own grant to anyone")
+        for directory in after.public_below if subject == _ANYONE else ():
+            failures.note(f"warning: {directory} stays public, because it has its own grant to anyone")
         if remaining := _remaining_access(client, remote.server, after, subject):
             failures.note(f"warning: {remaining}")
         if not has_grant:
             raise FileNotFoundError(f"{before.path} has no grant for {subject}; 'callfs access' lists its grants")
-
-
-def _granted_below(client: Client, directory: str) -> Iterator[str]:
-    """Yield the descendants of a directory that have a grant to ``anyone``."""
-    for path in (each.path for each in client.shared()):
-        if path != directory and path.startswith(directory.rstrip("/") + "/"):
-            with suppress(FileNotFound, PermissionDenied):
-                if any(
-                    (each.subject, each.directory) == (_ANYONE, path)
-                    for each in client.access(path, links=False).grants
-                ):
-                    yield path
 
 
 def _remaining_access(client: Client, server: str, after: Access, subject: str) -> str | None:
@@ -168,6 +154,8 @@ def access(path: str | None, user: str | None, as_json: bool) -> None:
                 if each["source"] == "grant" and not each["is_suspended"]:
                     del each["source"], each["allows"], each["description"], each["is_suspended"]
             del fields["copy_is_private"]
+            if not fields["public_below"]:
+                del fields["public_below"]
             print_json(**fields)
         else:
             _print_access(client.access(remote.path, user=user))
@@ -208,6 +196,7 @@ def _print_access(found: Access) -> None:
             rows.append((f"user:{other.user}", other.level, f"owner of the private directory {other.path}"))
     for each in found.grants:
         rows.append((each.subject, *_level_and_reason(each)))
+    rows += [(_ANYONE, "read", f"only {each}, by its grant, without signing in") for each in found.public_below]
     for link in found.links or ():
         why = f"{link.kind} link to {link.path} from {link.created_by}, until {local_time(link.expires_at)}"
         level = "append" if link.kind == "upload" else "read"

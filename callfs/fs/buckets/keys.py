@@ -24,7 +24,7 @@ from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.sql.walk import pending_siblings
 from callfs.metadata.system_attributes import IMPLICIT
 from callfs.model import Inode, Level, Principal
-from callfs.permissions import is_in_scope, may_read_entry
+from callfs.permissions import as_waypoint, is_in_scope, may_read_entry
 
 _SMALL_READ = 15
 """The number of entries to read first if most of them may be skipped."""
@@ -134,8 +134,8 @@ class KeyCursor:
             inode = None
             for each in names if paths.is_within(path, directory) else names[-1:]:
                 inode = await metadata.get(f"{path}/{each}") if each else None
-                if inode is not None and self._key_of(inode) >= start and await self._is_listed(inode, directory):
-                    (self._pending if inode.is_directory else self._ready).append((self._key_of(inode), inode))
+                if inode and self._key_of(inode) >= start and (listed := await self._listed(inode, directory)):
+                    (self._pending if inode.is_directory else self._ready).append((self._key_of(inode), listed))
             if inode is None or not inode.is_directory:
                 break
             path = inode.path
@@ -143,12 +143,15 @@ class KeyCursor:
     def _key_of(self, inode: Inode) -> str:
         return inode.path[self._key_start :] + ("/" if inode.is_directory else "")
 
-    async def _is_listed(self, inode: Inode, directory: str) -> bool:
-        """Return whether a listing of the directory would show an entry."""
-        metadata, parent = self._context.metadata, paths.parent(inode.path)
-        if inode.path == directory or (await access_to(metadata, self._principal, parent)).level_at(parent):
-            return True
-        return await (await Waypoints.of(metadata, self._principal)).get(inode.path) is not None
+    async def _listed(self, inode: Inode, directory: str) -> Inode | None:
+        """Return an entry as a listing of the directory would show it, if at all."""
+        metadata, is_top = self._context.metadata, inode.path == directory
+        container = directory if is_top else paths.parent(inode.path)
+        if (await access_to(metadata, self._principal, container)).level_at(container):
+            return inode
+        return (
+            as_waypoint(inode) if is_top else await (await Waypoints.of(metadata, self._principal)).get(inode.path)
+        )
 
     async def _read(self, directory: str) -> None:
         """Read the next entries of the walk."""

@@ -89,7 +89,7 @@ class _Link(Struct):
     has_password: bool
 
 
-class Access(Struct):
+class Access(Struct, omit_defaults=True):
     """
     The access to a path.
 
@@ -99,6 +99,7 @@ class Access(Struct):
     :param others_level: the level of unrestricted users without a grant.
     :param links: the working links of all users that lead to the path, or null with links=false.
     :param copy_is_private: the answer to copy_to, or null without it.
+    :param public_below: the descendants that have their own grant to anyone, if any. Absent with links=false.
     """
 
     path: str
@@ -114,6 +115,7 @@ class Access(Struct):
     owners: list[_Owner]
     links: list[_Link] | None
     copy_is_private: bool | None
+    public_below: Sequence[str] = ()
 
 
 class _SharedDirectory(Struct):
@@ -145,11 +147,9 @@ class GrantResource:
     async def explain(self, request: Request) -> Access:
         """Show who has access to a file or directory, and why."""
         found = await self._grants.explain(request.principal, request.path, _USER.of(request))
-        links = await self._links_to(request.principal, found) if _LINKS.of(request) else None
         copy = _COPY_TO.of(request)
-        return _describe(
-            found, links, None if copy is None else is_copy_private(found.chain, paths.canonical(copy))
-        )
+        access = _describe(found, None if copy is None else is_copy_private(found.chain, paths.canonical(copy)))
+        return await self._completed(request.principal, found, access) if _LINKS.of(request) else access
 
     @route(router, "/v1/grants/{path}", methods=("PATCH",), headers={})
     @Operation("changeGrants", "directories", "The access after the change.", errors=(403, 404, 409, 504, 507))
@@ -161,10 +161,14 @@ class GrantResource:
         """
         levels = {who: Level.NONE if name is None else parse_level(name) for who, name in body.grants.items()}
         found = await self._grants.change(request.principal, request.path, levels)
-        return _describe(found, await self._links_to(request.principal, found))
+        return await self._completed(request.principal, found, _describe(found))
 
-    async def _links_to(self, caller: Principal, found: Explanation) -> list[_Link]:
-        return [_link(caller, each) async for each in self._links.reaching(found.chain)]
+    async def _completed(self, caller: Principal, found: Explanation, access: Access) -> Access:
+        """Add the ways in that take further queries."""
+        access.links = [_link(caller, each) async for each in self._links.reaching(found.chain)]
+        if found.inode.is_directory:
+            access.public_below = await self._grants.public_below(found.inode.path) or ()
+        return access
 
     @route(router, "/v1/shared", parameters=(_SHARED_WITH,))
     @Operation("listShared", "directories", errors=(400, 403))
@@ -186,7 +190,7 @@ def _link(caller: Principal, listed: ListedLink) -> _Link:
     )
 
 
-def _describe(found: Explanation, links: list[_Link] | None, copy_is_private: bool | None = None) -> Access:
+def _describe(found: Explanation, copy_is_private: bool | None = None) -> Access:
     return Access(
         path=found.inode.path,
         type=found.inode.type,
@@ -211,7 +215,7 @@ def _describe(found: Explanation, links: list[_Link] | None, copy_is_private: bo
             for each in found.grants
         ],
         owners=[_Owner(each.user, each.path, each.level.label) for each in found.owners],
-        links=links,
+        links=None,
         copy_is_private=copy_is_private,
     )
 

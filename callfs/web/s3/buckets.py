@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+from contextlib import suppress
 
 from callfs import paths
 from callfs.errors import PermissionDenied
@@ -96,9 +97,22 @@ async def create_bucket(request: S3Request) -> Response:
             await publishing.set_listed(request.principal, bucket, is_listed)
         return is_new
 
-    if not await buckets.in_background(create()) and (is_locked or tags or is_listed):
+    if not await buckets.in_background(create()) and (
+        is_locked or tags or is_listed or (ownership and not await _keeps_ownership(request, ownership))
+    ):
         raise S3Error("BucketAlreadyOwnedByYou", "the bucket exists, and its settings were not changed")
     return Response(headers={"Location": path})
+
+
+async def _keeps_ownership(request: S3Request, ownership: Ownership) -> bool:
+    """Let a manager give an existing bucket its first object ownership. Return whether it has no other."""
+    bucket = await request.fs.buckets.find(request.principal, request.bucket_path)
+    if (current := publication_of(bucket).ownership) is None:
+        # Applications have always been able to repeat this request without managing the bucket.
+        with suppress(PermissionDenied):
+            await request.fs.buckets.find(request.principal, bucket.path, Level.MANAGE)
+            await request.fs.publishing.set_first_ownership(request.principal, bucket, ownership)
+    return current in (None, ownership)
 
 
 async def _read_configuration(request: S3Request) -> dict[str, str]:

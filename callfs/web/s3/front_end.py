@@ -10,7 +10,7 @@ from callfs.errors import CallFSError, PermissionDenied
 from callfs.publishing import VISITOR
 from callfs.web.cors import Vocabulary
 from callfs.web.messages import Response
-from callfs.web.query import MUTATING_METHODS
+from callfs.web.query import MUTATING_METHODS, query_parameters
 from callfs.web.s3 import (
     acl,
     buckets,
@@ -124,7 +124,7 @@ class S3FrontEnd(FrontEnd):
                 await services.filesystem.buckets.find(VISITOR, keys.bucket_path(address.bucket))
             raise PermissionDenied("this request needs a signature")
         if query and head.method in ("PUT", "POST"):
-            headers = with_copied_headers(headers, query)
+            headers = with_copied_headers(headers, query, "X-Amz-Credential" in query_parameters(head.query))
         request = S3Request(
             services=services,
             principal=principal if principal.user else VISITOR,

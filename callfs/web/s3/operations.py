@@ -87,7 +87,7 @@ class Operations:
             if operation is not None and name in operation.parameters:
                 continue
             if method not in READ_METHODS:
-                is_ignored = operation is not None and is_harmless(name)
+                is_ignored = operation is not None and is_harmless(name, operation.name == "PostObject")
             elif target is OBJECT:
                 # HEAD has no subresources, but may repeat the URL of a GET that describes the object.
                 is_probe = method == "HEAD" and name in _PROBES

@@ -66,18 +66,25 @@ def without_empty_options(
     )
 
 
-def is_harmless(name: str) -> bool:
-    """Return whether a parameter cannot make a write mean another operation."""
+def is_harmless(name: str, is_form: bool = False) -> bool:
+    """Return whether a parameter cannot make a write mean another operation. A form's URL has no headers."""
     name = name.lower()
-    return name.startswith(("x-", "response-")) or name in _ATTRIBUTES or name in _CHECKS or name == "_"
+    is_header = name in _ATTRIBUTES or name in _CHECKS
+    return name.startswith(("x-", "response-")) or name == "_" or (is_header and not is_form)
 
 
-def with_copied_headers(headers: Mapping[str, str], query: Mapping[str, str]) -> Mapping[str, str]:
-    """Return the headers of an upload with those in its query. As in MinIO, an attribute's header has priority."""
+def with_copied_headers(headers: Mapping[str, str], query: Mapping[str, str], is_signed: bool) -> Mapping[str, str]:
+    """
+    Return the headers of an upload with those in its query.
+
+    :param is_signed: whether the URL's signature covers the query, whose attributes then override the headers.
+    """
     merged = dict(headers)
     for parameter, text in query.items():
         name, value = parameter.lower(), header_value(text)
-        if name in _ATTRIBUTES or name == "content-md5":
+        if is_signed and name in _ATTRIBUTES:
+            merged[name] = value
+        elif name in _ATTRIBUTES or name == "content-md5":
             merged.setdefault(name, value)
         if name in _CHECKS and merged.get(name) != value:
             raise invalid_argument(parameter, text, "has different values in the query and in the headers")

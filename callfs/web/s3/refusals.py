@@ -10,6 +10,8 @@ from callfs.telemetry.redaction import MASK
 from callfs.web.s3.errors import S3Error
 
 _MAX_CHARACTERS = 2048
+_LINKS = "/download/"
+"""What precedes the token of a link that was sent to the wrong port."""
 _SIGNATURE = re.compile(r"((?:signature|security-token)(?:=|%(?:25)*3d))[^&\s]+", re.IGNORECASE)
 """A client that percent-encodes a presigned URL again moves its query into the key or into a parameter's name."""
 
@@ -22,6 +24,8 @@ def note_refusal(audit: AuditDetails, error: S3Error, path: str, subject: str = 
     :param subject: what precedes the error's message.
     """
     audit.path = _masked(audit.path or path)
+    if error.s3_code == "NoSuchBucket" and audit.path.startswith(_LINKS):
+        audit.path = _LINKS + MASK
     audit.s3_error, audit.reason = error.s3_code, printable(_masked(subject + error.message))
 
 

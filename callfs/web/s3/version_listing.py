@@ -47,6 +47,7 @@ async def list_object_versions(request: S3Request) -> Response:
 def _entry_element(key: str, entry: Entry, with_metadata: bool) -> Xml:
     named = element("Key", key), element("VersionId", entry.id), element("IsLatest", entry.is_latest)
     if entry.inode is not None:
+        with_metadata &= entry.record is None  # the record of a noncurrent version has none
         return element("Version", *named, listing.object_elements(entry.inode, True, with_metadata))
     assert entry.record is not None
     modified = element("LastModified", timestamp(whole_seconds(entry.record.at)))

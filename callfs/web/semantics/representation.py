@@ -166,7 +166,7 @@ STORED_HEADERS = ("Content-Encoding", "Content-Language", "Content-Disposition",
 MAX_STORED_HEADER_BYTES = 1024
 MAX_DISPOSITION_BYTES = 4096
 """Enough for a name of 255 Chinese characters, both in UTF-8 and percent-encoded."""
-_CONTROL = re.compile(r"[\x00-\x1f\x7f]|\xc2[\x80-\x9f]")
+_CONTROL = re.compile(r"[\x00-\x1f\x7f]|\xc2[\x80-\x9f]|\xef\xbf[\xbe\xbf]")  # XML cannot hold U+FFFE and U+FFFF
 
 
 def stored_headers(request: Mapping[str, str]) -> dict[str, str] | None:

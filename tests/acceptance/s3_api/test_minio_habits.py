@@ -2,6 +2,7 @@
 
 import hashlib
 import subprocess
+from contextlib import ExitStack
 from datetime import UTC, datetime
 from urllib.parse import quote
 
@@ -13,7 +14,8 @@ from botocore.credentials import Credentials
 from tests.acceptance.s3_api.conftest import DOMAIN
 from tests.acceptance.s3_api.test_multipart import Upload
 from tests.acceptance.s3_api.test_refusals import client_of
-from tests.support.s3_api import error_of, new_bucket, refused, s3_client, s3_endpoint, target_of
+from tests.support.s3_api import RawS3, error_of, new_bucket, refused, s3_client, s3_endpoint, target_of
+from tests.support.waiting import eventually
 
 NOT_IMPLEMENTED, MISMATCH = (501, "NotImplemented"), (403, "SignatureDoesNotMatch")
 
@@ -103,7 +105,7 @@ def test_a_name_on_every_http_version(tls_daemon, version):
     assert answer["content-language"].encode(encoding) == "français".encode()
 
 
-@pytest.mark.parametrize("text", ["a%0D%0Ab: c", "a%00", "a%7F", "a%C2%85"])
+@pytest.mark.parametrize("text", ["a%0D%0Ab: c", "a%00", "a%7F", "a%C2%85", "a%EF%BF%BF"])
 def test_control_characters_in_headers_are_refused(raw, bucket, text):
     text = text.replace(": ", "%3A%20")
     assert error_of(raw("PUT", f"/{bucket}/a?Content-Disposition={text}", b"")) == (400, "InvalidArgument")
@@ -192,6 +194,25 @@ def test_a_signature_without_the_payload_header_covers_the_body(daemon, raw, buc
     assert raw("HEAD", target).status == 404
     assert raw.send("PUT", target, content, headers)["etag"] == f'"{hashlib.md5(content).hexdigest()}"'
     assert raw.send("GET", target, None, signed_like_curl(daemon, "GET", target, b"")).body == content
+
+
+def test_few_unverified_bodies_are_buffered(start_s3):
+    raw = RawS3(daemon := start_s3())
+    raw("PUT", "/bucket")
+    headers = signed_like_curl(daemon, "PUT", "/bucket/a", b"ab")
+    with ExitStack() as stack:
+        for wire in (stack.enter_context(raw.http.connect()) for _ in range(32)):
+            wire.send_request("PUT", "/bucket/a", headers | {"Content-Length": "2", "Expect": "100-continue"})
+            assert wire.read_head().status == 100
+        assert error_of(raw.send("PUT", "/bucket/a", b"ab", headers)) == (503, "SlowDown")
+        assert raw.send("GET", "/bucket", None, signed_like_curl(daemon, "GET", "/bucket", b"")).status == 200
+    eventually(lambda: raw.send("PUT", "/bucket/a", b"ab", headers).status == 200, what="the end of the uploads")
+
+
+def test_a_space_of_unicode_does_not_disable_a_signed_condition(raw, bucket):
+    raw("PUT", f"/{bucket}/a", b"first")
+    headers = raw.sign("PUT", f"/{bucket}/a", b"", {"If-None-Match": "*"}) | {"If-None-Match": "*\xc2\xa0"}
+    assert error_of(raw.send("PUT", f"/{bucket}/a", b"", headers)) == MISMATCH
 
 
 @pytest.mark.tools

@@ -33,6 +33,7 @@ def test_a_bucket_named_minio(start_s3):
     assert raw("GET", "/minio/health/live").body == b"content"
     assert statuses(daemon) == [403] * 4
     assert raw("DELETE", "/minio/health/live").status == raw("DELETE", "/minio").status == 204
+    assert raw("GET", "/minio/health/live").status == 200  # unlike an unsigned check, it waits for the store
     assert statuses(daemon) == [200] * 4
 
 

@@ -11,7 +11,7 @@ from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
 from tests.acceptance.test_permission_levels import call
-from tests.support.s3_api import RawS3, error_of, new_bucket, s3_client, s3_endpoint, target_of
+from tests.support.s3_api import RawS3, error_of, form_request, new_bucket, s3_client, s3_endpoint, target_of
 
 NOT_IMPLEMENTED = (501, "NotImplemented")
 MINIO_SUBRESOURCES = ["events", "replication-check", "replication-metrics", "replication-reset-status"]
@@ -56,6 +56,7 @@ def test_no_subresource_is_answered_with_a_listing_or_an_object(s3, raw, bucket)
 def test_a_write_refuses_unknown_parameters(raw, bucket):
     assert error_of(raw("DELETE", f"/{bucket}?unknown")) == NOT_IMPLEMENTED
     assert raw("PUT", f"/{bucket}/a?x-id=PutObject&_=1&response-content-type=a%2Fb", b"content").status == 200
+    assert error_of(raw.send("POST", f"/{bucket}?Cache-Control=a", *form_request({}))) == NOT_IMPLEMENTED
     for method in ("PUT", "DELETE"):
         assert error_of(raw(method, f"/{bucket}/a?unknown", b"")) == NOT_IMPLEMENTED
     assert raw("GET", f"/{bucket}/a").body == b"content"
@@ -76,7 +77,7 @@ def test_a_presigned_upload_honors_the_headers_in_its_query(daemon, raw, bucket)
     assert error_of(raw.send("PUT", target, b"other content")) == (400, "InvalidArgument")
     other = base64.b64encode(hashlib.md5(b"CONTENT").digest()).decode()
     assert error_of(raw.send("PUT", target, b"CONTENT", {"Content-MD5": other})) == (400, "InvalidArgument")
-    assert raw.send("PUT", target, b"content").status == 200
+    assert raw.send("PUT", target, b"content", {"Content-Type": "text/html"}).status == 200
     stored = raw("HEAD", f"/{bucket}/a")
     assert (stored["content-type"], stored["cache-control"]) == ("image/png", "max-age=60")
 
@@ -135,3 +136,15 @@ def test_a_listing_with_metadata_shows_it_only_to_readers(daemon, alice, raw, bu
     assert listed_metadata(bob("GET", f"/{bucket}?{listing}")) == ({}, None)
     assert alice.patch(f"/{bucket}/a", mode="0600").status == 200
     assert listed_metadata(bob("GET", target)) == ({"content-type": "a/b"}, None)
+
+
+@pytest.mark.parametrize("listing", ["list-type=2", "versions"])
+def test_a_listing_shows_no_metadata_of_a_directory_on_the_way(daemon, alice, raw, bucket, listing):
+    raw("PUT", f"/{bucket}/d/", b"", {"x-amz-meta-a": "the-value", "x-amz-tagging": "a=the-value"})
+    raw("PUT", f"/{bucket}/d/shared/a", b"")
+    call(alice, "PATCH", f"/v1/grants/{bucket}/d/shared", grants={"user:bob": "read"})
+    for start in ("prefix=d%2F", "prefix=d", "prefix="):
+        target = f"/{bucket}?{listing}&metadata=true&{start}"
+        assert b"the-value" in raw("GET", target).body
+        body = RawS3(daemon, "bob")("GET", target).body
+        assert (b"d/shared/a" in body, b"the-value" in body) == (True, False)

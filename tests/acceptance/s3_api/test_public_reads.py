@@ -346,7 +346,10 @@ def test_the_command_line_shows_and_ends_everything(site, s3, bucket):
     assert (site.public("d/b.png", "e/two"), site.listed()) == ([], None)
     assert "anyone" not in site.cli("access", "/BUCKET")
     site.cli("grant", "/BUCKET/d", "anyone", "read")
+    assert "only /BUCKET/d, by its grant" in site.cli("access", "/BUCKET")
     site.publish("old")
+    assert "anyone can still" in site.cli("chmod", "o-r", "/BUCKET")
+    assert "anyone" not in site.cli("chmod", "o-r", "/BUCKET/e")
     assert "/BUCKET/d stays public" in site.cli("revoke", "/BUCKET", "anyone")
     site.publish("new")
     assert site.public("new", "e/two") == ["new"]
@@ -632,9 +635,8 @@ def test_a_block_suspends_existing_settings(site, s3, carol, bucket, way):
 
 def test_enforced_ownership_disables_acls(site, s3, alice):
     key = call(alice, "POST", "/v1/keys", s3=True, level="append")
-    site.name = new_bucket(
-        s3_client(site.daemon, (key["access_key_id"], key["key"])), ObjectOwnership="BucketOwnerEnforced"
-    )
+    appender = s3_client(site.daemon, (key["access_key_id"], key["key"]))
+    site.name = new_bucket(appender, ObjectOwnership="BucketOwnerEnforced")
 
     def own(client, name):
         client.put_bucket_ownership_controls(
@@ -645,7 +647,14 @@ def test_enforced_ownership_disables_acls(site, s3, alice):
     assert (rules, attempts(site, "carol")) == ([{"ObjectOwnership": "BucketOwnerEnforced"}], ["policy", "grant"])
     own(s3, "BucketOwnerPreferred")
     site.publish("a")
-    own(s3, "BucketOwnerEnforced")
+    with refused(409, "BucketAlreadyOwnedByYou"):
+        s3.create_bucket(Bucket=site.name, ObjectOwnership="BucketOwnerEnforced")
+    s3.delete_bucket_ownership_controls(Bucket=site.name)
+    call(alice, "PATCH", f"/v1/grants/{site.name}", grants={"user:bob": "write"})
+    for client in (appender, s3_client(site.daemon, "bob")):
+        client.create_bucket(Bucket=site.name, ObjectOwnership="BucketOwnerEnforced")
+        assert site.is_public("a")
+    s3.create_bucket(Bucket=site.name, ObjectOwnership="BucketOwnerEnforced")
     assert not site.is_public("a")
     with refused(*DENIED):
         own(s3, "ObjectWriter")

@@ -61,3 +61,8 @@ def test_only_refused_writes_are_audited(start_s3, tmp_path):
     stranger("PUT", "/bucket/written", b"")
     lines = eventually(lambda: audit.read_text().splitlines(), what="an audit event")
     assert [json.loads(line)["path"] for line in lines] == ["/bucket/written"]
+
+
+def test_the_token_of_a_link_is_not_logged(daemon):
+    event_of(daemon, RawS3(daemon, None)("GET", "/download/the-token/a.txt"))
+    assert "the-token" not in daemon.log_text()

@@ -32,9 +32,15 @@ def check_may_publish(
 
 def not_a_publisher(bucket: str, publishers: str, by_acl: bool) -> PermissionDenied:
     """Return the error for a principal who may not publish, unless the bucket allows it to ``publishers``."""
-    advice = f", unless one runs 'callfs policy set {bucket} --may-publish {publishers}'" * (bucket != paths.ROOT)
     details = {S3_CODE: "AccessControlListNotSupported"} if by_acl else {}  # as in a bucket whose ACLs are disabled
-    return PermissionDenied(f"only administrators may make a directory or an object public{advice}", **details)
+    message = "only administrators may make a directory public"
+    if bucket != paths.ROOT:
+        level = " and with the level manage, also in their key" * (publishers == Publishers.MANAGERS)
+        message = (
+            "you may not make this public. Only administrators may, and other users after "
+            f"'callfs policy set {bucket} --may-publish {publishers}'{level}"
+        )
+    return PermissionDenied(message, **details)
 
 
 def blocked(bucket: Inode, flag: str) -> PermissionDenied:

@@ -23,6 +23,8 @@ from callfs.web.server.http.request_head import RequestHead
 
 _SESSION_TOKEN = "x-amz-security-token"  # noqa: S105 - the name of a header
 _EMPTY_CRC32 = "AAAAAA=="
+_MAX_UNVERIFIED_BODIES = 32
+"""Limits the memory that clients without credentials can fill."""
 
 
 class S3Authenticator:
@@ -35,6 +37,7 @@ class S3Authenticator:
     def __init__(self, services: S3Services, authenticator: Authenticator) -> None:
         self._services = services
         self._authenticator = authenticator
+        self._unverified_bodies = 0
 
     async def __call__(self, incoming: Incoming, address: Address) -> Caller:
         """Return the sender of a request, which is anonymous if there is no signature."""
@@ -56,7 +59,14 @@ class S3Authenticator:
         """Verify a signature that covers the body's hash although no header declares it, as in curl 7."""
         head, signed_at = incoming.head, self._services.now()
         _, secrets = await self._find_signer(incoming, without_body)
-        payload = await HashedPayload.read(incoming.body, headers)
+        has_body = incoming.body.declared_length != 0
+        if has_body and self._unverified_bodies >= _MAX_UNVERIFIED_BODIES:
+            raise S3Error("SlowDown", f"too many bodies without {PAYLOAD_HEADER} are arriving; retry, or set it")
+        self._unverified_bodies += has_body
+        try:
+            payload = await HashedPayload.read(incoming.body, headers)
+        finally:
+            self._unverified_bodies -= has_body
         if payload.data and _secret_of(without_body, secrets) is not None:
             raise missing_payload_header("a body that the signature does not cover, as with curl --upload-file")
         digest = await self._services.jobs.run(hashlib.sha256, payload.data)

@@ -31,6 +31,7 @@ ALGORITHM = "AWS4-HMAC-SHA256"
 PAYLOAD_HEADER = "x-amz-content-sha256"
 UNSIGNED_PAYLOAD = "UNSIGNED-PAYLOAD"
 EMPTY_SHA256 = hashlib.sha256().hexdigest()
+_FREE_TEXT = ("content-disposition:", "x-amz-meta-")
 URL_PARAMETERS = (
     "X-Amz-Algorithm",
     "X-Amz-Credential",
@@ -159,8 +160,15 @@ def _strings_to_sign(
 
 
 def _with_plain_spaces(lines: str) -> str:
-    """Replace the spaces of Unicode in canonical headers, as the SDKs for Python, JavaScript and MinIO do."""
-    return "\n".join(header_value(" ".join(header_text(line).split())) for line in lines.split("\n"))
+    """
+    Replace the spaces of Unicode in canonical headers, as the SDKs for Python, JavaScript and MinIO do.
+
+    Only free text is changed. Otherwise the holder of a URL could disable a signed condition with such a space.
+    """
+    return "\n".join(
+        header_value(" ".join(header_text(line).split())) if line.startswith(_FREE_TEXT) else line
+        for line in lines.split("\n")
+    )
 
 
 def _string_to_sign(scope: Scope, request: str) -> bytes:

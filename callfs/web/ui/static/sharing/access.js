@@ -54,6 +54,7 @@ export function AccessList({ access, mayManage, mayWrite, onChanged }) {
       ${line(access.owner, ownerLevel, "owner")}
       ${otherOwners.map(({ user, level, path }) => line(user, level, `owner of ${path}`))}
       ${access.grants.filter((each) => !repeatsOwner(each)).map(grant)}
+      ${access.public_below?.map((path) => line(subjectText("anyone"), "read", `only ${path}`))}
       ${access.links.map(link)}
       ${line("Administrators", "manage")}
       ${line("Other users", access.others_level, hidden ? (hidden.path === access.path ? "private" : `${hidden.path} is private`) : "unless they are restricted")}
