@@ -56,8 +56,8 @@ def serve(folder: Path, listen: str | None, source: str | None, buckets: tuple[s
     DIR must be new, empty, or created by an earlier `callfs serve` or `callfs config init`. CallFS stores files in
     its own layout. To try it with existing files, add --import SOURCE, which copies them to / as `callfs import`
     does and leaves the originals untouched. Once the node is ready, a working curl command and the settings for S3
-    clients are printed. Unless s3.listen_addr is set, the S3 API listens on 127.0.0.1:9000. Unless
-    s3.default_cors_origins is set, pages on any origin can use presigned URLs and read public objects.
+    clients are printed. Unless s3.listen_addr is set, the S3 API listens on 127.0.0.1:9000. With a root user or
+    buckets, pages on any origin can use presigned URLs and public objects, unless s3.default_cors_origins is set.
 
     To choose an administrator's credentials, set CALLFS_ROOT_USER and CALLFS_ROOT_PASSWORD (at least 16
     characters), or name a file in CALLFS_ROOT_PASSWORD_FILE. They are the S3 access key ID and secret key, and the
@@ -103,8 +103,6 @@ def serve(folder: Path, listen: str | None, source: str | None, buckets: tuple[s
         os.environ["CALLFS_METRICS__LISTEN_ADDR"] = ""
     s3_address = _choose_s3_address(config, "s3.listen_addr" in loaded.sources)
     os.environ["CALLFS_S3__LISTEN_ADDR"] = s3_address
-    if s3_address and "s3.default_cors_origins" not in loaded.sources:
-        os.environ["CALLFS_S3__DEFAULT_CORS_ORIGINS"] = "*"
     import_status = 0 if source is None else FAILURE_STATUS
 
     def on_started() -> None:

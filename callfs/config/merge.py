@@ -85,6 +85,11 @@ def with_implied(config: Config, sources: Mapping[str, str]) -> tuple[Config, So
     if config.raft_metadata and config.metadata_store.type != "raft":
         config = replace(config, metadata_store=replace(config.metadata_store, type="raft"))
         found["metadata_store.type"] = "implied by raft.enabled"
+    # Earlier releases have neither setting, so an upgrade opens no bucket to other origins.
+    if "s3.default_cors_origins" not in sources and (config.auth.root_user or config.s3.buckets):
+        config = replace(config, s3=replace(config.s3, default_cors_origins=("*",)))
+        cause = "auth.root_user" if config.auth.root_user else "s3.buckets"
+        found["s3.default_cors_origins"] = f"implied by {cause}"
     return config, found
 
 

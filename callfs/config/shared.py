@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Container
 from typing import Any
 
 from callfs.config.display import revealed_value
@@ -31,9 +32,15 @@ _LOCAL_KEYS = ("auth.root_user", "auth.root_password", "erasure.shard_path")
 SHARED_KEYS = tuple(key for key in VALUE_TYPES if key.startswith(_PREFIXES) and key not in _LOCAL_KEYS)
 
 
-def shared_settings(config: Config) -> dict[str, Any]:
-    """Return the shared settings that differ from their defaults, by full key and with secrets in plain text."""
+def shared_settings(config: Config, given: Container[str] = ()) -> dict[str, Any]:
+    """
+    Return the shared settings that differ from their defaults, by full key and with secrets in plain text.
+
+    :param given: the keys that have a source.
+    """
     defaults = dict(Config().items())
+    if "s3.default_cors_origins" in given:
+        defaults["s3.default_cors_origins"] = None  # an empty list must override what the other node implies
     return {
         key: revealed_value(key, value)
         for key, value in config.items()

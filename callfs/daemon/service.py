@@ -119,6 +119,7 @@ class NodeService(Service):
         processes = build_process_model(loaded.config, reactor, observer, fork_server)
         self._node = build(loaded.config, reactor, self._readiness, failpoint, self._fail_running_node, processes)
         self._node.reports.loaded = loaded
+        self._node.enrollment.given_keys = loaded.sources
         self._node.metrics.lost_log_events(observer.lost_events)
         self._checks = ReadinessChecks(self._node, loaded.config, reactor)
         self._identity_checks = IdentityChecks(self._node, loaded.config, self._checks, reactor)

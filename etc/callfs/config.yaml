@@ -269,7 +269,8 @@ s3:
   #region: us-east-1
   # Buckets to create at startup unless they exist, as in [uploads, "assets:public"]
   #buckets: []
-  # Origins whose pages may use the buckets that have no CORS rules, or "*" for all
+  # Origins whose pages may use the buckets that have no CORS rules, or "*" for all.
+  # With auth.root_user or buckets, the default is "*".
   #default_cors_origins: []
   # Accept Signature Version 2, which boto3 uses for presigned URLs by default
   #signature_v2: true

@@ -45,7 +45,7 @@ SHARED = {
     "limits": {"max_link_expiry": "90m", "download_rate": 0.5},
     "webhooks": {"allowed_networks": ["127.0.0.0/8"]},
     "backend": {"inline_max_size": "4KiB"},
-    "s3": {"region": "eu-west-1", "managers_may_lock": True},
+    "s3": {"region": "eu-west-1", "managers_may_lock": True, "default_cors_origins": []},
 }
 NOBODY = 65534
 
@@ -140,6 +140,7 @@ def test_a_new_node_gets_the_shared_settings(member, node):
     assert (ours["auth.stored_users"], ours["metadata_store.initial_keep"]) == (True, 7 * 86400)
     assert ours["auth.key_secret"]
     assert (ours["s3.region"], ours["s3.managers_may_lock"]) == ("eu-west-1", True)
+    assert load(node.file, {"CALLFS_BUCKETS": "uploads"}, node.directory).config.s3.default_cors_origins == ()
     assert {key for key in VALUE_TYPES if key.startswith("auth.")} - set(SHARED_KEYS) == {
         "auth.root_user",
         "auth.root_password",

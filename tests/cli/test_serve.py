@@ -222,3 +222,9 @@ def test_browsers_are_allowed_unless_the_file_says_otherwise(node):
     with (node.directory / "config.yaml").open("a") as file:
         file.write("s3: {default_cors_origins: []}\n")
     assert error_of(RawS3(node.repeat()).send("OPTIONS", "/uploads/a", None, PREFLIGHT)) == (403, "AccessForbidden")
+
+
+def test_browsers_are_not_allowed_without_a_root_user_or_buckets(node):
+    node.start()
+    del node.environment["CALLFS_ROOT_USER"], node.environment["CALLFS_ROOT_PASSWORD"]
+    assert error_of(RawS3(node.repeat()).send("OPTIONS", "/uploads/a", None, PREFLIGHT)) == (403, "AccessForbidden")

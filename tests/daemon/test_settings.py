@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from callfs.config.display import render_config
 from callfs.config.reload import reloadable_changes
 from callfs.config.shared import shared_settings
 from callfs.daemon.settings import engine_settings
@@ -33,3 +34,23 @@ def test_automatic_inline_size(tmp_path, settings, size):
     assert (engine_settings(unset).inline_max_size, engine_settings(automatic).inline_max_size) == (0, size)
     assert reloadable_changes(unset, automatic).after_restart == ("backend.inline_max_size",)
     assert shared_settings(automatic)["backend.inline_max_size"] == "auto"
+
+
+ROOT = {"CALLFS_ROOT_USER": "app", "CALLFS_ROOT_PASSWORD": "the-root-password-0123"}
+
+
+@pytest.mark.parametrize(
+    ("settings", "environment", "shown", "shared"),
+    [
+        ("log: {}", {}, "[]  # default", None),
+        ("log: {}", ROOT, '["*"]  # implied by auth.root_user', ["*"]),
+        ("s3: {buckets: [uploads]}", {}, '["*"]  # implied by s3.buckets', ["*"]),
+        ("s3: {default_cors_origins: []}", ROOT, "[]  # /", []),
+        ("s3: {default_cors_origins: []}", {}, "[]  # /", []),
+        ("log: {}", ROOT | {"CALLFS_S3__DEFAULT_CORS_ORIGINS": ""}, "[]  # environment", []),
+    ],
+)
+def test_default_cors_origins(tmp_path, settings, environment, shown, shared):
+    loaded = Folder(tmp_path).load(settings, CALLFS_S3__LISTEN_ADDR=":9000", **environment)
+    assert f"  default_cors_origins: {shown}" in render_config(loaded.config, loaded.sources)
+    assert shared_settings(loaded.config, loaded.sources).get("s3.default_cors_origins") == shared

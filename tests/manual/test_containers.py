@@ -127,7 +127,7 @@ def test_s3_for_an_application(host):
     fetch = "import urllib.request as u; print(u.urlopen('http://minio:9000/assets/a').read())"
     assert application.exec("python3", "-c", fetch).stdout == "b'content'\n"
     assert first.client(None, 9000).request("GET", "/assets").status == 403
-    assert preflight(first) == preflight(application) == 200
+    assert (preflight(first), preflight(application)) == (200, 403)
     assert first.exec("callfs", "config", "validate").stderr == ""
     assert not re.search(rf'{old}|API key|"level": ?"(warn|error|critical)', first.log)
     first.stop(signal.SIGKILL)
@@ -246,7 +246,7 @@ def test_three_nodes(host):
     token = (host.path("join") / "token").read_text().strip()
     assert not [each for each in first if token in each.log]
     assert not [each for each in first[1:] if host.key in each.log]
-    assert yaml.safe_load((host.path("node-2") / "config.yaml").read_text())["s3"]["default_cors_origins"] == ["*"]
+    assert "default_cors_origins" not in (host.path("node-2") / "config.yaml").read_text()
 
 
 @pytest.mark.full

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -34,6 +34,7 @@ class EnrollmentResource:
     The enrollment of new nodes. It is enabled by ``raft.tls_ca_key_file``, which requires HTTPS.
 
     :ivar config: the node's configuration. A reload replaces it.
+    :ivar given_keys: the settings that had a source at startup.
     :param now: returns the current timestamp.
     """
 
@@ -42,6 +43,7 @@ class EnrollmentResource:
 
     def __init__(self, config: Config, now: Callable[[], int]) -> None:
         self.config = config
+        self.given_keys: Container[str] = ()
         self._now = now
 
     @route(router, "/v1/internal/raft/ca", access=Access.PUBLIC)
@@ -61,7 +63,7 @@ class EnrollmentResource:
         if token.expires_at * 1_000_000 <= self._now():
             expiry = datetime.fromtimestamp(token.expires_at, UTC)
             raise PermissionDenied(f"the join token expired at {expiry:%Y-%m-%d %H:%M:%S} UTC; {_ADVICE}")
-        grant = {"ca_key": _read(key_file), "settings": shared_settings(self.config)}
+        grant = {"ca_key": _read(key_file), "settings": shared_settings(self.config, self.given_keys)}
         self._log.info(
             "sent the cluster's secrets to {client}, which has a valid join token",
             event="join_token_used",
