@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 import secrets
@@ -21,6 +22,9 @@ from callfs.config.schema import AUTO
 from callfs.config.sources import DEFAULT
 from callfs.runtime.cores import usable_cores
 from callfs.runtime.durable_files import sync_directory
+
+TEMPORARY_PREFIX = ".callfs-new-"
+"""Starts the name of a file that :func:`write_new` leaves behind if it is killed."""
 
 _TEMPLATE = """\
 # All other settings use their defaults; 'callfs config show' lists them.
@@ -124,22 +128,39 @@ def target_file(config: Path | None, directory: Path | None) -> Path:
 
 def write_new(target: Path, content: str, mode: int = 0o600) -> None:
     """
-    Create a file, by default readable only by its owner.
+    Create a file atomically, by default readable only by its owner.
 
     :raises OSError: the file cannot be written. An existing file raises :class:`FileExistsError`.
     """
-    descriptor = os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
+    temporary = target.with_name(TEMPORARY_PREFIX + secrets.token_hex(8))
     try:
-        with open(descriptor, "w", encoding="utf-8") as file:
+        _refuse_existing(target)
+        with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "w", encoding="utf-8") as file:
             file.write(content)
             file.flush()
             os.fsync(file.fileno())
+        try:
+            os.link(temporary, target)  # unlike a rename, this never replaces a file
+        except OSError:
+            _refuse_existing(target)
+            os.rename(temporary, target)  # the file system has no hard links
+    except OSError as error:
+        raise OSError(error.errno, error.strerror, str(target)) from error
+    finally:
+        with suppress(OSError):
+            temporary.unlink()
+    try:
         sync_directory(str(target.resolve().parent))
     except BaseException:
-        # A partial file would block the next attempt.
+        # The caller reports a failure, so the file would only block the next attempt.
         with suppress(OSError):
             target.unlink()
         raise
+
+
+def _refuse_existing(path: Path) -> None:
+    if os.path.lexists(path):
+        raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST))
 
 
 @click.group()

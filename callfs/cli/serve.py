@@ -15,7 +15,7 @@ from pathlib import Path
 
 import click
 
-from callfs.cli.config import initial_configuration, new_key, write_new
+from callfs.cli.config import TEMPORARY_PREFIX, initial_configuration, new_key, write_new
 from callfs.cli.files.common import printable
 from callfs.cli.files.failures import FAILURE_STATUS, report_failures
 from callfs.cli.importing.directory import DirectorySource
@@ -135,9 +135,7 @@ def _create_configuration(path: Path) -> None:
     """Create the directory and its configuration, unless they exist."""
     folder = path.parent
     if path.exists():
-        if path.stat().st_size or set(os.listdir(folder)) - {path.name, "lost+found"}:
-            return
-        path.unlink()  # the first start was killed before it had written the file
+        return
     with exit_if_invalid():
         check_short_names(os.environ, Path.cwd())
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -190,7 +188,8 @@ def _check_empty(folder: Path) -> None:
     """Exit if a directory without a configuration has entries and is not that of an earlier node."""
     data = folder / "data"
     ignored = {"lost+found", "data"} if data.is_dir() and not os.listdir(data) else {"lost+found"}
-    if set(os.listdir(folder)) - ignored and not (data / "callfs.sqlite3").exists():
+    names = {name for name in os.listdir(folder) if not name.startswith(TEMPORARY_PREFIX)}
+    if names - ignored and not (data / "callfs.sqlite3").exists():
         click.echo(
             f"callfs serve: {folder} is not empty and has no config.yaml. CallFS stores files in its own layout "
             "and cannot serve existing ones in place. Start it in a new directory, and import a copy of them:\n\n"

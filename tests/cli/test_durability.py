@@ -9,7 +9,7 @@ import pytest
 from click.testing import CliRunner
 
 from callfs.cli.accounts.user import user
-from callfs.cli.config import init
+from callfs.cli.config import TEMPORARY_PREFIX, init
 from callfs.cli.files import servers
 from callfs.cli.metadata.commands import open_output
 from tests.support.disk_calls import DiskCalls
@@ -28,7 +28,19 @@ def test_configuration(tmp_path: Path) -> None:
     with DiskCalls(tmp_path) as calls:
         result = CliRunner().invoke(init, ["--config", str(tmp_path / "config.yaml")])
     assert result.exit_code == 0, result.output
-    assert calls.of("fsync") == [("fsync", "config.yaml"), ("fsync", ".")]
+    content, name = (call.path for call in calls.of("fsync"))
+    assert (content.startswith(TEMPORARY_PREFIX), name) == (True, ".")
+    assert sorted(os.listdir(tmp_path)) == ["config.yaml", "data"]
+
+
+def test_configuration_without_hard_links(tmp_path, monkeypatch):
+    def link(*_paths):
+        raise PermissionError
+
+    monkeypatch.setattr(os, "link", link)
+    results = [CliRunner().invoke(init, ["--directory", str(tmp_path)]) for _ in range(2)]
+    assert [each.exit_code for each in results] == [0, 1]
+    assert results[0].output.split()[-1] in (tmp_path / "config.yaml").read_text()
 
 
 @pytest.mark.root

@@ -30,6 +30,13 @@ async def create(*arguments, original=Buckets.create, counter=itertools.count(1)
 Buckets.create = create
 main()
 """
+KILLED_AT_THE_FIRST_SYNC = """
+import os, signal
+from callfs.cli import main
+
+os.fsync = lambda descriptor: os.kill(os.getpid(), signal.SIGKILL)
+main()
+"""
 
 
 @pytest.fixture
@@ -161,11 +168,25 @@ def test_a_kill_between_the_buckets(node, commits):
     assert (is_public(node, "one"), is_public(node, "two")) == (True, True)
 
 
-def test_a_kill_before_the_configuration_was_written(node):
-    node.directory.mkdir()
-    (node.directory / "config.yaml").touch()
+def test_a_kill_while_the_configuration_is_written(node):
+    node.launch(launcher=(sys.executable, "-c", KILLED_AT_THE_FIRST_SYNC))
+    assert node.wait_ended() == -signal.SIGKILL
+    assert not (node.directory / "config.yaml").exists()
     assert bucket_names(node.start()) == ["assets", "uploads"]
     assert (node.directory / "config.yaml").stat().st_mode & 0o777 == 0o600
+
+
+def test_an_empty_configuration_is_kept(node):
+    node.directory.mkdir()
+    (node.directory / "config.yaml").touch()
+    node.environment |= {
+        "CALLFS_AUTH__INTERNAL_PROXY_SECRET": node.internal_secret,
+        "CALLFS_AUTH__SINGLE_USE_LINK_SECRET": node.link_secret,
+        "CALLFS_BACKEND__LOCALFS_ROOT_PATH": str(node.root),
+        "CALLFS_METADATA_STORE__SQLITE_PATH": str(node.database),
+    }
+    assert bucket_names(node.start()) == ["assets", "uploads"]
+    assert (node.directory / "config.yaml").read_text() == ""
 
 
 @pytest.mark.parametrize(

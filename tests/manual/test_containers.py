@@ -13,7 +13,7 @@ import botocore.session
 import pytest
 import yaml
 
-from callfs.cli.config import initial_configuration, new_key
+from callfs.cli.config import TEMPORARY_PREFIX, initial_configuration, new_key
 from callfs.config.schema import Config
 from tests.support.containers import IMAGE, Host, services
 from tests.support.dockerfile import copy_context
@@ -119,7 +119,7 @@ def preflight(container):
 def test_s3_for_an_application(host):
     """Another container reaches http://minio:9000. The next container has another password, from a secret."""
     old, new = new_key(), new_key()
-    (host.path("files") / "config.yaml").touch()  # as a killed first start leaves it
+    (host.path("files") / f"{TEMPORARY_PREFIX}0").touch()  # as a killed first start leaves it
     service = application_service(old)
     first = host.create(service, "minio").wait_healthy()
     first.client(old).stored("/assets/a", b"content")
@@ -210,6 +210,15 @@ def test_mounted_configuration(host):
     host.run(block("containers", "kill -HUP"))
     eventually(lambda: "reloaded" in container.log, what="the reload")
     assert container.client(key).names("/") == []
+
+
+def test_an_empty_configuration_is_kept(host):
+    (host.path("data") / "config.yaml").touch()
+    key = new_key()
+    secrets = {"API_KEY_USERS__ADMIN": key, "INTERNAL_PROXY_SECRET": new_key(), "SINGLE_USE_LINK_SECRET": new_key()}
+    environment = {f"CALLFS_AUTH__{name}": value for name, value in secrets.items()}
+    assert host.create(SERVICE | {"environment": environment}).wait_healthy().client(key).names("/") == []
+    assert (host.path("data") / "config.yaml").read_text() == ""
 
 
 def test_logs_rotate():
