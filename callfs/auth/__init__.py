@@ -5,6 +5,7 @@ Credentials and a client address go in, and a principal comes out. A protocol's 
 as :mod:`callfs.web.credentials` does for HTTP.
 
 - ``authenticator``: maps API keys, session cookies and S3 access keys to principals
+- ``root_password``: limits guesses of the root password, and ties sessions to it
 - ``signing_secrets``: the secrets for S3 signatures
 - ``browser_session``: signs and verifies the value of the session cookie
 - ``attempts``: exchanges a password or a verified identity for a session, and limits failed attempts

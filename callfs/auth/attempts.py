@@ -9,6 +9,7 @@ from twisted.logger import Logger
 
 from callfs.auth.passwords import Passwords
 from callfs.auth.rate_limit import RateLimiter
+from callfs.auth.root_password import RootPassword
 from callfs.errors import AuthenticationFailed, PermissionDenied, RateLimited
 from callfs.fs.accounts.keys import NewKey
 from callfs.fs.filesystem import Filesystem
@@ -36,12 +37,14 @@ class Attempts:
         metadata: IMetadataStore,
         filesystem: Filesystem,
         passwords: Passwords,
+        root: RootPassword,
         metrics: Metrics,
         seconds: Callable[[], float],
     ) -> None:
         self._metadata = metadata
         self._users = filesystem.users
-        self._keys = filesystem.accounts.keys
+        self._accounts = filesystem.accounts
+        self._root = root
         self._passwords = passwords
         self._metrics = metrics
         self._seconds = seconds
@@ -90,20 +93,28 @@ class Attempts:
 
     async def sign_in_with_password(self, address: str, name: str, password: str) -> NewKey:
         """
-        Exchange a user's password for a session.
+        Exchange a user's password, or the root password, for a session.
 
         :raises AuthenticationFailed: the name or the password is wrong. Both take equally long to detect.
         """
         with self.counted(address, name):
+            if self._root.matches(name, password):
+                # An older node would keep accepting the session after a change of the password.
+                require(self._metadata, Feature.FORMAT_4, "signing in with the root password")
+                tag = self._root.tags[0]  # before a reload can replace it
+                root = await self._accounts.ensure_record(name)
+                return await self.open_session(address, name, root, "password", tag)
             user = await self._users.record(name)
             is_correct = await self._passwords.matches(password, None if user is None else user.password)
             if user is None or not is_correct:
                 raise AuthenticationFailed("incorrect user name or password")
             return await self.open_session(address, name, user, "password")
 
-    async def open_session(self, address: str, name: str, verified: User, method: str) -> NewKey:
+    async def open_session(
+        self, address: str, name: str, verified: User, method: str, root_tag: bytes | None = None
+    ) -> NewKey:
         """Create a session for the user whose record was just verified."""
-        session = await self._keys.create_session(name, verified)
+        session = await self._accounts.keys.create_session(name, verified, root_tag)
         _log.info(
             "{user} signed in from {client_address}",
             event="signed_in",

@@ -19,6 +19,7 @@ from typing import Protocol
 
 from callfs.auth.browser_session import BrowserSessions, stored_key_cookie
 from callfs.auth.rate_limit import RateLimiter, client_key
+from callfs.auth.root_password import RootPassword
 from callfs.auth.signing_secrets import SigningSecrets
 from callfs.errors import AuthenticationFailed, RateLimited
 from callfs.fs.accounts.lookups import KeyLookups
@@ -112,7 +113,8 @@ class Authenticator:
     The verifier of credentials, for all protocols.
 
     Invalid credentials are counted and rate-limited. A valid key is accepted regardless of earlier failures from
-    the same address, because many users can share one address. For the exception, see :class:`KeyLookups`.
+    the same address, because many users can share one address. For the exceptions, see :class:`KeyLookups` and
+    :class:`RootPassword`.
 
     The coroutines raise :class:`RateLimited` if the address has sent too many invalid credentials, and
     :class:`callfs.errors.MetadataUnavailable` if they need an account that cannot be read at the moment.
@@ -123,6 +125,7 @@ class Authenticator:
     :param lookups: reads the keys that ``users`` has not cached.
     :param limit: the rate limit on invalid keys, per client address.
     :param seconds: a monotonic clock for the rate limit.
+    :param root: limits guesses of the root user's key in ``keys``.
     """
 
     def __init__(
@@ -135,8 +138,10 @@ class Authenticator:
         limit: RateLimiter | None = None,
         seconds: Callable[[], float] = lambda: 0.0,
         metrics: FailureMetrics | None = None,
+        root: RootPassword | None = None,
     ) -> None:
         self._keys = keys
+        self._root = root
         self._now = now
         self._users = users or Users()
         self._lookups = lookups or KeyLookups(self._users, None)
@@ -156,7 +161,7 @@ class Authenticator:
         :raises AuthenticationFailed: the key is unknown.
         """
         principal = self._keys.internal_principal(key) if internal else self._keys.principal(key)
-        if principal is not None:
+        if principal is not None and (client_address is None or self.is_open_to(principal.user, client_address)):
             # The result must not depend on the cache, because it is compared with that of a second call.
             if not needs_account:
                 return principal
@@ -193,7 +198,10 @@ class Authenticator:
         """
         principal = self._keys.principal(key) or await self._stored_principal(key, client_address)
         if principal is not None and user in ("", principal.user):
-            return principal if principal.key_id else await self._with_account(principal)
+            if principal.key_id:
+                return principal
+            if self.is_open_to(principal.user, client_address):
+                return await self._with_account(principal)
         if key:
             self.count_failure(client_address)
         return None
@@ -202,7 +210,7 @@ class Authenticator:
         """
         Return the principal of an S3 access key ID and the secrets that it may sign with, or ``None``.
 
-        The caller verifies the signature, and reports a failure to :meth:`count_failure`.
+        The caller verifies the signature, asks :meth:`is_open_to`, and reports a failure to :meth:`count_failure`.
         """
         signing = self._keys.signing
         if secrets := signing.of_user(access_key):
@@ -217,6 +225,15 @@ class Authenticator:
         if credential is None or not (secrets := signing.of_key(key_id, credential.key)):
             return None
         return credential.principal, secrets
+
+    def is_open_to(self, user: str, client_address: str) -> bool:
+        """
+        Return whether to accept a correct key from the configuration. If not, the caller treats it as a wrong one.
+
+        :param user: the key's user, or any S3 access key ID.
+        """
+        root = self._root
+        return root is None or user != root.user or root.is_open_to(client_address)
 
     def count_failure(self, client_address: str, internal: bool = False) -> None:
         """

@@ -91,6 +91,17 @@ class RateLimiter:
         wait = full_at - now - self._tolerance
         return full_at, wait if wait > _SLACK_SECONDS else 0.0
 
+    def is_exhausted(self, client: str, now: float) -> bool:
+        """Return whether :meth:`take` would reject a request."""
+        return self._charge(self._full_at.get(client_key(client), now), now)[1] > 0
+
+    def exhaust(self, client: str, now: float) -> None:
+        """Empty a client's bucket."""
+        self._evict(now)
+        client = client_key(client)
+        self._full_at[client] = now + self._tolerance
+        self._full_at.move_to_end(client)
+
     def refund(self, client: str) -> None:
         """Return the token taken for a request."""
         client = client_key(client)

@@ -148,6 +148,16 @@ def _root_user(config: Config) -> Iterator[Problem]:
         )
     if user is not None and (user in RESERVED_USERS or _LEGACY_USER.fullmatch(user)):
         yield Problem("auth.root_user", f"the user id {user} is reserved: choose another, such as admin")
+    if user is not None and user in config.auth.api_key_users and user not in config.auth.admins:
+        yield Problem("auth.admins", root_promotion_text(user))
+
+
+def root_promotion_text(user: str) -> str:
+    """Return the refusal of a root user who has the name of an ordinary user in the configuration."""
+    return (
+        f"{user} is not an administrator, but would become one as the root user, with all their stored keys and "
+        f"sessions: choose another name in CALLFS_ROOT_USER, or add {user} to auth.admins"
+    )
 
 
 def _buckets(config: Config) -> Iterator[Problem]:

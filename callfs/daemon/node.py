@@ -17,6 +17,7 @@ from callfs.auth.attempts import Attempts
 from callfs.auth.authenticator import PEPPER_BYTES, ApiKeys, Authenticator
 from callfs.auth.passwords import Passwords
 from callfs.auth.rate_limit import RateLimiter
+from callfs.auth.root_password import RootPassword
 from callfs.backends.peer.forwarding import PeerRequestForwarder
 from callfs.config.schema import Config
 from callfs.daemon.health import NodeReports
@@ -29,6 +30,7 @@ from callfs.daemon.settings import (
     encode_secrets,
     engine_settings,
     load_keys,
+    load_root_password,
     scrub_settings,
     webhook_secrets,
 )
@@ -167,10 +169,12 @@ class SignIn:
     :ivar resources: the resources to serve.
     """
 
-    def __init__(self, config: Config, reactor: Any, filesystem: Filesystem, storage: StorageContext) -> None:
+    def __init__(
+        self, config: Config, reactor: Any, filesystem: Filesystem, storage: StorageContext, root: RootPassword
+    ) -> None:
         self._reactor = reactor
         passwords = Passwords(storage.jobs, storage.background)
-        self._attempts = Attempts(storage.metadata, filesystem, passwords, storage.metrics, time.monotonic)
+        self._attempts = Attempts(storage.metadata, filesystem, passwords, root, storage.metrics, time.monotonic)
         self._oidc = OidcResource(filesystem, Identities(filesystem), self._attempts)
         self.resources = (PasswordResource(filesystem, passwords, self._attempts), self._oidc)
         self.reload(config)
@@ -258,6 +262,7 @@ class Node:
     filesystem: Filesystem
     thumbnail_generator: Generator
     keys: ApiKeys
+    root_password: RootPassword
     limits: RateLimits
     sign_in: SignIn
     enrollment: EnrollmentResource
@@ -396,6 +401,8 @@ def build(
         embedded=processes.limiter(*embedded_limit(config.limits.download_rate, config.limits.download_burst)),
         auth_failures=processes.limiter(config.limits.auth_failures / 60, config.limits.auth_failures),
     )
+    root_password = RootPassword(limits.auth_failures, processes.limiter, reactor.seconds)
+    load_root_password(root_password, filesystem.users, config)
     transfers = WebSocketTransfers(
         filesystem,
         max_upload_bytes=config.server.max_websocket_upload_bytes,
@@ -417,6 +424,7 @@ def build(
         limit=limits.auth_failures,
         seconds=reactor.seconds,
         metrics=metrics,
+        root=root_password,
     )
     credentials = RequestAuthenticator(authenticator, needs_account)
     feed = filesystem.changes
@@ -442,7 +450,7 @@ def build(
         config, storage, filesystem.users, raw_store, disk, queries, trimmer.trim, thumbnail_cache
     )
     render = processes.metrics_renderer(metrics)
-    sign_in = SignIn(config, reactor, filesystem, storage)
+    sign_in = SignIn(config, reactor, filesystem, storage, root_password)
     filesystem.policies.max_keep = int(config.limits.max_retention)
     filesystem.users.managers_may_publish = config.s3.managers_may_publish
     reports = NodeReports(config, storage, disk, bucket, peer_clients.client, queries, readiness)
@@ -551,6 +559,7 @@ def build(
         filesystem=filesystem,
         thumbnail_generator=thumbnail_generator,
         keys=keys,
+        root_password=root_password,
         limits=limits,
         sign_in=sign_in,
         enrollment=enrollment,

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from callfs.config.schema import Config
 from callfs.daemon.node import Node, site_settings
-from callfs.daemon.settings import configured_users, encode_secrets, load_keys, webhook_secrets
+from callfs.daemon.settings import configured_users, encode_secrets, load_keys, load_root_password, webhook_secrets
 from callfs.web.links.guard import embedded_limit
 
 
 def apply_config(node: Node, config: Config) -> None:
     """Apply the keys, secrets, certificates, limits and log settings of this configuration."""
     load_keys(node.keys, config)
+    load_root_password(node.root_password, node.filesystem.users, config)
     node.filesystem.replace_users(configured_users(config), clean_up=not node.processes.is_worker)
     node.filesystem.accounts.restricts_new_users = config.auth.restrict_new_users
     node.peer_clients.client.replace_secrets(config.auth.internal_proxy_secret)

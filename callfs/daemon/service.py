@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from twisted.application.service import Service
-from twisted.internet.defer import CancelledError, Deferred, gatherResults, maybeDeferred
+from twisted.internet.defer import CancelledError, Deferred, DeferredLock, gatherResults, maybeDeferred
 from twisted.internet.error import CannotListenError
 from twisted.internet.interfaces import IListeningPort
 from twisted.internet.protocol import Factory
@@ -36,6 +36,7 @@ from callfs.daemon.process import (
 )
 from callfs.daemon.readiness import ReadinessChecks
 from callfs.daemon.reloading import apply_config
+from callfs.daemon.root_user import check_root_user
 from callfs.daemon.shutdown import Shutdown
 from callfs.daemon.startup_checks import IdentityChecks
 from callfs.daemon.supervisor import supervisor_from_environment
@@ -107,6 +108,7 @@ class NodeService(Service):
         self._loaded = loaded
         self._reactor = reactor
         self._reload = reload
+        self._reloading = DeferredLock()
         self._ports: list[IListeningPort] = []
         self._http_3_port: IListeningPort | None = None
         self._starting: Deferred[None] | None = None
@@ -193,6 +195,7 @@ class NodeService(Service):
         await self._retry_until_available(self._register)
         await self._retry_until_available(self._identity_checks.check_advertised_url)
         await self._retry_until_available(self._node.clock_watch.check)
+        await self._retry_until_available(lambda: check_root_user(config.auth, node.filesystem.users))
         await self._remove_staged_blobs()
         await self._node.filesystem.uploads.start()
         await self._node.filesystem.accounts.forget_configured()
@@ -373,14 +376,24 @@ class NodeService(Service):
         if self._audit is not None:
             self._audit.reopen()
         self._node.processes.reopen_logs()
+        self._reloading.run(self._reload_configuration)
+
+    @returns_deferred
+    async def _reload_configuration(self) -> None:
         try:
             loaded = self._reload()
-        except ConfigurationError as error:
+            # Any other reload needs no metadata, so that keys can be changed during an outage.
+            if loaded.config.auth.root_user not in (None, self._config.auth.root_user):
+                if not self._node.site.ready:
+                    raise StartupError("a new root user cannot be checked until the node is ready; reload again")
+                await check_root_user(loaded.config.auth, self._node.filesystem.users)
+        except (ConfigurationError, StartupError, CallFSError) as error:
+            problems = error.problems if isinstance(error, ConfigurationError) else (error,)
             self._supervisor.reloaded("serving with the previous configuration: the new one is invalid")
             self._log.error(
                 "the configuration isn't valid, nothing was changed: {problems}",
                 event="reload_failed",
-                problems="; ".join(str(problem) for problem in error.problems),
+                problems="; ".join(str(problem) for problem in problems),
             )
             return
         changes = reloadable_changes(self._config, loaded.config)

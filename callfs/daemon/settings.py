@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from callfs.auth.authenticator import INTERNAL, ApiKeys
+from callfs.auth.root_password import RootPassword
 from callfs.config.schema import Config
 from callfs.config.secret import Secret
+from callfs.fs.users import Users
 from callfs.jobs.redundancy.scrubber import ScrubSettings
 from callfs.metadata.rolling_upgrade import LocalNode
 from callfs.model import ROOT_USER, Principal
@@ -75,6 +77,14 @@ def load_keys(keys: ApiKeys, config: Config) -> None:
         {user: [key.reveal() for key in user_keys] for user, user_keys in auth.keys_by_user().items()},
         encode_secrets(auth.key_secret),
     )
+
+
+def load_root_password(root: RootPassword, users: Users, config: Config) -> None:
+    """Replace the root password, and with it the sessions that are valid."""
+    auth = config.auth
+    password = "" if auth.root_password is None else auth.root_password.reveal()
+    root.replace(auth.root_user, password, encode_secrets(auth.single_use_link_secret))
+    users.root_tags = root.tags
 
 
 def webhook_secrets(config: Config) -> list[bytes]:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 
 from msgspec.structs import replace
@@ -59,9 +59,11 @@ class Users:
     :param now: returns the current wall-clock timestamp.
     :param seconds: a monotonic clock.
     :ivar managers_may_publish: the value of ``s3.managers_may_publish``.
+    :ivar root_tags: the valid values of :attr:`Key.root_tag`. Call :meth:`replace` after a change.
     """
 
     managers_may_publish = False
+    root_tags: Sequence[bytes] = ()
 
     def __init__(
         self,
@@ -106,6 +108,12 @@ class Users:
         store = self._store()
         stored = await USERS.read(store, user) if store is not None and is_name(user) else None
         return stored.value if stored is not None and self.applies(user, stored.value) else None
+
+    async def is_stored(self, name: str) -> bool:
+        """Return whether a stored user has this name, even if a user in the configuration hides them."""
+        store = self._store()
+        stored = await USERS.read(store, name) if store is not None and is_name(name) else None
+        return stored is not None and stored.value.configured_on is None
 
     async def has_user(self, name: str) -> bool:
         """Return whether a user exists. A disabled user does."""
@@ -238,6 +246,8 @@ class Users:
         if stored is None:
             return None
         key = stored.value
+        if key.root_tag is not None and key.root_tag not in self.root_tags:
+            return None
         record = await self.record(key.user)
         if record is None or record.id != key.user_id or key.session_epoch not in (None, record.session_epoch):
             return None

@@ -94,6 +94,8 @@ class Key(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     :param is_first: whether this is the key that adding the user created, or that a rotation put in its place.
     :param is_s3: whether the key signs S3 requests instead of being a bearer token. ``digests`` then holds the
         SHA-256 of its secret; see :mod:`callfs.fs.accounts.s3_keys`.
+    :param root_tag: for a session that the root password opened, a keyed hash of that password. The session is
+        valid only on nodes that have the same password. It needs format 4.
     """
 
     user: str
@@ -107,6 +109,7 @@ class Key(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     session_epoch: int | None = None
     is_first: bool = False
     is_s3: bool = False
+    root_tag: bytes | None = None
 
     def is_expired(self, now: int) -> bool:
         """Return whether the key has expired."""

@@ -185,6 +185,7 @@ def test_the_root_user_signs_in_to_the_web_ui(blank, node):
     blank.fill("#user", "app")
     blank.keyboard.press("Enter")
     expect(blank.get_by_role("option")).to_contain_text(["assets", "uploads"])
+    assert PASSWORD not in blank.evaluate("JSON.stringify([{...localStorage}, {...sessionStorage}])")
     node.client("app").put("/uploads/c.wav", silence(1), headers={"Content-Type": "audio/wav"})
     blank.goto(f"{node.origin}/v1/files/uploads/c.wav")
     assert_plays(blank)

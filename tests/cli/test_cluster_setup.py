@@ -573,3 +573,11 @@ def test_a_node_from_an_old_snapshot_gets_advice_that_works(tmp_path):
         (data / "raft").rename(tmp_path / "old")
         with third.running(*join, "--replace"):
             assert "3 voters" in third.log.read_text()
+
+
+def test_a_root_user_cannot_replace_a_stored_user(node):
+    variables = {"CALLFS_METRICS__LISTEN_ADDR": "", "CALLFS_ROOT_PASSWORD": "the-root-password-0123"}
+    with node.running("cluster", "init", *node.options, CALLFS_ROOT_USER="app", **variables):
+        assert callfs("user", "add", "dora", "-c", node.file).exit_code == 0
+    with node.running("server", "-c", node.file, until="is a stored user", CALLFS_ROOT_USER="dora", **variables):
+        assert '"event":"ready"' not in node.log.read_text()

@@ -31,7 +31,7 @@ from callfs.telemetry.metrics import Metrics
 from callfs.telemetry.registry import exposition
 from callfs.web.rest.system import Render
 
-_RATE_LIMIT_COUNT = 6
+_RATE_LIMIT_COUNT = 7
 _SAMPLES_TIMEOUT_SECONDS = 1.0
 
 

@@ -43,6 +43,16 @@ class SharedRateLimiter(RateLimiter):
                 _BUCKET.pack_into(self._memory, offset, _client_key(client), full_at)
             return wait
 
+    def is_exhausted(self, client: str, now: float) -> bool:
+        """Return whether :meth:`take` would reject a request."""
+        with self._bucket(client) as (_, full_at):
+            return self._charge(full_at, now)[1] > 0
+
+    def exhaust(self, client: str, now: float) -> None:
+        """Empty a client's bucket."""
+        with self._bucket(client) as (offset, _):
+            _BUCKET.pack_into(self._memory, offset, _client_key(client), now + self._tolerance)
+
     def refund(self, client: str) -> None:
         """Refund a request that was counted."""
         with self._bucket(client) as (offset, full_at):

@@ -176,12 +176,13 @@ class Keys:
 
         await commit(self._context, plan)
 
-    async def create_session(self, name: str, verified: User) -> NewKey:
+    async def create_session(self, name: str, verified: User, root_tag: bytes | None = None) -> NewKey:
         """
         Create a session, and delete all expired ones.
 
         :param verified: the record whose password or identity the caller has verified. If the user's sessions were
             ended since it was read, the new session is not valid either.
+        :param root_tag: see :attr:`callfs.metadata.accounts.Key.root_tag`.
         :raises AuthenticationFailed: the user is disabled.
         """
         context = self._context
@@ -192,7 +193,7 @@ class Keys:
             now = context.now()
             expires_at = now + SESSION_SECONDS * MICROSECONDS
             new = new_key(context, name, verified, _session_prefix(expires_at) + context.token_bytes(8).hex())
-            key = replace(new.key, expires_at=expires_at, session_epoch=verified.session_epoch)
+            key = replace(new.key, expires_at=expires_at, session_epoch=verified.session_epoch, root_tag=root_tag)
             expired: Write = DropRecords(SESSIONS.prefix, SESSIONS.prefix + _session_prefix(context.earliest()))
             return Change(NewKey(new.id, key, new.token), (expired, SESSIONS.create(new.id, key)), False)
 

@@ -81,6 +81,16 @@ class Accounts:
         """Return a user's record. Raises the errors of :func:`callfs.fs.accounts.writer.read_account`."""
         return (await read_account(self._context, name)).user
 
+    async def ensure_record(self, name: str) -> User:
+        """Return a user's record, and store a blank one for a user in the configuration who has none."""
+
+        async def plan() -> Change[User]:
+            account = await read_account(self._context, name)
+            writes = tuple(account.replace(account.user)) if account.data is None else ()
+            return Change(account.user, writes, invalidates=False)
+
+        return await commit(self._context, plan)
+
     async def all(self) -> dict[str, User]:
         """Return the records of all users by name. A user in the configuration who has none gets a blank one."""
         context = self._context

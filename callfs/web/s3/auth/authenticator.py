@@ -58,7 +58,7 @@ class S3Authenticator:
     ) -> tuple[Principal, HashedPayload]:
         """Verify a signature that covers the body's hash although no header declares it, as in curl 7."""
         head, signed_at = incoming.head, self._services.now()
-        _, secrets = await self._find_signer(incoming, without_body)
+        await self._find_signer(incoming, without_body)
         has_body = incoming.body.declared_length != 0
         if has_body and self._unverified_bodies >= _MAX_UNVERIFIED_BODIES:
             raise S3Error("SlowDown", f"too many bodies without {PAYLOAD_HEADER} are arriving; retry, or set it")
@@ -67,11 +67,9 @@ class S3Authenticator:
             payload = await HashedPayload.read(incoming.body, headers)
         finally:
             self._unverified_bodies -= has_body
-        if payload.data and _secret_of(without_body, secrets) is not None:
-            raise missing_payload_header("a body that the signature does not cover, as with curl --upload-file")
         digest = await self._services.jobs.run(hashlib.sha256, payload.data)
         claim = signature_v4.header_claim(head, head.headers["authorization"], signed_at, digest.hexdigest())
-        principal, _ = await self._verify(incoming, claim)
+        principal, _ = await self._verify(incoming, claim, without_body if payload.data else None)
         return principal, payload
 
     def _parse(
@@ -135,14 +133,23 @@ class S3Authenticator:
             raise _unknown_key()
         return signer
 
-    async def _verify(self, incoming: Incoming, claim: Claim) -> tuple[Principal, str]:
-        """Return the signer and the secret that they used."""
+    async def _verify(
+        self, incoming: Incoming, claim: Claim, without_body: Claim | None = None
+    ) -> tuple[Principal, str]:
+        """
+        Return the signer and the secret that they used.
+
+        :param without_body: the claim of a client that left its body out of the signature, and gets advice.
+        """
         principal, secrets = await self._find_signer(incoming, claim)
-        if (secret := _secret_of(claim, secrets)) is not None:
+        if (secret := self._admitted_secret(incoming, claim, secrets)) is not None:
             if not incoming.body.complete:
                 again = partial(self._verify_again, claim.access_key, secret, incoming.client_address)
                 incoming.body.sender = Sender(principal, again)
             return principal, secret
+        # The advice confirms a secret, so nothing may be awaited between this check and counting the failure.
+        if without_body is not None and self._admitted_secret(incoming, without_body, secrets) is not None:
+            raise missing_payload_header("a body that the signature does not cover, as with curl --upload-file")
         self._authenticator.count_failure(incoming.client_address)
         # Unlike Amazon's, this error omits the canonical request, which could reveal a cookie to a web page.
         raise S3Error(
@@ -150,6 +157,13 @@ class S3Authenticator:
             "the signature does not match; check the secret key and the signing method",
             StringToSign=claim.texts[0].decode(errors="replace"),
         )
+
+    def _admitted_secret(self, incoming: Incoming, claim: Claim, secrets: Iterable[str]) -> str | None:
+        """Return the secret that made a signature, unless it must be treated as a wrong guess."""
+        secret = _secret_of(claim, secrets)
+        if secret is None or not self._authenticator.is_open_to(claim.access_key, incoming.client_address):
+            return None
+        return secret
 
     async def _verify_again(self, access_key: str, secret: str, client_address: str) -> Principal:
         """Return the signer at the end of a body. The signature's time no longer matters."""

@@ -49,16 +49,6 @@ const isCurrent = () => localStorage.getItem(SIGN_IN_ID) !== null && localStorag
 
 export const sessionKeyFor = async (user, password) => (await call("POST", "login", { user, password })).key;
 
-/** Return the key for a user name and password. The root password, like any API key of that user, is the key itself. */
-export const keyFor = (user, password) =>
-  sessionKeyFor(user, password).catch(async (error) => {
-    if (error.status !== 401 || !/^[!-~]{16,}$/.test(password)) throw error;
-    const headers = { Authorization: `Bearer ${password}` };
-    const me = await request("GET", urlOf("", {}, "me"), { headers }).then((response) => response.json(), () => null);
-    if (me?.user !== user) throw error;
-    return password;
-  });
-
 /** Forget the key in this tab, and in the browser unless another tab has stored a newer one. */
 function forget(state = {}, key = credential.value) {
   credential.set(null);

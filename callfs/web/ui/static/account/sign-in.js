@@ -5,7 +5,7 @@ import { useLoad, useTitle } from "../common/hooks.js";
 import { html, useLayoutEffect, useRef } from "../common/preact.js";
 import { navigate } from "../common/router.js";
 import { Action, Check, Field, Form, Problem } from "../common/widgets.js";
-import { keyFor, signIn } from "./session.js";
+import { sessionKeyFor, signIn } from "./session.js";
 
 const FLOW_KEY = "callfs-sign-in";
 
@@ -43,7 +43,7 @@ export function SignIn({ problem }) {
   if (!methods) return null;
 
   const stay = () => page.current.querySelector("#stay").checked;
-  const byPassword = async ({ user, password }) => signIn(await keyFor(user.trim(), password), stay());
+  const byPassword = async ({ user, password }) => signIn(await sessionKeyFor(user.trim(), password), stay());
   const byKey = ({ key }) =>
     signIn(key.trim(), stay()).catch((error) => Promise.reject(error.status === 401 ? new Error("Invalid API key.") : error));
   return html`
