@@ -21,9 +21,10 @@ class _Handler(BaseHTTPRequestHandler):
         # Google rewrites Accept-Encoding before it checks the signature.
         if f"/{REGION}/" not in signature or "accept-encoding" in signature:
             self._send(403, b"<Error><Code>SignatureDoesNotMatch</Code></Error>")
-        elif subresource in self.server.refusals:
-            status, code = self.server.refusals[subresource]
-            self._send(status, f"<Error><Code>{code}</Code></Error>".encode())
+        elif refusal := self.server.refusals.get(f"{key}?{subresource}", self.server.refusals.get(subresource)):
+            status, code = refusal
+            if status is not None:
+                self._send(status, f"<Error><Code>{code}</Code></Error>".encode())
         elif key and subresource == "tagging" and self.server.tags is not None:
             tags = (
                 f"<Tag><Key>{k}</Key><Value>{v}</Value></Tag>" for k, v in self.server.tags.get(key, {}).items()
@@ -90,8 +91,9 @@ def foreign_bucket(objects, headers=None, page_size=2, element="NextMarker", par
     """
     Yield a server of ``s3://bucket``. ``environment`` selects it, and ``downloads`` lists the keys that were read.
 
-    It ignores subresources, except those that ``refusals`` maps to a status and a code. If ``tags`` holds the tags
-    of each key, it serves them, but does not count them in a header.
+    It ignores subresources, except those that ``refusals`` maps to a status and a code. ``KEY?SUBRESOURCE``
+    selects one object, and the status ``None`` closes the connection. If ``tags`` holds the tags of each key, it
+    serves them, but does not count them in a header.
 
     :param objects: the content of each key.
     :param headers: the headers of each key.

@@ -12,6 +12,7 @@ tells a later run that it may replace the file. ``--move`` sets it to a constant
 - ``command``: the options, and the choice of the source
 - ``source``: the interface of ``directory``, ``bucket`` and ``server``
 - ``bucket_report``: finds what a bucket has that is not imported
+- ``bucket_tags``: reads the tags of objects
 - ``overlap``: the sources that belong to the node itself
 - ``batches``: walks a source and divides it into batches
 - ``plan``: decides what to do with an entry

@@ -230,20 +230,17 @@ class BatchJob:
         run.meter.add_bytes(entry.size)
         wanted = replace(entry, mode=self._mode(entry, existing, directory))
         self._announce_restriction(path, wanted.mode, existing)
-        update = plan.plan_update(path, wanted, existing, run.origin(entry), run.options)
+        changes = run.plan_attributes(entry, existing)
+        update = plan.plan_update(path, wanted, existing, run.origin(entry), changes, run.options.move)
         if update is None or not update.changes_attributes:
             run.count(unchanged=1)
         elif run.options.dry_run:
-            self._updated(path)
+            run.count_update(path)
         if update is None or run.options.dry_run:
             self._copies.append(_Copy(entry, existing))
         else:
             self._pending.append((entry, update))
         run.report_omitted(entry)
-
-    def _updated(self, path: str) -> None:
-        self._run.count(updated=1)
-        self._run.announce(f"{'would update' if self._run.options.dry_run else 'updated'} the attributes of", path)
 
     def _announce_restriction(self, path: str, mode: int | None, existing: Existing | None) -> None:
         if existing is not None and plan.is_private(mode) and not plan.is_private(existing.mode):
@@ -322,7 +319,7 @@ class BatchJob:
             else:
                 self._copies.append(_Copy(entry, result))
                 if isinstance(operation, Update) and operation.changes_attributes:
-                    self._updated(operation.path)
+                    self._run.count_update(operation.path)
         for error, path in errors:
             self._run.report(error, path)
 

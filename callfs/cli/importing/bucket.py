@@ -12,6 +12,7 @@ import re
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, contextmanager
 from decimal import Decimal
+from itertools import islice
 from typing import Any
 
 import botocore.config
@@ -24,7 +25,8 @@ from callfs.backends.s3.settings import S3Keys
 from callfs.cli.files.excludes import Excludes
 from callfs.cli.files.failures import Skipped, UsageFailure
 from callfs.cli.files.trees import join, parent
-from callfs.cli.importing.bucket_report import BucketReport, server_name
+from callfs.cli.importing.bucket_report import BucketReport
+from callfs.cli.importing.bucket_tags import TagReader
 from callfs.cli.importing.source import Attributes, Content, Source, SourceEntry
 from callfs.client import CallFSError, ConnectionFailed, ContentChanged
 from callfs.client.values import to_microseconds
@@ -39,8 +41,7 @@ from callfs.web.semantics.representation import storable_header
 
 _NO_TYPE = "binary/octet-stream"
 """The type that servers report for an object that was uploaded without one."""
-_COUNTING_SERVERS = ("amazons3", "minio", "callfs")
-"""The servers that send the number of an object's tags to every client that may read them."""
+_SAMPLE_KEYS = 20
 _OWN_SETTINGS = ("AWS_ACCESS_KEY_ID", "AWS_PROFILE", "AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3")
 _MAX_CONNECTIONS = 65
 _UNREACHABLE = (botocore.exceptions.EndpointConnectionError, botocore.exceptions.ConnectTimeoutError)
@@ -83,13 +84,10 @@ class BucketSource(Source):
             "before-send", lambda request, **_: request.headers.update({"Accept-Encoding": "gzip"})
         )
         self._report = BucketReport(self._client, self.bucket)
+        self._tags = TagReader(self._client, self.bucket, self._report, self._sample_keys)
         self._is_object = False
         self._markers: dict[str, SourceEntry] = {}
         """The markers of the directories that are being imported, by path."""
-        self._counting_methods: set[str] = set()
-        """The client's methods whose responses are known to count the object's tags."""
-        self._shows_tags: bool | None = True
-        """Whether the server answers GetObjectTagging, or ``None`` if it has refused to."""
 
     @property
     def endpoint(self) -> str:
@@ -199,34 +197,14 @@ class BucketSource(Source):
             raise ContentChanged("changed during the import; run the command again")
         if file.attributes is None:
             self._report.add_object(key, response)
-        attributes = stored_attributes(response, lambda: self._read_tags(key, method, response))
+        attributes = stored_attributes(response, lambda: self._tags.read(key, method, response))
         return replace(_with_mtime(file, mtime), attributes=attributes)
 
-    def _read_tags(self, key: str, method: str, response: Mapping[str, Any]) -> Mapping[str, str] | None:
-        """
-        Return the tags of an object, or ``None`` if it is unknown whether it has any.
-
-        A response without a count proves nothing at first. Amazon omits it for a client that may not read tags,
-        and other servers never send it.
-        """
-        count = response["ResponseMetadata"]["HTTPHeaders"].get("x-amz-tagging-count")
-        if count is not None:
-            self._counting_methods.add(method)
-        if count not in (None, "0"):
-            with _translated():
-                found = self._client.get_object_tagging(Bucket=self.bucket, Key=key)
-        elif method in self._counting_methods or self._shows_tags is False or not self._report.has_subresources:
-            return {}
-        elif self._shows_tags is None:
-            return None
-        elif (found := self._report.ask("the tags of objects", "get_object_tagging", Key=key)) is None:
-            self._shows_tags = None
-            return None
-        elif not found:
-            self._shows_tags = not self._report.lacks("get_object_tagging")
-        elif server_name(response) in _COUNTING_SERVERS and not found.get("TagSet"):
-            self._counting_methods.add(method)
-        return {tag["Key"]: tag.get("Value", "") for tag in found.get("TagSet", ())}
+    def _sample_keys(self) -> list[str]:
+        """Return the first keys of the source."""
+        with _translated():
+            listing = list_bucket(self._client, Bucket=self.bucket, Prefix=join(self.key, ""), MaxKeys=_SAMPLE_KEYS)
+            return list(map(name_of, islice(listing, _SAMPLE_KEYS)))
 
     def check_readable(self, file: SourceEntry) -> None:
         if isinstance(file, _Object) and file.storage_class in (*_ARCHIVE_CLASSES, "INTELLIGENT_TIERING"):
@@ -369,7 +347,7 @@ def stored_attributes(response: Mapping[str, Any], read_tags: Callable[[], Mappi
     def omitting(attribute: str) -> Iterator[None]:
         try:
             yield
-        except (BadRequest, PermissionError) as error:
+        except (BadRequest, Skipped) as error:
             omitted[attribute] = str(error)
 
     given_type = response.get("ContentType") or _NO_TYPE

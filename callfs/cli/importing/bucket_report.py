@@ -8,7 +8,7 @@ source has shown, and a check that fails is reported as such.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
 import botocore.exceptions
 import botocore.parsers
@@ -20,6 +20,7 @@ Response = Mapping[str, Any]
 MAX_CHECKED_ACLS = 100
 """The number of objects whose ACLs are read. Each takes a request."""
 _UNSUPPORTED = (405, 501)
+_REFUSED = (400, 401, 403)
 _TARGETS = ("Topic", "Queue", "LambdaFunction")
 
 
@@ -72,6 +73,39 @@ def server_name(response: Response) -> str:
     return str(response["ResponseMetadata"]["HTTPHeaders"].get("server", "")).partition("/")[0].lower()
 
 
+class Failure(NamedTuple):
+    """
+    A request that failed.
+
+    :param status: the HTTP status, or ``None`` if there was no usable response.
+    :param reason: the error code, or a description if there is none.
+    """
+
+    status: int | None
+    reason: str
+
+    @property
+    def is_unsupported(self) -> bool:
+        """Whether the server does not implement the operation."""
+        return self.status in _UNSUPPORTED or self.reason == "NotImplemented"
+
+    @property
+    def is_refusal(self) -> bool:
+        """Whether the server has rejected the request itself, so that a repeat would fail too."""
+        return self.status in _REFUSED and self.reason not in ("RequestTimeout", "ExpiredToken")
+
+
+def attempt(method: Callable[..., Response], **arguments: Any) -> Response | Failure:
+    """Call a method of the client, and return the response or the failure."""
+    try:
+        return method(**arguments)
+    except botocore.exceptions.ClientError as error:
+        status = error.response.get("ResponseMetadata", {}).get("HTTPStatusCode")
+        return Failure(status, error.response.get("Error", {}).get("Code") or f"status {status}")
+    except (botocore.exceptions.BotoCoreError, botocore.parsers.ResponseParserError, ValueError):
+        return Failure(None, "no usable response")
+
+
 class BucketReport:
     """
     The things that an import of a bucket leaves behind. Several threads may call :meth:`add_object`.
@@ -88,31 +122,22 @@ class BucketReport:
         """The key of one object for each property that objects have."""
         self._unchecked: dict[str, str] = {}
         """The reason for each check that failed."""
-        self._lacking: set[str] = set()
         self._acls_left: int | None = None
         """The number of object ACLs still to read, or ``None`` if there is no reason to read more."""
 
     def ask(self, subject: str, method: str, **arguments: Any) -> Response | None:
         """Return a response, which is empty if the subject is not set. Return ``None`` if the check failed."""
-        try:
-            response: Response = getattr(self._client, method)(Bucket=self._bucket, **arguments)
-        except botocore.exceptions.ClientError as error:
-            status = error.response.get("ResponseMetadata", {}).get("HTTPStatusCode")
-            code = error.response.get("Error", {}).get("Code")
-            if status in _UNSUPPORTED or code == "NotImplemented":
-                self._lacking.add(method)
-            if status == 404 or self.lacks(method):
-                return {}
-            self._unchecked[subject] = code or f"status {status}"
-        except (botocore.exceptions.BotoCoreError, botocore.parsers.ResponseParserError, ValueError):
-            self._unchecked[subject] = "no usable response"
-        else:
-            return response
+        found = attempt(getattr(self._client, method), Bucket=self._bucket, **arguments)
+        if not isinstance(found, Failure):
+            return found
+        if found.status == 404 or found.is_unsupported:
+            return {}
+        self.add_unchecked(subject, found.reason)
         return None
 
-    def lacks(self, method: str) -> bool:
-        """Return whether the server has responded that it does not implement an operation."""
-        return method in self._lacking
+    def add_unchecked(self, subject: str, reason: str) -> None:
+        """Record a check that failed."""
+        self._unchecked[subject] = reason
 
     def read_settings(self) -> None:
         """Check the settings of the bucket."""

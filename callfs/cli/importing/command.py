@@ -34,7 +34,9 @@ from callfs.errors import InvalidPath
     "--exclude", metavar="PATTERN", multiple=True, help="Skip entries that match, such as '*.tmp'. Can be repeated."
 )
 @click.option("--owner", metavar="USER", help="Owner of the new files and directories.")
-@click.option("--overwrite", is_flag=True, help="Also replace files that this source did not provide.")
+@click.option(
+    "--overwrite", is_flag=True, help="Also replace files and attributes that this source did not provide."
+)
 @click.option("--checksum", is_flag=True, help="Compare the content of all files, and repair damaged copies.")
 @click.option("--ca-file", metavar="FILE", help="CA certificate of the source's server.")
 @jobs_option

@@ -33,8 +33,8 @@ from callfs.cli.output import count_text, size_text
 from callfs.client import CallFSError, Client, ContentChanged, FileNotFound
 from callfs.config.schema import Config
 from callfs.errors import InvalidPath
-from callfs.fs.imports.operations import MAX_OPERATIONS, MarkDirectory, Update
-from callfs.model import ROOT_USER
+from callfs.fs.imports.operations import MAX_OPERATIONS, MarkDirectory, Update, origin_mark
+from callfs.model import DEFAULT_CONTENT_TYPE, ROOT_USER
 from callfs.web.semantics.dates import is_representable
 
 _QUEUED_BATCHES_PER_JOB = 4
@@ -80,6 +80,11 @@ def import_tree(
                     _note_private_entries(run, impatient, is_complete)
     for note in source.left_behind(options.excludes):
         failures.note(note)
+    if count := run.totals["differing"]:
+        failures.note(
+            f"kept the attributes of {count} {'copy' if count == 1 else 'copies'}, such as {run.first_differing}, "
+            "although they differ from the source; use --overwrite to replace them"
+        )
     for owners, text in (
         (run.owners - users, "some owners are not users of this node; add them with `callfs user add`"),
         (
@@ -255,14 +260,31 @@ def _copy_marker(run: ImportRun, directory: SourceEntry) -> SourceEntry:
     """Make a directory an S3 key if it is one in the source. Return it with the mtime of that key."""
     with continuing(run.report, directory.path):
         # The root and the buckets are not keys.
-        if (marker := run.source.marker(directory)) and paths.depth(path := run.target(directory)) > 1:
-            operation = MarkDirectory(path, (marker.attributes or Attributes()).headers or {})
-            for result in run.node.execute([] if run.options.dry_run else [operation]):
-                if isinstance(result, CallFSError):
-                    raise result
+        if (marker := run.source.marker(directory)) and paths.depth(run.target(directory)) > 1:
+            _update_marker(run, marker)
             run.report_omitted(marker)
             directory = replace(directory, mtime=marker.mtime)
     return directory
+
+
+def _update_marker(run: ImportRun, marker: SourceEntry) -> None:
+    """Give a directory the attributes of its marker, by the rules for a file with the same content."""
+    (existing,) = run.node.inspect([path := run.target(marker)])
+    if existing is None and run.options.dry_run:
+        return
+    if existing is None or existing.etag is not None:
+        raise ContentChanged(f"{path} was removed or replaced during the import; run the command again")
+    # The type of a marker is among its headers.
+    given = replace(marker.attributes or Attributes(), content_type=DEFAULT_CONTENT_TYPE)
+    changes = run.plan_attributes(replace(marker, version="", attributes=given), existing)
+    needs_mark = given.headers or existing.mark
+    mark = origin_mark(run.origin(marker), existing.sha256, changes.version) if needs_mark else None
+    if not run.options.dry_run and (existing.is_implicit or changes.headers or mark != existing.mark):
+        (result,) = run.node.execute([MarkDirectory(path, changes.headers or {}, mark)])
+        if isinstance(result, CallFSError):
+            raise result
+    if changes.headers and not existing.is_implicit:
+        run.count_update(path + "/")
 
 
 def _summary(run: ImportRun, is_complete: bool) -> str:

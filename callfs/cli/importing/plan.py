@@ -110,17 +110,11 @@ def must_copy(
 
 
 def plan_update(
-    path: str, entry: SourceEntry, existing: Existing, origin: bytes, options: ImportOptions
+    path: str, entry: SourceEntry, existing: Existing, origin: bytes, changes: attributes.Changes, is_move: bool
 ) -> Update | None:
-    """
-    Return the operation that brings the attributes of an identical file up to date, if it needs one.
-
-    :raises FileExistsError: the file has attributes that must not be replaced.
-    """
-    is_copy = existing.is_copy_of(origin)
-    changes = attributes.plan_changes(path, entry, existing, is_copy, options.overwrite)
-    current = origin_mark(origin, existing.sha256, changes.version) if is_copy else None
-    mark = MOVED if options.move else current
+    """Return the operation that brings the attributes of an identical file up to date, if it needs one."""
+    current = origin_mark(origin, existing.sha256, changes.version) if existing.is_copy_of(origin) else None
+    mark = MOVED if is_move else current
     update = Update(
         path,
         existing.etag,

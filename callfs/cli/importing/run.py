@@ -15,10 +15,12 @@ from callfs import paths
 from callfs.cli.files.common import printable
 from callfs.cli.files.failures import Failures, Skipped, is_fatal
 from callfs.cli.files.progress import ProgressMeter
+from callfs.cli.importing.attributes import Changes, plan_changes
 from callfs.cli.importing.node import Node
 from callfs.cli.importing.plan import ImportOptions
 from callfs.cli.importing.source import Source, SourceEntry
 from callfs.errors import BadRequest
+from callfs.fs.imports.operations import Existing
 from callfs.metadata.accounts import check_name
 
 
@@ -42,7 +44,9 @@ class ImportRun:
     :param private_entries: the new entries whose own mode is private, by path in the source, except for those
         below ``made_private``.
     :param totals: the ``copied``, ``replaced``, ``updated``, ``unchanged`` and ``removed`` files, ``bytes`` and
-        ``errors``.
+        ``errors``. ``updated`` includes directory markers. ``differing`` counts the copies that keep other
+        attributes than the source's for an unknown reason.
+    :param first_differing: the lowest path among those copies.
     :param failed_directories: the directories that could not be created, by path in the source.
     :param reported: the paths in the source that errors were reported for.
     :param owners: the owners of the new entries.
@@ -63,6 +67,7 @@ class ImportRun:
     withheld: dict[str, SourceEntry] = field(default_factory=dict)
     private_entries: dict[str, SourceEntry] = field(default_factory=dict)
     totals: Counter[str] = field(default_factory=Counter)
+    first_differing: str = ""
     failed_directories: set[str] = field(default_factory=set)
     reported: set[str] = field(default_factory=set)
     owners: set[str] = field(default_factory=set)
@@ -93,6 +98,23 @@ class ImportRun:
         """Add to the totals."""
         with self._lock:
             self.totals.update(amounts)
+
+    def plan_attributes(self, entry: SourceEntry, existing: Existing) -> Changes:
+        """Return the result of :func:`plan_changes` for an entry, and count the differences that it keeps."""
+        path = self.target(entry)
+        changes = plan_changes(
+            path, entry, existing, existing.is_copy_of(self.origin(entry)), self.options.overwrite
+        )
+        if changes.keeps_differences:
+            with self._lock:
+                self.totals.update(differing=1)
+                self.first_differing = min(self.first_differing or path, path)
+        return changes
+
+    def count_update(self, path: str) -> None:
+        """Count and print a change to the attributes of an existing entry."""
+        self.count(updated=1)
+        self.announce(f"{'would update' if self.options.dry_run else 'updated'} the attributes of", path)
 
     def announce(self, action: str, path: str) -> None:
         """Print an action of a dry run, or a change to an entry that existed before."""

@@ -35,8 +35,10 @@ class Existing(msgspec.Struct, frozen=True, array_like=True):
     An entry of the tree.
 
     :param etag: the entity tag of a file, or ``None`` for a directory.
-    :param mark: :data:`MOVED`, a value of :func:`origin_mark`, or ``None`` if the file was not imported.
-    :param headers: the stored headers of a file's content. Only a node of an older version sends ``None``.
+    :param mark: :data:`MOVED`, a value of :func:`origin_mark`, or ``None`` if the entry was not imported.
+    :param headers: the stored headers of a file's content or a directory's marker. Only a node of an older version
+        sends ``None``.
+    :param is_implicit: whether it is a directory that S3 clients see only as a prefix of other keys.
     """
 
     id: str
@@ -49,6 +51,7 @@ class Existing(msgspec.Struct, frozen=True, array_like=True):
     mark: str | None = None
     content_type: str | None = None
     headers: dict[str, str] | None = None
+    is_implicit: bool = False
 
     @property
     def version(self) -> str:
@@ -77,9 +80,15 @@ class MakeDirectory(_Operation, frozen=True):
 
 
 class MarkDirectory(_Operation, frozen=True):
-    """Make a directory an S3 key, and add stored headers to it."""
+    """
+    Make a directory an S3 key.
+
+    :param headers: the stored headers to set. An empty value removes one.
+    :param mark: a value of :func:`origin_mark`, or ``None`` to keep the directory's.
+    """
 
     headers: dict[str, str]
+    mark: str | None = None
 
 
 class Update(_Operation, frozen=True):

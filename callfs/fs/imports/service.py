@@ -35,9 +35,11 @@ from callfs.fs.users import Users
 from callfs.fs.write.pipeline import Write
 from callfs.fs.write.spec import ExpectedDigest, Source, WriteSpec
 from callfs.metadata.buckets.directories import DropDirectoryMarker, PutDirectoryMarker
+from callfs.metadata.buckets.objects import is_implicit
 from callfs.metadata.commands import AttributeChanges
 from callfs.metadata.features import Feature, require
 from callfs.metadata.system_attributes import IMPORTED, of_content
+from callfs.metadata.user_attributes import with_changes
 from callfs.model import NO_PRECONDITIONS, ROOT_USER, Inode, Preconditions, Principal
 from callfs.permissions import OTHERS_MAY_READ
 from callfs.runtime.deferreds import gather_all
@@ -140,7 +142,7 @@ class Imports:
     async def _make_directory(self, operation: MakeDirectory) -> Inode:
         context, path, principal = self._context, operation.path, Principal(operation.owner, is_admin=True)
         written = await namespace.create_directory(context, principal, path, NO_PRECONDITIONS, mode=operation.mode)
-        if operation.is_implicit and paths.depth(path) > 1:
+        if operation.is_implicit and written.created and paths.depth(path) > 1:
             command = DropDirectoryMarker(
                 at=context.now(), principal=principal, path=path, preconditions=NO_PRECONDITIONS
             )
@@ -150,13 +152,14 @@ class Imports:
     async def _mark_directory(self, operation: MarkDirectory) -> Inode:
         context, path = self._context, operation.path
         directory, ids = await read.stat(context, _ADMINISTRATOR, path, True), context.new_ids(path)
+        changes = operation.headers | ({IMPORTED: operation.mark} if operation.mark else {})
         command = PutDirectoryMarker(
             at=context.now(),
             principal=_ADMINISTRATOR,
             path=path,
             inode_id=ids[0],
             parent_ids=ids[1:],
-            headers=of_content((directory.headers or {}) | operation.headers) or {},
+            headers=of_content(with_changes(directory.headers, changes)) or {},
         )
         return (await context.background.shield(context.metadata.apply(command))).inode
 
@@ -232,8 +235,8 @@ class Imports:
 
 
 def _describe(inode: Inode) -> Existing:
-    if inode.blob is None:
-        return Existing(inode.id, inode.mode, inode.owner, inode.mtime, headers={})
     headers = dict(of_content(inode.headers) or {})
-    file = (inode.etag, inode.size, inode.blob.sha256, headers.pop(IMPORTED, None), inode.content_type, headers)
-    return Existing(inode.id, inode.mode, inode.owner, inode.mtime, *file)
+    mark, entry = headers.pop(IMPORTED, None), (inode.id, inode.mode, inode.owner, inode.mtime)
+    if inode.blob is None:
+        return Existing(*entry, mark=mark, headers=headers, is_implicit=is_implicit(inode))
+    return Existing(*entry, inode.etag, inode.size, inode.blob.sha256, mark, inode.content_type, headers)

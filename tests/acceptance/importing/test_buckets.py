@@ -3,6 +3,7 @@
 import json
 import os
 import secrets
+import signal
 from contextlib import closing
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -10,10 +11,12 @@ from typing import Any
 
 import pytest
 
-from tests.acceptance.importing.conftest import LARGE, hooked, importing
+from tests.acceptance.importing.conftest import LARGE, client_of, hooked, importing
+from tests.acceptance.test_changes import requests_in_flight
 from tests.support.daemon import Daemon
 from tests.support.s3 import end_shared_servers, shared_server
 from tests.support.s3_api import new_bucket, refused, s3_client, s3_settings
+from tests.support.waiting import eventually
 
 HEADERS = {
     "ContentType": "application/x-report; v=1",
@@ -24,6 +27,15 @@ HEADERS = {
     "Expires": datetime(2040, 1, 2, tzinfo=UTC),
     "Metadata": {"camera": "z9", "note": "two words"},
 }
+RELEASED_MARKS = "import callfs.cli.importing.attributes as module; module.marked_version = lambda *_: ''"
+"""Makes the command write the marks of 8672942f, which have no digest."""
+KILLED_MIDWAY = """
+from callfs.cli.importing.bucket import BucketSource
+def open_or_die(source, file, original=BucketSource.open):
+    if file.path == "5/33":
+        os.kill(os.getpid(), signal.SIGKILL)
+    return original(source, file)
+BucketSource.open = open_or_die"""
 
 
 @pytest.fixture(scope="module")
@@ -120,22 +132,115 @@ def test_a_repeat_brings_changed_attributes(move, options):
     move.check()
 
 
-def test_a_repeat_keeps_the_changes_of_users(move):
-    move.put("f", Tagging="state=new")
+@pytest.mark.parametrize("key", ["f", "d/"])
+def test_a_repeat_keeps_the_changes_of_users(move, key):
+    move.put(key, b"", Tagging="state=new&unwanted=1", ContentType="a/b")
     move.run()
-    move.tag(move.new, "f", state="done", mine="1")
-    assert "1 unchanged" in move.run().stdout
-    move.tag(move.old, "f", state="old")
-    assert "another tag state; use --overwrite" in move.run(status=5).stderr
-    assert move.tags(move.new, "f") == {"state": "done", "mine": "1"}
+    move.tag(move.new, key, state="done", mine="1")
+    done = move.run()
+    assert ("updated" in done.stdout, done.stderr) == (False, "")
+    move.tag(move.old, key, state="old", unwanted="1")
+    assert "tag mine, tag state, tag unwanted; use --overwrite" in move.run(status=5).stderr
+    assert move.tags(move.new, key) == {"state": "done", "mine": "1"}
+    assert "1 updated" in move.run("--overwrite").stdout
+    move.check()
+    move.tag(move.new, key, mine="2")
     move.run("--overwrite")
-    assert move.tags(move.new, "f") == {"state": "old", "mine": "1"}
+    move.check()
+
+
+@pytest.mark.parametrize("key", ["f", "d/"])
+def test_a_removal_that_meets_the_change_of_a_user_is_reported(move, key):
+    move.put(key, b"", Tagging="gone=soon", CacheControl="no-cache", ContentType="a/b")
+    move.run()
+    move.tag(move.new, key, gone="soon", mine="1")
+    move.put(key, b"", ContentType="a/b")
+    for options in (("--dry-run",), (), ()):
+        assert "cache-control, tag gone, tag mine; use --overwrite" in move.run(*options, status=5).stderr
+    move.run("--overwrite")
+    move.check()
+
+
+def test_additions_on_both_sides_are_merged(move):
+    move.put("f", Tagging="k=v")
+    move.run()
+    move.tag(move.new, "f", k="v", mine="1")
+    move.tag(move.old, "f", k="v", theirs="2")
+    for summary in ("1 updated", "1 unchanged"):
+        assert summary in move.run().stdout
+        assert move.tags(move.new, "f") == {"k": "v", "mine": "1", "theirs": "2"}
+
+
+def test_a_repeat_keeps_the_attributes_of_copies_without_a_digest(move):
+    for key in ("changed", "deleted", "same"):
+        move.put(key, Tagging="k=v", ContentType="a/b")
+    move.run(program=hooked(RELEASED_MARKS))
+    move.tag(move.new, "changed", k="mine")
+    move.new.delete_object_tagging(Bucket=move.bucket, Key="deleted")
+    before = move.objects(move.new)
+    for _ in range(2):
+        done = move.run()
+        assert done.stdout.endswith("; 3 unchanged.\n")
+        assert f"kept the attributes of 2 copies, such as /{move.bucket}/changed," in done.stderr
+        assert move.objects(move.new) == before
+    move.tag(move.old, "same", k="w")
+    assert "1 updated" in move.run().stdout
+    assert move.run("--overwrite").stderr == ""
+    move.check()
+
+
+def test_a_repeat_brings_the_changes_of_a_marker(move):
+    move.put("d/", b"", Tagging="gone=soon", Metadata={"uid": "7"}, ContentType="a/b")
+    assert "updated" not in move.run().stdout
+    move.put("d/", b"", Metadata={"uid": "8"}, ContentType="a/b")
+    assert f"would update the attributes of /{move.bucket}/d/\n" in move.run("--dry-run").stdout
+    assert move.tags(move.new, "d/") == {"gone": "soon"}
+    assert move.run().stdout.endswith("; 1 updated.\n")
+    move.check()
+
+
+def test_a_marker_that_no_import_created(move):
+    move.put("d/", b"", Metadata={"uid": "7"}, ContentType="a/b")
+    move.new.put_object(Bucket=move.bucket, Key="d/", Metadata={"uid": "8"})
+    assert "metadata uid; use --overwrite" in move.run(status=5).stderr
+    assert move.new.head_object(Bucket=move.bucket, Key="d/")["Metadata"] == {"uid": "8"}
+    assert "1 updated" in move.run("--overwrite").stdout
+    move.check()
+
+
+def test_an_uploader_can_repeat_an_imported_marker(move):
+    move.put("d/", b"", ContentType="httpd/unix-directory")
+    move.run()
+    with client_of(move.node) as admin:
+        admin.set_grants(f"/{move.bucket}", {"user:bob": "append"})
+    with closing(s3_client(move.node, "bob")) as bob:
+        bob.put_object(Bucket=move.bucket, Key="d/", ContentType="httpd/unix-directory")
+        with refused(403, "AccessDenied"):
+            bob.put_object(Bucket=move.bucket, Key="d/", ContentType="a/b")
+
+
+def test_a_killed_import_is_completed_by_a_repeat(move):
+    for number in range(48):
+        key, body = f"{number // 6}/{number}", os.urandom(LARGE if number % 16 == 0 else 10)
+        move.put(key, body, Tagging=f"n={number}", **HEADERS | {"Metadata": {"n": str(number)}})
+        if number % 12 == 0:
+            move.put(f"{number // 6}/", b"", Tagging="k=v", Metadata={"n": str(number)}, ContentType="a/b")
+    move.run("--jobs", "1", status=-signal.SIGKILL, program=hooked(KILLED_MIDWAY))
+    eventually(lambda: requests_in_flight(move.node) == 0, what="the end of the killed command's requests")
+    assert 0 < len([key for key in move.objects(move.new) if not key.endswith("/")]) < 48
+    assert move.run().stderr == ""
+    move.check()
+    assert move.run().stdout.endswith("; 48 unchanged.\n")
 
 
 def test_a_copy_by_another_tool_gets_its_attributes(move):
     move.put("f.txt", Tagging="k=v", **HEADERS)
     move.new.put_object(Bucket=move.bucket, Key="f.txt", Body=b"1")
     assert "1 updated" in move.run().stdout
+    move.check()
+    move.old.delete_object_tagging(Bucket=move.bucket, Key="f.txt")
+    assert "kept the attributes of 1 copy" in move.run().stderr
+    move.run("--overwrite")
     move.check()
 
 

@@ -107,6 +107,31 @@ def test_tags_that_the_server_does_not_count(node, admin, top):
     assert admin.stat(f"{top}/b").tags == {"k": "v"}
 
 
+@pytest.mark.parametrize("failing", ["a", "b"])
+@pytest.mark.parametrize("failure", [(500, "InternalError"), (403, "AccessDenied"), (None, "")])
+def test_a_failed_tag_request_costs_only_its_object(node, admin, top, failing, failure):
+    with foreign_bucket(dict.fromkeys("abc", b"1")) as server:
+        server.refusals = {"policy": (501, "NotImplemented"), f"{failing}?tagging": failure}
+        server.tags = {key: {"k": key} for key in "abc"}
+        done = importing(node, URL, top, status=1, AWS_MAX_ATTEMPTS="1", **server.environment)
+        assert f"{URL}/{failing}: imported without its tags" in done.stderr
+        assert {key: admin.stat(f"{top}/{key}").tags or {} for key in "abc"} == server.tags | {failing: {}}
+        del server.refusals[f"{failing}?tagging"]
+        assert importing(node, URL, top, **server.environment).stderr == ""
+        assert {key: admin.stat(f"{top}/{key}").tags for key in "abc"} == server.tags
+        server.refusals[f"{failing}?tagging"] = failure
+        importing(node, "--overwrite", URL, top, status=1, AWS_MAX_ATTEMPTS="1", **server.environment)
+        assert {key: admin.stat(f"{top}/{key}").tags for key in "abc"} == server.tags
+
+
+@pytest.mark.parametrize("failure", [(501, "NotImplemented"), (400, "InvalidArgument"), (403, "AccessDenied")])
+def test_a_server_that_shows_no_tags(node, admin, top, failure):
+    with foreign_bucket(FILES) as server:
+        server.refusals = {"policy": (501, "NotImplemented"), "tagging": failure}
+        done = importing(node, URL, top, **server.environment)
+    assert ("the tags of objects" in done.stderr, remote_files(admin, top)) == (failure[0] != 501, FILES)
+
+
 def test_a_refused_check_is_reported_and_removes_nothing(node, admin, top):
     with foreign_bucket({"f": b"1"}) as server:
         server.refusals, server.tags = {"policy": (501, "NotImplemented")}, {"f": {"k": "v"}}

@@ -42,7 +42,7 @@ from callfs.metadata.decisions.tree.preconditions import check_inside, check_pre
 from callfs.metadata.decisions.tree.properties import with_new_headers
 from callfs.metadata.decisions.tree.write_locks import check_locks
 from callfs.metadata.feed import ChangeKind
-from callfs.metadata.system_attributes import ARRIVED, IMPLICIT, RESTORED, with_attribute
+from callfs.metadata.system_attributes import ARRIVED, IMPLICIT, IMPORTED, RESTORED, with_attribute
 from callfs.model import NO_PRECONDITIONS, Inode, Level
 from callfs.permissions import OTHERS_MAY_READ, Access
 from callfs.publishing import PUBLISHED_ATTRIBUTE, Publication, PublicPolicy
@@ -92,6 +92,8 @@ def put_directory_marker(command: PutDirectoryMarker, facts: Facts) -> Decision:
     if (old := lookup.inode) is None or not old.is_directory:
         return _with_headers(create_directory(command, facts), command.headers)
     new = _as_marker(old, command.headers or None)
+    if facts.rules >= 4 and new == with_attribute(old, IMPORTED, None):
+        new = old  # no client can send the mark of an import, so it is no difference
     # Clients write the markers of all parents before each upload, which must work for anyone who may upload.
     if new == with_attribute(old, IMPLICIT, None):
         check_may_create(lookup.access, paths.join(command.path, "*"))
