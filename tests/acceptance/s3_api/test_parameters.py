@@ -6,6 +6,7 @@ from urllib.parse import urlencode
 from xml.etree import ElementTree
 
 import botocore.auth
+import botocore.session
 import pytest
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
@@ -36,9 +37,9 @@ def test_a_read_ignores_unknown_parameters(raw, bucket, target):
     assert raw("GET", target.format(bucket)).status == 200
 
 
-def test_no_subresource_is_answered_with_a_listing_or_an_object(s3, raw, bucket):
+def test_no_subresource_is_answered_with_a_listing_or_an_object(raw, bucket):
     raw("PUT", f"/{bucket}/a", b"the content")
-    model = s3.meta.service_model
+    model = botocore.session.Session().get_service_model("s3")  # a client changes the URIs in its own model
     reads = [
         each.http for each in map(model.operation_model, model.operation_names) if each.http["method"] == "GET"
     ]
