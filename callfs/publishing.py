@@ -128,8 +128,10 @@ class Publication(msgspec.Struct, frozen=True, omit_defaults=True):
 
     def admits(self, principal: Principal) -> bool:
         """Return whether a visitor is a :data:`LISTER` that can read the bucket."""
-        if principal.key_id != LISTER.key_id or principal.scope == LISTER.scope:
-            return principal == LISTER and bool(self.listings)
+        if principal.key_id != LISTER.key_id:
+            return False
+        if principal.scope == LISTER.scope:
+            return bool(self.listings)
         prefix = prefix_of(principal.scope)
         return prefix.startswith(self.listings) and self.active_policy.allows_downloads_below(prefix)
 

@@ -110,6 +110,9 @@ def test_a_policy_allows_downloads_without_listing(site, s3, s3_bob, bucket):
     assert site.visitor("HEAD", f"/{bucket}").status == 403
     for target in ("/", "/d/", "/d?archive=zip", "/missing", "/a/", "/a/below"):
         assert site.rest(None, "GET", f"/public/{bucket}{target}").status == 404, target
+    with closing(site.daemon.client(None)) as nobody:
+        preview = nobody.request("GET", f"/public/{bucket}/d/b?preview=true", None, {"Accept": "text/html"})
+    assert (b"<h1>" in preview.body, b"Parent folders" in preview.body) == (True, False)
     # A signature takes nothing away, and adds nothing.
     assert s3_bob.get_object(Bucket=bucket, Key="a")["Body"].read() == b"a"
     assert s3_bob.head_object(Bucket=bucket, Key="a")["ContentLength"] == 1
@@ -283,6 +286,9 @@ def test_grants_are_part_of_the_policy(site, s3, carol, bucket):
     site.admin.put_bucket_policy(Bucket=bucket, Policy=s3.get_bucket_policy(Bucket=bucket)["Policy"])
     assert (site.public("a", "d/b", "e%2A/c", "ex/d"), site.listed("d/")) == (["d/b", "e%2A/c"], ["d/b"])
     assert "grant on /BUCKET/d" in site.cli("access", "/BUCKET/d")
+    site.allow(LIST, "")
+    assert not site.is_public("e%2A/c")
+    call(carol, "PATCH", f"/v1/grants/{bucket}/d", grants={"anyone": "read"})
     site.allow(resource="/d/*")
     assert (site.public("d/b", "e%2A/c"), site.listed("d/")) == (["d/b"], None)
     call(carol, "PATCH", f"/v1/grants/{bucket}", grants={"anyone": "read"})
@@ -556,6 +562,8 @@ def test_managers_may_publish(start_s3):
         new_bucket(s3_client(daemon, (key["access_key_id"], key["key"])), ACL="public-read")
     site.cli("policy", "set", "/BUCKET", "--may-publish", "administrators")
     assert attempts(site, "alice") == []
+    site.cli("grant", "/", "alice", "manage")
+    assert "only administrators" in site.cli("grant", "/", "anyone", "read", user="alice", status=4)
 
 
 def test_a_manager_may_narrow_a_policy_and_a_writer_may_ask_for_what_holds(site, s3, s3_bob, bucket):
