@@ -9,6 +9,7 @@ from contextlib import closing
 
 import pytest
 
+from tests.acceptance.s3_api.test_public_reads import document, statement
 from tests.support.http import Client
 from tests.support.s3_api import RawS3, error_of, refused, s3_address, s3_client, target_of
 from tests.support.served import PASSWORD, Served
@@ -138,6 +139,12 @@ def test_existing_buckets_are_not_changed(node):
     assert not warnings(node.repeat(*BUCKETS))
     assert is_public(node, "assets")
     assert RawS3(node, "app")("DELETE", "/assets?policy").status == 204
+    assert (
+        RawS3(node, "app")(
+            "PUT", "/uploads?policy", document(statement("uploads", resource="/other/*")).encode()
+        ).status
+        == 204
+    )
     node.repeat("--bucket", "assets:public", "--bucket", "uploads:public", "--bucket", "new:public")
     assert [is_public(node, name) for name in ("assets", "uploads", "new")] == [False, False, True]
     assert [re.search(r"bucket (\w+) .*stays private", each)[1] for each in warnings(node)] == ["assets", "uploads"]

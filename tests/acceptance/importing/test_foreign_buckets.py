@@ -151,3 +151,24 @@ def test_metadata_that_the_server_withholds(node, top):
     with foreign_bucket({"f": b"1"}, {"f": {"x-amz-missing-meta": "1"}}) as server:
         for options, text in ((("--dry-run",), "would be imported without"), ((), ": imported without")):
             assert text in importing(node, *options, URL, top, status=1, **server.environment).stderr
+
+
+def test_the_tags_of_a_user_outlast_a_run_that_cannot_read_tags(node, admin, top):
+    with foreign_bucket({"f": b"1"}) as server:
+        server.refusals, server.tags = {"policy": (501, "NotImplemented")}, {"f": {"k": "v"}}
+        importing(node, URL, top, **server.environment)
+        admin.change(f"{top}/f", tags={"k": "mine"})
+        server.refusals["f?tagging"] = (500, "InternalError")
+        importing(node, URL, top, status=1, AWS_MAX_ATTEMPTS="1", **server.environment)
+        del server.refusals["f?tagging"]
+        importing(node, URL, top, **server.environment)
+    assert admin.stat(f"{top}/f").tags == {"k": "mine"}
+
+
+def test_a_copy_that_a_user_has_replaced_is_kept(node, admin, top):
+    with foreign_bucket({"f": b"1"}) as server:
+        server.refusals, server.tags = {"policy": (501, "NotImplemented")}, {"f": {"k": "v"}}
+        importing(node, URL, top, **server.environment)
+        admin.write(f"{top}/f", b"edited")
+        assert "not a replaceable copy" in importing(node, URL, top, status=5, **server.environment).stderr
+    assert remote_files(admin, top) == {"f": b"edited"}

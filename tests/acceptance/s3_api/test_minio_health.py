@@ -42,6 +42,7 @@ def test_a_node_that_is_starting(start_s3):
     daemon = start_s3({"metadata_store": redis}, start=False).launch()
     eventually(lambda: "store_awaited" in daemon.log_text(), what="the wait for the store")
     assert statuses(daemon) == [200, 503, 503, 503]
+    assert RawS3(daemon)("GET", "/minio/health/live").status == 503  # it may be an object
 
 
 def test_a_full_disk(start_s3):
