@@ -39,6 +39,9 @@ INTENDED = [
     Difference(
         "anonymous (Get|Head)Object", "status", "403.*", "404.*", "Amazon reports a missing key with ListBucket."
     ),
+    Difference(
+        "anonymous (Get|Head)Object", "x-amz-tagging-count", "[0-9]+", "", "As in Amazon S3, tags are not public."
+    ),
     Difference("anonymous GetObjectTagging", "status", "404 NoSuchKey", "403 .*", "Visitors learn no names."),
     Difference(
         "CreateBucket again", "status", "409 .*", "200", "As in Amazon's default region, it can be repeated."
