@@ -178,6 +178,7 @@ def test_a_public_prefix(site, bucket, condition):
     site.admin.put_bucket_policy(Bucket=bucket, Policy=document(*parts, statement(bucket, GET, "/d/*")))
     assert [site.listed(prefix) for prefix in ("", "d", "d/", "d/e")] == [None, None, ["d/b", "d/e/c"], ["d/e/c"]]
     assert site.visitor("GET", f"/{bucket}?location").status == 200
+    assert [site.visitor("GET", f"/{bucket}/{key}").status for key in ("missing", "d/missing")] == [403, 404]
     assert [site.rest(None, "GET", f"/public/{bucket}/{each}").status for each in ("", "d/", "d/e/")] == [
         404,
         200,
