@@ -78,8 +78,8 @@ class Content:
     :param payers: the users whose quota may be charged for it.
     :param is_promised: whether the history must have it while it is not in place.
     :param copies: the other files that briefly had these bytes, each with its own past.
-    :param stays_in_trash: whether it belongs to a deleted file of which a rollback has restored an earlier version.
-        That version is a new file, because the deleted one can still be restored beside it.
+    :param stays_at: the path of its file, if that was deleted or moved over another before a rollback restored an
+        earlier version. That version is a new file, because the other can still be restored beside it.
     """
 
     size: int
@@ -87,7 +87,7 @@ class Content:
     payers: set[str]
     pasts: list[Past] = field(default_factory=list)
     is_promised: bool = False
-    stays_in_trash: bool = False
+    stays_at: str | None = None
     copies: list[Content] = field(default_factory=list)
 
     @property
@@ -202,9 +202,11 @@ class Oracle:
         for path, size in sorted(sizes.items()):
             if size is not None:
                 entry = self.contents[size].file
-                if not entry.is_live and entry.content is not self.contents[size]:
+                is_displaced = entry.path != path and entry.path in sizes
+                if (not entry.is_live or is_displaced) and entry.content is not self.contents[size]:
                     for other in self.contents.values():
-                        other.stays_in_trash |= other.file is entry
+                        if other.file is entry:
+                            other.stays_at = other.stays_at or entry.path
             else:
                 entry = before[path] if path in directories else then.get(path)
             if entry is None or entry in placed.values() or (entry.is_live and entry.area is not area):
@@ -261,7 +263,7 @@ class Oracle:
         is_placed = self.is_tracked(file) and file.parent.is_live and not file.is_destroyed
         # Its former ancestors still count, so that a move reveals no history.
         passes = all(each.owner == user or not each.is_private for each in past.ancestors[1:])
-        is_placed &= not content.stays_in_trash or file.path == past.path
+        is_placed &= content.stays_at is None or content.stays_at == file.path == past.path
         return is_placed and passes and past.area is file.area and user in past.readers & self.writers(file)
 
     def is_tracked(self, entry):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import re
 
 from tests.model.workday import checks, work
 from tests.model.workday.office import ADMIN, KEEP_ALL, NotPossible
@@ -246,7 +247,9 @@ def restore_beyond_the_quota(office):
     office.http(ADMIN, "POST", f"/v1/files{path}/", b"")
     office.cli(ADMIN, "grant", path, user, "write")
     quota = office.get(user, "/v1/me/usage").json()["bytes"] + LARGE
-    office.cli(ADMIN, "user", "set", user, "--quota", quota)
+    warning = office.cli(ADMIN, "user", "set", user, "--quota", quota).stderr
+    # If the history from an earlier step exceeds the new quota, the manual adds that usage instead.
+    ceiling = quota + max([quota, *map(int, re.findall(r"with the history \((\d+) of", warning))])
     for number in range(4):
         if office.http(user, "PUT", f"/v1/files{path}/{number}", bytes(LARGE), check=False).status < 300:
             office.http(user, "DELETE", f"/v1/files{path}/{number}")
@@ -255,7 +258,7 @@ def restore_beyond_the_quota(office):
     used = office.get(user, "/v1/me/usage").json()["bytes"]
     office.cli(ADMIN, "user", "set", user, "--quota", "none")
     office.cli(ADMIN, "rm", "-r", "--permanent", path)
-    assert used <= 2 * quota, f"rule 10: {user} stores {used} bytes with a quota of {quota}"
+    assert used <= ceiling, f"rule 10: {user} stores {used} bytes with a quota of {quota}"
 
 
 def upload_beyond_a_directory_quota(office):
