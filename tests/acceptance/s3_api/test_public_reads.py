@@ -563,6 +563,8 @@ def test_managers_may_publish(start_s3):
         new_bucket(s3_client(daemon, (key["access_key_id"], key["key"])), ACL="public-read")
     site.cli("policy", "set", "/BUCKET", "--may-publish", "administrators")
     assert attempts(site, "alice") == []
+    refusal = alice.patch(f"/{site.name}", destination=f"/{new_bucket(s3)}/inside")
+    assert (refusal.status, b"may-publish" in refusal.body) == (409, True)
     site.cli("grant", "/", "alice", "manage")
     assert "only administrators" in site.cli("grant", "/", "anyone", "read", user="alice", status=4)
 

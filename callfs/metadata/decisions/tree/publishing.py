@@ -106,6 +106,8 @@ def after_move(inode: Inode, destination: str, ancestors: Sequence[Inode]) -> In
         return with_attribute(inode, PUBLIC, None)
     if publication_of(inode).blocks.restrict_public_buckets:
         raise Conflict(f"a bucket with a public access block cannot move to {destination}; delete the block first")
+    if publication_of(inode).publishers is Publishers.ADMINISTRATORS:  # a manager could move it back without that
+        raise Conflict(f"this bucket cannot move to {destination} until an administrator unsets its may-publish")
     if any(publication_of(bucket).acl_token for bucket in ancestors[1:2]):
         inode = with_attribute(inode, ARRIVED, str(inode.generation))
     return with_attribute(inode, PUBLISHED_ATTRIBUTE, None)
