@@ -4,16 +4,15 @@ from __future__ import annotations
 
 import json
 import statistics
-import subprocess
-import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
 
 from benchmarks.clients import send_request
 from benchmarks.figures import Figure, Scale
+from benchmarks.populate import add_files
 from benchmarks.servers import Server, daemon
-from tests.support.forking import child_environment
+from tests.support.daemon import Daemon
 
 PAGE = 1000
 _PAGES_PER_ROUND = 10
@@ -23,9 +22,8 @@ def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
     """Time the first page of each directory, and a page from the middle of the large one, over HTTP."""
     with daemon(directory / "daemon") as (node, server):
         # Creating the files over HTTP would take minutes, and a listing does not depend on how they were created.
-        node.terminate()
-        fill(node.database, "/small", PAGE)
-        fill(node.database, "/large", scale.directory_entries)
+        fill(node, "/small", PAGE)
+        fill(node, "/large", scale.directory_entries)
         node.start()
         targets = {
             "small": f"/v1/directories/small?limit={PAGE}",
@@ -52,10 +50,9 @@ def _figure(times: dict[str, list[float]], scale: Scale) -> Figure:
     )
 
 
-def fill(database: Path, directory: str, count: int) -> None:
-    """Add files to the database of a stopped daemon."""
-    command = [sys.executable, "-m", "benchmarks.populate", str(database), directory, str(count)]
-    subprocess.run(command, check=True, env=child_environment())
+def fill(node: Daemon, directory: str, count: int) -> None:
+    """Add a new directory with empty files to a daemon's store, and leave the daemon stopped."""
+    add_files(node, [(directory, (f"{number:06}" for number in range(count)))], lambda _: b"")
 
 
 def _middle_page_target(server: Server, scale: Scale) -> str:

@@ -1,67 +1,262 @@
 """
-Adds files to the database of a stopped daemon: ``python -m benchmarks.populate DATABASE DIRECTORY COUNT``.
+Writes many small inline files directly into the SQLite or PostgreSQL store of a stopped daemon.
 
-The files are empty and stored inline, so that the daemon has no missing blobs to report while it is measured.
+The result is a store whose files were written long ago: the usage totals include them, and their entries have left
+the change feed. Only the layout of format 3 is used, so the store remains usable by the version that created it.
 """
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
-import secrets
-import sys
+import mimetypes
+import random
+import sqlite3
 import time
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import chain, count, islice
 from typing import Any
 
-from msgspec.structs import replace
-from twisted.internet.defer import gatherResults
-from twisted.internet.task import react
-from twisted.python.threadpool import ThreadPool
+import msgspec
+import psycopg
 
-from callfs.ids import new_blob_id, new_content_id, new_inode_id
-from callfs.metadata.commands import CreateFile
-from callfs.metadata.sqlite.store import SqliteStore
-from callfs.model import INLINE, BlobRef, LocalPlacement, Principal
+from callfs import paths
+from callfs.fs.usage.records import NO_FILES, Area, DirectoryUsage, UserTotals, group_of, member_name
+from callfs.ids import new_blob_id
+from callfs.metadata.quotas import NOTHING, Totals, user_account
+from callfs.model import DIRECTORY_MODE, FILE_MODE, ROOT_INODE_ID
+from tests.support.daemon import Daemon
+from tests.support.waiting import eventually
 
 OWNER = "alice"
-_BATCH_SIZE = 500
+TOP = "/files"
+"""The directory that :func:`populate` creates. It is also a bucket of the S3 API."""
+LARGE_DIRECTORY_FILES = 1000
+
+_DIRECTORY_SIZES = (LARGE_DIRECTORY_FILES, 200, *[100] * 2, *[50] * 4, *[20] * 10, *[5] * 40)
+"""The number of files in each directory of a project."""
+_DIRECTORY_OF_FILE = [number for number, size in enumerate(_DIRECTORY_SIZES) for _ in range(size)]
+PROJECT_FILES = len(_DIRECTORY_OF_FILE)
+_TEAM_PROJECTS = 50
+_SUBJECTS = ("Drafts", "Invoices", "Meetings", "Präsentationen", "Reports", "Scans", "src")
+_NAMES = (
+    "invoice-{}.pdf",
+    "Meeting notes {}.md",
+    "Quarterly Report {} (final).docx",
+    "Résumé {}.pdf",
+    "scan_{}.png",
+    "module_{}.py",
+    "Budget {} v2.xlsx",
+    "Straßenplan {}.svg",
+    "export.{}.csv",
+    "README-{}.txt",
+    "Σημειώσεις {}.txt",
+)
+_BATCH_FILES = 20_000
+
+_Row = tuple[Any, ...]
+_INODE_COLUMNS = """parent_id, name, id, is_directory, mode, owner, mtime, ctime, created_at, generation,
+    content_type, content_id"""
 
 
-def create_command(path: str) -> CreateFile:
-    """Return a ``CreateFile`` command like the one that the engine builds."""
-    now = time.time_ns() // 1000
-    return CreateFile(
-        at=now,
-        principal=Principal(OWNER),
-        path=path,
-        inode_id=new_inode_id(now, secrets.token_bytes),
-        content_id=new_content_id(secrets.token_bytes),
-        blob=BlobRef(new_blob_id(now, secrets.token_bytes), 1024, bytes(32), LocalPlacement("node-1")),
-        content_type="text/plain",
-        parent_ids=(new_inode_id(now, secrets.token_bytes),),
-    )
+def directory_of(number: int) -> str:
+    """Return the directory of a file. The first file of each project is in a large directory."""
+    project, position = divmod(number, PROJECT_FILES)
+    directory = _DIRECTORY_OF_FILE[position]
+    name = f"{_SUBJECTS[directory % len(_SUBJECTS)]} {directory}" if directory else "Photos"
+    return f"{TOP}/Team {project // _TEAM_PROJECTS:03}/Project {project:05}/{name}"
 
 
-def _empty_file(path: str) -> CreateFile:
-    command = create_command(path)
-    return replace(command, blob=BlobRef(command.blob.id, 0, hashlib.sha256().digest(), INLINE))
+def _name_of(number: int) -> str:
+    is_photo = number % PROJECT_FILES < LARGE_DIRECTORY_FILES
+    return f"IMG_{number:08}.JPG" if is_photo else _NAMES[number % len(_NAMES)].format(number)
 
 
-async def main(reactor: Any, database: str, directory: str, count: str) -> None:
-    """Create the files. This is the entry point for ``react``."""
-    pool = ThreadPool(0, 2)
-    pool.start()
-    store = SqliteStore(
-        database, reactor=reactor, pool=pool, token_bytes=secrets.token_bytes, op_timeout_seconds=60
-    )
-    try:
-        await store.open()
-        for start in range(0, int(count), _BATCH_SIZE):
-            end = min(start + _BATCH_SIZE, int(count))
-            await gatherResults([store.apply(_empty_file(f"{directory}/{n:06}")) for n in range(start, end)])
-    finally:
-        await store.close()
-        pool.stop()
+def path_of(number: int) -> str:
+    """Return the path of a file that :func:`populate` creates. Its name contains its number."""
+    return f"{directory_of(number)}/{_name_of(number)}"
 
 
-if __name__ == "__main__":
-    react(main, sys.argv[1:])
+def content_of(path: str) -> bytes:
+    """Return the content of a file that :func:`populate` creates: about 100 to 200 bytes."""
+    return f"{path}\n".encode() * 2
+
+
+def populate(node: Daemon, files: int) -> None:
+    """Create :data:`TOP` with ``files`` files in a tree of teams and projects. See :func:`add_files`."""
+
+    def directories() -> Iterator[tuple[str, Iterable[str]]]:
+        start = 0
+        while start < files:
+            end = min(files, start + _DIRECTORY_SIZES[_DIRECTORY_OF_FILE[start % PROJECT_FILES]])
+            yield directory_of(start), map(_name_of, range(start, end))
+            start = end
+
+    add_files(node, directories(), content_of)
+
+
+def add_files(
+    node: Daemon, directories: Iterable[tuple[str, Iterable[str]]], content: Callable[[str], bytes]
+) -> None:
+    """
+    Add files that belong to :data:`OWNER`. The daemon is started to create its store, and is left stopped.
+
+    :param directories: the path of each directory with the names of its files. Only the root may exist already.
+    :param content: returns the content for a path.
+    """
+    settings = node.settings["metadata_store"]
+    if not node.running:
+        node.start()
+    store = _Postgres(settings["dsn"]) if settings.get("type") == "postgres" else _Sqlite(settings["sqlite_path"])
+    with contextlib.closing(store):
+        eventually(lambda: store.record(f"usage/{ROOT_INODE_ID}"), what="the usage totals")
+        assert node.terminate() == 0
+        store.begin()
+        tree = _Tree(store.stored_id)
+        files = chain.from_iterable(tree.files(path, names, content) for path, names in directories)
+        while batch := list(islice(files, _BATCH_FILES)):
+            inodes, blobs, contents = zip(*batch, strict=True)
+            store.add([*tree.take_directories(), *inodes], blobs, contents)
+        store.finish(sorted(tree.usage_records(store.record)), tree.top_directories)
+
+
+class _Tree:
+    """A generator of rows, with IDs that sort by creation time like those of a daemon."""
+
+    def __init__(self, stored_id: Callable[[bytes], Any]) -> None:
+        self._stored_id = stored_id
+        self._random = random.Random().randbytes
+        self._times = count(time.time_ns() // 1000 - 30 * 86_400 * 10**6, 10_000)
+        self._ids = {paths.ROOT: bytes.fromhex(ROOT_INODE_ID)}
+        self._totals: dict[str, Totals] = {}
+        """The files directly in each directory."""
+        self._new_directories: list[_Row] = []
+        self._types: dict[str, str] = {}
+        self.top_directories = 0
+
+    def _new_id(self, at: int) -> bytes:
+        return (at // 1000).to_bytes(6) + self._random(10)
+
+    def _directory(self, path: str) -> Any:
+        if path not in self._ids:
+            parent_id, at = self._directory(paths.parent(path)), next(self._times)
+            self._ids[path] = self._new_id(at)
+            attributes = (True, DIRECTORY_MODE, OWNER, at, at, at, 1, None, None)
+            self._new_directories.append((parent_id, paths.name(path), self._directory(path), *attributes))
+            self.top_directories += paths.depth(path) == 1
+        return self._stored_id(self._ids[path])
+
+    def take_directories(self) -> list[_Row]:
+        """Return the rows of the directories that were created since the last call."""
+        rows, self._new_directories = self._new_directories, []
+        return rows
+
+    def files(
+        self, directory: str, names: Iterable[str], content: Callable[[str], bytes]
+    ) -> Iterator[tuple[_Row, _Row, _Row]]:
+        """Yield the inode, blob and content rows of each file."""
+        parent_id, stored_id, files, size = self._directory(directory), self._stored_id, 0, 0
+        for name, at in zip(names, self._times, strict=False):
+            data, suffix = content(f"{directory}/{name}"), name.rpartition(".")[2] if "." in name else ""
+            if suffix not in self._types:
+                self._types[suffix] = mimetypes.guess_type(name)[0] or "application/octet-stream"
+            inode_id, blob_id = stored_id(self._new_id(at)), new_blob_id(at, self._random)
+            attributes = (FILE_MODE, OWNER, at, at, at, 1, self._types[suffix], stored_id(self._random(16)))
+            files, size = files + 1, size + len(data)
+            yield (
+                (parent_id, name, inode_id, False, *attributes),
+                (inode_id, blob_id, len(data), hashlib.sha256(data).digest()),
+                (blob_id, data),
+            )
+        self._totals[directory] = Totals(files, size)
+
+    def usage_records(self, stored: Callable[[str], bytes | None]) -> Iterator[tuple[str, bytes]]:
+        """Yield the records that the usage job would have written; see :mod:`callfs.fs.usage.records`."""
+
+        def record(name: str, value: object) -> tuple[str, bytes]:
+            return f"usage/{name}", msgspec.msgpack.encode(value)
+
+        account, below = user_account(OWNER), dict(self._totals)
+        for path in reversed(list(self._ids)[1:]):  # children first
+            own_id, parent = self._ids[path].hex(), paths.parent(path)
+            below[parent] = below.get(parent, NOTHING) + below[path]
+            yield record(own_id, DirectoryUsage(self._ids[parent].hex(), below[path], None))
+            yield record(member_name(group_of(self._ids[parent].hex(), Area.LIVE), own_id), NOTHING)
+            if path in self._totals:
+                yield record(member_name(group_of(own_id, Area.LIVE), account), self._totals[path])
+        root = msgspec.msgpack.decode(stored(f"usage/{ROOT_INODE_ID}") or b"", type=DirectoryUsage)
+        yield record(ROOT_INODE_ID, msgspec.structs.replace(root, totals=root.totals + below[paths.ROOT]))
+        old = stored(f"usage/{account}")
+        user = NO_FILES if old is None else msgspec.msgpack.decode(old, type=UserTotals)
+        yield record(account, user.plus(Area.LIVE, below[paths.ROOT]))
+
+
+class _Sqlite:
+    """A bulk writer for an SQLite store."""
+
+    stored_id = staticmethod(bytes)
+
+    def __init__(self, database: str) -> None:
+        self._connection = sqlite3.connect(database, isolation_level=None, timeout=30)
+
+    def record(self, key: str) -> bytes | None:
+        rows = self._connection.execute("SELECT value FROM records WHERE key = ?", (key,)).fetchall()
+        return rows[0][0] if rows else None
+
+    def begin(self) -> None:
+        self._connection.executescript("PRAGMA journal_mode = OFF; PRAGMA cache_size = -200000; BEGIN")
+
+    def add(self, inodes: Sequence[_Row], blobs: Sequence[_Row], contents: Sequence[_Row]) -> None:
+        insert = self._connection.executemany
+        insert(f"INSERT INTO inodes ({_INODE_COLUMNS}) VALUES ({', '.join('?' * 12)})", inodes)
+        insert("INSERT INTO blobs (inode_id, blob_id, size, sha256, role, place) VALUES (?, ?, ?, ?, 0, 0)", blobs)
+        insert("INSERT INTO contents (blob_id, data) VALUES (?, ?)", contents)
+
+    def finish(self, records: Sequence[_Row], foreign_entries: int) -> None:
+        connection = self._connection
+        connection.executemany("INSERT OR REPLACE INTO records VALUES (?, ?)", records)
+        connection.execute("UPDATE inodes SET others = others + ? WHERE id = zeroblob(16)", (foreign_entries,))
+        connection.execute("COMMIT")
+        connection.execute("PRAGMA journal_mode = WAL")
+
+    def close(self) -> None:
+        self._connection.close()
+
+
+class _Postgres:
+    """A bulk writer for a PostgreSQL store. It needs a superuser."""
+
+    stored_id = staticmethod(bytes.hex)
+
+    def __init__(self, dsn: str) -> None:
+        self._connection = psycopg.connect(dsn, autocommit=True)
+
+    def record(self, key: str) -> bytes | None:
+        rows = self._connection.execute("SELECT value FROM callfs_records WHERE key = %s", (key,)).fetchall()
+        return rows[0][0] if rows else None
+
+    def begin(self) -> None:
+        self._connection.execute("SET session_replication_role = replica")  # skips the check of the foreign key
+        self._connection.execute("SET synchronous_commit = off")
+
+    def _copy(self, table: str, rows: Iterable[_Row]) -> None:
+        with self._connection.cursor().copy(f"COPY {table} FROM STDIN") as copy:
+            for row in rows:
+                copy.write_row(row)
+
+    def add(self, inodes: Sequence[_Row], blobs: Sequence[_Row], contents: Sequence[_Row]) -> None:
+        self._copy(f"callfs_tree ({_INODE_COLUMNS})", inodes)
+        columns = "inode_id, blob_id, size, sha256, role, kind"
+        self._copy(f"callfs_blobs ({columns})", ((*row, 0, "inline") for row in blobs))
+        self._copy("callfs_contents (blob_id, data)", contents)
+
+    def finish(self, records: Sequence[_Row], foreign_entries: int) -> None:
+        execute = self._connection.execute
+        execute("DELETE FROM callfs_records WHERE key = ANY(%s)", ([key for key, _ in records],))
+        self._copy("callfs_records (key, value)", records)
+        execute("UPDATE callfs_tree SET others = others + %s WHERE id = %s", (foreign_entries, ROOT_INODE_ID))
+        execute("VACUUM ANALYZE callfs_tree, callfs_blobs, callfs_contents, callfs_records")
+        execute("CHECKPOINT")
+
+    def close(self) -> None:
+        self._connection.close()

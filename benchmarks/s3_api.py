@@ -231,8 +231,8 @@ def measure_listings(directory: Path, scale: Scale) -> Iterator[Figure]:
 
     with _subjects(directory) as (node, subjects):
         node.terminate()
-        fill(node.database, "/small", PAGE)
-        fill(node.database, "/large", count)
+        fill(node, "/small", PAGE)
+        fill(node, "/large", count)
         node.start()
         ours, rounds = subjects.pop("S3").server, 10 * scale.rounds
         servers = {"S3": ours} | {name: each.server for name, each in subjects.items() if each.is_s3}

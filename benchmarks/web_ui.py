@@ -36,9 +36,8 @@ def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
     """Open each directory in Chromium, and scroll through the two larger ones."""
     large, medium = scale.directory_entries, scale.directory_entries // 10
     with daemon(directory / "daemon") as (node, _), chromium() as browser, window(browser) as page:
-        node.terminate()
         for count in {_SMALL, medium, large}:
-            fill(node.database, f"/{count}", count)
+            fill(node, f"/{count}", count)
         node.start()
         sign_in(page, node.origin, node.keys["alice"], "shared")
         times = interleave_pair(

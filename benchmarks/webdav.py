@@ -26,8 +26,7 @@ def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
     """Send one request at a time, which measures the server's work per request."""
     with daemon(directory / "daemon") as (node, ours), nginx(directory / "nginx", propfind=True) as theirs:
         (directory / "nginx/nginx-files/many").mkdir()
-        node.terminate()
-        fill(node.database, "/many", _ENTRIES)
+        fill(node, "/many", _ENTRIES)
         node.start()
         for number in range(_ENTRIES):
             (directory / f"nginx/nginx-files/many/{number:05}").write_bytes(b"x")
