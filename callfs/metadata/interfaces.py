@@ -70,6 +70,20 @@ StoredChain = tuple[Sequence[Inode], bytes | None]
 """The existing inodes along a path, root first, and the inline content of the last one if it was fetched."""
 
 
+class BlobScan(msgspec.Struct, frozen=True):
+    """
+    A page of :meth:`IMetadataStore.scan_blobs`.
+
+    :param unverified: the blobs that the caller must check.
+    :param count: the number of blobs in the page, including the verified ones. It is 0 at the end.
+    :param last_id: the ID after which the next page starts.
+    """
+
+    unverified: Sequence[BlobRef]
+    count: int
+    last_id: str
+
+
 class IMetadataStore(Interface):
     """
     A store of inodes, links, queues and records.
@@ -254,6 +268,13 @@ class IMetadataStore(Interface):
         shortened to its end. The path is empty if the file is in a removed tree that has not been purged yet.
 
         :param instance_id: if set, list only the blobs on this node's local disk.
+        """
+
+    def scan_blobs(after_id: str, limit: int) -> Deferred[BlobScan]:
+        """
+        Like :meth:`list_blobs`, but without paths.
+
+        A store may verify the size and SHA-256 of inline content itself, and then only counts the intact blobs.
         """
 
     def replications(now: int, by: str, limit: int = 1000) -> Deferred[Sequence[Replication]]:

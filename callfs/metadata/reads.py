@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred, fail, succeed
 
 from callfs.metadata.features import COMMAND_VERSION, Feature, rules_of
 from callfs.metadata.history.items import HIDDEN_DIRECTORIES, HISTORY_PATH
-from callfs.metadata.interfaces import ReplicationBacklog, StoredChain, StoredFile, StoreStatistics
+from callfs.metadata.interfaces import BlobScan, ReplicationBacklog, StoredChain, StoredFile, StoreStatistics
 from callfs.metadata.records import Row, prefix_range
 from callfs.model import ROOT_INODE_ID, BlobRef, Garbage, Inode, Instance, Link, Principal, Replication
 from callfs.paths import AFTER_HIDDEN, ELLIPSIS, ROOT
@@ -173,6 +173,14 @@ class StoreReads(ABC):
     ) -> Deferred[Sequence[tuple[BlobRef, str]]]:
         """Return a page of all referenced blobs, or of those on one node."""
         return self._page(limit, self.queries.list_blobs, after_id, instance_id)
+
+    def scan_blobs(self, after_id: str, limit: int) -> Deferred[BlobScan]:
+        """Return a page of all referenced blobs. Some stores verify inline content themselves."""
+
+        def scan(page: Sequence[tuple[BlobRef, str]]) -> BlobScan:
+            return BlobScan([blob for blob, _ in page], len(page), page[-1][0].id if page else after_id)
+
+        return self.list_blobs(after_id, limit).addCallback(scan)
 
     def replications(self, now: int, by: str, limit: int = 1000) -> Deferred[Sequence[Replication]]:
         """Return a page of the replication queue."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sqlite3
+from contextlib import closing
 
 from twisted.trial.unittest import TestCase
 
@@ -16,6 +17,27 @@ CHANGE_A_FIRST_COPY = "UPDATE blobs SET blob_id = 'another' WHERE role = 0"
 MAKE_IT_A_REPLICA = "UPDATE blobs SET role = 1"
 INODE = "(inode)"
 """Stands for the id of an inode as Redis has it, which is no text."""
+
+_F, _D = "(SELECT id FROM inodes WHERE name = 'f')", "(SELECT id FROM inodes WHERE name = 'd')"
+BROKEN_TREES = {
+    "DELETE FROM inodes WHERE name = 'd'": ("is missing", "can't be reached from the root"),
+    f"UPDATE inodes SET parent_id = {_F} WHERE name = 'g'": ("is a file",),
+    "UPDATE inodes SET parent_id = (SELECT id FROM inodes WHERE name = 'e') WHERE name = 'd'": (
+        "can't be reached",
+    ),
+    "UPDATE inodes SET name = '' WHERE name = 'f'": ("can't be reached",),
+    f"UPDATE blobs SET inode_id = {_D} WHERE inode_id = {_F}": ("has a blob", "has no blob"),
+    "DELETE FROM inodes WHERE name = 'f'": ("belongs to no file",),
+    f"UPDATE blobs SET role = -1 WHERE inode_id = {_F}": ("is a shard of content that isn't erasure-coded",),
+}
+"""Statements that damage a store with ``/d/f`` and ``/d/e/g``, each with parts of the findings."""
+
+
+async def fill(store):
+    make = Commands()
+    for path in ("/d/f", "/d/e/g"):
+        await store.apply(make.create(path))
+    assert await store.verify() == []
 
 
 class SqliteFindings(SqliteBinding, TestCase):
@@ -34,6 +56,30 @@ class SqliteFindings(SqliteBinding, TestCase):
             connection.close()
             assert NO_FIRST_COPY.format(command.blob.id) in await store.verify()
 
+    async def test_broken_trees(self):
+        for damage, expected in BROKEN_TREES.items():
+            await fill(store := await self.opened(path := self.folder() / "callfs.sqlite3"))
+            with closing(sqlite3.connect(path, isolation_level=None)) as connection:
+                connection.execute(damage)
+            found = "\n".join(await store.verify())
+            assert all(each in found for each in expected), (damage, found)
+
+    async def test_a_scan_omits_only_intact_inline_content(self):
+        store, make = await self.opened(path := self.folder() / "callfs.sqlite3"), Commands()
+        contents = (b"intact", b"changed", b"longer", b"gone")
+        commands = [make.create(f"/{each.decode()}", **make.small(each)) for each in contents]
+        for command in (*commands, stored := make.create("/stored")):
+            await store.apply(command)
+        with closing(sqlite3.connect(path, isolation_level=None)) as connection:
+            connection.execute("UPDATE contents SET data = ? WHERE data = ?", (b"CHANGED", b"changed"))
+            connection.execute("UPDATE blobs SET size = 1 WHERE blob_id = ?", (commands[2].blob.id,))
+            connection.execute("DELETE FROM contents WHERE data = ?", (b"gone",))
+        found, counts, after = set(), [], ""
+        while (page := await store.scan_blobs(after, 2)).count:
+            found |= {blob.id for blob in page.unverified}
+            counts, after = [*counts, page.count], page.last_id
+        assert (found, counts) == ({each.blob.id for each in (*commands[1:], stored)}, [2, 2, 1])
+
 
 class PostgresFindings(PostgresBinding, TestCase):
     """PostgreSQL."""
@@ -47,6 +93,15 @@ class PostgresFindings(PostgresBinding, TestCase):
             with self.server().connect(dsn) as connection:
                 connection.execute(damage.replace("blobs", "callfs_blobs"))
             assert NO_FIRST_COPY.format(command.blob.id) in await store.verify()
+
+    async def test_broken_trees(self):
+        for damage, expected in BROKEN_TREES.items():
+            await fill(store := await self.opened(dsn := self.server().new_schema()))
+            with self.server().connect(dsn) as connection:
+                connection.execute("SET session_replication_role = replica")  # skips the foreign keys
+                connection.execute(damage.replace("blobs", "callfs_blobs").replace("inodes", "callfs_tree"))
+            found = "\n".join(await store.verify())
+            assert all(each in found for each in expected), (damage, found)
 
 
 class RedisFindings(RedisBinding, TestCase):

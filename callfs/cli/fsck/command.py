@@ -395,10 +395,15 @@ async def check_all(store: IMetadataStore, storage: Storage, config: Config, opt
         )
 
     results, backends = Findings(), storage.backends()
-    await _consume("Database", check(backends).check_store(), results)
-    if results.findings and config.metadata_path is not None:
-        click.echo("The database is damaged. Stop the daemon and run 'callfs fsck --salvage'.", err=True)
-    await _consume("Files", check(backends).check_files(), results)
+    store_report, in_store = check(backends).check_store(), Findings()
+    try:
+        await _consume("Files", check(backends).check_files(), results)
+    finally:
+        # If the check of the files has failed, a damaged database may be the reason.
+        await _consume("Database", store_report, in_store)
+        if in_store.findings and config.metadata_path is not None:
+            click.echo("The database is damaged. Stop the daemon and run 'callfs fsck --salvage'.", err=True)
+    results.findings[:0] = in_store.findings
     for name, backend in backends.items():
         checked = await _consume(f"Blobs ({name})", check({name: backend}).check_orphans(), results)
         results.blobs_checked += checked if name == LOCAL_BACKEND else 0

@@ -87,6 +87,6 @@ def _translate_disk_errors() -> Iterator[None]:
         yield
     except sqlite3.OperationalError as error:
         raise InsufficientStorage(
-            f"the list of blobs expected in the bucket does not fit in a temporary file ({error}); set TMPDIR to "
+            f"the list of expected blobs does not fit in a temporary file ({error}); set TMPDIR to "
             "another directory"
         ) from error

@@ -10,7 +10,7 @@ from __future__ import annotations
 import enum
 import hashlib
 from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
-from contextlib import closing
+from contextlib import ExitStack, closing
 from dataclasses import dataclass
 
 from twisted.internet.defer import Deferred, FirstError, gatherResults
@@ -23,14 +23,14 @@ from callfs.jobs.maintenance.fsck_hold import held_blobs
 from callfs.jobs.maintenance.orphans import blob_pages, find_orphans, is_old, quarantined_ids
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.storage.stored import damaged_ids
-from callfs.model import INLINE, BlobRef, ErasurePlacement, Inode, S3Placement
+from callfs.model import INLINE, BlobRef, ErasurePlacement, Inode
 from callfs.runtime.deferreds import MAX_CONCURRENT
 from callfs.storage.content.inline import open_inline_content
 from callfs.storage.context import microseconds
 from callfs.storage.display import display_path
 from callfs.storage.placement.rules import S3_BACKEND, backend_of, is_local
 
-PAGE_SIZE = 500
+PAGE_SIZE = 2000
 LIST_PAGE_SIZE = 1000
 """Number of blobs per backend listing request. This is the maximum that S3 returns."""
 CHUNK_BYTES = 1 << 20
@@ -125,29 +125,41 @@ class ConsistencyCheck:
         self._grace_seconds = grace_seconds
         self._quarantined: dict[str, frozenset[str]] = {}
 
-    async def check_store(self) -> Report:
-        """Check the store's own integrity and CallFS's invariants in it. This is slow and reports no progress."""
-        for detail in await self._metadata.verify():
-            yield Finding(kind=FindingKind.STORE, detail=detail)
+    def check_store(self) -> Report:
+        """
+        Check the store's own integrity and CallFS's invariants in it. This is slow and reports no progress.
+
+        The check starts at once, so another one can run before its report is read.
+        """
+        details = self._metadata.verify()
+
+        async def report() -> Report:
+            for detail in await details:
+                yield Finding(kind=FindingKind.STORE, detail=detail)
+
+        return report()
 
     async def check_files(self) -> Report:
         """
         Check that every file's blob exists and has the right size and, with ``deep``, the right digest.
 
         Inline content is read from the metadata store. Blobs on other nodes' disks are left to those nodes. Without
-        ``deep``, blobs in S3 are compared with the bucket listing, a thousand at a time, and only mismatches cost
-        an individual request.
+        ``deep``, blobs are compared with the listing of their backend, a thousand at a time, and only mismatches
+        cost an individual request.
 
         :raises callfs.errors.CallFSError: the store is unavailable, the bucket cannot be listed, or there is no
             space for temporary files.
         """
         total = (await self._metadata.statistics()).files
         checked, after = 0, ""
-        with closing(Inventory()) as inventory:
-            while page := await self._metadata.list_blobs(after, PAGE_SIZE):
-                listed = [blob for blob, _ in page if self._is_checked_by_listing(blob)]
-                inventory.expect(listed)
-                individual = [blob for blob, _ in page if not self._is_checked_by_listing(blob)]
+        with ExitStack() as stack:
+            inventories = {name: stack.enter_context(closing(Inventory())) for name in self._backends}
+            while (page := await self._metadata.scan_blobs(after, PAGE_SIZE)).count:
+                listed = [blob for blob in page.unverified if self._is_checked_by_listing(blob)]
+                for name, inventory in inventories.items():
+                    inventory.expect(blob for blob in listed if backend_of(blob.placement) == name)
+                individual = [blob for blob in page.unverified if not self._is_checked_by_listing(blob)]
+                checked += page.count - len(page.unverified)
                 for start in range(0, len(individual), MAX_CONCURRENT):
                     batch = individual[start : start + MAX_CONCURRENT]
                     for finding in await self._findings(batch):
@@ -156,16 +168,25 @@ class ConsistencyCheck:
                     if self._deep:
                         yield Progress(checked, max(checked, total))
                 yield Progress(checked, max(checked, total))
-                after = page[-1][0].id
-            async for step in self._compare_with_bucket(inventory, checked, total):
-                yield step
+                after = page.last_id
+            for name, inventory in inventories.items():
+                expected = len(inventory)
+                async for step in self._compare_with_listing(name, inventory, checked, total):
+                    yield step
+                checked += expected
+        yield Progress(checked, checked)
 
-    async def _compare_with_bucket(self, inventory: Inventory, checked: int, total: int) -> Report:
-        """Compare the blobs expected in S3 with the bucket listing."""
-        if len(inventory):
-            async for page in blob_pages(self._backends[S3_BACKEND], LIST_PAGE_SIZE):
-                checked += inventory.mark_seen(page)
-                yield Progress(checked, max(checked, total))
+    async def _compare_with_listing(self, name: str, inventory: Inventory, checked: int, total: int) -> Report:
+        """Compare the blobs expected on a backend with its listing."""
+        try:
+            if len(inventory):
+                async for page in blob_pages(self._backends[name], LIST_PAGE_SIZE):
+                    checked += inventory.mark_seen(page)
+                    yield Progress(checked, max(checked, total))
+        except CallFSError:
+            # If part of a disk is unreadable, the individual checks name the affected files.
+            if name == S3_BACKEND:
+                raise
         after = ""
         while ids := inventory.missing(after, MAX_CONCURRENT):
             # The listing is newer than the inventory, so it omits blobs that were since relocated or removed.
@@ -174,14 +195,14 @@ class ConsistencyCheck:
             checked += len(ids)
             yield Progress(checked, max(checked, total))
             after = ids[-1]
-        yield Progress(checked, checked)
 
     def _is_checked_by_listing(self, blob: BlobRef) -> bool:
-        """
-        Return whether the bucket listing is enough to check a blob, which is cheaper than an individual request.
-        """
-        own = is_local(blob.placement, self._instance_id, self._backends)
-        return own and not self._deep and isinstance(blob.placement, S3Placement)
+        """Return whether a listing is enough to check a blob, which is cheaper than an individual request."""
+        return (
+            not self._deep
+            and blob.placement != INLINE
+            and is_local(blob.placement, self._instance_id, self._backends)
+        )
 
     async def _findings(self, blobs: Sequence[BlobRef]) -> list[Finding]:
         """Check each blob individually and return the findings."""

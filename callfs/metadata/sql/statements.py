@@ -116,20 +116,29 @@ def invariants(id_literal: Callable[[str], str], as_text: Callable[[str], str]) 
     :param as_text: returns an SQL expression that renders an ID or hash column as text.
     """
     removed, uncounted = id_literal(REMOVED_INODE_ID), map(id_literal, (REMOVED_INODE_ID, HISTORY_ID, FIRM_ID))
+
+    def with_parent(condition: str) -> str:
+        """Select inodes by their parent ``p``, with one lookup per directory instead of one per inode."""
+        return f"""SELECT {as_text("i.id")} FROM inodes i WHERE i.parent_id IN (
+        SELECT d.parent_id FROM (SELECT DISTINCT parent_id FROM inodes) d
+        LEFT JOIN inodes p ON p.id = d.parent_id WHERE {condition})"""
+
     return (
         (
             "the parent of the inode {} is missing",
-            f"SELECT {as_text('i.id')} FROM inodes i LEFT JOIN inodes p ON p.id = i.parent_id WHERE p.id IS NULL",
+            with_parent("p.id IS NULL"),
         ),
         (
             "the parent of the inode {} is a file",
-            f"SELECT {as_text('i.id')} FROM inodes i JOIN inodes p ON p.id = i.parent_id WHERE NOT p.is_directory",
+            with_parent("NOT p.is_directory"),
         ),
         (
             "the inode {} can't be reached from the root",
-            f"""WITH RECURSIVE tree (id) AS (SELECT id FROM inodes WHERE parent_id = id
-            UNION ALL SELECT i.id FROM tree JOIN inodes i ON i.parent_id = tree.id AND i.name > '')
-            SELECT {as_text("i.id")} FROM inodes i LEFT JOIN tree ON tree.id = i.id WHERE tree.id IS NULL""",
+            f"""WITH RECURSIVE tree (id) AS (SELECT id FROM inodes WHERE parent_id = id UNION ALL
+            SELECT i.id FROM tree JOIN inodes i ON i.parent_id = tree.id AND i.name > '' WHERE i.is_directory)
+            SELECT {as_text("i.id")} FROM inodes i
+            WHERE i.parent_id IN (SELECT parent_id FROM inodes GROUP BY parent_id EXCEPT SELECT id FROM tree)
+            UNION SELECT {as_text("i.id")} FROM inodes i WHERE i.name = '' AND i.parent_id <> i.id""",
         ),
         (
             "the count of foreign entries in the directory {} is wrong",
@@ -147,16 +156,17 @@ def invariants(id_literal: Callable[[str], str], as_text: Callable[[str], str]) 
         ),
         (
             "the directory {} has a blob",
-            f"SELECT {as_text('i.id')} FROM blobs b JOIN inodes i ON i.id = b.inode_id WHERE i.is_directory",
+            f"""SELECT {as_text("i.id")} FROM inodes i
+            WHERE i.is_directory AND EXISTS (SELECT 1 FROM blobs b WHERE b.inode_id = i.id)""",
         ),
         (
             "the blob {} belongs to no file",
-            "SELECT b.blob_id FROM blobs b LEFT JOIN inodes i ON i.id = b.inode_id WHERE i.id IS NULL",
+            "SELECT b.blob_id FROM blobs b WHERE NOT EXISTS (SELECT 1 FROM inodes i WHERE i.id = b.inode_id)",
         ),
         (
             "the blob {} is a shard of content that isn't erasure-coded",
-            """SELECT s.blob_id FROM blobs s LEFT JOIN blobs b ON b.inode_id = s.inode_id AND b.role = 0
-            WHERE s.role < 0 AND b.layout IS NULL""",
+            """SELECT s.blob_id FROM blobs s WHERE s.role < 0 AND NOT EXISTS (
+            SELECT 1 FROM blobs b WHERE b.inode_id = s.inode_id AND b.role = 0 AND b.layout IS NOT NULL)""",
         ),
         (
             "the blob {} is referenced and queued as garbage",

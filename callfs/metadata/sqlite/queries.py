@@ -7,6 +7,7 @@ the write-ahead log from being reset. Only an export holds a snapshot for long.
 
 from __future__ import annotations
 
+import hashlib
 import json
 import sqlite3
 from collections.abc import Callable, Iterator, Sequence
@@ -17,7 +18,7 @@ from typing import Any
 
 from callfs import paths
 from callfs.metadata.export_format import InodeRecord, Record, batch_records, inline_data_blob_ids, with_contents
-from callfs.metadata.interfaces import ReplicationBacklog, StoredChain, StoredFile, StoreStatistics
+from callfs.metadata.interfaces import BlobScan, ReplicationBacklog, StoredChain, StoredFile, StoreStatistics
 from callfs.metadata.records import Row
 from callfs.metadata.sql import pages as sql_export
 from callfs.metadata.sql import statements as sql
@@ -337,6 +338,20 @@ def list_blobs(
         ]
 
 
+def scan_blobs(connection: sqlite3.Connection, after_id: str, limit: int) -> BlobScan:
+    """See :meth:`IMetadataStore.scan_blobs`."""
+    remaining, count, last_id = [], 0, after_id
+    with snapshot(connection):
+        places = {row[2]: placement(row[0], row[1]) for row in connection.execute(statements.BLOB_PLACES)}
+        # The rows are fetched one by one, because a page can have much content.
+        with closing(connection.execute(statements.BLOBS_WITH_CONTENT, (after_id, limit))) as rows:
+            for last_id, sha256, content, size, place in rows:
+                count += 1
+                if (content is None or hashlib.sha256(content).digest() != sha256) and place in places:
+                    remaining.append(BlobRef(last_id, size, sha256, places[place]))
+    return BlobScan(remaining, count, last_id)
+
+
 def get_by_blob(connection: sqlite3.Connection, blob_id: str) -> Inode | None:
     """Return the file that references this blob."""
     with snapshot(connection):
@@ -391,8 +406,8 @@ def export(connection: sqlite3.Connection, consume: Callable[[Sequence[Record]],
         consume([InodeRecord(inode=inode_from_row(root, paths.ROOT))])
         inodes = walk_all(lambda path, inode_id: _walk_inodes(connection, path, pack_id(inode_id)))
         for page in batch_records(InodeRecord(inode=inode) for inode in inodes):
-            contents = {blob_id: get_content(connection, blob_id) or b"" for blob_id in inline_data_blob_ids(page)}
-            consume(with_contents(page, contents))
+            contents = connection.execute(statements.CONTENTS, (json.dumps(inline_data_blob_ids(page)),))
+            consume(with_contents(page, dict(contents.fetchall())))
         with closing(sql_export.queue_pages(lambda query: _pages(connection, query))) as pages:
             for records in pages:
                 consume(records)
@@ -423,12 +438,17 @@ def verify(connection: sqlite3.Connection) -> Sequence[str]:
 
     :return: one sentence per problem, or an empty sequence.
     """
-    with snapshot(connection):
-        damage = [row[0] for row in connection.execute(f"PRAGMA integrity_check({_MAX_FINDINGS})").fetchall()]
-        if damage != ["ok"]:
-            return [f"the database file: {finding}" for finding in damage]
-        return [
-            template.format(row[0])
-            for template, query in statements.invariants()
-            for row in connection.execute(f"{query} LIMIT {_MAX_FINDINGS}").fetchall()
-        ]
+    return file_damage(connection) or [
+        finding for invariant in statements.invariants() for finding in violations(connection, *invariant)
+    ]
+
+
+def file_damage(connection: sqlite3.Connection) -> Sequence[str]:
+    """Return the findings of SQLite's own integrity check."""
+    damage = [row[0] for row in connection.execute(f"PRAGMA integrity_check({_MAX_FINDINGS})").fetchall()]
+    return [] if damage == ["ok"] else [f"the database file: {finding}" for finding in damage]
+
+
+def violations(connection: sqlite3.Connection, template: str, query: str) -> Sequence[str]:
+    """Return the violations of one of :func:`statements.invariants`."""
+    return [template.format(row[0]) for row in connection.execute(f"{query} LIMIT {_MAX_FINDINGS}").fetchall()]

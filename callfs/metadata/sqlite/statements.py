@@ -17,7 +17,9 @@ from callfs.permissions import OTHERS_MAY_READ
 MAX_JOINED_SEGMENTS = 12
 """The maximum number of path segments resolved per statement. It is small enough to keep query planning cheap."""
 
-_OTHER_BLOBS = """CASE WHEN b.layout IS NULL
+_INLINE_PLACE = 0
+"""The number in the ``places`` table for inline content."""
+_OTHER_BLOBS = f"""CASE WHEN b.place = {_INLINE_PLACE} THEN '[]' WHEN b.layout IS NULL
     THEN (SELECT json_group_array(json_array(r.role, r.blob_id, q.kind, q.instance_id))
     FROM blobs r JOIN places q ON q.number = r.place WHERE r.inode_id = b.inode_id AND r.role > 0)
     ELSE (SELECT json_group_array(json_array(r.role, r.blob_id, q.kind, q.instance_id, r.size, hex(r.sha256)))
@@ -27,8 +29,6 @@ INODE_COLUMNS = f"""i.id, i.parent_id, i.name, i.is_directory, i.mode, i.owner, 
     {_OTHER_BLOBS}, i.headers, b.layout"""
 """The columns that ``rows.inode_from_row`` expects."""
 _REMOVED = f"x'{'f' * 32}'"
-_INLINE_PLACE = 0
-"""The number in the ``places`` table for inline content."""
 ERASURE_PLACE = -2
 """The number in the ``places`` table for erasure-coded content. Each shard has its own placement."""
 _INLINE_DATA_PLACES = f"({_INLINE_PLACE}, {ERASURE_PLACE})"
@@ -101,6 +101,9 @@ PARENT = "SELECT parent_id, name FROM inodes WHERE id = ?"
 BLOBS = f"""SELECT b.blob_id, b.size, b.sha256, p.kind, p.instance_id, b.inode_id FROM blobs b
     JOIN places p ON p.number = b.place WHERE b.blob_id > ? AND b.place <> {ERASURE_PLACE}
     ORDER BY b.blob_id LIMIT ?"""
+BLOBS_WITH_CONTENT = f"""SELECT b.blob_id, b.sha256, CASE WHEN length(c.data) = b.size THEN c.data END, b.size,
+    b.place FROM blobs b LEFT JOIN contents c ON b.place = {_INLINE_PLACE} AND c.blob_id = b.blob_id
+    WHERE b.blob_id > ? AND b.place <> {ERASURE_PLACE} ORDER BY b.blob_id LIMIT ?"""
 BLOBS_ON = """SELECT b.blob_id, b.size, b.sha256, p.kind, p.instance_id, b.inode_id FROM places p
     CROSS JOIN blobs b ON b.place = p.number AND b.place > 0
     WHERE p.instance_id = ? AND b.blob_id > ? ORDER BY b.blob_id LIMIT ?"""
@@ -112,6 +115,7 @@ COPIES_ON = """SELECT 1 FROM places p CROSS JOIN blobs b ON b.place = p.number A
     WHERE p.instance_id = ? LIMIT 1"""
 
 PLACES = "SELECT kind, instance_id, number FROM places"
+BLOB_PLACES = f"{PLACES} WHERE number <> {ERASURE_PLACE}"
 ADD_PLACE = "INSERT INTO places (number, kind, instance_id) VALUES (?, ?, ?) RETURNING number"
 """If the number is NULL, SQLite assigns the next one."""
 
@@ -140,6 +144,7 @@ RECORD_GROUPS = f"""WITH RECURSIVE found (name) AS (SELECT ({_FIRST_GROUP.format
 DELETE_RECORD = "DELETE FROM records WHERE key = ?"
 
 CONTENT = "SELECT data FROM contents WHERE blob_id = ?"
+CONTENTS = "SELECT c.blob_id, c.data FROM json_each(?) w CROSS JOIN contents c ON c.blob_id = w.value"
 INLINE_CONTENTS = f"""SELECT b.blob_id, b.sha256, c.data FROM blobs b LEFT JOIN contents c ON c.blob_id = b.blob_id
     WHERE b.place = {_INLINE_PLACE}"""
 ADD_CONTENT = "INSERT INTO contents (blob_id, data) VALUES (?, ?)"

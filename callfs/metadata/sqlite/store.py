@@ -15,13 +15,13 @@ from twisted.internet.threads import deferToThreadPool
 from twisted.python.threadpool import ThreadPool
 from zope.interface import implementer
 
-from callfs.errors import InsufficientStorage, MetadataUnavailable
+from callfs.errors import CallFSError, InsufficientStorage, MetadataUnavailable
 from callfs.ids import TokenBytes
 from callfs.metadata.commands import Command
 from callfs.metadata.export_format import Record
-from callfs.metadata.interfaces import IMetadataStore, StoredChain, StoreUnusable, UnfinishedImport
+from callfs.metadata.interfaces import BlobScan, IMetadataStore, StoredChain, StoreUnusable, UnfinishedImport
 from callfs.metadata.reads import StoreReads
-from callfs.metadata.sqlite import queries
+from callfs.metadata.sqlite import queries, statements
 from callfs.metadata.sqlite.activation import activate, is_activated
 from callfs.metadata.sqlite.database_file import DatabaseFile
 from callfs.metadata.sqlite.disk import READ_ONLY_MESSAGE, DatabaseDisk, free_page_bytes, has_free_pages
@@ -29,7 +29,7 @@ from callfs.metadata.sqlite.file_lock import FileLock
 from callfs.metadata.sqlite.readers import Readers
 from callfs.metadata.sqlite.writer import CommandWriter
 from callfs.model import Inode, Principal
-from callfs.runtime.deferreds import returns_deferred
+from callfs.runtime.deferreds import gather_all, returns_deferred
 from callfs.runtime.failpoints import Failpoint, no_failpoint
 from callfs.telemetry.metrics import Metrics
 
@@ -253,6 +253,23 @@ class SqliteStore(StoreReads):
     def export(self, consume: Callable[[Sequence[Record]], None]) -> Deferred[None]:
         """Export one consistent view, even while a daemon is running. ``consume`` is called on a pool thread."""
         return self._threaded(queries.export, consume, limited=False)
+
+    @returns_deferred
+    async def verify(self) -> Sequence[str]:
+        """Check the file, and then all invariants on as many threads as the pool has."""
+        if damage := await self._threaded(queries.file_damage, limited=False):
+            return damage
+        checks = [self._threaded(queries.violations, *each, limited=False) for each in statements.invariants()]
+        return [finding for findings in await gather_all(checks) for finding in findings]
+
+    @returns_deferred
+    async def scan_blobs(self, after_id: str, limit: int) -> BlobScan:
+        """Return a page of all referenced blobs, and verify its inline content."""
+        try:
+            return await self._threaded(queries.scan_blobs, after_id, limit, limited=False)
+        except CallFSError:
+            # One unreadable row must not hide the others, so the caller reads them one by one.
+            return await super().scan_blobs(after_id, limit)
 
     def get_likely_chain(self, path: str, with_content: bool) -> Deferred[StoredChain]:
         """Return the existing inodes along a path that probably exists."""
