@@ -176,15 +176,9 @@ class BlobRef(msgspec.Struct, omit_defaults=True, frozen=True):
 
         The store holds the content of inline files and the chunk checksums of erasure-coded files.
         """
-        match self.placement:
-            case LocalPlacement() | S3Placement():
-                return None
-            case InlinePlacement():
-                return self.size
-            case ErasurePlacement():
-                return self.placement.checksum_bytes(self.size)
-            case _:
-                assert_never(self.placement)
+        if isinstance(self.placement, InlinePlacement):
+            return self.size
+        return self.placement.checksum_bytes(self.size) if isinstance(self.placement, ErasurePlacement) else None
 
 
 class Inode(msgspec.Struct, frozen=True, kw_only=True):

@@ -10,6 +10,7 @@ Moves can nest trees to any depth. If a path would be too long, its leading dire
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
 from urllib.parse import unquote_to_bytes
 
@@ -32,6 +33,16 @@ _FORBIDDEN = frozenset(
     + ["\\"]
     + [chr(code) for code in (*range(0x202A, 0x202F), *range(0x2066, 0x206A))]
 )
+_PLAIN = re.compile(rf"(?:/(?!\.\.?(?:/|\Z))[^/{re.escape(''.join(sorted(_FORBIDDEN)))}\ud800-\udfff]{{1,63}})+")
+
+
+def is_plain(path: str) -> bool:
+    """
+    Return whether a path below the root is canonical and has only short names. Its length is not checked.
+
+    This is several times faster than :func:`canonical`. A name of 63 characters cannot exceed its limit in bytes.
+    """
+    return _PLAIN.fullmatch(path) is not None
 
 
 def canonical(raw: str, max_bytes: int = MAX_PATH_BYTES) -> str:

@@ -180,3 +180,15 @@ def test_encoding_makes_no_difference(raw: str) -> None:
             return error.message
 
     assert meaning(raw) == meaning("".join(f"%{ord(sign):02x}" for sign in raw))
+
+
+@given(st.lists(st.sampled_from(["/", "/", ".", "a", "\n", "\\", "\x7f", "\u202e", "\ud800", "\U0001f600" * 32])))
+def test_a_plain_path_is_canonical(parts):
+    path = "/" + "".join(parts)
+    if paths.is_plain(path):
+        assert canonical(path, 1 << 20) == path != paths.ROOT
+
+
+def test_plain_paths():
+    assert all(map(paths.is_plain, ["/a", "/a b/.c/...", "/" + "\U0001f600" * 63]))
+    assert not any(map(paths.is_plain, ["", "/", "a", "/a/", "/a/..", "/./a", "/a\n", "/" + "\U0001f600" * 64]))

@@ -33,6 +33,7 @@ from callfs.offline.reporting import Environment, Reporter
 from callfs.offline.store_files import is_member as is_member
 from callfs.offline.store_files import read_snapshot_meta
 from callfs.runtime.file_owner import preserve_ownership
+from callfs.runtime.imports import frozen_imports
 from callfs.runtime.threads import ResilientThreadPool
 
 FAILURE_STATUS = 1
@@ -96,7 +97,8 @@ def run_with_store(command: str, job: Job, read_only: bool) -> None:
     :param command: the command as the user types it, without ``callfs``.
     :param read_only: whether the job changes nothing, so that the daemon may keep running.
     """
-    config: Config = load_configuration(config_path()).config
+    with frozen_imports():  # the collector would otherwise scan all modules after every few pages of records
+        config: Config = load_configuration(config_path()).config
     exit_on_signals(command)
     with preserve_ownership(() if read_only else config.data_paths()):
         react(lambda reactor: Deferred.fromCoroutine(_run_job(command, reactor, config, job, read_only)))

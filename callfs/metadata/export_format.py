@@ -16,6 +16,7 @@ the progress of jobs are specific to a store, and are not exported.
 from __future__ import annotations
 
 import hashlib
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
@@ -25,6 +26,7 @@ from callfs import paths
 from callfs.metadata import system_attributes
 from callfs.metadata.features import Feature
 from callfs.model import INLINE, MAX_CHECKSUM_BYTES, BlobRef, DamagedShards, Inode, Instance, Link, Replication
+from callfs.runtime.background_hash import BackgroundSha256
 
 FORMAT = "callfs-metadata"
 VERSION = 5
@@ -125,22 +127,28 @@ GROUPS: tuple[type[Any], ...] = (
 
 def feature_of(record: Record) -> Feature:
     """Return the feature that a store needs to import a record."""
+    if isinstance(record, InodeRecord):
+        return _feature_of_inode(record.inode)
     match record:
         case TableRecord():
             return Feature.FORMAT_3
         case LinkRecord() if record.link.terms.closed is not None:
             return Feature.FORMAT_4
-        case InodeRecord(inode=inode) if not system_attributes.OF_FORMAT_4.isdisjoint(inode.headers or ()):
-            return Feature.FORMAT_4
         case LinkRecord() if record.link.more is not msgspec.UNSET:
             return Feature.FORMAT_3 if record.link.terms.needs_format_3 else Feature.FORMAT_2
         case ReplicationRecord() if isinstance(record.replication.order.target, DamagedShards):
             return Feature.FORMAT_2
-        case InodeRecord(inode=inode) if paths.is_hidden(inode.path):
-            return Feature.FORMAT_3
-        case InodeRecord(inode=inode) if inode.headers is not None:
-            return Feature.FORMAT_3 if system_attributes.has_any(inode.headers) else Feature.FORMAT_2
-    return Feature.FORMAT_1 if inline_data_blob(record) is None else Feature.FORMAT_2
+    return Feature.FORMAT_1
+
+
+def _feature_of_inode(inode: Inode) -> Feature:
+    if inode.headers and not system_attributes.OF_FORMAT_4.isdisjoint(inode.headers):
+        return Feature.FORMAT_4
+    if paths.is_hidden(inode.path):
+        return Feature.FORMAT_3
+    if inode.headers is not None:
+        return Feature.FORMAT_3 if system_attributes.has_any(inode.headers) else Feature.FORMAT_2
+    return Feature.FORMAT_1 if inode.blob is None or inode.blob.metadata_bytes is None else Feature.FORMAT_2
 
 
 class Counts(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -267,28 +275,29 @@ def batch_records(records: Iterable[Record]) -> Iterator[list[Record]]:
 
 def _size_bytes(record: Record) -> int:
     """Return the encoded size of a record, including inline data that may not have been loaded yet."""
-    blob = inline_data_blob(record)
-    is_loaded = isinstance(record, InodeRecord) and record.content
-    return len(_pack(record)) + (0 if blob is None or is_loaded else blob.metadata_bytes or 0)
+    if isinstance(record, InodeRecord) and not record.content and record.inode.blob is not None:
+        return len(_pack(record)) + (record.inode.blob.metadata_bytes or 0)
+    return len(_pack(record))
 
 
 _pack = msgspec.msgpack.Encoder().encode
-_encode = msgspec.json.Encoder().encode
+_encode_lines = msgspec.json.Encoder().encode_lines
 _encode_sorted = msgspec.json.Encoder(order="deterministic").encode
 """Stores do not preserve the order of an inode's headers."""
 
 
 class ExportWriter:
-    """
-    The encoder for an export. Call :meth:`begin`, :meth:`records` repeatedly, then :meth:`end`.
-
-    :ivar tally: the tally of the records written so far.
-    """
+    """The encoder for an export. Call :meth:`begin`, :meth:`records` repeatedly, then :meth:`end`."""
 
     def __init__(self, header: Header) -> None:
         self._header = header
-        self._hash = hashlib.sha256()
-        self.tally = Tally()
+        self._hash = BackgroundSha256()
+        self._types: Counter[type[Any]] = Counter()
+
+    @property
+    def counts(self) -> Counts:
+        """The number of records written so far."""
+        return Counts(*(self._types[group] for group in GROUPS))
 
     def begin(self) -> bytes:
         """Return the header line."""
@@ -296,14 +305,14 @@ class ExportWriter:
 
     def records(self, records: Sequence[Record]) -> bytes:
         """Return one line per record."""
-        self.tally.add(records)
+        self._types.update(map(type, records))
         return self._lines(records)
 
     def end(self) -> bytes:
         """Return the trailer line."""
-        return _encode(End(counts=self.tally.counts, sha256=self._hash.hexdigest())) + b"\n"
+        return _encode_lines([End(counts=self.counts, sha256=self._hash.hexdigest())])
 
     def _lines(self, values: Iterable[Any]) -> bytes:
-        lines = b"".join(_encode(value) + b"\n" for value in values)
+        lines = _encode_lines(values)
         self._hash.update(lines)
         return lines

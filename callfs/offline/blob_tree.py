@@ -19,6 +19,7 @@ from callfs.runtime.file_owner import copy_owner
 
 _COPY_SUFFIX = ".copy"
 _DAMAGED_SUFFIX = ".damaged"
+_READ_BYTES = 1 << 16
 _HEX_DIGEST = re.compile(r"[0-9a-f]{64}")
 
 
@@ -47,7 +48,11 @@ class BlobTree:
 
     def path(self, blob_id: str) -> Path:
         """Return the path of a blob, whether or not it exists."""
-        return self.directory / blob_id[-2:] / blob_id
+        return Path(self.location(blob_id))
+
+    def location(self, blob_id: str) -> str:
+        """Return :meth:`path` as a string. Building a ``Path`` costs more than a system call on a small blob."""
+        return f"{self.directory}/{blob_id[-2:]}/{blob_id}"
 
     def names(self, after: str = "") -> Iterator[str]:
         """Yield the IDs and digests of the blobs that follow ``after``, by subdirectory and then by name."""
@@ -68,11 +73,12 @@ class BlobTree:
         return (Digest(name, bytes.fromhex(name)) for name in self.names() if not is_blob_id(name))
 
     def has(self, blob_id: str, size: int) -> bool:
-        """Return whether a blob exists and has the given size."""
+        """Return whether a blob is a regular file with the given size."""
         try:
-            return os.lstat(self.path(blob_id)).st_size == size
-        except FileNotFoundError:
+            status = os.lstat(self.location(blob_id))
+        except OSError:
             return False
+        return status.st_size == size and stat.S_ISREG(status.st_mode)
 
     def describe_loss(self, blob_id: str) -> str:
         """Describe a blob that is not intact, including the location of any damaged content."""
@@ -98,7 +104,7 @@ class BlobTree:
                 temporary.unlink()
         return None
 
-    def add_unverified(self, blob_id: str, sources: Iterable[Path], *, damaged: bool = False) -> None:
+    def add_unverified(self, blob_id: str, sources: Iterable[Path | str], *, damaged: bool = False) -> None:
         """
         Add a blob from the first readable source, unless the tree already has it.
 
@@ -106,19 +112,30 @@ class BlobTree:
             can be salvaged manually but is never mistaken for the blob.
         :raises OSError: the blob cannot be written.
         """
-        target = self.path(blob_id).with_suffix(_DAMAGED_SUFFIX if damaged else "")
+        target = self.location(blob_id) + (_DAMAGED_SUFFIX if damaged else "")
         if not os.path.lexists(target):
-            for source in sources:
-                if temporary := self._stage(blob_id, source):
+            for source in filter(os.path.isfile, sources):
+                if not damaged and self.link(blob_id, source):
+                    return
+                if temporary := self._stage(blob_id, Path(source)):
                     temporary.rename(target)
                     return
 
-    def adopt(self, blob: BlobRef | Digest, source: Path) -> bool:
+    def link(self, blob_id: str, source: Path | str) -> bool:
+        """Add a new blob as a hard link, and return whether that was possible."""
+        self._make_directory(blob_id)
+        try:
+            os.link(source, self.location(blob_id), follow_symlinks=False)
+        except OSError:
+            return False
+        return True
+
+    def adopt(self, blob: BlobRef | Digest, source: Path | str) -> bool:
         """Move a file on the same disk here if it has the content of a blob, and return whether it has."""
         if not is_intact(source, blob):
             return False
         self._make_directory(blob.id)
-        source.rename(self.path(blob.id))
+        os.rename(source, self.location(blob.id))
         return True
 
     def move_from(self, other: BlobTree, blob_id: str) -> bool:
@@ -169,16 +186,23 @@ class BlobTree:
             self._created.add(blob_id[-2:])
 
 
-def is_intact(path: Path, blob: BlobRef | Digest) -> bool:
+def is_intact(path: Path | str, blob: BlobRef | Digest) -> bool:
     """Return whether a file is readable and has the content of a blob."""
     return _sha256(path) == blob.sha256
 
 
-def _sha256(path: Path) -> bytes | None:
+def _sha256(path: Path | str) -> bytes | None:
     """Return the digest of a regular file, or ``None`` if there is none or it cannot be read."""
-    with suppress(OSError), open(path, "rb", opener=lambda name, _flags: os.open(name, READ_FLAGS)) as file:
-        if stat.S_ISREG(os.fstat(file.fileno()).st_mode):
-            return hashlib.file_digest(file, "sha256").digest()
+    with suppress(OSError):
+        descriptor = os.open(path, READ_FLAGS)
+        try:
+            if stat.S_ISREG(os.fstat(descriptor).st_mode):
+                hasher = hashlib.sha256()
+                while chunk := os.read(descriptor, _READ_BYTES):
+                    hasher.update(chunk)
+                return hasher.digest()
+        finally:
+            os.close(descriptor)
     return None
 
 

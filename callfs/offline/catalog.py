@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import os
 import sqlite3
 import threading
@@ -13,17 +14,30 @@ from typing import Any, BinaryIO, NamedTuple, Protocol
 import msgspec
 
 from callfs import paths
+from callfs.backends.sidecars import crc32
 from callfs.metadata.export.reader import MAX_LINE_BYTES, ExportReader, ExportUnreadable
 from callfs.metadata.export_format import InodeRecord, InstanceRecord, Record, has_damaged_content
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.storage.stored import damaged_ids
-from callfs.model import INLINE, BlobRef, ErasurePlacement, Inode, Instance, LocalPlacement, S3Placement
+from callfs.model import (
+    INLINE,
+    BlobRef,
+    ErasurePlacement,
+    InlinePlacement,
+    Inode,
+    Instance,
+    LocalPlacement,
+    S3Placement,
+)
 from callfs.offline.generation import CLUSTER, METADATA, NoBackup
 from callfs.offline.reporting import Total
 from callfs.runtime.deferreds import returns_deferred
 from callfs.storage.display import ExportedPaths, displayed
 
 _PAGE_SIZE = 128
+_BLOCK_BYTES = 1 << 20
+INLINE_TEXT = b'"placement":' + msgspec.json.encode(INLINE)
+"""Marks the line of an inline file. A user's text cannot contain it, because JSON escapes the quotes."""
 _decode = msgspec.json.Decoder(InodeRecord).decode
 
 
@@ -115,40 +129,45 @@ class FileFinder:
         return None if record.inode.blob is None else file
 
 
+class IntactExport(msgspec.Struct, frozen=True):
+    """The result of verifying an export whose records and inline files are all intact."""
+
+    crc32: int
+    files: Total
+
+
 class Inventory(FileFinder):
     """
     A single scan of the metadata of a backup. The attributes are complete once an iterator is exhausted.
 
     :param generation: the directory of the backup.
     :param instance_id: the node that was backed up, or :data:`CLUSTER`.
+    :param open_export: replaces the function that opens the metadata.
+    :ivar earlier_check: returns the result if another process has found the export to be intact.
     :ivar files: the files of all nodes.
     :ivar in_s3: the number of files that are :meth:`is_only_in_s3`.
     :ivar has_blobs: whether the node's disk had any referenced blobs.
     :ivar marked: the paths of the files whose copy or shard on the node is marked as damaged.
     :ivar instances: the registered nodes.
     :ivar reader: the parser, which holds the export's header and totals.
+    :ivar crc32: the CRC-32 of the export.
     """
 
-    def __init__(self, generation: Path, instance_id: str) -> None:
+    def __init__(
+        self, generation: Path, instance_id: str, open_export: Callable[[], BinaryIO] | None = None
+    ) -> None:
         super().__init__()
+        self.earlier_check: Callable[[], IntactExport | None] = lambda: None
         self.files = Total("file")
         self.in_s3 = 0
         self.has_blobs = False
         self.marked: list[str] = []
         self.instances: list[Instance] = []
         self.reader = ExportReader()
+        self.crc32 = 0
         self._export = generation / METADATA
+        self._open = open_export or (lambda: self._export.open("rb"))
         self._placement = LocalPlacement(instance_id)
-
-    def blobs(self) -> Iterator[FileBlob]:
-        """
-        Yield the blobs that were on the node's disk.
-
-        :raises NoBackup: the export is damaged or unreadable.
-        """
-        for file in self.all_files():
-            for each in self.own_blobs(file):
-                yield FileBlob(file.path, each)
 
     def own_blobs(self, file: File) -> list[BlobRef]:
         """Return the blobs of a file that were on the node's disk."""
@@ -162,13 +181,44 @@ class Inventory(FileFinder):
 
     def stored_files(self, includes_s3: bool) -> Iterator[File]:
         """Yield the files whose content belongs among the blobs of a cluster backup."""
-        for file in self.all_files():
+        for file in self.blob_files():
             if file.content.placement != INLINE and (includes_s3 or not self.is_only_in_s3(file)):
                 yield file
 
     def all_files(self) -> Iterator[File]:
         """Yield and count the files among the :meth:`records`."""
-        for file in filter(None, map(self.file_of, self.records())):
+        return self._files(self.records())
+
+    def blob_files(self) -> Iterator[File]:
+        """Like :meth:`all_files`, but omit the intact inline files after verifying and counting them."""
+        if (intact := self.earlier_check()) is None:
+            yield from self._files(filter(self._is_not_counted, self.records()))
+        else:
+            yield from self.skim(intact.crc32)
+            self.files = intact.files
+
+    def skim(self, expected_crc32: int | None = None) -> Iterator[File]:
+        """
+        Like :meth:`all_files`, but skip the lines of inline files, and verify only the records that are parsed.
+
+        :param expected_crc32: the CRC-32 that the export had when it was verified. Without it, the caller must
+            verify the export later.
+        """
+        yield from self._files(self._records(is_skimming=True))
+        if expected_crc32 is not None and self.crc32 != expected_crc32:
+            raise NoBackup(f"the metadata in {self._export} is unusable: it is damaged: its checksum doesn't match")
+
+    def _is_not_counted(self, record: Record) -> bool:
+        """Count a record and return false if it is an intact inline file."""
+        if not isinstance(record, InodeRecord) or (blob := record.inode.blob) is None:
+            return True
+        if not isinstance(blob.placement, InlinePlacement) or has_damaged_content(record):
+            return True
+        self.files.add(blob.size)
+        return False
+
+    def _files(self, records: Iterator[Record]) -> Iterator[File]:
+        for file in filter(None, map(self.file_of, records)):
             self.files.add(file.content.size)
             self.in_s3 += self.is_only_in_s3(file)
             for each in self.own_blobs(file):
@@ -183,12 +233,22 @@ class Inventory(FileFinder):
 
         :raises NoBackup: the export is damaged or unreadable.
         """
+        return self._records(is_skimming=False)
+
+    def _records(self, is_skimming: bool) -> Iterator[Record]:
+        parse = self.reader.single_line if is_skimming else self.reader.line
         try:
-            with open(self._export, "rb") as stream:
-                for record in read_records(stream, self.reader):
-                    if isinstance(record, InstanceRecord):
-                        self.instances.append(record.instance)
-                    yield record
+            with self._open() as stream:
+                while block := stream.read(_BLOCK_BYTES) + stream.readline(MAX_LINE_BYTES):
+                    self.crc32 = crc32(block, self.crc32)
+                    for line in io.BytesIO(block):
+                        if (is_skimming and INLINE_TEXT in line) or (record := parse(line)) is None:
+                            continue
+                        if isinstance(record, InstanceRecord):
+                            self.instances.append(record.instance)
+                        yield record
+            if not is_skimming:
+                self.reader.end()
         except ExportUnreadable as error:
             raise NoBackup(f"the metadata in {self._export} is unusable: {error}") from error
         except OSError as error:

@@ -65,8 +65,12 @@ class ContentReader:
 
     def has_pieces(self, content: BlobRef) -> bool:
         """Return whether there are enough copies or shards for a file, without reading them."""
-        found = {number for number, _ in self._pieces(content, [])}
-        return len(found) >= blobs_needed(content) or any(self._files(_digest_name(content)))
+        found, needed = set(), blobs_needed(content)
+        for number, _ in self._pieces(content, []):
+            found.add(number)
+            if len(found) >= needed:
+                return True
+        return any(self._files(_digest_name(content)))
 
     def can_read(self, file: InodeRecord) -> bool:
         """Read a file, and return whether it is intact."""

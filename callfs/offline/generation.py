@@ -8,6 +8,7 @@ The on-disk layout of one backup: a self-contained directory with all data of a 
         identity.json     the identity of its data directory
         metadata.jsonl    the metadata, in the format of "callfs metadata export"
         secrets.json      the secrets that links and, optionally, S3 keys depend on
+        damage-found      exists if the next backup must read all content
         blobs/<2>/<id>    the content; unchanged blobs are hard links into the previous backup
 
 A cluster backup has no ``identity.json``, and its blobs are named by their SHA-256 in hex.
@@ -36,6 +37,7 @@ IDENTITY = "identity.json"
 BLOBS = "blobs"
 SECRETS = "secrets.json"
 MANIFEST = "backup.json"
+DAMAGE_MARK = "damage-found"
 
 _NAME = re.compile(r"\d{4}-\d\d-\d\dT\d{6}Z(-\d+)?")
 CLUSTER = "*"
@@ -60,6 +62,8 @@ class About(msgspec.Struct, frozen=True, kw_only=True):
     :param follows_at: the latest ``at`` of the backups that existed before this one. An unnumbered backup is newer
         than this one only if it is later than both timestamps, which can happen after a rollback.
     :param includes_s3: whether the content that was only in S3 was saved too, named by its SHA-256.
+    :param metadata_crc32: the CRC-32 of the metadata, if all of its records and inline files proved to be intact.
+        While it matches, they need not be verified again.
     """
 
     instance_id: str
@@ -69,6 +73,7 @@ class About(msgspec.Struct, frozen=True, kw_only=True):
     follows_at: int = 0
     includes_s3: bool = False
     version: int = NODE_VERSION
+    metadata_crc32: int | None = None
 
 
 def name_for(at: int) -> str:

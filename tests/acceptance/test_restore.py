@@ -215,6 +215,18 @@ def test_content_only_in_s3(start_daemon, backups, tmp_path, request, kind):
     assert node.client().content("/file") == b"content"
 
 
+@pytest.mark.moto
+def test_unchanged_content_from_s3_is_not_read_again(start_daemon, backups, request):
+    request.addfinalizer(end_shared_servers)
+    node = start_daemon(Bucket("unchanged/").settings())
+    node.client().stored("/file")
+    arguments = ("backup", "--include-s3", "--verify-every=1000", backups)
+    assert "unchanged" not in succeeds(node, *arguments).stdout.partition("\n")[2]
+    assert "0 blobs (0 B).\nAlso saved 1 unchanged blob (7 B)" in succeeds(node, *arguments).stdout
+    next(Path(backups).glob("*/blobs/*/*")).write_bytes(b"cont")
+    assert "copied again: /file" in succeeds(node, *arguments).stderr
+
+
 @pytest.mark.full
 @pytest.mark.slow
 @pytest.mark.timeout(140)

@@ -104,7 +104,9 @@ class DepthContract(StoreTests):
         await target.apply(ImportRecords(at=self.make.tick(), import_id=import_id, records=tuple(records)))
         found = Tally()
         await target.export(found.add)
-        assert found == reader.tally
+        expected = Tally()
+        expected.add(read)
+        assert found == expected
         await target.apply(FinishImport(at=self.make.tick(), import_id=import_id, store_id="5" * 32))
         await target.close()
         await target.open()

@@ -121,7 +121,7 @@ def test_backup(node):
     client.delete("/d/1")
     client.put("/d/2", b"changed")
     client.stored("/later")
-    assert node.run(block("backup", "--verify")).count("is intact") == 2
+    assert node.run(block("backup", "--verify /backup")).count("is intact") == 2
 
     def files():
         return {path: node.client().content(path) for path in contents}

@@ -11,7 +11,7 @@ from callfs.errors import Conflict
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.export.copy_store import Import, ImportMismatch, export_metadata
 from callfs.metadata.export.reader import ExportReader
-from callfs.metadata.export_format import LinkRecord, Record, TableRecord
+from callfs.metadata.export_format import LinkRecord, Record, TableRecord, Tally
 from callfs.metadata.feed import CHANGES, ChangeKind
 from callfs.metadata.interfaces import IMetadataStore, UnfinishedImport
 from callfs.metadata.records import SetRecord
@@ -23,6 +23,12 @@ from tests.support.commands import TO_S3, Commands
 
 def unseen(_count: int) -> None:
     """Progress that nobody looks at."""
+
+
+def tally_of(records: Sequence[Record]) -> Tally:
+    tally = Tally()
+    tally.add(records)
+    return tally
 
 
 class MovingTests(SqliteBinding, TestCase):
@@ -56,12 +62,12 @@ class MovingTests(SqliteBinding, TestCase):
     async def test_the_whole_way(self) -> None:
         """The target has the same records and the same identity."""
         await self.moving.add(self.records)
-        await self.moving.check(self.reading.tally, unseen)
+        await self.moving.check(tally_of(self.records), unseen)
         await self.moving.finish(self.source.store_id)
         assert self.target.store_id == self.source.store_id
         reading, records = await self.lines_of(self.target)
         assert records == self.records
-        assert reading.tally == self.reading.tally
+        assert reading.counts == self.reading.counts
 
     async def test_records(self):
         """A repeated import discards the records of the first attempt. The feed only reports a rescan."""
@@ -103,7 +109,7 @@ class MovingTests(SqliteBinding, TestCase):
         """A target that lacks a record isn't accepted, and stays unfinished."""
         await self.moving.add(self.records[:-1])
         with pytest.raises(ImportMismatch, match="read back"):
-            await self.moving.check(self.reading.tally, unseen)
+            await self.moving.check(tally_of(self.records), unseen)
         await self.target.close()
         await failure(self.target.open(), UnfinishedImport)
 
@@ -112,7 +118,7 @@ class MovingTests(SqliteBinding, TestCase):
         await self.moving.add(self.records)
         await self.target.apply(self.make.make_directory("/foreign"))
         with pytest.raises(ImportMismatch, match="read back"):
-            await self.moving.check(self.reading.tally, unseen)
+            await self.moving.check(tally_of(self.records), unseen)
 
     async def test_what_does_not_fit_together(self) -> None:
         """Records that were all taken, but of which one belongs to nothing, aren't accepted."""
@@ -120,9 +126,9 @@ class MovingTests(SqliteBinding, TestCase):
         link = Link(token_hash=b"x" * 32, inode_id="0" * 32, created_by="a", created_at=1, expires_at=2)
         extra = LinkRecord(link=link)  # of the root, which is no file
         await self.moving.add([extra])
-        self.reading.tally.add([extra])
+        self.records = [*self.records, extra]
         with pytest.raises(ImportMismatch, match="belongs to no file"):
-            await self.moving.check(self.reading.tally, unseen)
+            await self.moving.check(tally_of(self.records), unseen)
 
     async def test_small_files_for_a_store_that_cannot_have_them(self) -> None:
         """The operator is told what to do before anything is begun: a daemon still opens the store."""

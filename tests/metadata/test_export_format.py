@@ -152,7 +152,7 @@ class TestRoundTrip:
         reading, found = read(lines(RECORDS))
         assert found == RECORDS
         assert reading.header == HEADER
-        counts = reading.tally.counts
+        counts = reading.counts
         assert msgspec.structs.astuple(counts) == (4, 1, 1, 1, 1, 1, 0)
         assert counts.all == len(RECORDS)
 
@@ -204,7 +204,7 @@ class TestOlder:
         whole = body + end.replace("SUM", hashlib.sha256(body.encode()).hexdigest())
         reading, found = read(whole.encode().splitlines(keepends=True))
         assert found == [ROOT, InstanceRecord(instance=Instance("node-1", None, "http://x", 9))]
-        assert (reading.header.version, reading.tally.counts.replications) == (1, 0)
+        assert (reading.header.version, reading.counts.replications) == (1, 0)
 
     def test_this_version_is_the_fifth(self) -> None:
         """A program that knows only earlier ones says so, rather than that the file is damaged."""

@@ -152,7 +152,7 @@ class StoredMetadataTests(SqliteBinding, TestCase):
         for line in (FORMAT_1 / "export.jsonl").read_bytes().splitlines(keepends=True):
             reader.line(line)
         reader.end()
-        assert reader.tally.counts.inodes == len(FILES[FORMAT_1]) + DIRECTORIES
+        assert reader.counts.inodes == len(FILES[FORMAT_1]) + DIRECTORIES
 
 
 async def assert_format_2_is_whole(store: IMetadataStore) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hashlib
 from contextlib import suppress
+from pathlib import Path
 
 from twisted.internet.defer import Deferred
 
@@ -32,6 +33,7 @@ from tests.support.engine import ADMIN, MAX_SIZE, as_write, chunks, outcome, rea
 from tests.support.routes import MemoryBody
 
 DIRECTORIES = ("/a", "/a/m", "/a/z", "/b", "/b/m", "/z")
+VERIFY_EVERY = 3
 MAX_DELAY_SECONDS = 8
 """The time for which frozen nodes may delay a request that does not need them. It is less than any timeout."""
 SIZES = (0, 40, 1000, 1000, THRESHOLD - 1, THRESHOLD, 20_001, 20_001, 40_000, 300_000)
@@ -39,6 +41,15 @@ SIZES = (0, 40, 1000, 1000, THRESHOLD - 1, THRESHOLD, 20_001, 20_001, 40_000, 30
 
 def _start(work):
     return Deferred.fromCoroutine(outcome(work))
+
+
+def _invert(blob):
+    data = blob.read_bytes()
+    blob.write_bytes(data[:-1] + bytes([data[-1] ^ 255]))
+
+
+def _truncate(blob):
+    blob.write_bytes(blob.read_bytes()[:-1])
 
 
 class Clients:
@@ -367,6 +378,7 @@ class Clients:
         was_bucket_up = not cluster.is_bucket_down
         cluster.log(f"back up through {process.node.id}")
         backup = ClusterBackup(StorageContext(**process.parts), self._directory / "backups")
+        backup.verify_every = VERIFY_EVERY
         properties.exported = None
         task = _start(backup.create())
         await cluster.scheduler.run_until(lambda: properties.exported is not None or task.called)
@@ -400,6 +412,31 @@ class Clients:
         await self.back_up()
         await self._faults.kill()
         await self.back_up()
+
+    async def back_up_while_the_backup_rots(self):
+        """Damage a backup. The next one heals a lost or truncated blob, and a cycle heals a changed blob."""
+        cluster, random, directory = self._cluster, self._random, self._directory / "rotting"
+
+        async def back_up():
+            process = Process(cluster, self._node())
+            at = random.randrange(10**15)
+            backup = ClusterBackup(StorageContext(**process.parts), directory)
+            backup.verify_every, publish = VERIFY_EVERY, backup._publish
+            backup._publish = lambda store_id, _at: publish(store_id, at)  # the clock is never right
+            generation = await self._result(_start(backup.create()))
+            assert not isinstance(generation, Exception)
+            prune_backups(directory, 1, CLUSTER, created=generation, excludes_s3=True)
+            return generation, backup.lost
+
+        generation, _ = await back_up()
+        for harm, runs in ((_invert, VERIFY_EVERY), (random.choice((Path.unlink, _truncate)), 1)):
+            blobs = sorted(each for each in generation.glob("blobs/*/*") if each.stat().st_size)
+            for blob in random.sample(blobs, min(2, len(blobs))):
+                cluster.log(f"{harm.__name__} {blob.name} in the backup")
+                harm(blob)
+            for _ in range(runs):
+                generation, lost = await back_up()
+            self._properties.check_backup(generation, lost, self._directory / f"restored-{cluster.scheduler.steps}")
 
     def _rotate(self, created, needed):
         """Keep one backup, which must not cost any of the ``needed`` content."""

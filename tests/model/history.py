@@ -85,6 +85,7 @@ class History:
             await self._bad_year.check_periods()
             for path in clients.contents:
                 await clients.read(path)
+        await clients.back_up_while_the_backup_rots()
         assert list(await cluster.store.verify()) == []
 
     async def _episode(self):

@@ -40,12 +40,14 @@ from callfs.model import LocalPlacement, Placement
 from callfs.offline.backup.cluster import ClusterBackup
 from callfs.offline.backup.node import BackupBuilder
 from callfs.offline.backup.rotation import prune_backups
+from callfs.offline.backup.unfinished import UnfinishedBackup
 from callfs.offline.backup.verify import verify_backups
 from callfs.offline.blob_tree import BlobTree
 from callfs.offline.catalog import Inventory
 from callfs.offline.generation import (
     BLOBS,
     CLUSTER,
+    DAMAGE_MARK,
     NoBackup,
     future_date_warnings,
     larger_predecessor,
@@ -69,6 +71,15 @@ from callfs.telemetry.metrics import Metrics
     "--verify", is_flag=True, help="Verify the backup DIR, or all backups in DIR, instead of creating one."
 )
 @click.option(
+    "--verify-every",
+    metavar="N",
+    type=click.IntRange(1, 1000),
+    default=1,
+    show_default=True,
+    help="Read each unchanged blob in one of every N backups, and check only its size in the others. New content "
+    "and the metadata are always verified.",
+)
+@click.option(
     "--cluster", is_flag=True, help="Back up the content of all nodes. This node's daemon must be running."
 )
 @click.option(
@@ -85,7 +96,13 @@ from callfs.telemetry.metrics import Metrics
 )
 @click.argument("folder", metavar="DIR", type=click.Path(file_okay=False, path_type=Path))
 def backup(
-    folder: Path, keep: int, verify: bool, cluster: bool, include_s3: bool | None, include_secrets: bool
+    folder: Path,
+    keep: int,
+    verify: bool,
+    verify_every: int,
+    cluster: bool,
+    include_s3: bool | None,
+    include_secrets: bool,
 ) -> None:
     """
     Back up this node, or the whole cluster, to a new directory in DIR while the daemon is running.
@@ -94,6 +111,9 @@ def backup(
     SHA-256. Content that the previous backup already has is hard-linked instead of copied. If DIR is on the same
     disk as the data directory, the content is hard-linked from there too; such a backup protects against mistakes,
     but not against the loss of the disk. The parent of DIR must exist.
+
+    With --verify-every, a backup reads only the new content and a rotating share of the rest. It still reads
+    everything the first time, after damage was found, and if DIR has no hard links.
 
     With several nodes, use --cluster on one of them. It saves one copy or enough shards of every file, from
     whichever nodes are available, and pauses garbage collection meanwhile. It never hard-links from a data
@@ -108,6 +128,8 @@ def backup(
     if verify:
         if click.get_current_context().get_parameter_source("keep") is not ParameterSource.DEFAULT:
             raise click.UsageError("--keep cannot be combined with --verify, which removes nothing")
+        if click.get_current_context().get_parameter_source("verify_every") is not ParameterSource.DEFAULT:
+            raise click.UsageError("--verify-every cannot be combined with --verify, which reads everything")
         if cluster:
             raise click.UsageError("--cluster cannot be combined with --verify, which detects the kind of backup")
         if include_s3 is not None or include_secrets:
@@ -119,7 +141,13 @@ def backup(
         run_with_store(
             "backup",
             partial(
-                _back_up_cluster, config=config, directory=folder, keep=keep, include_s3=include_s3, saved=saved
+                _back_up_cluster,
+                config=config,
+                directory=folder,
+                keep=keep,
+                verify_every=verify_every,
+                include_s3=include_s3,
+                saved=saved,
             ),
             read_only=True,
         )
@@ -140,7 +168,7 @@ def backup(
         await store.open(expected_id=None if identity is None else identity.store_id)
         instance_id = config.instance_discovery.instance_id
         builder = BackupBuilder(folder, root, instance_id)
-        builder.secrets = saved
+        builder.secrets, builder.verify_every = saved, verify_every
 
         def collect_from_bucket() -> None:
             with ExitStack() as stack:
@@ -214,9 +242,15 @@ def _record_if_newest(config: Config | None, generation: Path, inventory: Invent
             _record(config, generation, inventory)
 
 
-def _report_saved(generation: Path, inventory: Inventory, saved: Total) -> None:
+def _report_saved(generation: Path, builder: UnfinishedBackup) -> None:
+    inventory, saved, unread = builder.inventory, builder.saved, builder.unread
     click.echo(f"Backed up to {generation}.")
-    click.echo(f"Saved and verified the metadata of {inventory.files} and {saved}.")
+    verified = Total(saved.noun, saved.count - unread.count, saved.size - unread.size)
+    click.echo(f"Saved and verified the metadata of {inventory.files} and {verified}.")
+    if unread.count:
+        click.echo(f"Also saved {unread}, of which only the size was checked.")
+        if (generation / DAMAGE_MARK).exists():
+            click.echo("Warning: damage was found, so the next backup will read all content.", err=True)
     about = read_manifest(generation)
     if inventory.in_s3 and not about.includes_s3:
         files = count_text(inventory.in_s3, "file")
@@ -229,7 +263,7 @@ def _report_saved(generation: Path, inventory: Inventory, saved: Total) -> None:
 
 
 def _report(builder: BackupBuilder, generation: Path) -> None:
-    _report_saved(generation, builder.inventory, builder.saved)
+    _report_saved(generation, builder)
     if sum(each.root_id is not None for each in builder.inventory.instances) > 1:
         click.echo(
             "Warning: this is not a backup of the cluster. It has only this node's content, and the backups of "
@@ -273,6 +307,7 @@ async def _back_up_cluster(
     config: Config,
     directory: Path,
     keep: int,
+    verify_every: int,
     include_s3: bool | None,
     saved: SavedSecrets,
 ) -> None:
@@ -308,7 +343,7 @@ async def _back_up_cluster(
         jobs=jobs,
     )
     builder = ClusterBackup(context, directory, set_lease, bool(include_s3))
-    builder.secrets = saved
+    builder.secrets, builder.verify_every = saved, verify_every
     try:
         clients.configure_tls(config)
         generation = await builder.create()
@@ -320,7 +355,7 @@ async def _back_up_cluster(
         await clients.peers.close()
         for backend in backends.values():
             await backend.close()
-    _report_saved(generation, builder.inventory, builder.saved)
+    _report_saved(generation, builder)
     _report_cluster_problems(builder)
     if builder.lost:
         raise CommandFailed(

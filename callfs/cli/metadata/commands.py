@@ -117,10 +117,10 @@ def import_command(file: str, again: bool) -> None:
             first = await environment.in_thread(next, batches, ())
             new = NewStore(store, environment, "callfs metadata import --again")
             await new.begin(again, Feature.FORMAT_1 if prescanned is None else prescanned.required_feature)
-            total = None if prescanned is None else prescanned.tally.counts.all
+            total = None if prescanned is None else prescanned.counts.all
             await new.fill(chain(first, chain.from_iterable(batches)), total)
             await new.finish(reader.header.store_id)
-        click.echo(f"Imported {_format_counts(reader.tally.counts)}.")
+        click.echo(f"Imported {_format_counts(reader.counts)}.")
         _fail_if_damaged(finder, "The store is ready for use")
 
     run_with_store("metadata import", job, read_only=False)

@@ -32,7 +32,7 @@ async def export_metadata(
     write: Callable[[bytes], object],
     at: int,
     progress: Progress,
-    observe: Callable[[Record], object] = lambda _record: None,
+    observe: Callable[[Record], object] | None = None,
 ) -> Counts:
     """
     Write an entire store as JSON Lines.
@@ -49,13 +49,14 @@ async def export_metadata(
 
     def consume(records: Sequence[Record]) -> None:
         write(writer.records(records))
-        for record in records:
-            observe(record)
+        if observe is not None:
+            for record in records:
+                observe(record)
         progress(len(records))
 
     await store.export(consume)
     write(writer.end())
-    return writer.tally.counts
+    return writer.counts
 
 
 class Import:

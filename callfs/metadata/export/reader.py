@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import hashlib
+import re
 from collections.abc import Callable, Mapping
 from types import MappingProxyType
-from typing import Any, assert_never
+from typing import Any
 
 import msgspec
 
@@ -18,6 +18,7 @@ from callfs.metadata.export_format import (
     OLDEST_VERSION,
     VERSION,
     CondemnedRecord,
+    Counts,
     End,
     GarbageRecord,
     Header,
@@ -27,7 +28,6 @@ from callfs.metadata.export_format import (
     Record,
     ReplicationRecord,
     TableRecord,
-    Tally,
     feature_of,
     fitted,
 )
@@ -48,9 +48,9 @@ from callfs.model import (
     InlinePlacement,
     Inode,
     LocalPlacement,
-    S3Placement,
     Shard,
 )
+from callfs.runtime.background_hash import BackgroundSha256
 
 MAX_LINE_BYTES = 16 << 20
 """
@@ -61,6 +61,10 @@ WebDAV locks.
 _MAX_INTEGER = (1 << 63) - 1
 _MAX_ATTEMPTS = (1 << 31) - 1
 _SHA256_BYTES = 32
+_GROUP_NUMBERS = {group: number for number, group in enumerate(GROUPS)}
+_HIDDEN_IDS = frozenset(HIDDEN_DIRECTORIES.values())
+_RESERVED_IDS = _HIDDEN_IDS | {ROOT_INODE_ID, REMOVED_INODE_ID}
+_is_id = re.compile(r"[0-9a-f]{32}").fullmatch
 
 _decode = msgspec.json.Decoder(Header | Record | End).decode
 
@@ -75,13 +79,12 @@ class ExportReader:
     """
     An incremental parser that validates an export as far as possible without a store.
 
-    :ivar tally: the tally of the records read so far.
-    :ivar required_feature: the feature that a store needs to import those records.
+    :ivar required_feature: the feature that a store needs to import the records read so far.
     """
 
     def __init__(self) -> None:
         self._header: Header | None = None
-        self._hash = hashlib.sha256()
+        self._hash = BackgroundSha256()
         self._line_number = 0
         self._ended = False
         self._group = 0
@@ -92,8 +95,13 @@ class ExportReader:
         self._top_id = ROOT_INODE_ID
         # Directories with overlong paths whose sections have not started yet.
         self._pending_sections: set[str] = set()
-        self.tally = Tally()
+        self._counts = [0] * len(GROUPS)
         self.required_feature = Feature.FORMAT_1
+
+    @property
+    def counts(self) -> Counts:
+        """The number of records read so far."""
+        return Counts(*self._counts)
 
     @property
     def header(self) -> Header:
@@ -130,17 +138,40 @@ class ExportReader:
             self._hash.update(line)
             return None
         value = self._decode_line(line)
-        if isinstance(value, Header):
+        if isinstance(value, InodeRecord):
+            self._check(value)
+            self._check_position(value.inode)
+            value = fitted(value)
+        elif isinstance(value, Header):
             raise self._line_error("unexpected second header")
-        if isinstance(value, End):
+        elif isinstance(value, End):
             self._check_end(value)
             return None
+        else:
+            self._check(value)
+            if isinstance(value, TableRecord):
+                self._check_key(value.key)
         self._hash.update(line)
-        self._check(value)
-        if isinstance(value, InodeRecord):
-            value = fitted(value)
-        self.tally.add([value])
-        self.required_feature = max(self.required_feature, feature_of(value))
+        if (feature := feature_of(value)) > self.required_feature:
+            self.required_feature = feature
+        return value
+
+    def single_line(self, line: bytes) -> Record | None:
+        """
+        Like :meth:`line`, but allow the caller to skip lines. Their order and the checksum are not verified.
+
+        :raises ExportUnreadable: the line is invalid.
+        """
+        if self._header is None:
+            return self.line(line)
+        try:
+            value: Header | Record | End = _decode(line)
+        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+            raise ExportUnreadable(f"a record is damaged ({error})") from error
+        if isinstance(value, Header | End):
+            return None
+        if (problem := record_problem(value)) is not None:
+            raise ExportUnreadable(problem)
         return value
 
     def end(self) -> None:
@@ -185,36 +216,33 @@ class ExportReader:
         return value
 
     def _check(self, record: Record) -> None:
-        group = GROUPS.index(type(record))
+        group = _GROUP_NUMBERS[type(record)]
         if group < self._group:
             raise self._line_error("the record is out of order")
         self._group = group
-        problem = record_problem(record)
-        if problem is not None:
+        self._counts[group] += 1
+        if (problem := record_problem(record)) is not None:
             raise self._line_error(problem)
-        if isinstance(record, InodeRecord):
-            self._check_position(record.inode)
-        elif isinstance(record, TableRecord):
-            if record.key <= self._key:
-                raise self._line_error("the record is out of order")
-            self._key = record.key
+
+    def _check_key(self, key: str) -> None:
+        if key <= self._key:
+            raise self._line_error("the record is out of order")
+        self._key = key
 
     def _check_position(self, inode: Inode) -> None:
         """
         Check that the parent was read and that paths ascend bytewise (by code point), which puts the root first.
         """
-        if paths.parent(inode.path) == paths.ELLIPSIS and inode.parent_id != self._top_id:
+        path, parent_path = inode.path, paths.parent(inode.path)
+        if parent_path == paths.ELLIPSIS and inode.parent_id != self._top_id:
             self._begin_section(inode.parent_id)
-        if inode.path <= self._path:
+        if path <= self._path:
             raise self._line_error("the record is out of order")
-        self._path = inode.path
-        while self._directories and not inode.path.startswith(self._directories[-1][0]):
-            self._directories.pop()
-        if inode.path != paths.ROOT:
-            parent_path = paths.parent(inode.path)
-            parents = [inode_id for path, inode_id in self._directories if path == parent_path]
-            if parents != [inode.parent_id]:
-                raise self._line_error("the parent directory is missing")
+        self._path, directories = path, self._directories
+        while directories and not path.startswith(directories[-1][0]):
+            directories.pop()
+        if path != paths.ROOT and (parent_path, inode.parent_id) not in reversed(directories):
+            raise self._line_error("the parent directory is missing")
         if inode.is_directory:
             self._directories.append((inode.path, inode.id))
             if paths.is_too_long(inode.path):
@@ -227,7 +255,7 @@ class ExportReader:
         self._top_id, self._path, self._directories = directory_id, "", [(paths.ELLIPSIS, directory_id)]
 
     def _check_end(self, end: End) -> None:
-        if end.counts != self.tally.counts or end.sha256 != self._hash.hexdigest():
+        if end.counts != self.counts or end.sha256 != self._hash.hexdigest():
             raise ExportUnreadable("it is damaged: its checksum doesn't match")
         if self._path == "":
             raise ExportUnreadable("the root directory is missing")
@@ -278,38 +306,31 @@ def record_problem(record: Record) -> str | None:
     return _PROBLEMS[type(record)](record)
 
 
-def _is_id(text: str) -> bool:
-    return len(text) == 32 and set(text) <= set("0123456789abcdef")
-
-
 def _bad_text(*texts: str | None) -> bool:
-    return any(text is not None and "\0" in text for text in texts)
+    return "\0" in "".join(filter(None, texts))
 
 
 def _bad_number(*numbers: int | None) -> bool:
-    return any(number is not None and abs(number) > _MAX_INTEGER for number in numbers)
+    for number in numbers:  # noqa: SIM110 -- a generator takes three times as long
+        if number is not None and abs(number) > _MAX_INTEGER:
+            return True
+    return False
 
 
 def _inode_problem(record: InodeRecord) -> str | None:
     inode = record.inode
-    try:
-        # Earlier versions exported paths of any length.
-        path = inode.path.removeprefix(paths.ELLIPSIS)
-        if paths.is_hidden(inode.path):
-            path = path.replace(paths.HIDDEN_PREFIX, paths.ROOT, 1)
-        if paths.canonical(path, MAX_LINE_BYTES) != path or (path == paths.ROOT != inode.path):
-            return "the path isn't canonical"
-    except InvalidPath as error:
-        return str(error)
+    if not paths.is_plain(inode.path) and (problem := _path_problem(inode.path)):
+        return problem
     if not _is_id(inode.id) or not _is_id(inode.parent_id):
         return "an inode ID must have 32 hex digits"
-    if inode.id == REMOVED_INODE_ID:
-        return "the inode ID is reserved for removed trees"
-    if (inode.path == paths.ROOT) != (inode.id == ROOT_INODE_ID) or (
-        inode.path == paths.ROOT and (inode.parent_id != inode.id or not inode.is_directory)
-    ):
-        return "invalid root inode"
-    if inode.is_directory != (inode.blob is None) or inode.is_directory != (inode.content_id is None):
+    if inode.id in _RESERVED_IDS or inode.path == paths.ROOT:
+        if inode.id == REMOVED_INODE_ID:
+            return "the inode ID is reserved for removed trees"
+        if (inode.path == paths.ROOT) != (inode.id == ROOT_INODE_ID) or (
+            inode.path == paths.ROOT and (inode.parent_id != inode.id or not inode.is_directory)
+        ):
+            return "invalid root inode"
+    if not inode.is_directory == (inode.blob is None) == (inode.content_id is None):
         return "a file must have content, and a directory must not"
     if _bad_text(inode.owner, inode.content_type, inode.content_id):
         return "a string contains a NUL character"
@@ -320,18 +341,33 @@ def _inode_problem(record: InodeRecord) -> str | None:
     return _blob_problem(inode.blob) or _content_problem(inode.blob, record.content)
 
 
+def _path_problem(stored: str) -> str | None:
+    path = stored.removeprefix(paths.ELLIPSIS)
+    if paths.is_hidden(stored):
+        path = path.replace(paths.HIDDEN_PREFIX, paths.ROOT, 1)
+    try:
+        # Earlier versions exported paths of any length.
+        if paths.canonical(path, MAX_LINE_BYTES) != path or (path == paths.ROOT != stored):
+            return "the path isn't canonical"
+    except InvalidPath as error:
+        return str(error)
+    return None
+
+
 def _history_problem(record: InodeRecord) -> str | None:
     """Check that the hidden directories have their reserved IDs, and that exactly their entries are items."""
     inode = record.inode
-    is_hidden = paths.is_hidden(inode.path) and inode.parent_id == ROOT_INODE_ID
-    if (is_hidden or inode.id in HIDDEN_DIRECTORIES.values()) and (
+    is_hidden = inode.parent_id == ROOT_INODE_ID and paths.is_hidden(inode.path)
+    if (is_hidden or inode.id in _HIDDEN_IDS) and (
         HIDDEN_DIRECTORIES.get(inode.path) != inode.id or not inode.is_directory
     ):
         return "invalid hidden directory"
-    if (inode.parent_id in HIDDEN_DIRECTORIES.values()) != (RETAINED in (inode.headers or ())):
+    if (inode.parent_id in _HIDDEN_IDS) != (RETAINED in (inode.headers or ())):
         return "a retained item is out of place"
+    if not inode.headers:
+        return None
     try:
-        if RETAINED in (inode.headers or ()):
+        if RETAINED in inode.headers:
             paths.canonical(retained_of(inode).path, MAX_LINE_BYTES)
     except (msgspec.DecodeError, InvalidPath):
         return "invalid retained item"
@@ -348,17 +384,12 @@ def _content_problem(blob: BlobRef, content: bytes) -> str | None:
 
     The data may be damaged. That affects only its file, so the export remains usable.
     """
-    match blob.placement:
-        case LocalPlacement() | S3Placement():
-            return "a file stored on a backend can't have inline content" if content else None
-        case InlinePlacement():
-            if blob.replicas or blob.size > MAX_INLINE_BYTES:
-                return "an inline file is too large or has replicas"
-            return None
-        case ErasurePlacement():
-            return None
-        case _:
-            assert_never(blob.placement)
+    if isinstance(blob.placement, InlinePlacement):
+        is_valid = not blob.replicas and blob.size <= MAX_INLINE_BYTES
+        return None if is_valid else "an inline file is too large or has replicas"
+    if content and not isinstance(blob.placement, ErasurePlacement):
+        return "a file stored on a backend can't have inline content"
+    return None
 
 
 def _blob_problem(blob: BlobRef) -> str | None:

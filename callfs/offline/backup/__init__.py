@@ -4,6 +4,8 @@ Creation, verification and rotation of backups.
 - ``node``: creates a backup of one node
 - ``cluster``: creates a backup of all nodes
 - ``unfinished``: the directory in which a backup is assembled
+- ``concurrent_check``: verifies a large export in a second process
+- ``schedule``: decides which unchanged blobs are read again
 - ``verify``: checks existing backups
 - ``rotation``: removes old backups
 """

@@ -8,9 +8,11 @@ relocating a file does not make the next backup fetch it again.
 
 from __future__ import annotations
 
+import os
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, closing, suppress
+from functools import partial
 from itertools import islice
 from pathlib import Path
 from typing import Any
@@ -25,10 +27,10 @@ from callfs.jobs.backup_lease import BACKUP_LEASES, RENEW_SECONDS, release_lease
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import BlobRef, Inode, LocalPlacement, Placement
 from callfs.offline.backup.unfinished import UnfinishedBackup
-from callfs.offline.blob_tree import by_digest, is_intact
-from callfs.offline.catalog import File, Inventory, blobs_needed
+from callfs.offline.blob_tree import BlobTree, Digest, by_digest, is_intact
+from callfs.offline.catalog import File, blobs_needed
 from callfs.offline.generation import CLUSTER
-from callfs.offline.reporting import CommandFailed, Total
+from callfs.offline.reporting import CommandFailed
 from callfs.runtime.deferreds import returns_deferred
 from callfs.storage.context import StorageContext
 
@@ -47,12 +49,9 @@ class ClusterBackup(UnfinishedBackup):
     :param context: provides the open store, which may be read-only, and the backends and peers.
     :param directory: the directory that contains all backups.
     :param set_lease: writes the lease. By default it is written to the context's store.
-    :ivar inventory: the files in the exported metadata.
-    :ivar saved: the distinct blobs in the backup, all of which were verified.
     :ivar lost: the paths of the files whose content is not in the backup.
     :ivar damaged: the paths and locations of the copies and shards that are marked as damaged or proved to be.
     :ivar unreachable: the locations that did not respond.
-    :ivar replaced: the number of damaged blobs in the previous backup.
     """
 
     def __init__(
@@ -60,15 +59,18 @@ class ClusterBackup(UnfinishedBackup):
     ) -> None:
         super().__init__(directory, None, CLUSTER)
         self.includes_s3 = includes_s3
-        self.inventory = Inventory(self.unfinished, CLUSTER)
-        self.saved = Total("blob")
         self.lost: list[str] = []
         self.damaged: list[tuple[str, Placement]] = []
         self.unreachable: set[Placement] = set()
-        self.replaced = 0
+        self._replaced: set[str] = set()
         self._context = context
         self._set_lease = set_lease or self._write_lease
         self._digest_locks: defaultdict[int, DeferredLock] = defaultdict(DeferredLock)
+
+    @property
+    def replaced(self) -> int:
+        """The number of damaged blobs in the previous backup."""
+        return len(self._replaced)
 
     async def create(self) -> Path:
         """
@@ -94,15 +96,25 @@ class ClusterBackup(UnfinishedBackup):
             return path
 
     def _reuse_previous(self) -> None:
-        """Collect the intact blobs of an interrupted backup and of the previous one."""
+        """Collect the intact blobs of an interrupted backup, and those of the previous one that are due."""
         self._begin()
-        for digest in list(self._prefetched.digests()):
-            if not is_intact(self._prefetched.path(digest.id), digest):
-                self._prefetched.path(digest.id).unlink()
+        for digest in self._prefetched.digests():
+            leftover = self._prefetched.path(digest.id)
+            is_inherited = not self._schedule.is_due(digest.id) and self._earlier[0].path(digest.id).exists()
+            if is_inherited or not is_intact(leftover, digest):
+                leftover.unlink()
         for previous in self._earlier[:1]:
             for digest in previous.digests():
-                if not self._prefetched.path(digest.id).exists():
-                    self.replaced += not self._prefetched.add_verified(digest, [previous.path(digest.id)])
+                if self._schedule.is_due(digest.id) and not self._prefetched.path(digest.id).exists():
+                    self._verify_previous(digest, self._prefetched)
+
+    def _verify_previous(self, digest: Digest, target: BlobTree) -> bool:
+        """Add a blob of the previous backup to a tree if it is intact, and return whether it is."""
+        if target.add_verified(digest, [self._earlier[0].path(digest.id)]):
+            return True
+        self._replaced.add(digest.id)
+        self._schedule.note_damage()
+        return False
 
     @asynccontextmanager
     async def _lease(self) -> AsyncIterator[None]:
@@ -154,7 +166,7 @@ class ClusterBackup(UnfinishedBackup):
         missing, marked = blobs_needed(inode.blob), damaged_ids(inode)
         candidates = sorted(inode.blob.stored_blobs(), key=lambda blob: (blob.id in marked, self._cost(blob)))
         self.damaged += [(path, blob.placement) for blob in candidates if blob.id in marked]
-        for source in (self._take_prefetched, self._fetch, self._take_earlier):
+        for source in (partial(self._take_previous, bool(marked)), self._fetch, self._take_earlier):
             for blob in list(candidates):
                 # Files with the same content share a blob, which only one of them may add.
                 async with self._digest_locks[blob.sha256[0]]:
@@ -172,8 +184,19 @@ class ClusterBackup(UnfinishedBackup):
         is_remote = self._context.own_backend(blob.placement) is None
         return blob.placement in self.unreachable, not isinstance(blob.placement, LocalPlacement), is_remote
 
-    async def _take_prefetched(self, _path: str, blob: BlobRef) -> bool:
-        is_taken: bool = await self._context.jobs.run(self._blobs.move_from, self._prefetched, by_digest(blob).id)
+    async def _take_previous(self, is_endangered: bool, _path: str, blob: BlobRef) -> bool:
+        """Take a blob from :meth:`_reuse_previous`, or one that is not due from the previous backup."""
+        digest = by_digest(blob)
+
+        def take() -> bool:
+            if self._blobs.move_from(self._prefetched, digest.id):
+                return True
+            if self._schedule.is_due(digest.id) or not os.path.lexists(self._earlier[0].location(digest.id)):
+                return False
+            is_inherited = not is_endangered and self._inherit(digest.id, blob.size)
+            return is_inherited or self._verify_previous(digest, self._blobs)
+
+        is_taken: bool = await self._context.jobs.run(take)
         return is_taken
 
     async def _take_earlier(self, _path: str, blob: BlobRef) -> bool:

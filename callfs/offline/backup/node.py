@@ -10,13 +10,15 @@ from itertools import filterfalse, islice
 from pathlib import Path
 
 from callfs.backends.localfs.identity import Identity, format_identity
+from callfs.metadata.storage.stored import damaged_ids
+from callfs.model import BlobRef
 from callfs.offline.backup.unfinished import UnfinishedBackup
 from callfs.offline.backup.verify import is_disk_of
-from callfs.offline.blob_tree import BlobTree, by_digest, is_intact
+from callfs.offline.blob_tree import BlobTree, Digest, by_digest, is_intact
 from callfs.offline.catalog import File, FileBlob, Inventory
 from callfs.offline.content import Chunks, ContentReader, ContentUnreadable, RemoteBlobs
 from callfs.offline.generation import BLOBS, IDENTITY
-from callfs.offline.reporting import CommandFailed, Total
+from callfs.offline.reporting import CommandFailed
 
 _BUCKET_THREADS = 8
 _BUCKET_PAGE_SIZE = 256
@@ -31,8 +33,6 @@ class BackupBuilder(UnfinishedBackup):
     :param directory: the directory that contains all backups.
     :param root: the data directory, or ``None`` on a node without a local disk.
     :param instance_id: this node's ID.
-    :ivar inventory: the files in the exported metadata.
-    :ivar saved: the blobs in the backup, all of which were verified.
     :ivar lost: the blobs that are missing or damaged on the node's disk or in the bucket.
     :ivar rescued: the IDs of those blobs that were taken from earlier backups instead.
     :ivar replaced: the paths of files that are damaged in the previous backup, and were copied again.
@@ -40,8 +40,6 @@ class BackupBuilder(UnfinishedBackup):
 
     def __init__(self, directory: Path, root: Path | None, instance_id: str) -> None:
         super().__init__(directory, root, instance_id)
-        self.inventory = Inventory(self.unfinished, instance_id)
-        self.saved = Total("blob")
         self.lost: list[FileBlob] = []
         self.rescued: set[str] = set()
         self.replaced: list[str] = []
@@ -59,7 +57,7 @@ class BackupBuilder(UnfinishedBackup):
         live = BlobTree(self._root / BLOBS)
         previous = self._earlier[:1]
         for blob_id in live.ids():
-            self._prefetched.add_unverified(blob_id, [tree.path(blob_id) for tree in (*previous, live)])
+            self._prefetched.add_unverified(blob_id, [tree.location(blob_id) for tree in (*previous, live)])
 
     def retain(self, held: Path) -> None:
         """
@@ -70,34 +68,45 @@ class BackupBuilder(UnfinishedBackup):
         """
         assert self._root is not None
         live = BlobTree(self._root / BLOBS)
-        for _, blob in Inventory(self.unfinished, self._instance_id).blobs():
-            self._prefetched.add_unverified(blob.id, [live.path(blob.id), held / blob.id])
+        inventory = Inventory(self.unfinished, self._instance_id)
+        for file in inventory.skim():
+            for blob in inventory.own_blobs(file):
+                self._prefetched.add_unverified(blob.id, [live.location(blob.id), f"{held}/{blob.id}"])
 
     def collect(self) -> None:
         """
-        Verify the exported metadata, and add a verified copy of every blob that it references to the backup.
+        Verify the exported metadata, and add every blob that it references to the backup.
 
         :raises NoBackup: the export is damaged.
         :raises CommandFailed: this node has content, but no data directory is configured.
         """
-        for each in self.inventory.blobs():
-            if self._root is None:
-                raise CommandFailed(
-                    f"node {self._instance_id} stores content, but backend.localfs_root_path is empty; use the "
-                    "daemon's configuration and environment. Nothing was backed up"
-                )
-            if self._collect_blob(each, BlobTree(self._root / BLOBS)):
-                self.saved.add(each.blob.size)
+        live = None if self._root is None else BlobTree(self._root / BLOBS)
+        for file in self.inventory.blob_files():
+            for blob in self.inventory.own_blobs(file):
+                if live is None:
+                    raise CommandFailed(
+                        f"node {self._instance_id} stores content, but backend.localfs_root_path is empty; use the "
+                        "daemon's configuration and environment. Nothing was backed up"
+                    )
+                if self._inherit_own(file, blob) or self._collect_blob(FileBlob(file.path, blob), live):
+                    self.saved.add(blob.size)
+
+    def _inherit_own(self, file: File, blob: BlobRef) -> bool:
+        """Add a blob without reading it, if it is not due and the node has neither lost it nor found it damaged."""
+        if self._schedule.is_due(blob.id) or blob.id in damaged_ids(file.inode):
+            return False
+        return self._prefetched.has(blob.id, blob.size) and self._inherit(blob.id, blob.size)
 
     def _collect_blob(self, entry: FileBlob, live: BlobTree) -> bool:
-        """Add one blob, and return whether there was an intact copy."""
+        """Add a verified copy of one blob, and return whether there was an intact copy."""
         blob = entry.blob
-        if self._blobs.adopt(blob, self._prefetched.path(blob.id)):
+        if self._blobs.adopt(blob, self._prefetched.location(blob.id)):
             return True
         on_node = [live.path(blob.id)]
         earlier = [tree.path(blob.id) for tree in self._earlier]
+        was_damaged = self._check_previous(blob)
         if self._blobs.add_verified(blob, on_node):
-            if earlier and os.path.lexists(earlier[0]) and not is_intact(earlier[0], blob):
+            if was_damaged:
                 self.replaced.append(entry.path)
             return True
         self.lost.append(entry)
@@ -108,12 +117,19 @@ class BackupBuilder(UnfinishedBackup):
         self._blobs.add_unverified(blob.id, [*on_node, self._prefetched.path(blob.id)], damaged=True)
         return False
 
+    def _check_previous(self, blob: BlobRef | Digest) -> bool:
+        """Return whether the previous backup has a damaged copy of a blob, and record it if so."""
+        copies = [tree.location(blob.id) for tree in self._earlier[:1]]
+        if is_damaged := any(os.path.lexists(each) and not is_intact(each, blob) for each in copies):
+            self._schedule.note_damage()
+        return is_damaged
+
     def collect_from_bucket(self, bucket: RemoteBlobs) -> None:
         """Add the whole content of the files that are only in S3. Call this right after the export."""
         self.includes_s3 = True
         reader = ContentReader([] if self._root is None else [self._root], bucket)
         inventory = Inventory(self.unfinished, self._instance_id)
-        files = filter(inventory.is_only_in_s3, inventory.all_files())
+        files = filter(inventory.is_only_in_s3, inventory.skim())
 
         def is_saved(file: File) -> bool:
             return self._blobs.has(by_digest(file.content).id, file.content.size)
@@ -141,13 +157,20 @@ class BackupBuilder(UnfinishedBackup):
                 target.close()
                 self._blobs.adopt(digest, Path(target.name))
 
-        if not self._blobs.add_verified(
-            digest, [each.path(digest.id) for each in (self._prefetched, *self._earlier)]
-        ):
+        if not any(damaged_ids(each.inode) for each in files) and self._inherit(digest.id, files[0].content.size):
+            return
+        sources = [each.path(digest.id) for each in (self._prefetched, *self._earlier)]
+        source = self._blobs.add_verified(digest, sources)
+        was_damaged = source not in sources[:2] and self._check_previous(digest)
+        if source is None:
             for file in files:
                 with suppress(ContentUnreadable):
                     reader.read(file.record, write)
-                    return
+                    break
+            else:
+                return
+        if was_damaged:
+            self.replaced += [each.path for each in files]
 
     def finish(self, store_id: str, identity: Identity | None, at: int) -> Path:
         """

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import os
 import shutil
-from collections.abc import Callable, Mapping, Sequence, Set
+from collections.abc import Callable, Collection, Mapping, Sequence, Set
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -33,6 +33,7 @@ class Holdings(NamedTuple):
     """
     The content of a backup, by SHA-256.
 
+    :param intact: the content that it has intact, among that which was asked for.
     :param lacking: the content that it lists but does not have intact, each with the path of a file.
     """
 
@@ -51,8 +52,13 @@ class Rotation(NamedTuple):
     held: dict[Path, list[str]]
 
 
-Examine = Callable[[Path, Callable[[bytes], bool]], Holdings | None]
-"""Returns a backup's holdings among the digests that a predicate selects, or ``None`` if it is unusable."""
+Examine = Callable[[Path, Collection[bytes]], Holdings | None]
+"""
+Returns a backup's holdings of some digests, or ``None`` if it is unusable.
+
+If there are no digests, it reports all lacking content instead, except perhaps what it has already reported for a
+newer backup. Memory use therefore depends only on the amount of damage.
+"""
 
 
 def plan_rotation(series: Sequence[Path], keep: int, examine: Examine) -> Rotation:
@@ -62,19 +68,19 @@ def plan_rotation(series: Sequence[Path], keep: int, examine: Examine) -> Rotati
     :param series: the backups, oldest first.
     """
     plan, old = Rotation([], {}), list(series)
-    intact: set[bytes] = set()
+    kept: list[Path] = []
     lacking: dict[bytes, str] = {}
-    while keep:
-        if len(old) <= keep:
+    while len(kept) < keep:
+        if len(old) + len(kept) <= keep:
             return plan
-        if (found := examine(old.pop(), lambda digest: digest not in intact)) is not None:
-            intact.update(found.intact)
-            lacking = {
-                digest: path for digest, path in {**found.lacking, **lacking}.items() if digest not in intact
-            }
-            keep -= 1
+        if (found := examine(backup := old.pop(), ())) is not None:
+            kept.append(backup)
+            lacking = {**found.lacking, **lacking}
+    for backup in kept:
+        if lacking and (found := examine(backup, lacking)) is not None:
+            lacking = {digest: path for digest, path in lacking.items() if digest not in found.intact}
     for backup in reversed(old):
-        found = examine(backup, lacking.__contains__) if lacking else Holdings(set(), {})
+        found = examine(backup, lacking) if lacking else Holdings(set(), {})
         if found is None:
             plan.held[backup] = sorted(lacking.values())  # the failure may be temporary
         elif needed := lacking.keys() & found.intact:
@@ -111,12 +117,18 @@ def prune_backups(
     # With tiering, every backup is the last one with some file, so none would ever be removed.
     excludes_s3 = excludes_s3 or not any(found[each].includes_s3 for each in series)
 
-    def examine(generation: Path, is_wanted: Callable[[bytes], bool]) -> Holdings | None:
+    surveyed: list[Path] = []
+
+    def examine(generation: Path, wanted: Collection[bytes]) -> Holdings | None:
+        # A blob is read only in the newest backup that has it.
+        known = [generation] if generation == created else [] if wanted else surveyed[-1:]
         try:
-            return _holdings(generation, found[generation], is_wanted, generation == created, excludes_s3)
+            holdings = _holdings(generation, found[generation], wanted, ContentReader(known), excludes_s3)
         except NoBackup as error:
             report.warn(f"Warning: {generation} does not count as a backup: {error}")
             return None
+        surveyed.append(generation)
+        return holdings
 
     plan = plan_rotation(series, keep, examine)
     for generation, paths in plan.held.items():
@@ -132,11 +144,16 @@ def prune_backups(
 
 
 def _holdings(
-    generation: Path, about: About, is_wanted: Callable[[bytes], bool], is_verified: bool, excludes_s3: bool
+    generation: Path, about: About, wanted: Collection[bytes], known: ContentReader, excludes_s3: bool
 ) -> Holdings:
+    """See :data:`Examine`. Content that ``known`` has is not read."""
     inventory, reader = Inventory(generation, about.instance_id), ContentReader([generation])
     intact, lacking = set(), {}
-    for file in inventory.all_files():
+    if wanted:
+        files = inventory.all_files()
+    else:
+        files = inventory.blob_files() if about.metadata_crc32 is None else inventory.skim(about.metadata_crc32)
+    for file in files:
         is_inline, own = file.content.placement == INLINE, inventory.own_blobs(file)
         if inventory.is_only_in_s3(file):
             has_whole = not excludes_s3 or about.includes_s3 or bool(damaged_ids(file.inode))
@@ -144,12 +161,13 @@ def _holdings(
             has_whole = is_inline or about.instance_id == CLUSTER or len(own) >= blobs_needed(file.content)
         # The backup of one node may be responsible for only some shards of a file.
         for content in [file.content] if has_whole else own:
-            if not is_wanted(content.sha256):
+            if wanted and content.sha256 not in wanted:
                 continue
-            record = InodeRecord(inode=replace(file.inode, blob=content), content=file.data)
-            if reader.has_pieces(content) if is_verified and not is_inline else reader.can_read(record):
-                intact.add(content.sha256)
-            else:
+            if (is_inline or not known.has_pieces(content)) and not reader.can_read(
+                InodeRecord(inode=replace(file.inode, blob=content), content=file.data)
+            ):
                 lacking[content.sha256] = file.path
+            elif wanted:
+                intact.add(content.sha256)
     check_origin(generation, about, inventory)
     return Holdings(intact, lacking)

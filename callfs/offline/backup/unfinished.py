@@ -5,6 +5,7 @@ from __future__ import annotations
 import fcntl
 import os
 import shutil
+import threading
 from contextlib import suppress
 from functools import cached_property, partial
 from pathlib import Path
@@ -15,7 +16,10 @@ import msgspec
 from callfs.backends.localfs.backup_hold import BackupInProgress
 from callfs.metadata.export.copy_store import export_metadata
 from callfs.metadata.interfaces import IMetadataStore
+from callfs.offline.backup.concurrent_check import ConcurrentCheck
+from callfs.offline.backup.schedule import VerificationSchedule
 from callfs.offline.blob_tree import BlobTree
+from callfs.offline.catalog import Inventory
 from callfs.offline.durability import sync_tree
 from callfs.offline.generation import (
     BLOBS,
@@ -32,7 +36,7 @@ from callfs.offline.generation import (
     history,
     name_for,
 )
-from callfs.offline.reporting import CommandFailed
+from callfs.offline.reporting import CommandFailed, Total
 from callfs.offline.saved_secrets import SavedSecrets
 from callfs.runtime.durable_files import make_directories, sync_directory
 from callfs.runtime.file_owner import copy_owner
@@ -51,6 +55,10 @@ class UnfinishedBackup:
     :param directory: the directory that contains all backups.
     :param root: the data directory, or ``None`` if there is none.
     :param instance_id: this node's ID, or :data:`callfs.offline.generation.CLUSTER`.
+    :ivar inventory: the files in the exported metadata. A subclass must scan it completely.
+    :ivar saved: the distinct blobs in the backup.
+    :ivar unread: those among them that were linked from the previous backup after checking only their size.
+    :ivar verify_every: the number of backups that together read all unchanged blobs.
     :ivar includes_s3: whether content that is only in S3 is saved too.
     :ivar secrets: the secrets to save.
     """
@@ -58,9 +66,16 @@ class UnfinishedBackup:
     def __init__(self, directory: Path, root: Path | None, instance_id: str) -> None:
         self.unfinished = directory / UNFINISHED
         self.metadata_file = self.unfinished / METADATA
+        self.inventory = Inventory(self.unfinished, instance_id)
+        self.saved = Total("blob")
+        self.unread = Total("unchanged blob")
+        self.verify_every = 1
         self.includes_s3 = False
         self.secrets: SavedSecrets | None = None
         self._lock: int | None = None
+        self._check = ConcurrentCheck(self.unfinished)
+        self.inventory.earlier_check = self._check.result
+        self._counting = threading.Lock()
         self._directory = directory
         self._root = root
         self._instance_id = instance_id
@@ -70,10 +85,16 @@ class UnfinishedBackup:
     async def export(self, store: IMetadataStore, at: int) -> None:
         """Export the metadata."""
         with _create_private(self.metadata_file) as stream:
-            await export_metadata(store, stream.write, at, lambda _count: None)
+
+            def write(lines: bytes) -> None:
+                stream.write(lines)
+                self._check.observe(lines)
+
+            await export_metadata(store, write, at, lambda _count: None)
 
     def close(self) -> None:
         """Release the lock on the backup directory."""
+        self._check.close()
         if self._lock is not None:
             (self._directory / _LOCK).unlink(missing_ok=True)
             os.close(self._lock)
@@ -83,6 +104,15 @@ class UnfinishedBackup:
     def _earlier(self) -> list[BlobTree]:
         """The blob trees of the earlier backups of this node or cluster, newest first."""
         return [BlobTree(each / BLOBS) for each in reversed(history(self._directory, self._instance_id))]
+
+    def _inherit(self, name: str, size: int) -> bool:
+        """Link a blob from the previous backup without reading it, unless it is due or has the wrong size."""
+        if self._schedule.is_due(name) or not self._earlier[0].has(name, size):
+            return False
+        if is_linked := self._blobs.link(name, self._earlier[0].location(name)):
+            with self._counting:
+                self.unread.add(size)
+        return is_linked
 
     def _acquire_lock(self) -> None:
         if mount_point := missing_mount([self._directory]):
@@ -119,17 +149,19 @@ class UnfinishedBackup:
         self.unfinished.mkdir(mode=0o700, exist_ok=True)
         copy_owner(self.unfinished, self._directory)
         # The blobs of an interrupted backup are reused. They are verified like all others, so a crash is harmless.
-        for blob_id in list(self._blobs.names()):
+        for blob_id in self._blobs.names():
             self._prefetched.add_unverified(blob_id, [self._blobs.path(blob_id)])
         for leftover in self.unfinished.iterdir():
             if not leftover.is_dir():
                 leftover.unlink()
             elif leftover != self._prefetched.directory:
                 shutil.rmtree(leftover)
+        self._schedule = VerificationSchedule(self._directory, self._instance_id, self.verify_every)
 
     def _publish(self, store_id: str, at: int) -> Path:
         """Make the backup durable, rename it to its final name, and return its path."""
         shutil.rmtree(self._prefetched.directory, ignore_errors=True)
+        self._schedule.finish()
         earlier = history(self._directory, self._instance_id).values()
         about = About(
             instance_id=self._instance_id,
@@ -139,6 +171,7 @@ class UnfinishedBackup:
             follows_at=max((each.at for each in earlier), default=0),
             includes_s3=self.includes_s3,
             version=CLUSTER_VERSION if self._instance_id == CLUSTER else NODE_VERSION,
+            metadata_crc32=None if self.inventory.damaged else self.inventory.crc32,
         )
         (self.unfinished / MANIFEST).write_bytes(msgspec.json.format(msgspec.json.encode(about)) + b"\n")
         if self.secrets is not None:

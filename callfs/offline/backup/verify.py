@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from callfs.backends.localfs.identity import Identity
 from callfs.model import BlobRef
+from callfs.offline.backup.schedule import mark_damaged
 from callfs.offline.blob_tree import BlobTree, Digest, is_intact
 from callfs.offline.catalog import Inventory, blobs_needed
 from callfs.offline.generation import (
@@ -23,6 +24,7 @@ from callfs.offline.generation import (
     NoBackup,
     future_date_warnings,
     generations,
+    history,
     read_identity,
     read_manifest,
 )
@@ -105,6 +107,8 @@ class _Verifier:
             self._report.say(f"{generation} cannot be restored.")
             return False
         self._previous, self._failed_in_previous = tree, failed
+        if failed:
+            self._record_damage(generation, manifest)
         for path in inventory.damaged:
             self._report.warn(f"{generation}: damaged (inline): {path}")
         if count := len(failed) + len(inventory.damaged):
@@ -116,10 +120,22 @@ class _Verifier:
             self._report.say(f"It omits the content of {count_text(inventory.in_s3, 'file')} stored only in S3.")
         return not count
 
+    def _record_damage(self, generation: Path, manifest: About) -> None:
+        """Mark a backup and the newer ones, which may share its blobs, so that the next one reads them all."""
+        series = list(history(generation.resolve().parent, manifest.instance_id))
+        try:
+            for each in series[series.index(generation.resolve()) :] if generation.resolve() in series else ():
+                mark_damaged(each)
+        except OSError as error:
+            self._report.warn(
+                f"Warning: cannot record the damage in {each}: {error.strerror}. Create the next backup without "
+                "--verify-every."
+            )
+
     def _verify_node(self, tree: BlobTree, inventory: Inventory, intact: Total, includes_s3: bool) -> set[str]:
         """Count the intact blobs, report the others, and return their IDs."""
         failed = set()
-        for file in inventory.all_files():
+        for file in inventory.blob_files():
             blobs = inventory.own_blobs(file)
             if includes_s3 and inventory.is_only_in_s3(file):
                 blobs.append(replace(file.content, id=file.content.sha256.hex()))

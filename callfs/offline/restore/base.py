@@ -79,7 +79,7 @@ class Restore:
 
         :raises NoBackup: the backup is unusable.
         """
-        await self._in_thread(deque, self._inventory.all_files(), 0)
+        await self._in_thread(deque, self._inventory.blob_files(), 0)
         check_origin(self._generation, self._manifest, self._inventory)
 
     def _place_on(self, nodes: Sequence[Instance]) -> None:
@@ -91,7 +91,7 @@ class Restore:
 
     def _own_blobs(self) -> Iterator[tuple[File, BlobRef]]:
         """Yield the blobs that belong on this node's disk according to the backup, each with its file."""
-        for file in self._scan().all_files():
+        for file in self._scan().blob_files():
             inode = file.inode if self._placement is None else self._placement.inode(file.inode)
             assert inode.blob is not None
             for blob in inode.blob.stored_blobs():
@@ -116,7 +116,7 @@ class Restore:
         has_blobs = target is not None and target.root.has_blobs()
         if has_blobs or self._has_bucket or self._inventory.in_s3 or len(self._inventory.instances) > 1:
             records = with_hold(records, self._environment.now(), self._config.backend.localfs_root_path)
-        await new.fill(records, self._inventory.reader.tally.counts.all)
+        await new.fill(records, self._inventory.reader.counts.all)
         await new.finish(self._manifest.store_id)
         self.has_imported = True
         self._report_metadata()

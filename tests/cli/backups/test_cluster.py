@@ -81,9 +81,10 @@ class ClusterCase(NodesCase):
         self.addCleanup(daemon.close)
         return load_configuration(daemon.config_path, warn=False).config
 
-    async def back_up(self, set_lease=None):
+    async def back_up(self, set_lease=None, verify_every=1):
         context = StorageContext(**self.parts_of(NODE), metrics=self.metrics)
         backup = ClusterBackup(context, self.backups, set_lease)
+        backup.verify_every = verify_every
         self.generation = await backup.create()
         return backup
 
@@ -158,6 +159,26 @@ class BackupTests(ClusterCase):
         assert self.unrestorable() == {"/coded", "/replicated"}
         assert (await self.back_up()).replaced == 2
         assert verify_backups(self.generation, self.now())
+
+    async def test_each_unchanged_blob_is_read_once_per_cycle(self):
+        assert (await self.back_up(verify_every=3)).unread.count == 0
+        self.network.down = {SECOND, THIRD}
+        backups = [await self.back_up(verify_every=3) for _ in range(3)]
+        assert [(each.lost, each.saved.count) for each in backups] == [([], 3)] * 3
+        assert sum(each.saved.count - each.unread.count for each in backups) == 3
+
+    async def test_a_truncated_blob_is_replaced_before_it_is_due(self):
+        await self.back_up(verify_every=1000)
+        self.saved(self.replicated).write_bytes(b"repl")
+        assert (await self.back_up(verify_every=1000)).replaced == 1
+        assert self.unrestorable() == set()
+
+    async def test_a_file_with_a_marked_copy_is_read_before_it_is_due(self):
+        await self.back_up(verify_every=1000)
+        self.saved(self.replicated).write_bytes(b"REPLICATED")
+        await self.mark(self.replicated.id)
+        assert (await self.back_up(verify_every=1000)).replaced == 1
+        assert self.unrestorable() == set()
 
     async def test_an_interrupted_backup_is_verified_before_it_is_reused(self):
         await self.back_up()

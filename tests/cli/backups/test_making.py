@@ -19,6 +19,7 @@ from callfs.backends.localfs.identity import Identity
 from callfs.backends.localfs.system_calls import FileSystemSync
 from callfs.cli.backups.backup import backup
 from callfs.metadata.export_format import ExportWriter, Header, InodeRecord, InstanceRecord
+from callfs.metadata.system_attributes import STORED
 from callfs.model import (
     FILE_MODE,
     INLINE,
@@ -31,6 +32,7 @@ from callfs.model import (
     LocalPlacement,
     S3Placement,
 )
+from callfs.offline import catalog
 from callfs.offline.backup import unfinished
 from callfs.offline.backup.node import BackupBuilder
 from callfs.offline.backup.rotation import prune_backups
@@ -63,6 +65,7 @@ class Node:
         self.backups = backups
         self.contents: dict[str, bytes] = {}
         self.days = 0
+        self.marked: set[str] = set()
         self.store, self.placement, self.inline = STORE, LocalPlacement(name), b""
 
     def blob(self, path: str) -> Path:
@@ -111,6 +114,7 @@ class Node:
                 created_at=1,
                 content_id="c" * 32,
                 blob=BlobRef(blob_id(path), len(content), digest, self.placement),
+                headers={STORED: json.dumps({"damaged": [blob_id(path)]})} if path in self.marked else None,
             ),
             content=self.inline,
         )
@@ -326,6 +330,21 @@ def test_an_unusable_backup_does_not_count(node, name):
     (node.backup()[1] / name).write_text("{")
     node.backup()
     assert prune_backups(node.backups, 2, node.name) == 0
+
+
+def test_a_backup_with_a_changed_inline_file_does_not_count(node):
+    node.placement, node.inline = INLINE, b"content"
+    node.backup()
+    export = node.backup()[1] / METADATA
+    export.write_text(export.read_text().replace("alice", "alicf"))
+    assert prune_backups(node.backups, 2, node.name, created=node.backup()[1]) == 0
+
+
+def test_rotation_parses_no_inline_file_again(node, monkeypatch):
+    node.placement, node.inline = INLINE, b"content"
+    created = [node.backup()[1] for _ in range(3)]
+    monkeypatch.setattr(catalog, "File", lambda inode, *_: inode.is_directory or pytest.fail(inode.path))
+    assert prune_backups(node.backups, 2, node.name, created=created[-1]) == 1
 
 
 def test_no_intact_copy(node: Node) -> None:
