@@ -50,6 +50,10 @@ metadata_store:
   sqlite_path: {database}
   # Applies only to a new store. Change it later with 'callfs policy set / --keep AGE'.
   initial_keep: 7d
+
+erasure:
+  # All content is verified once in this interval, with or without erasure coding.
+  scrub_interval: 30d
 """
 
 

@@ -21,7 +21,11 @@ _MIN_OVERDUE_SECONDS = 3600.0
 _log = Logger()
 
 
-class HandledByAnotherNode(Exception):
+class RunSkipped(Exception):
+    """A run had nothing to do yet. It counts as progress, but not as finished."""
+
+
+class HandledByAnotherNode(RunSkipped):
     """A run was skipped because another node is doing the same work on shared storage."""
 
 
@@ -81,6 +85,11 @@ class PeriodicJob:
         self._finished_seconds = self._clock.seconds()
         self._watchdog = self._clock.callLater(self._overdue_seconds, self._report_overdue)
         self._loop_done = self._loop.start(self._interval_seconds, now=immediately)
+        self.align(self._finished_seconds % 1)  # jobs that run together share their wake-ups and round trips
+
+    def align(self, phase_seconds: float) -> None:
+        """Schedule the runs after the next one as if the job had been started ``phase_seconds`` ago."""
+        self._loop.starttime = self._clock.seconds() - phase_seconds
 
     @returns_deferred
     async def stop(self) -> None:
@@ -127,7 +136,7 @@ class PeriodicJob:
             return
         try:
             await self._work()
-        except HandledByAnotherNode:
+        except RunSkipped:
             self._reset_watchdog()
         except Exception as error:
             self._last_error = repr(error)

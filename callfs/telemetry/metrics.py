@@ -6,6 +6,7 @@ Every label has a small, fixed set of values: routes are labeled by their patter
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Collection, Mapping
 from typing import Literal
 
@@ -493,9 +494,9 @@ class Metrics(MetricRegistry):
         for labels in {*self._alarms, *active}:
             self._alarms[labels].set(labels in active)
 
-    def job_finished(self, name: str) -> None:
-        """Record that a run of a background job has just finished."""
-        self._job_finished[name,].set_to_current_time()
+    def job_finished(self, name: str, unix_seconds: float | None = None) -> None:
+        """Record that a run of a background job has finished, by default just now."""
+        self._job_finished[name,].set(unix_seconds or time.time())
 
     def job_overdue(self, name: str, overdue: bool) -> None:
         """Set whether a background job is overdue."""

@@ -227,9 +227,10 @@ erasure:
   #chunk_size: 256KiB
   # How long a node must be unavailable before its copies and shards are rebuilt on other nodes
   #repair_delay: 15m
-  # Periodic verification of all data on disk: bytes per second, and the interval between the starts of two passes
+  # Periodic verification of all data on disk, in bytes per second
   #scrub_rate: 32MiB
-  #scrub_interval: 24h
+  # The interval between the starts of two passes. The default is 24h.
+  scrub_interval: 30d
 
 integrity:
   # Verify content against its checksums as it is read

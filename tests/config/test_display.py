@@ -116,7 +116,8 @@ class TestSample:
         tree = yaml.safe_load(re.sub(r"^( *)#(\w+:)", r"\1\2", SAMPLE.read_text(), flags=re.MULTILINE))
         sampled = by_key(tree)
         assert list(sampled) == list(VALUE_TYPES)
-        default = dict(Config().items()) | {"backend.inline_max_size": "auto"}  # as in every new configuration
+        new = {"backend.inline_max_size": "auto", "erasure.scrub_interval": 30 * 86400}  # as in every new one
+        default = dict(Config().items()) | new
         for key, value in sampled.items():
             parsed = VALUE_TYPES[key].read(key, value, Origin("sample", Path(), read_value))
             assert parsed == default[key] or (parsed is None and not default[key]), key

@@ -445,7 +445,7 @@ class Counts:
         self.finished: Counter[str] = Counter()
         self.overdue: dict[str, bool] = {}
 
-    def job_finished(self, name: str) -> None:
+    def job_finished(self, name: str, unix_seconds: float | None = None) -> None:
         """See :class:`callfs.telemetry.metrics.Metrics`."""
         self.finished[name] += 1
 

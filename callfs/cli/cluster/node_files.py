@@ -132,6 +132,7 @@ class NodeFiles:
                 "follow 'Set up a cluster manually' in the manual's cluster guide"
             )
         del tree["auth"]["api_key_users"], tree["auth"]["admins"], tree["backend"]["inline_max_size"]
+        del tree["erasure"]
         for section, values in old.items():
             tree.setdefault(section, {}).update(values or {})
 

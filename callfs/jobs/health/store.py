@@ -83,7 +83,7 @@ async def check_checksums(
     subject = f"blobs without checksums {'on this disk' if is_local else 'in S3'}: {census.count}"
     if not census.is_complete:
         subject += f" found in {_CENSUS_SECONDS} s, not all were examined"
-    step = "wait for the scrubber to add them" if is_local else "download each file once in full to add them"
+    step = "run callfs redundancy scrub to add them" if is_local else "download each file once in full to add them"
     if census.count and config.integrity.strict:
         return [warning(subject, "integrity.strict refuses ranges that cannot be verified", step)]
     return [Finding(subject)] if census.count or not census.is_complete else []

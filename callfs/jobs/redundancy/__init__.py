@@ -11,6 +11,7 @@ its disk with the metadata. The status is also incomplete while a walk is updati
 - ``rebalancing``: moves pieces off an overfull disk
 - ``walker``: brings goals up to date after a policy change, and for tiering
 - ``scrubber``: the background job that detects damage
+- ``scrub_schedule``: its schedule and position
 - ``inline_scrub``: its verification of inline content
 - ``inventory``: finds the blobs that are missing from a disk or the bucket
 - ``drain``: empties a node before it is decommissioned

@@ -1,37 +1,39 @@
 """
 The scrubber, the one background job that detects damage. It sets and clears marks, and repairs inline content.
 
-It takes an inventory of this node's disk at startup and hourly, and of the bucket once per pass. A slow pass
-verifies every local blob, and the inline content. The marked pieces of lost files are verified again whenever they
-change, so a restored blob or a remounted disk takes effect at once.
+It takes an inventory of this node's disk at startup and hourly, and of the bucket at startup and once per interval.
+A slow pass verifies every local blob, and the inline content; ``scrub_schedule`` decides when. The marked pieces of
+lost files are verified again whenever they change, so a restored blob or a remounted disk takes effect at once.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
+from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Any
 
 from twisted.application.service import Service
-from twisted.internet.defer import gatherResults
+from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from callfs.backends.interfaces import BlobMissing, BlobStat, OutOfResources
+from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.errors import PeerUnavailable
 from callfs.jobs.redundancy.inline_scrub import InlineScrub
 from callfs.jobs.redundancy.inventory import take_inventory
+from callfs.jobs.redundancy.scrub_schedule import ScrubSchedule
 from callfs.jobs.services import new_job
 from callfs.metadata.features import Feature
 from callfs.metadata.records import SEPARATOR, prefix_range
-from callfs.metadata.storage.layout import BUCKET, UNREADABLE, Layout, location_of
-from callfs.metadata.storage.stored import damaged_ids
+from callfs.metadata.storage.layout import BUCKET, INDEX_PREFIX, UNREADABLE, Layout, location_of, parse_groups
+from callfs.metadata.storage.stored import COPIES, damaged_ids
 from callfs.model import INLINE, BlobRef, Inode, LocalPlacement, S3Placement
-from callfs.runtime.deferreds import TaskGroup, returns_deferred
-from callfs.runtime.periodic_job import PeriodicJob
+from callfs.runtime.deferreds import TaskGroup, gather_all, returns_deferred
+from callfs.runtime.periodic_job import PeriodicJob, RunSkipped
 from callfs.storage.cluster_state import read_cluster, read_groups
-from callfs.storage.content.verified import verify_blob
+from callfs.storage.content.verified import check_small_blobs, verify_blob
 from callfs.storage.context import StorageContext, do_nothing
 from callfs.storage.display import display_path
 from callfs.storage.marks import log_corrupt, mark
@@ -42,8 +44,11 @@ from callfs.storage.shards.labels import label_shards
 INVENTORY_SECONDS = 3600.0
 RECHECK_SECONDS = 10.0
 PAGE_SIZE = 100
-_PASS_OVERDUE_SECONDS = 30 * 24 * 3600.0
-"""Time after which the pass counts as overdue. Its duration depends on the rate limit."""
+PASS_PAGE_SIZE = 1000
+_BATCH_BLOBS = 64
+_BATCH_BYTES = 4 << 20
+_PASS_OVERDUE_SECONDS = 7 * 24 * 3600.0
+"""Time without progress after which the job is overdue. At the default rate, this suffices for a blob of 18 TiB."""
 _ROW_BYTES = 8192
 """The cost of listing a blob that is not on this disk, for the rate limit."""
 _MAX_REMEMBERED = 100_000
@@ -58,12 +63,27 @@ class ScrubSettings:
 
     :param rate_bytes: the read rate of a pass, in bytes per second.
     :param interval_seconds: the time between the starts of two passes, unless a pass takes longer.
-    :param position: the file that stores the progress of a pass, or ``None`` if the node has no disk.
+    :param position: the file for the schedule and the progress of a pass, or ``None`` if the node has no disk.
     """
 
     rate_bytes: int
     interval_seconds: float
     position: Path | None
+
+
+@dataclass
+class _Batch:
+    """
+    The blobs that a pass verifies before it saves its position.
+
+    :param bytes: their cost for the rate limit, without the large blob, which is paced while it is read.
+    """
+
+    small: list[BlobRef] = field(default_factory=list)
+    inline: list[BlobRef] = field(default_factory=list)
+    large: BlobRef | None = None
+    bytes: int = 0
+    last_id: str = ""
 
 
 class Scrubber(Service):
@@ -82,12 +102,14 @@ class Scrubber(Service):
         self._context = context
         self._settings = settings
         self._own_id = context.settings.instance_id
+        self._here = LocalPlacement(self._own_id) if LOCAL_BACKEND in context.backends else None
+        self._schedule = ScrubSchedule(context, settings.interval_seconds, settings.position)
         self._tasks = TaskGroup()
         self._still_damaged: dict[str, BlobStat] = {}
         self._recheck_cursors: dict[str, str] = {}
         self._recheck = self._new_job("marks", "scrub_failed", self.recheck_marks, RECHECK_SECONDS)
         self._inventory = self._new_job("shard_census", "shard_watch_failed", self.check_disk, INVENTORY_SECONDS)
-        self._pass = self._new_job("scrub", "scrub_failed", self.verify_disk, settings.interval_seconds)
+        self._pass = self._new_job("scrub", "scrub_failed", self.verify_disk, self._schedule.check_seconds)
         self._bucket = self._new_job(
             "bucket_census", "bucket_census_failed", self.check_bucket, settings.interval_seconds
         )
@@ -117,6 +139,7 @@ class Scrubber(Service):
 
     def scrub_now(self) -> None:
         """Schedule an inventory and a pass, in addition to the periodic ones."""
+        self._schedule.request()
         for job in self._jobs:
             job.trigger()
 
@@ -157,37 +180,66 @@ class Scrubber(Service):
     async def verify_disk(self) -> None:
         """Run or resume a pass over the local blobs, and any inline content that it is responsible for."""
         context = self._context
-        here = LocalPlacement(self._own_id) if LOCAL_BACKEND in context.backends else None
+        if (after := await self._schedule.resume()) is None:
+            raise RunSkipped
         with_inline = context.settings.has_metadata_replica or await self._is_responsible("inline")
-        after: str = await context.jobs.run(self._load_position)
-        while page := await context.metadata.list_blobs(after, PAGE_SIZE, None if with_inline else self._own_id):
-            for piece, path in page:
+        node = None if with_inline else self._own_id
+        while page := await context.metadata.list_blobs(after, PASS_PAGE_SIZE, node):
+            needs_lookups = await self._has_marks_or_shards()
+            for batch in self._batches(page):
+                await self._tasks.run(self._verify_batch(batch, needs_lookups))
                 if self._pass.should_stop():
                     return
-                if path and piece.placement == here:
-                    await self._tasks.run(self._verify(piece, self._pace))
-            if others := [(piece, path) for piece, path in page if piece.placement != here]:
-                inline = [piece for piece, path in others if path and piece.placement == INLINE]
-                await self._tasks.run(self.inline.verify(inline))
-                await self._tasks.run(self._pace(_ROW_BYTES * len(others) + sum(each.size for each in inline)))
             after = page[-1][0].id
-            await context.jobs.run(self._save_position, after)
-        await context.jobs.run(self._save_position, "")
+        await self._schedule.advance(None)
+
+    async def _has_marks_or_shards(self) -> bool:
+        """Return whether an intact blob on this disk may have a mark to clear or a label to update."""
+        context, own_id = self._context, self._own_id
+        if not context.metadata.supports(Feature.FORMAT_3):
+            return False
+        groups = parse_groups(await context.metadata.record_groups(INDEX_PREFIX), [own_id])
+        layouts = [each.layout for each in groups]
+        return any(own_id in each.damaged or (own_id in each.intact and each.form != COPIES) for each in layouts)
+
+    def _batches(self, page: Sequence[tuple[BlobRef, str]]) -> Iterator[_Batch]:
+        """Split a page into batches. A large blob ends its batch."""
+        batch = _Batch()
+        for piece, path in page:
+            batch.last_id = piece.id
+            if path and piece.placement == self._here and piece.size > CHUNK_BYTES:
+                batch.large = piece
+            elif path and piece.placement == self._here:
+                batch.small.append(piece)
+                batch.bytes += piece.size
+            elif path and piece.placement == INLINE:
+                batch.inline.append(piece)
+                batch.bytes += _ROW_BYTES + piece.size
+            else:
+                batch.bytes += _ROW_BYTES
+            if batch.large or len(batch.small) == _BATCH_BLOBS or batch.bytes >= _BATCH_BYTES:
+                yield batch
+                batch = _Batch()
+        if batch.last_id:
+            yield batch
+
+    async def _verify_batch(self, batch: _Batch, needs_lookups: bool) -> None:
+        context = self._context
+        if batch.small:
+            intact, suspect = await check_small_blobs(context.backends[LOCAL_BACKEND], context.jobs, batch.small)
+            if len(intact) + len(suspect) < len(batch.small):
+                await self._require_disk()  # the missing ones are left to the inventory
+            work: list[Coroutine[Any, Any, object]] = [self._record(each, True) for each in intact if needs_lookups]
+            work += map(self._verify, suspect)  # a second read tells damage from an outage
+            await gather_all([Deferred.fromCoroutine(each) for each in work])
+        await self.inline.verify(batch.inline)
+        if batch.large is not None:
+            await self._verify(batch.large, self._pace)
+        await self._schedule.advance(batch.last_id)
+        await self._pace(batch.bytes)
 
     async def _pace(self, size: int) -> None:
         await deferLater(self._context.clock, size / self._settings.rate_bytes)
-
-    def _load_position(self) -> str:
-        try:
-            return "" if self._settings.position is None else self._settings.position.read_text("ascii").strip()
-        except (OSError, UnicodeDecodeError):
-            return ""
-
-    def _save_position(self, blob_id: str) -> None:
-        with suppress(OSError):  # a full disk only costs the progress
-            if self._settings.position is not None:
-                self._settings.position.touch(0o600)
-                self._settings.position.write_text(blob_id, "ascii")
 
     async def _verify(self, piece: BlobRef, pace: Callable[[int], Awaitable[None]] | None = None) -> bool:
         """Read a copy or shard in full, update its mark, and return whether it is intact."""
@@ -201,18 +253,26 @@ class Scrubber(Service):
             if not is_local or isinstance(error, OutOfResources):
                 raise
             is_intact = False
-        if not is_intact and is_local and not await context.has_disk():
+        if not is_intact and is_local:
+            await self._require_disk()
+        await self._record(piece, is_intact, is_missing)
+        return is_intact
+
+    async def _require_disk(self) -> None:
+        if not await self._context.has_disk():
             raise PeerUnavailable("the data directory is missing; check that its disk is mounted")
+
+    async def _record(self, piece: BlobRef, is_intact: bool, is_missing: bool = False) -> None:
+        context = self._context
         inode = await context.metadata.get_by_blob(piece.id)
         if inode is None or inode.blob is None:
-            return is_intact
+            return
         if is_intact:
             await mark(context, inode, intact=[piece.id])
             await label_shards(context, inode, only=(piece.id,))
         elif piece.id not in damaged_ids(inode):
             await mark(context, inode, [piece.id])
             await self._report(inode, piece, is_missing)
-        return is_intact
 
     async def _report(self, inode: Inode, piece: BlobRef, is_missing: bool) -> None:
         assert inode.blob is not None

@@ -7,14 +7,16 @@ A blob of a single chunk is checked against its SHA-256, and a larger one agains
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from contextlib import closing
+import hashlib
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import closing, suppress
 
 from twisted.internet.defer import Deferred
 from zope.interface import implementer
 
 from callfs.backends.interfaces import (
     BlobDamaged,
+    BlobMissing,
     ContentReader,
     DetachedSocket,
     IBlobBackend,
@@ -26,8 +28,9 @@ from callfs.backends.interfaces import (
     IVerifyingReader,
 )
 from callfs.backends.sidecars import CHUNK_BYTES, BlobHasher, Checksums, parse_sidecar
+from callfs.errors import PeerUnavailable
 from callfs.model import BlobRef
-from callfs.runtime.deferreds import Signal, returns_deferred
+from callfs.runtime.deferreds import Signal, gather_all, returns_deferred
 from callfs.runtime.threads import JobRunner
 from callfs.storage.context import do_nothing
 
@@ -35,6 +38,7 @@ MAX_BUILD_ON_READ_BYTES = 64 * 1024 * 1024
 """Maximum size of a local blob whose missing sidecar is built while a client waits."""
 
 HASH_STEP_BYTES = 4 * CHUNK_BYTES
+_CONCURRENT_READS = 8
 
 Pace = Callable[[int], Awaitable[object]]
 """A function that is awaited with the number of bytes after each read, to limit the rate."""
@@ -200,6 +204,36 @@ async def verify_blob(backend: IBlobBackend, jobs: JobRunner, blob: BlobRef, pac
     if sidecar and await stored_checksums(backend, blob) != parse_sidecar(sidecar, blob.size, blob.sha256):
         await store_sidecar(backend, blob, sidecar)
     return True
+
+
+async def check_small_blobs(
+    backend: IBlobBackend, jobs: JobRunner, blobs: Sequence[BlobRef]
+) -> tuple[list[BlobRef], list[BlobRef]]:
+    """
+    Read several blobs of a single chunk together.
+
+    :return: those that match their SHA-256, and those that are damaged or unreadable. Missing ones are omitted.
+    """
+    contents: list[tuple[BlobRef, bytes | None]] = []
+
+    @returns_deferred
+    async def read(blob: BlobRef) -> None:
+        try:
+            with suppress(BlobMissing), closing(await backend.open(blob.id)) as reader:
+                contents.append((blob, await reader.read(0, blob.size) if reader.size == blob.size else None))
+        except PeerUnavailable:
+            contents.append((blob, None))
+
+    def compare() -> tuple[list[BlobRef], list[BlobRef]]:
+        intact: list[BlobRef] = []
+        suspect: list[BlobRef] = []
+        for blob, data in contents:
+            (intact if data is not None and hashlib.sha256(data).digest() == blob.sha256 else suspect).append(blob)
+        return intact, suspect
+
+    for start in range(0, len(blobs), _CONCURRENT_READS):
+        await gather_all([read(blob) for blob in blobs[start : start + _CONCURRENT_READS]])
+    return await jobs.run(compare)
 
 
 async def _compute_sidecar(

@@ -8,6 +8,7 @@ from twisted.internet.defer import succeed
 from twisted.logger import capturedLogs
 
 from callfs.backends.localfs.disk import translate_read_error
+from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.errors import PeerUnavailable
 from callfs.jobs.redundancy import scrubber
 from callfs.jobs.redundancy.scrubber import INVENTORY_SECONDS, RECHECK_SECONDS, ScrubSettings
@@ -18,6 +19,7 @@ from tests.support.engine import ALICE, NODE
 from tests.support.nodes import NODES, S3, SECOND
 
 PATHS = ("/alone", "/coded", "/copied")
+HOUR, DAY = 3600, 86_400
 
 
 class ScrubCase(CodedCase):
@@ -51,7 +53,7 @@ class TestDisk(ScrubCase):
         await self.all_named()
 
     async def test_corrupt_blobs_are_marked_and_replaced(self):
-        self.patch(scrubber, "PAGE_SIZE", 1)
+        self.patch(scrubber, "PASS_PAGE_SIZE", 1)
         blobs, alone = await self.own_blobs(), await self.blob_of("/alone")
         for blob in blobs:
             await self.damage(self.disks[NODE], blob.id, b"?" * blob.size)
@@ -65,15 +67,19 @@ class TestDisk(ScrubCase):
         assert await self.read_at(NODE, "/copied") == b"copied"
         assert await self.blob_of("/alone") == alone
 
-    async def test_a_pass_resumes_after_a_restart(self):
-        await self.scrub()
-        assert (self.folder / "scrubbed").read_text() == ""
+    async def test_a_pass_resumes_at_the_position_of_an_earlier_version(self):
         first, *_, last = await self.own_blobs()
         (self.folder / "scrubbed").write_text(first.id)
         for blob in (first, last):
             await self.damage(self.disks[NODE], blob.id, b"?" * blob.size)
         await self.scrub()
         assert await self.marks_of(*PATHS) == {last.id}
+
+    async def test_a_pass_clears_a_wrong_mark(self):
+        inode = await self.store.get("/copied")
+        await mark(self.context_of(), inode, [inode.blob.id])
+        await self.scrub()
+        assert await self.marks_of(*PATHS) == set()
 
     async def test_the_inventory_marks_a_wiped_disk(self):
         lost = {blob.id for blob in await self.own_blobs(SECOND)}
@@ -112,13 +118,14 @@ class TestDisk(ScrubCase):
     async def test_a_read_error_that_passes_leaves_no_mark(self):
         for path in PATHS[1:]:
             await self.filesystem.session(ALICE).remove(path)
-        self.disks[NODE].steps.fail("read", PeerUnavailable("input/output error"))
+        self.disks[NODE].steps.fail("read", *[PeerUnavailable("input/output error")] * 2)
         await self.scrub(seconds=int(RECHECK_SECONDS) + 2)
         assert self.store.steps.passed["MarkDamaged"] == 2
         assert await self.marks_of("/alone") == set()
 
     async def test_a_lack_of_file_descriptors_is_not_damage(self):
-        self.disks[NODE].steps.fail("read", translate_read_error(OSError(errno.EMFILE, "too many"), "read", "blob"))
+        error = translate_read_error(OSError(errno.EMFILE, "too many"), "read", "blob")
+        self.disks[NODE].steps.fail("read", *[error] * 100)
         await self.scrub()
         assert self.store.steps.passed["MarkDamaged"] == 0
 
@@ -139,6 +146,106 @@ class TestDisk(ScrubCase):
         await self.damage(self.disks[NODE], inode.blob.id, b"alone")
         await self.advance(RECHECK_SECONDS)
         assert await self.marks_of("/alone") == set()
+
+
+class TestSchedule(ScrubCase):
+    async def setUp(self) -> None:
+        await super().setUp()
+        self.error_days = 0
+        self.service = None
+        self.position = self.folder / "scrubbed"
+        await self.put_at(NODE, "/f", b"small")
+
+    @property
+    def reads(self):
+        return self.disks[NODE].steps.passed["open"]
+
+    async def restart(self, rate_bytes=1 << 40, interval_days=1):
+        """Replace the scrubber. The new one sees only what the old one had saved before it was told to stop."""
+        if self.service is not None:
+            saved = self.position and self.position.read_bytes()
+            await self.service.stopService()
+            if saved:
+                self.position.write_bytes(saved)
+        now = self.context_of().now
+        settings = ScrubSettings(
+            rate_bytes=rate_bytes, interval_seconds=interval_days * DAY, position=self.position
+        )
+        self.service = self.make_scrubber(NODE, settings, now=lambda: now() + self.error_days * DAY * 10**6)
+        self.service.startService()
+        await self.wait(0.5)
+
+    async def wait(self, seconds):
+        await self.advance(seconds)
+        for _ in range(3):
+            await self.advance(0.1)
+
+    async def test_a_restart_neither_starts_nor_postpones_a_pass(self):
+        await self.restart()
+        for _ in range(3):
+            await self.wait(7 * HOUR)
+            await self.restart()
+        assert self.reads == 1
+        await self.wait(3 * HOUR)
+        assert self.reads == 2
+
+    async def test_a_node_without_a_file_keeps_its_schedule_in_the_store(self):
+        self.position = None
+        await self.test_a_restart_neither_starts_nor_postpones_a_pass()
+
+    async def test_downtime_counts(self):
+        await self.restart()
+        self.error_days = 1
+        await self.restart()
+        assert self.reads == 2
+
+    async def test_a_clock_that_goes_back_at_every_start_does_not_postpone_the_pass(self):
+        await self.restart()
+        for _ in range(3):
+            await self.wait(8 * HOUR)
+            self.error_days -= 3650
+            await self.restart()
+        assert self.reads == 2
+
+    async def test_a_damaged_file_starts_a_pass(self):
+        await self.restart()
+        self.position.write_bytes(b"\xff{")
+        await self.restart()
+        assert self.reads == 2
+
+    async def test_a_request_starts_a_pass_and_waiting_is_not_finishing(self):
+        await self.restart(interval_days=30)
+        for _ in range(10):
+            await self.wait(DAY)
+        assert (self.counts[NODE].finished["scrub"], self.counts[NODE].overdue["scrub"]) == (1, False)
+        self.service.scrub_now()
+        await self.wait(1)
+        assert self.reads == 2
+
+    async def test_a_killed_pass_continues_after_its_last_large_blob(self):
+        for name in "abc":
+            await self.advance(1)  # orders the blob IDs
+            await self.put_at(NODE, f"/{name}", bytes(CHUNK_BYTES + 1))
+        await self.restart(rate_bytes=CHUNK_BYTES // 100)
+        while self.reads < 4:
+            await self.wait(10)
+        await self.restart()
+        assert (self.reads, self.counts[NODE].finished["scrub"]) == (5, 1)
+
+    async def test_an_overdue_pass_raises_an_alarm_until_it_finishes(self):
+        error = translate_read_error(OSError(errno.EMFILE, "too many"), "read", "blob")
+        self.disks[NODE].steps.fail("read", *[error] * 4)
+        await self.restart()
+        self.error_days = 31
+        await self.restart()
+        alarms = self.service._context.alarms.active
+        assert "31 days" in alarms["scrub_overdue"].text
+        await self.wait(HOUR)
+        assert "scrub_overdue" not in alarms
+
+    async def test_small_blobs_need_no_lookups(self):
+        await self.restart()
+        assert (self.reads, self.store.steps.passed["get_by_blob"]) == (1, 0)
 
 
 class TestBucket(ScrubCase):
