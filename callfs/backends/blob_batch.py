@@ -15,10 +15,15 @@ BATCH_PATH = "/v1/internal/blob-batch"
 BATCHES_HEADER = "X-CallFS-Batches"
 """The header with which the response to a blob upload announces ``PUT``."""
 BATCH_READS_HEADER = "X-CallFS-Batch-Reads"
-"""The header with which the response to a blob download announces ``GET``."""
+"""
+The header with which the response to a blob download announces ``GET``. Its value is the maximum size of each blob,
+or ``true`` for :data:`MAX_BATCHED_BYTES`.
+"""
 MAX_BATCH_BLOBS = 64
 MAX_BATCHED_BYTES = 16 * 1024
-"""The maximum size of each blob. For larger ones, the cost of a separate request hardly matters."""
+"""The maximum size of each blob in a ``PUT``."""
+MAX_BATCHED_READ_BYTES = 64 * 1024
+"""The maximum size of each blob in a ``GET``."""
 
 
 class BatchedBlob(msgspec.Struct, frozen=True, array_like=True):

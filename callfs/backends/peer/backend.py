@@ -101,7 +101,7 @@ class PeerBackend:
     async def open(self, blob_id: str) -> IBlobReader:
         path = _checked_path(blob_id)
         response = await self._request("open", "GET", blob_id)
-        self._small_reads.is_supported = header(response, BATCH_READS_HEADER) is not None
+        self._small_reads.announce(header(response, BATCH_READS_HEADER))
         return self._reader(path, response)
 
     def read_batched(self, blob_id: str, size: int) -> Deferred[bytes | None]:

@@ -11,7 +11,13 @@ from typing import NamedTuple
 import msgspec
 from twisted.internet.defer import Deferred, succeed
 
-from callfs.backends.blob_batch import BATCH_PATH, MAX_BATCH_BLOBS, MAX_BATCHED_BYTES, BatchedBlob
+from callfs.backends.blob_batch import (
+    BATCH_PATH,
+    MAX_BATCH_BLOBS,
+    MAX_BATCHED_BYTES,
+    MAX_BATCHED_READ_BYTES,
+    BatchedBlob,
+)
 from callfs.backends.interfaces import CommittedBlob
 from callfs.backends.peer.requests import PeerSession
 from callfs.runtime.deferreds import returns_deferred
@@ -85,17 +91,20 @@ class _Read(NamedTuple):
 
 
 class SmallReads:
-    """
-    The queue of reads of small blobs for one peer.
-
-    :ivar is_supported: whether the peer has announced batched reads since the last one that failed. Earlier
-        versions never do.
-    """
+    """The queue of reads of small blobs for one peer."""
 
     def __init__(self, peer: PeerSession) -> None:
-        self.is_supported = False
+        self._max_bytes = -1
+        """The blob size that the peer has announced since the last batch that failed, or -1."""
         self._peer = peer
         self._waiting: list[_Read] = []
+
+    def announce(self, value: str | None) -> None:
+        """Record the header with which the peer announces batched reads. The earliest versions never send it."""
+        if value is None:
+            self._max_bytes = -1
+        else:
+            self._max_bytes = MAX_BATCHED_READ_BYTES if value == str(MAX_BATCHED_READ_BYTES) else MAX_BATCHED_BYTES
 
     def read(self, blob_id: str, size: int) -> Deferred[bytes | None]:
         """
@@ -103,7 +112,7 @@ class SmallReads:
 
         :raises callfs.errors.PeerUnavailable: the peer did not respond in time.
         """
-        if not self.is_supported or size > MAX_BATCHED_BYTES:
+        if size > self._max_bytes:
             return succeed(None)
         if not self._waiting:
             # An empty context keeps the batch from being attributed to the first client request.
@@ -133,7 +142,7 @@ class SmallReads:
             outcomes = list(zip(batch, _decode_contents(await self._peer.get("open", path)), strict=True))
         except Exception as error:
             # The peer may have been downgraded, or a proxy may reject only the batch.
-            self.is_supported = False
+            self._max_bytes = -1
             outcomes = [(read, None) for read in batch]
             if isinstance(error.__cause__, RequestFailed) and error.__cause__.reason == "timeout":
                 # Separate requests would wait for the same timeout again. Each read counts for the circuit breaker.

@@ -21,7 +21,7 @@ from callfs.storage.placement.rules import backend_of
 
 PAGE_SIZE = 500
 _LIST_PAGE_SIZE = 1000
-_BATCH_SIZE = 16
+_BATCH_SIZE = 64
 
 _log = Logger()
 

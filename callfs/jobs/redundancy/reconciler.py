@@ -8,7 +8,7 @@ The nodes divide the files among themselves by hash, so there is no queue and no
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial
 
@@ -28,7 +28,7 @@ from callfs.metadata.storage.layout import BUCKET, Group, Layout
 from callfs.metadata.storage.stored import Goal, stored_of
 from callfs.model import Inode
 from callfs.paths import shortened
-from callfs.runtime.deferreds import MAX_CONCURRENT, TaskGroup, returns_deferred, run_in_batches
+from callfs.runtime.deferreds import MAX_CONCURRENT, TaskGroup, gather_all, returns_deferred
 from callfs.runtime.periodic_job import PeriodicJob
 from callfs.storage.cluster_state import probe_cluster, read_cluster, read_groups
 from callfs.storage.content.executor import Change, change_layout, layout_of
@@ -40,6 +40,8 @@ from callfs.storage.placement.planner import Planner
 
 INTERVAL_SECONDS = 10.0
 PAGE_SIZE = 256
+_BATCH_FILES = 64
+_BATCH_BYTES = 4 << 20
 _WALK_INTERVAL_SECONDS = 2.0
 _NODE_CHECK_SECONDS = 60.0
 _OVERDUE_SECONDS = 6 * 3600.0
@@ -203,14 +205,17 @@ class Reconciler(Service):
             if responsible_node(inode_id, workers) == own_id and not self._files.is_waiting(inode_id, context.now())
         ]
         improved = False
-        for first in range(0, len(due), MAX_CONCURRENT):
-            batch = due[first : first + MAX_CONCURRENT]
-            improved |= bool(
-                await run_in_batches(batch, lambda each: self._tasks.run(self._try(cluster, group, each)))
-            )
-            if context.clock.seconds() >= deadline:
-                self._cursors[group.prefix] = group.prefix + batch[-1] + SEPARATOR
-                return improved
+        for first in range(0, len(due), _BATCH_FILES):
+            found = await gather_all([self._find(group, each) for each in due[first : first + _BATCH_FILES]])
+            for batch in _batches(inode for inode in found if inode is not None):
+                if not self.running:
+                    return False
+                attempts = [self._tasks.run(self._try(cluster, group, each)) for each in batch]
+                outcomes = await gatherResults(attempts, consumeErrors=True)
+                improved |= any(outcomes)
+                if context.clock.seconds() >= deadline:
+                    self._cursors[group.prefix] = group.prefix + batch[-1].id + SEPARATOR
+                    return improved
         if len(rows) == PAGE_SIZE:
             self._cursors[group.prefix] = rows[-1][0] + SEPARATOR
             return improved or not due
@@ -247,16 +252,22 @@ class Reconciler(Service):
         )
         return Change(cluster=cluster, layout=wanted, gone_nodes=gone)
 
-    async def _try(self, cluster: Cluster, group: Group, inode_id: str) -> bool:
+    @returns_deferred
+    async def _find(self, group: Group, inode_id: str) -> Inode | None:
+        """Return a file, unless it is gone or cannot be read. This never fails."""
+        try:
+            return await self._context.metadata.get_by_id(inode_id) if self.running else None
+        except Exception as error:
+            self._record_failure(inode_id, None, "", group, error)
+            return None
+
+    async def _try(self, cluster: Cluster, group: Group, inode: Inode) -> bool:
         """Improve one file, and return whether that succeeded. This never fails."""
-        context, inode, path = self._context, None, ""
+        context, inode_id, path = self._context, inode.id, ""
         failures: dict[str, CallFSError] = {}
         try:
-            inode = await context.metadata.get_by_id(inode_id) if self.running else None
-            path = await display_path(context.metadata, inode.path) if inode else path
-            changed = inode and await change_layout(
-                context, inode, partial(self._change, cluster), failures=failures
-            )
+            path = await display_path(context.metadata, inode.path)
+            changed = await change_layout(context, inode, partial(self._change, cluster), failures=failures)
         except CancelledError:
             return False
         except Exception as error:
@@ -289,6 +300,22 @@ class Reconciler(Service):
                 attempts=failed.attempts,
                 reason=reason,
             )
+
+
+def _batches(files: Iterable[Inode]) -> Iterator[list[Inode]]:
+    """Group the files that are worked on together. Many small ones share their syncs, requests and transactions."""
+    batch: list[Inode] = []
+    total_bytes = 0
+    for file in files:
+        # Even a small erasure-coded file takes many requests.
+        size = _BATCH_BYTES if file.blob is not None and file.blob.shards else file.size
+        if len(batch) >= MAX_CONCURRENT and total_bytes + size > _BATCH_BYTES:
+            yield batch
+            batch, total_bytes = [], 0
+        batch.append(file)
+        total_bytes += size
+    if batch:
+        yield batch
 
 
 def workers_of(cluster: Cluster, layout: Layout) -> list[str]:

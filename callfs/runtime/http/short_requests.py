@@ -21,7 +21,7 @@ from twisted.web.client import URI
 from callfs.runtime.http.connections import Connections, encode_url
 from callfs.runtime.http.errors import ClientClosed, RequestFailed, explain, was_cancelled
 
-MAX_RESPONSE_BYTES = 64 * 1024
+MAX_RESPONSE_BYTES = 512 * 1024
 _MAX_IDLE_CONNECTIONS = 128
 """The maximum per server. Each concurrent request needs a connection, and a new one may cost a TLS handshake."""
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Collection, Sequence
 from contextlib import closing
+from functools import partial
 
 import msgspec
 from twisted.internet.defer import Deferred
@@ -11,7 +12,9 @@ from twisted.internet.defer import Deferred
 from callfs.backends.interfaces import (
     BlobDamaged,
     CommittedBlob,
+    ContentReader,
     Hasher,
+    IBlobBackend,
     IBlobReader,
     IPartialUpload,
     IStagedBlob,
@@ -103,16 +106,21 @@ async def copy_blob(
     set_written_path(None if isinstance(target, ErasurePlacement) else label_path or path, written_at)
     blob_id = new_blob_id(context.now(), context.token_bytes)
     with closing(await open_blob(context, path or "a shard", blob, marked, is_whole=True)) as reader:
-        staged = await begin_blob(context, blob_id, target, blob.size, (), shard_targets)
-        try:
-            async for chunk in read_source(reader):
-                await staged.write(chunk)
-        except Exception:
-            await context.background.shield(staged.abort())
-            raise
+        disk = context.own_backend(target) if isinstance(target, LocalPlacement) else None
+        if disk is not None and isinstance(reader, ContentReader):
+            committing = partial(_store, disk, blob_id, target, reader.content)
+        else:
+            staged = await begin_blob(context, blob_id, target, blob.size, (), shard_targets)
+            try:
+                async for chunk in read_source(reader):
+                    await staged.write(chunk)
+            except Exception:
+                await context.background.shield(staged.abort())
+                raise
+            committing = partial(_commit, context, blob_id, target, staged)
     context.failpoint("copy.complete")
     copy = await release_if_cancelled(
-        context.background.run(_commit(context, blob_id, target, staged)),
+        context.background.run(committing()),
         lambda late: context.background.run(discard_all(context, [late.blob])),
     )
     if (copy.blob.size, copy.blob.sha256) == (blob.size, blob.sha256):
@@ -177,6 +185,10 @@ async def _begin_remote_blob(
     hashers: Sequence[Hasher],
 ) -> IStagedBlob:
     return await (await context.backend_at(placement)).stage(blob_id, declared_size, hashers)
+
+
+async def _store(disk: IBlobBackend, blob_id: str, target: Placement, content: bytes) -> NewContent:
+    return NewContent.committed(blob_id, target, await disk.store(blob_id, content))
 
 
 async def _commit(context: StorageContext, blob_id: str, target: Placement, staged: IStagedBlob) -> NewContent:

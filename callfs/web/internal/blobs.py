@@ -20,6 +20,7 @@ from callfs.backends.blob_batch import (
     BATCHES_HEADER,
     MAX_BATCH_BLOBS,
     MAX_BATCHED_BYTES,
+    MAX_BATCHED_READ_BYTES,
     BatchedBlob,
 )
 from callfs.backends.interfaces import (
@@ -168,7 +169,7 @@ class InternalBlobResource:
             modified_at = None
             with suppress(BlobMissing):  # just deleted; an open reader can still read to the end
                 modified_at = (await backend.stat(blob_id)).modified_at
-            headers = _headers(reader.size, modified_at) | {BATCH_READS_HEADER: "true"}
+            headers = _headers(reader.size, modified_at) | {BATCH_READS_HEADER: str(MAX_BATCHED_READ_BYTES)}
             if (expected := request.header(VERIFY_HEADER)) is not None:
                 reader = verifying = await self._verifying(backend, self._expected_blob(blob_id, expected), reader)
                 if verifying.is_verified:
@@ -233,10 +234,13 @@ def _headers(size: int, modified_at: int | None) -> dict[str, str]:
 async def _read_batch(backend: IBlobBackend, request: Request) -> Response:
     listed = (request.query("blobs") or "").split(",", MAX_BATCH_BLOBS)
     found = (_BATCHED_READ.fullmatch(each) for each in listed[:MAX_BATCH_BLOBS])
-    blobs = [(each[1], int(each[2])) for each in found if each is not None and int(each[2]) <= MAX_BATCHED_BYTES]
+    blobs = [
+        (each[1], int(each[2])) for each in found if each is not None and int(each[2]) <= MAX_BATCHED_READ_BYTES
+    ]
     if len(blobs) != len(listed):
         raise BadRequest(
-            f"blobs must list at most {MAX_BATCH_BLOBS} blobs as ID:SIZE, of at most {MAX_BATCHED_BYTES} bytes each"
+            f"blobs must list at most {MAX_BATCH_BLOBS} blobs as ID:SIZE, "
+            f"of at most {MAX_BATCHED_READ_BYTES} bytes each"
         )
     contents = await gather_all([_read_small(backend, *blob) for blob in blobs])
     return Response(headers={"Content-Type": DEFAULT_CONTENT_TYPE}, body=msgspec.msgpack.encode(contents))

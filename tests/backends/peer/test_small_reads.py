@@ -4,7 +4,7 @@ import msgspec
 from twisted.internet.defer import CancelledError, Deferred, gatherResults
 from twisted.trial.unittest import TestCase
 
-from callfs.backends.blob_batch import BATCH_PATH, BATCH_READS_HEADER, MAX_BATCH_BLOBS, MAX_BATCHED_BYTES
+from callfs.backends.blob_batch import BATCH_PATH, BATCH_READS_HEADER, MAX_BATCH_BLOBS, MAX_BATCHED_READ_BYTES
 from callfs.backends.peer.circuit_breaker import BreakerSettings, BreakerState
 from callfs.errors import PeerUnavailable
 from callfs.telemetry import tracing
@@ -42,12 +42,12 @@ class HolderTests(TestCase):
         await self.check_requests([b"x" * number for number in range(MAX_BATCH_BLOBS + 1)], 2)
 
     async def test_the_size_of_a_response_is_limited(self):
-        await self.check_requests([bytes([number]) * MAX_BATCHED_BYTES for number in range(7)], 3)
+        await self.check_requests([bytes([number]) * MAX_BATCHED_READ_BYTES for number in range(15)], 3)
 
     async def test_each_read_has_its_own_outcome(self):
-        intact, longer, large = await self.stored(b"data", b"longer", bytes(MAX_BATCHED_BYTES + 1))
+        intact, longer, large = await self.stored(b"data", b"longer", bytes(MAX_BATCHED_READ_BYTES + 1))
         cancelled, *reads = [self.blobs.read_batched(each, 4) for each in (intact, new_id(), longer, "a,b", intact)]
-        reads.append(self.blobs.read_batched(large, MAX_BATCHED_BYTES + 1))
+        reads.append(self.blobs.read_batched(large, MAX_BATCHED_READ_BYTES + 1))
         cancelled.cancel()
         await self.assertFailure(cancelled, CancelledError)
         assert await gatherResults(reads) == [None, None, None, b"data", None]
@@ -73,7 +73,7 @@ class HolderTests(TestCase):
     async def test_invalid_lists_are_rejected(self):
         await self.stored(b"data")
         too_many = ",".join(["a:1"] * (MAX_BATCH_BLOBS + 1))
-        for listed in ("", "a", "a:1,", "a:-1", "a/b:1", f"a:{MAX_BATCHED_BYTES + 1}", too_many):
+        for listed in ("", "a", "a:1,", "a:-1", "a/b:1", f"a:{MAX_BATCHED_READ_BYTES + 1}", too_many):
             assert await self.status(listed) == 400, listed
 
 
@@ -94,6 +94,11 @@ class ScriptedTests(TestCase):
         blobs = await peers.blobs(THERE)
         assert await get(blobs, new_id()) == b"data"
         return blobs
+
+    async def test_an_earlier_version_is_not_asked_for_larger_blobs(self):
+        blobs = await self.scripted(lambda _: self.fail("a batch was sent"))
+        assert await blobs.read_batched(new_id(), 16 * 1024 + 1) is None
+        assert self.opens() == 1
 
     def opens(self):
         return self.observed.requests.count((THERE, "open"))
