@@ -22,6 +22,8 @@ from callfs.runtime.deferreds import Signal
 _NOT_A_MEMBER_SECONDS = 5.0
 _STATUS_SECONDS = 1.0
 _ANNOUNCE_SECONDS = 1.0
+_IDLE_ENTRY_SECONDS = 15.0
+_IDLE_INTERVALS = 10
 
 
 class Maintenance:
@@ -129,10 +131,12 @@ class Maintenance:
         new_entries = status.applied - self._compacted_index
         if self._is_compacting or new_entries <= 0:
             return False
-        settings = self._settings
+        settings, seconds = self._settings, now - self._compacted_at
+        # A checkpoint writes more than the few entries with which idle nodes show that they are alive.
+        is_idle = new_entries * _IDLE_ENTRY_SECONDS <= seconds * len(status.membership.members)
         return (
             new_entries >= settings.snapshot_threshold
-            or now - self._compacted_at >= settings.snapshot_interval_seconds
+            or seconds >= settings.snapshot_interval_seconds * (_IDLE_INTERVALS if is_idle else 1)
             or status.log_bytes > self._max_log_bytes
         )
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 from twisted.internet.defer import Deferred
-from twisted.internet.task import LoopingCall, deferLater
+from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThreadPool
 from twisted.logger import Logger
 from twisted.python.threadpool import ThreadPool
@@ -43,6 +43,9 @@ _DISK_FULL = (
     "in its raft.data_dir, or use another node"
 )
 _POLL_SECONDS = 0.02
+_IDLE_CHECK_SECONDS = 1.0
+_RECENT_SECONDS = 6.0
+"""The maximum age of a state that counts as recent. The readiness check confirms a read every five seconds."""
 
 _MESSAGES: msgspec.msgpack.Decoder[Message] = msgspec.msgpack.Decoder(Message)
 
@@ -164,6 +167,8 @@ class ClusterMember:
             peer_addresses=self._peer_addresses,
             event_logger=EventLogger(node_id, observer),
             forward_seconds=settings.forward_timeout_seconds,
+            tick_seconds=settings.tick_seconds,
+            on_ticks=self._run_periodic_checks,
             on_failed=self._halt,
         )
         self._maintenance = Maintenance(
@@ -176,10 +181,7 @@ class ClusterMember:
             announce=lambda request: self.leader_client.send(request, self.rpc_handlers, identity()),
             observer=observer,
         )
-        self._tick_loop = LoopingCall(self._ready_loop.tick)
-        self._tick_loop.clock = reactor
-        self._check_loop = LoopingCall(self._ready_loop.guarded, self._run_periodic_checks)
-        self._check_loop.clock = reactor
+        self._checked_seconds = reactor.seconds()
 
     def start(self, campaign: bool) -> None:
         """
@@ -192,13 +194,21 @@ class ClusterMember:
             self._initial_election.begin()
         if not self.core.membership.members:
             self._peer_addresses.begin()
-        self._tick_loop.start(self._settings.tick_seconds, now=False)
-        self._check_loop.start(self._settings.heartbeat_interval_seconds, now=False)
+        self._ready_loop.start()
         self.wake()
 
     def wake(self) -> None:
         """Schedule the ready loop, because there is work to do."""
         self._ready_loop.wake()
+
+    def is_recent(self) -> bool:
+        """Return whether the node has a leader, has applied its whole log, and has recently confirmed a read."""
+        return (
+            not self._stopping
+            and self.core.leader is not None
+            and self.core.applied_index == self.core.last_index
+            and self._reactor.seconds() - self.reads.confirmed_seconds < _RECENT_SECONDS
+        )
 
     def begin_shutdown(self) -> None:
         """Prepare to stop. From now on, requests do not wait for a leader that cannot be elected."""
@@ -207,6 +217,7 @@ class ClusterMember:
     @returns_deferred
     async def transfer_leadership(self) -> None:
         """Transfer leadership if this node is the leader, waiting at most one election timeout."""
+        self._ready_loop.catch_up()
         if self.core.role is not Role.LEADER or self.core.transfer_leadership(None) is not None:
             return
         self.wake()
@@ -220,9 +231,6 @@ class ClusterMember:
     async def stop(self) -> None:
         """Stop participating and fail pending requests. The log and the state machine stay open."""
         self._stopping = True
-        for each in (self._tick_loop, self._check_loop):
-            if each.running:
-                each.stop()
         self._ready_loop.stop()
         self._fail_pending()
         self._membership_changes.stop()
@@ -247,6 +255,7 @@ class ClusterMember:
         except (msgspec.DecodeError, msgspec.ValidationError, UnicodeDecodeError, RecursionError):
             raise MalformedFrame("malformed raft message") from None
         self._peer_addresses.on_message(peer)
+        self._ready_loop.catch_up()
         self._ready_loop.guarded(self.core.step, Sender(peer.node_id, peer.disk_id), message)
         self.wake()
 
@@ -256,6 +265,7 @@ class ClusterMember:
 
     def handle_request(self, peer: PeerIdentity, payload: bytes) -> Deferred[bytes]:
         """Respond to a request from a peer in this cluster."""
+        self._ready_loop.catch_up()
         response = self.rpc_handlers.handle_encoded(peer, payload)
         self.wake()
         return response
@@ -371,6 +381,11 @@ class ClusterMember:
         self.leader_client.stop()
 
     def _run_periodic_checks(self) -> None:
+        settings, seconds = self._settings, self._reactor.seconds()
+        interval_seconds = _IDLE_CHECK_SECONDS if self._ready_loop.is_idle else settings.heartbeat_interval_seconds
+        if seconds - self._checked_seconds < interval_seconds - settings.tick_seconds / 2:
+            return
+        self._checked_seconds = seconds
         if self._initial_election.check():
             self.wake()
         self._leaderless_shutdown.check()

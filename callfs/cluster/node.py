@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, TypeVar, cast
 
-from twisted.internet.defer import CancelledError, Deferred, fail
+from twisted.internet.defer import CancelledError, Deferred, fail, succeed
 from twisted.internet.threads import deferToThreadPool
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -287,6 +287,13 @@ class RaftNode:
         """Wait until this node's state contains everything that was acknowledged before the call."""
         member = self._active_member()
         return fail(member) if isinstance(member, Exception) else member.reads.add()
+
+    def recent_read_barrier(self) -> Deferred[int]:
+        """Like :meth:`read_barrier`, but an idle node may skip the round trip, and miss the last few seconds."""
+        member = self._member
+        if member is not None and member.is_recent():
+            return succeed(member.core.applied_index)
+        return self.read_barrier()
 
     def version(self) -> int:
         """Return the highest command version that all members support."""

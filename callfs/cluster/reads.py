@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Sequence
 
 from twisted.internet.defer import Deferred
@@ -53,6 +54,8 @@ class PendingReads:
         self._failed: list[_Batch] = []
         self._in_flight: dict[int, _Batch] = {}
         self._token = 0
+        self.confirmed_seconds = -math.inf
+        """The time at which the last confirmed read began."""
         self._closed: str | None = None
 
     def add(self) -> Deferred[int]:
@@ -78,6 +81,11 @@ class PendingReads:
         """Whether any request to the core is outstanding."""
         return bool(self._in_flight)
 
+    @property
+    def has_pending(self) -> bool:
+        """Whether any read is unfinished."""
+        return bool(self._due or self._in_flight or self._failed)
+
     def take(self) -> Sequence[int]:
         """Return the tokens to request from the core."""
         due, self._due, self._current_batch = self._due, [], None
@@ -92,7 +100,10 @@ class PendingReads:
         """Complete the reads that the core reported as safe."""
         for read in reads:
             batch = self._in_flight.pop(read.token, None)
-            for waiting in batch.waiting if batch is not None else ():
+            if batch is None:
+                continue
+            self.confirmed_seconds = batch.started_at
+            for waiting in batch.waiting:
                 if not waiting.called:
                     waiting.callback(read.index)
 

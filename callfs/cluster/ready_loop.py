@@ -9,6 +9,7 @@ the node is idle.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 
 import msgspec
 from twisted.internet.defer import Deferred
@@ -26,6 +27,7 @@ from callfs.cluster.reads import PendingReads
 from callfs.cluster.rpc_handlers import propose_requests
 from callfs.cluster.rpc_messages import Forward, MalformedRpc, Places, decode_rpc_response, encode
 from callfs.cluster.snapshots.sender import SnapshotSender
+from callfs.cluster.ticker import Ticker
 from callfs.cluster.transport.connection import OUTCOME_UNKNOWN
 from callfs.cluster.transport.link import DeclinedByPeer, RequestNotSent
 from callfs.raft.core import Core
@@ -43,6 +45,7 @@ class ReadyLoop:
 
     :param node_id: this node's ID.
     :param forward_seconds: how long to wait for the leader to append forwarded commands.
+    :param on_ticks: called whenever the core's clock may have advanced.
     :param on_failed: called after an unexpected exception, from which the node cannot recover.
     """
 
@@ -63,6 +66,8 @@ class ReadyLoop:
         peer_addresses: PeerAddressBook,
         event_logger: EventLogger,
         forward_seconds: float,
+        tick_seconds: float,
+        on_ticks: Callable[[], None],
         on_failed: Callable[[str], None],
     ) -> None:
         self._core = core
@@ -78,6 +83,10 @@ class ReadyLoop:
         self._event_logger = event_logger
         self._forward_seconds = forward_seconds
         self._on_failed = on_failed
+        self._on_ticks = on_ticks
+        self._ticker = Ticker(
+            clock, tick_seconds, partial(self.guarded, self._advance), self._ticks_until_due, self._on_tick_due
+        )
         self._scheduled: IDelayedCall | None = None
         self._forwarded_to: dict[Deferred[bytes], str] = {}
         self._stopped = False
@@ -90,14 +99,24 @@ class ReadyLoop:
         if self._scheduled is None and not self._stopped and not self._is_running:
             self._scheduled = self._clock.callLater(0, self._run)
 
-    def tick(self) -> None:
-        """Advance the core's clock by one tick."""
-        self.guarded(self._tick)
-        self.wake()
+    def start(self) -> None:
+        """Start the core's clock."""
+        self._ticker.start()
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether the node has nothing to do but send or receive heartbeats."""
+        return self._ticker.is_asleep
+
+    def catch_up(self) -> None:
+        """Bring the core's clock up to date. Call this before an input."""
+        if self._ticker.is_asleep:
+            self._ticker.catch_up()
 
     def stop(self) -> None:
         """Stop the loop."""
         self._stopped = True
+        self._ticker.stop()
         if self._scheduled is not None:
             self._scheduled.cancel()
             self._scheduled = None
@@ -110,8 +129,19 @@ class ReadyLoop:
             self._log.failure("unexpected error in raft", event="raft_broken")
             self._on_failed("unexpected error in raft: see the log")
 
-    def _tick(self) -> None:
-        self._core.tick()
+    def _advance(self, ticks: int) -> None:
+        for _ in range(ticks):
+            self._core.tick()
+
+    def _ticks_until_due(self) -> int:
+        return 1 if self._proposals.has_pending or self._reads.has_pending else self._core.ticks_until_due()
+
+    def _on_tick_due(self) -> None:
+        self.guarded(self._expire_and_retry)
+        self.guarded(self._on_ticks)
+        self.wake()
+
+    def _expire_and_retry(self) -> None:
         self._proposals.expire()
         self._proposals.retry()
         self._reads.expire()
@@ -120,8 +150,12 @@ class ReadyLoop:
     def _run(self) -> None:
         self._scheduled = None
         self._is_running = True
+        self.catch_up()
         self.guarded(self._process_ready)
         self._is_running = False
+        if self._ticker.is_asleep:
+            self._ticker.replan()
+            self.guarded(self._on_ticks)
         if self._reads.has_due:
             self.wake()
 

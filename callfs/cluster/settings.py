@@ -50,8 +50,10 @@ class ClusterSettings:
 
     def core_settings(self) -> Settings:
         """Return the settings of the core."""
+        election_ticks = max(2, math.ceil(self.election_timeout_seconds / self.tick_seconds))
         return Settings(
-            election_ticks=max(2, math.ceil(self.election_timeout_seconds / self.tick_seconds)),
+            election_ticks=election_ticks,
+            idle_heartbeat_ticks=election_ticks // 3,
             heartbeat_ticks=TICKS_PER_HEARTBEAT,
             keep_entries=max(1, self.snapshot_threshold // 2),
             max_log_bytes=self.max_log_bytes,

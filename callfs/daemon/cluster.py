@@ -25,10 +25,10 @@ from callfs.daemon.tls.certificate_watch import RAFT, CertificateWatch
 from callfs.errors import CannotTakePart
 from callfs.locks.raft.service import LOCKS
 from callfs.locks.raft.table import LockTable
-from callfs.metadata.interfaces import StoreUnusable
+from callfs.metadata.interfaces import IMetadataStore, StoreUnusable
 from callfs.metadata.raft.state_files import current_state
 from callfs.metadata.raft.state_machine import MetadataState
-from callfs.metadata.raft.store import ReplicatedStore
+from callfs.metadata.raft.store import RecentStore, ReplicatedStore
 from callfs.metadata.sqlite.store import SqliteStore
 from callfs.raft.types import MAX_LOG_BYTES
 from callfs.runtime.deferreds import returns_deferred
@@ -62,6 +62,11 @@ class Membership:
     def store(self, config: Config) -> ReplicatedStore:
         """Create the metadata store on top of this member."""
         return ReplicatedStore(self.raft, self.state, local_node(config))
+
+    def recent_view(self, store: IMetadataStore) -> IMetadataStore:
+        """Return the view of this member's store for the jobs that poll."""
+        assert isinstance(store, ReplicatedStore)
+        return RecentStore(store, self.raft.recent_read_barrier)
 
 
 def build_membership(

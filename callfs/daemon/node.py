@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import secrets
 import time
 from collections.abc import Callable
@@ -360,11 +361,17 @@ def build(
         earliest=storage.earliest,
         alarms=storage.alarms,
     )
-    reconciler: Reconciler = Reconciler(storage, config.erasure.repair_delay)
-    scrubber = Scrubber(storage, scrub_settings(config))
+    polling, polled_store = storage, raw_store
+    if membership is not None:
+        polled_store = membership.recent_view(raw_store)
+        recent = instrumented_store(polled_store, metrics.metadata_query, reactor.seconds)
+        recent.apply = store.apply  # type: ignore[method-assign]
+        polling = dataclasses.replace(storage, metadata=recent)
+    reconciler: Reconciler = Reconciler(polling, config.erasure.repair_delay)
+    scrubber = Scrubber(polling, scrub_settings(config))
     if membership is not None:
         membership.state.on_damaged_content = scrubber.inline.report
-    monitor = Monitor(storage, reconciler, membership.raft.status if membership else lambda: None)
+    monitor = Monitor(polling, reconciler, membership.raft.status if membership else lambda: None)
     file_context = FileContext(
         metadata=store,
         backends=backends,
@@ -433,7 +440,7 @@ def build(
     dispatcher = Dispatcher(
         DeliveryContext(
             instance_id=instance_id,
-            metadata=store,
+            metadata=polling.metadata,
             feed=feed,
             sender=sender,
             now=wall_clock,
@@ -443,11 +450,11 @@ def build(
     )
     is_redis = config.metadata_store.type == "redis"
     max_entries, max_bytes = (MAX_REDIS_ENTRIES, MAX_REDIS_BYTES) if is_redis else (MAX_ENTRIES, MAX_BYTES)
-    trimmer = FeedTrimmer(store, max_entries, max_bytes, CLOCK.earliest, reactor, metrics)
+    trimmer = FeedTrimmer(polling.metadata, max_entries, max_bytes, CLOCK.earliest, reactor, metrics)
     queries = ThreadRunner(reactor, pools.queries)
     thumbnail_cache = build_thumbnail_cache(config)
     early_purge: EarlyPurge = build_early_purge(
-        config, storage, filesystem.users, raw_store, disk, queries, trimmer.trim, thumbnail_cache
+        config, polling, filesystem.users, polled_store, disk, queries, trimmer.trim, thumbnail_cache
     )
     render = processes.metrics_renderer(metrics)
     sign_in = SignIn(config, reactor, filesystem, storage, root_password)
@@ -457,7 +464,7 @@ def build(
     inspector = Inspector(
         storage, reports, monitor.raft_status, config.metadata_store.type, config.integrity.max_backup_age
     )
-    clock_watch = ClockWatch(storage, CLOCK)
+    clock_watch = ClockWatch(polling, CLOCK)
     jobs = BackgroundJobs()
     jobs.add("the clock check", clock_watch)
     if disk is not None:
@@ -469,8 +476,8 @@ def build(
     jobs.add("the status assessment", StatusWatch(storage, inspector), stops_first=True)
     jobs.add("the feed trimmer", trimmer)
     jobs.add("the webhook dispatcher", dispatcher, stops_first=True)  # so that another node takes over at once
-    jobs.add("the usage job", UsageJob(instance_id, store, wall_clock, reactor, metrics))
-    jobs.add("the charge job", ChargeJob(storage))
+    jobs.add("the usage job", UsageJob(instance_id, polling.metadata, wall_clock, reactor, metrics))
+    jobs.add("the charge job", ChargeJob(polling))
     jobs.add("the upgrade of older links", OlderLinksJob(storage, filesystem.links))
     jobs.add("the early purge", early_purge)
     if config.s3.listen_addr:

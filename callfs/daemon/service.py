@@ -57,6 +57,7 @@ from callfs.runtime.clock import system_clock
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.failpoints import Failpoint, no_failpoint
 from callfs.runtime.file_owner import foreign_owner_warning
+from callfs.storage.cluster_state import ALIVE_SECONDS
 from callfs.storage.placement.rules import LOCAL_BACKEND
 from callfs.telemetry.audit import AuditLog
 from callfs.telemetry.log import LogObserver
@@ -345,6 +346,7 @@ class NodeService(Service):
             zone=self._config.instance_discovery.zone,
             initial_keep=math.ceil(self._config.metadata_store.initial_keep),
             report=report,
+            saves_writes=self._config.raft_metadata and self._config.erasure.repair_delay >= ALIVE_SECONDS,
         )
         try:
             await heartbeat.register()

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Awaitable, Callable
 
 from msgspec import UNSET
+from msgspec.structs import astuple
 from twisted.application.service import Service
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
@@ -17,9 +19,18 @@ from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.failure_log import log_failed
 from callfs.runtime.periodic_job import PeriodicJob
 from callfs.storage.cluster_state import HEARTBEAT_SECONDS
+from callfs.storage.context import MICROSECONDS, microseconds
 from callfs.telemetry.metrics import Metrics
 
 _log = Logger()
+
+
+def _is_similar(new: NodeReport, old: NodeReport | None) -> bool:
+    """Return whether two reports differ by at most 1% in each field. Logs alone change the free space."""
+    if old is None:
+        return False
+    pairs = zip(astuple(new), astuple(old), strict=True)
+    return all(math.isclose(one or 0, other or 0, rel_tol=0.01) for one, other in pairs)
 
 
 class Heartbeat(Service):
@@ -40,6 +51,8 @@ class Heartbeat(Service):
     :param zone: the node's zone, or ``None`` if it is its own.
     :param initial_keep: for how many seconds a new store keeps deleted entries.
     :param report: a function that returns the state to publish.
+    :param saves_writes: whether to save the writes of a Raft cluster, in which every node stores every heartbeat.
+        The nodes then send theirs at the same times, and omit every second one while it has no news.
     :param on_displaced: called with a message for the operator if another data directory has taken this node's ID.
     """
 
@@ -59,7 +72,12 @@ class Heartbeat(Service):
         initial_keep: int = 0,
         report: Callable[[], NodeReport] = NodeReport,
         interval_seconds: float = HEARTBEAT_SECONDS,
+        saves_writes: bool = False,
     ) -> None:
+        self._saves_writes = saves_writes
+        self._interval = microseconds(interval_seconds)
+        self._sent_at = 0
+        self._published: NodeReport | None = None
         self._zone = zone or instance_id
         self._initial_keep = initial_keep
         self._report = report
@@ -90,16 +108,18 @@ class Heartbeat(Service):
             store is unfinished.
         :raises callfs.errors.MetadataUnavailable: the store is unavailable.
         """
+        report = self._report()
         command = RegisterInstance(
             at=self._now(),
             instance_id=self._instance_id,
             root_id=self._root_id,
             api_endpoint=self._api_endpoint,
             zone=self._zone,
-            report=self._report(),
+            report=report,
             initial_keep=self._initial_keep or UNSET,
         )
         await self._metadata.apply(command)
+        self._sent_at, self._published = command.at, report
 
     def beat_soon(self) -> None:
         """Send a heartbeat ahead of schedule, because the report has changed."""
@@ -109,6 +129,8 @@ class Heartbeat(Service):
         """Start the service. The node is already registered, so the first heartbeat is sent after one interval."""
         Service.startService(self)
         self._job.start()
+        if self._saves_writes:
+            self._job.align(self._now() % self._interval / MICROSECONDS)
 
     @returns_deferred
     async def stopService(self) -> None:
@@ -120,6 +142,8 @@ class Heartbeat(Service):
     async def _beat(self) -> None:
         if self._has_data_directory is not None and not await self._has_data_directory():
             raise ServiceUnavailable("the data directory is missing; check that its disk is mounted")
+        if self._saves_writes and self._may_omit():
+            return
         try:
             await self.register()
         except Conflict as error:
@@ -132,6 +156,10 @@ class Heartbeat(Service):
             )
             await self._report_if_displaced(error.message)
             raise
+
+    def _may_omit(self) -> bool:
+        slot, sent_slot = round(self._now() / self._interval), round(self._sent_at / self._interval)
+        return slot % 2 == 1 and sent_slot == slot - 1 and _is_similar(self._report(), self._published)
 
     def _failed(self, error: Exception) -> None:
         if isinstance(error, Conflict):

@@ -107,6 +107,11 @@ class Core:
         return self._state.commit
 
     @property
+    def last_index(self) -> int:
+        """The index of the last entry in the log."""
+        return self._state.log.last_index
+
+    @property
     def applied_index(self) -> int:
         """The index of the last entry that the driver reported as applied."""
         return self._state.applied
@@ -122,6 +127,14 @@ class Core:
         The highest version that all members support according to the committed membership. It never decreases.
         """
         return self._state.committed_membership.version
+
+    def ticks_until_due(self) -> int:
+        """
+        Return the number of the next tick that may produce output, unless another input comes first.
+
+        The driver may delay the ticks before that one, provided that it delivers them before any other input.
+        """
+        return self._roles.ticks_until_due()
 
     # -- inputs
 

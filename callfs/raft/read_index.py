@@ -74,6 +74,11 @@ class Reads:
         """
         return self._rounds
 
+    @property
+    def has_pending(self) -> bool:
+        """Whether any read is unfinished."""
+        return bool(self._waiting or self._requesters or self._round or self._query or self._safe)
+
     def request(self, token: int) -> None:
         """Queue a local read."""
         self._waiting.append(PendingRead(token, self._now))

@@ -86,6 +86,13 @@ class Replication:
         """Return whether the peer sent a message within the election timeout."""
         return self.peers[peer].silent_ticks < self._state.settings.election_ticks
 
+    def are_peers_idle(self, max_silent_ticks: int) -> bool:
+        """Return whether every peer has the whole log, and has responded within ``max_silent_ticks``."""
+        last_index = self._state.log.last_index
+        return all(
+            each.match == last_index and each.silent_ticks <= max_silent_ticks for each in self.peers.values()
+        )
+
     def tick(self) -> None:
         """Advance the clock by one tick."""
         for progress in self.peers.values():

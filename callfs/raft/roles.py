@@ -64,9 +64,33 @@ class Roles:
         if not self._state.writable and self.transfer.transferee is None:
             self.transfer.start(None)
         self._heartbeat_elapsed += 1
-        if self._heartbeat_elapsed >= self._state.settings.heartbeat_ticks:
+        settings = self._state.settings
+        if self._heartbeat_elapsed >= settings.heartbeat_ticks and (
+            self._heartbeat_elapsed >= settings.idle_heartbeat_ticks or not self._is_idle_leader()
+        ):
             self._heartbeat_elapsed = 0
             self.replication.heartbeat(self.reads.newest_round)
+
+    def ticks_until_due(self) -> int:
+        """See :meth:`callfs.raft.core.Core.ticks_until_due`."""
+        state, settings = self._state, self._state.settings
+        if state.role is Role.LEADER:
+            return max(1, settings.idle_heartbeat_ticks - self._heartbeat_elapsed) if self._is_idle_leader() else 1
+        if state.leader is None or state.commit < state.log.last_index or self.reads.has_pending:
+            return 1
+        # The last quarter passes tick by tick. A process that was stalled then still reads its messages in time.
+        return max(1, settings.election_ticks * 3 // 4 - self.leader_silent_ticks)
+
+    def _is_idle_leader(self) -> bool:
+        state = self._state
+        return (
+            state.commit == state.log.last_index
+            and state.writable
+            and self.transfer.transferee is None
+            and not self.reads.has_pending
+            # The response to the last heartbeat may still be on its way, but not that to the one before.
+            and self.replication.are_peers_idle(self._heartbeat_elapsed + state.settings.idle_heartbeat_ticks)
+        )
 
     # -- transitions
 

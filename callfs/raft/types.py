@@ -33,6 +33,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
     :param election_ticks: the minimum election timeout. The actual timeout is randomized up to twice this value.
     :param heartbeat_ticks: the heartbeat interval, at most a third of ``election_ticks``.
+    :param idle_heartbeat_ticks: a longer heartbeat interval, with the same limit, for a leader whose followers all
+        respond and are up to date.
     :param max_inflight: the maximum number of in-flight appends per follower.
     :param max_inflight_bytes: the maximum total size of the in-flight appends per follower.
     :param max_batch_bytes: the maximum size of one append. A single larger entry is still sent.
@@ -47,6 +49,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
     election_ticks: int = 10
     heartbeat_ticks: int = 1
+    idle_heartbeat_ticks: int = 0
     max_inflight: int = 256
     max_inflight_bytes: int = 16 * 2**20
     max_batch_bytes: int = 2**20

@@ -35,7 +35,7 @@ def is_disk_full_error(error: OSError) -> bool:
     return error.errno in _DISK_FULL_ERRNOS
 
 
-def disk_state(directory: Path) -> DiskState:
+def disk_state(directory: Path, size: int = _PROBE_BYTES) -> DiskState:
     """
     Probe a disk by writing and removing a small file, to diagnose an error that does not state its cause.
 
@@ -44,8 +44,8 @@ def disk_state(directory: Path) -> DiskState:
     try:
         with tempfile.TemporaryFile(dir=directory, buffering=0) as file:
             written = 0
-            while written < _PROBE_BYTES:
-                written += file.write(os.urandom(_PROBE_BYTES - written)) or 0
+            while written < size:
+                written += file.write(os.urandom(size - written)) or 0
             os.fsync(file.fileno())
     except OSError as error:
         if is_disk_full_error(error):

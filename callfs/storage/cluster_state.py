@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from typing import Any
 
 from twisted.internet.defer import Deferred, gatherResults, succeed
 
@@ -13,7 +14,7 @@ from callfs.metadata.storage.layout import INDEX_PREFIX, Group, parse_groups
 from callfs.metadata.storage.topology import NODE_REPORTS, NodeReport, Topology, topology_of
 from callfs.model import Inode, Instance
 from callfs.paths import ROOT
-from callfs.runtime.deferreds import with_timeout
+from callfs.runtime.deferreds import gather_all, with_timeout
 from callfs.storage.context import StorageContext, microseconds
 from callfs.storage.placement.cluster import Cluster, NodeState
 from callfs.storage.placement.rules import LOCAL_BACKEND, S3_BACKEND
@@ -67,8 +68,11 @@ async def recent_cluster(context: StorageContext, root: Inode, needs_others: boo
 
 async def read_cluster(context: StorageContext) -> Cluster:
     """Return the cluster without contacting any node. A node is up unless it is suspected or has no heartbeat."""
-    root = await read_root(context)
-    await _read_nodes(context)
+    reads: list[Deferred[Any]] = [
+        Deferred.fromCoroutine(read_root(context)),
+        Deferred.fromCoroutine(_read_nodes(context)),
+    ]
+    root, _ = await gather_all(reads)
     return _cluster(context, root, context.cache.instances, context.cache.reports)
 
 
@@ -117,8 +121,12 @@ async def read_groups(context: StorageContext, cluster: Cluster) -> list[Group]:
 
 async def _read_nodes(context: StorageContext) -> None:
     cache, seconds = context.cache, context.clock.seconds()
-    instances = tuple(await context.metadata.instances())
-    reports = {each.name: each.value for each in await NODE_REPORTS.read_page(context.metadata)}
+    reads: list[Deferred[Any]] = [
+        context.metadata.instances(),
+        Deferred.fromCoroutine(NODE_REPORTS.read_page(context.metadata)),
+    ]
+    registered, stored = await gather_all(reads)  # together, they need one round trip
+    instances, reports = tuple(registered), {each.name: each.value for each in stored}
     cache.instances, cache.reports, cache.nodes_seconds, cache.cluster = instances, reports, seconds, None
 
 

@@ -108,6 +108,7 @@ class PeerConnection(TwistedProtocol):
         self._idle_loop = LoopingCall(self._check_idle)
         self._idle_loop.clock = self._clock
         self._idle_loop.start(self._idle_seconds / _CHECKS_PER_IDLE_TIMEOUT, now=False)
+        self._idle_loop.starttime = 0.0  # all connections then share one wake-up
 
     def certificate_names(self) -> SubjectAltNames:
         """Return the names in the peer's certificate. This requires TLS."""
@@ -202,6 +203,7 @@ class OutgoingConnection(PeerConnection):
         self._handshake = handshake(self)
         self._on_opened = on_opened
         self._on_response = on_response
+        self._has_sent = False
         self._on_writable = on_writable
         self._on_lost = on_lost
 
@@ -219,6 +221,7 @@ class OutgoingConnection(PeerConnection):
 
     def send(self, frame: Message | RequestFrame) -> None:
         """Send a frame. The caller must respect the back-pressure signaled by ``on_writable``."""
+        self._has_sent = True
         self._send(frame)
 
     # IPushProducer, called by the transport
@@ -253,7 +256,9 @@ class OutgoingConnection(PeerConnection):
             raise MalformedFrame("received a frame that only a dialer may send")
 
     def _send_keepalive(self) -> None:
-        self._send(Ping())
+        if not self._has_sent:
+            self._send(Ping())
+        self._has_sent = False
 
 
 class IncomingConnection(PeerConnection):
@@ -285,6 +290,7 @@ class IncomingConnection(PeerConnection):
         self._on_request = on_request
         self._on_lost = on_lost
         self._pending_requests = 0
+        self._has_answered = False
         self._closed = False
 
     def connectionMade(self) -> None:
@@ -360,5 +366,7 @@ class IncomingConnection(PeerConnection):
         self._on_request(peer, request.payload).addBoth(finished)
 
     def _send_keepalive(self) -> None:
-        if self._idle_checks == 1:
+        # Every second check suffices, because the peer gives up only after five.
+        self._has_answered = self._idle_checks <= 2 and not self._has_answered
+        if self._has_answered:
             self._send(Pong())

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import secrets
 import socket
+import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
@@ -61,6 +62,7 @@ from callfs.telemetry.metrics import Metrics
 
 _SAMPLES_INTERVAL_SECONDS = 5.0
 """Interval at which metrics are sent to the main process. A killed worker loses the samples since then."""
+_MIN_SAMPLED_CPU_SECONDS = 0.02
 
 _log = Logger()
 
@@ -191,6 +193,7 @@ class Worker:
         CLOCK.share(clock)
         os.close(clock)
         self._config = config
+        self._sampled_cpu_seconds = 0.0
         self._observer = standard_output()
         self._apply_log_settings(config)
         globalLogBeginner.beginLoggingTo([self._observer], redirectStandardIO=False)
@@ -223,7 +226,7 @@ class Worker:
         await node.store.open()
         node.site.ready = True
         self._serve(node)
-        self._repeat(lambda: self.channel.notify("samples", self._samples()), _SAMPLES_INTERVAL_SECONDS)
+        self._repeat(self._send_samples, _SAMPLES_INTERVAL_SECONDS)
         return str(os.getpid()).encode()
 
     def _serve(self, node: Node) -> None:
@@ -265,6 +268,12 @@ class Worker:
     def _reopen(self, _body: bytes) -> None:
         if self._audit is not None:
             self._audit.reopen()
+
+    def _send_samples(self) -> None:
+        """Send the metrics, unless the worker has done so little that sending would cost more."""
+        if time.process_time() - self._sampled_cpu_seconds >= _MIN_SAMPLED_CPU_SECONDS:
+            self.channel.notify("samples", self._samples())
+            self._sampled_cpu_seconds = time.process_time()
 
     def _samples(self) -> bytes:
         return b"\x80" if self._node is None else encode_samples(self._node.metrics.registry)

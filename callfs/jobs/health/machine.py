@@ -23,6 +23,8 @@ from callfs.storage.findings import Finding, Verdict, warning
 _MIN_OPEN_FILES = 4096
 _EXPIRY_WARNING_DAYS = 30
 _SAMPLED_DIRECTORIES = 64
+_PROBE_BYTES = 4096
+"""The size of the test write, which every node repeats all day."""
 
 
 def check_machine(config: Config, pid: int | None) -> list[Finding]:
@@ -60,7 +62,7 @@ def check_directories(config: Config) -> Iterator[Finding]:
             yield warning(subject, "it does not exist", step)
         elif not os.access(directory, os.R_OK | os.W_OK | os.X_OK):
             yield warning(subject, "the current user cannot write to it", "it must be owned by the daemon's user")
-        elif (state := disk_state(directory)) is DiskState.FULL:
+        elif (state := disk_state(directory, _PROBE_BYTES)) is DiskState.FULL:
             yield warning(subject, f"a test write failed with {describe_free_space(directory)}", "free up space")
         elif state is not DiskState.WRITABLE:
             yield warning(subject, f"a test write failed because the disk is {state.value}", "check the kernel log")

@@ -8,19 +8,21 @@ the walks among themselves only to avoid duplicate work.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from typing import Any
 
 from msgspec.structs import replace
+from twisted.internet.defer import Deferred
 
 from callfs import paths
 from callfs.errors import Conflict
 from callfs.metadata.commands import UpdateGoal, WriteRecords
 from callfs.metadata.decisions.placement.goals import with_current_goal
-from callfs.metadata.records import SetRecord, Stored
+from callfs.metadata.records import RecordKind, SetRecord, Stored
 from callfs.metadata.storage.policy import own_policy, policy_of
 from callfs.metadata.storage.topology import topology_of
 from callfs.metadata.storage.walks import TIERING, WALKS, Walk
 from callfs.model import Inode
-from callfs.runtime.deferreds import gather_all
+from callfs.runtime.deferreds import gather_all, returns_deferred
 from callfs.storage.cluster_state import read_cluster
 from callfs.storage.context import StorageContext, microseconds
 from callfs.storage.placement.cluster import responsible_node
@@ -70,9 +72,9 @@ class Walker:
         has_more = True
         while has_more and not self._should_stop():
             metadata = self._context.metadata
-            pending = [(walk, False) async for walk in WALKS.read_all(metadata)]
-            pending += [(walk, True) async for walk in TIERING.read_all(metadata)]
-            backlog = await metadata.replication_backlog()
+            reads: list[Deferred[Any]] = [self._read(WALKS), self._read(TIERING), metadata.replication_backlog()]
+            walks, tierings, backlog = await gather_all(reads)  # together, they need one round trip
+            pending = [(walk, False) for walk in walks] + [(walk, True) for walk in tierings]
             if not pending and not backlog:
                 return
             live = [node.id for node in (await read_cluster(self._context)).nodes.values() if node.is_up]
@@ -82,6 +84,10 @@ class Walker:
                     has_more |= await self._step(walk, is_tiering)
             for node in (each.by for each in backlog if responsible_node(each.by, live) == own_id):
                 has_more |= await self._convert_queue(node)
+
+    @returns_deferred
+    async def _read(self, kind: RecordKind[Walk]) -> list[Stored[Walk]]:
+        return [walk async for walk in kind.read_all(self._context.metadata)]
 
     async def _convert_queue(self, node: str) -> bool:
         """Turn a page of the tasks that format 2 queued into goals and marks, and return whether there were any."""

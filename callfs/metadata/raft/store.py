@@ -5,6 +5,7 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, Protocol, TypeVar
 
 from twisted.internet.defer import Deferred, fail
@@ -272,6 +273,60 @@ class ReplicatedStore(StoreReads):
                 if readers is self._state.readers:
                     raise
             readers = await self._state.wait_for_readers()
+
+
+class RecentStore(ReplicatedStore):
+    """
+    A view of a store for background jobs that poll. Its reads do not wake the other nodes of an idle cluster.
+
+    A read sees this node's own changes, and never goes back in time, but it may miss the changes that other nodes
+    made in the last few seconds. It must not serve requests, or decide which blobs are deleted.
+
+    :param barrier: replaces the replicator's read barrier.
+    """
+
+    def __init__(self, store: ReplicatedStore, barrier: Callable[[], Deferred[int]]) -> None:
+        self._store = store
+        self._barrier = barrier
+        self._results: dict[tuple[Any, ...], Any] = {}
+        """The results of the queries that needed a thread, as of the log index ``_results_index``."""
+        self._results_index = 0
+
+    def __getattr__(self, name: str) -> Any:
+        """Share the state of the store, including what it learns when it is opened."""
+        return getattr(self._store, name)
+
+    def apply(self, command: Command[R]) -> Deferred[R]:
+        """Apply a command to the store."""
+        return self._store.apply(command)
+
+    def _inline(self, query: Callable[..., R], *args: Any) -> Deferred[R]:
+        if not self._open:
+            return fail(_not_open())
+        return self._barrier().addCallback(self._run_inline, query, args)
+
+    def replication_backlog(self) -> Deferred[Sequence[ReplicationBacklog]]:
+        """Return the replication backlog per node."""
+        return self._remembered(("backlog",), super().replication_backlog)
+
+    def record_groups(self, prefix: str) -> Deferred[Sequence[str]]:
+        """Return the groups of the keys that start with ``prefix``."""
+        return self._remembered(("groups", prefix), partial(super().record_groups, prefix))
+
+    @returns_deferred
+    async def _remembered(self, key: tuple[Any, ...], read: Callable[[], Deferred[Sequence[R]]]) -> Sequence[R]:
+        """Repeat a query only if the state has changed."""
+        self._check_open()
+        if (index := await self._barrier()) != self._results_index:
+            self._results, self._results_index = {}, index
+        if key not in (results := self._results):
+            results[key] = tuple(await read())
+        return list(results[key])
+
+    def _read(self, read: Callable[[Readers], Deferred[R]]) -> Deferred[R]:
+        if not self._open:
+            return fail(_not_open())
+        return self._barrier().addCallback(lambda _: self._read_with_retry(read))
 
 
 def _not_open() -> MetadataUnavailable:

@@ -6,6 +6,7 @@ import pytest
 
 from callfs.errors import Conflict, MetadataUnavailable
 from callfs.jobs.heartbeat import Heartbeat
+from callfs.metadata.storage.topology import NodeReport
 from callfs.model import Instance
 from tests.support.engine import NODE, EngineCase, settled
 
@@ -19,7 +20,7 @@ class TestPresence(EngineCase):
         self.displaced: list[str] = []
         self.has_root = True
 
-    def presence(self, root_id: str = ROOT_ID) -> Heartbeat:
+    def presence(self, root_id: str = ROOT_ID, **options) -> Heartbeat:
         """The presence of a node with that root folder."""
         presence = Heartbeat(
             metadata=self.store,
@@ -32,6 +33,7 @@ class TestPresence(EngineCase):
             on_displaced=self.displaced.append,
             has_data_directory=self.root_is_there,
             interval_seconds=10.0,
+            **options,
         )
         self.addCleanup(lambda: presence.stopService())
         return presence
@@ -63,6 +65,30 @@ class TestPresence(EngineCase):
         last = await self.seen_at()
         await self.advance(60)
         assert await self.seen_at() == last
+
+    async def beats(self, intervals: int) -> int:
+        """Return the number of heartbeats that are attempted in the next intervals."""
+        before = self.store.steps.passed["RegisterInstance"]
+        for _ in range(10 * intervals):
+            await self.advance(1)
+        return self.store.steps.passed["RegisterInstance"] - before
+
+    async def test_saving_writes(self) -> None:
+        """Every second heartbeat is omitted, unless it has news or the one before it failed."""
+        report = NodeReport(free_bytes=10_000)
+        await self.advance(3)
+        presence = self.presence(saves_writes=True, report=lambda: report)
+        await presence.register()
+        presence.startService()
+        await self.beats(2)
+        report = NodeReport(free_bytes=9_999)
+        assert await self.beats(4) == 2
+        assert await self.seen_at() // 10**6 % 20 == 0
+        for free_bytes in (5000, 2000):
+            report = NodeReport(free_bytes=free_bytes)
+            assert await self.beats(1) == 1
+        self.store.steps.fail("RegisterInstance", *[MetadataUnavailable("no leader")] * 4)
+        assert await self.beats(4) >= 3
 
     async def test_without_its_root_folder(self) -> None:
         """A node whose disk is away gives no sign of life until it is back."""

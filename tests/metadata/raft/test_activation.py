@@ -13,7 +13,7 @@ import pytest
 from callfs.errors import FileNotFound, InternalError, ResourceLocked
 from callfs.metadata.commands import LockPath, NoteCopy
 from callfs.metadata.raft.codec import decode_outcome
-from callfs.metadata.raft.store import ReplicatedStore
+from callfs.metadata.raft.store import RecentStore, ReplicatedStore
 from callfs.metadata.sqlite.activation import FORMAT_2, FORMAT_3
 from callfs.model import Preconditions, Principal
 from tests.metadata.raft.test_state_machine import StateCase, beginning, step
@@ -127,3 +127,14 @@ class TestActivation(StateCase):
         assert self.stored(folder)[0] == FORMAT_2
         assert list(await store.records("change/", "change0")) == []
         assert self.stored(folder)[0] == FORMAT_3
+
+    async def test_a_recent_view_shares_the_state_of_its_store(self):
+        """The feed's first cursor depends on the store's ID, which is unknown when the view is created."""
+        state = self.state(self.folder())
+        log = SingleLog(state)
+        await log.start()
+        self.addCleanup(log.stop)
+        store = ReplicatedStore(log, state)
+        view = RecentStore(store, log.read_barrier)
+        await store.open()
+        assert (view.store_id, await view.get("/")) == (store.store_id, await store.get("/"))
