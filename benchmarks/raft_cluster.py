@@ -12,6 +12,13 @@ from tests.support.raftcluster import RaftCluster, running_raft_cluster
 
 LoadedCluster = tuple[RaftCluster, dict[str, LoadGenerator]]
 
+DEFAULT_SETTINGS: dict[str, Any] = {
+    "server": {"workers": "auto"},
+    "backend": {"inline_max_size": "auto"},
+    "metadata_store": {"initial_keep": "7d"},
+}
+"""The settings in which a new configuration differs from that of a test."""
+
 
 @contextlib.contextmanager
 def raft_cluster(
