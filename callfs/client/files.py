@@ -85,6 +85,7 @@ class FileMethods(BaseClient):
         path: ServerPath = "/",
         *,
         name: str | None = None,
+        ignore_accents: bool = False,
         is_directory: bool | None = None,
         min_size: int | None = None,
         max_size: int | None = None,
@@ -96,6 +97,7 @@ class FileMethods(BaseClient):
         Yield the entries below a directory that meet all given conditions, in bytewise path order.
 
         :param name: a pattern for the whole name, such as ``*.jpg``. Case is ignored.
+        :param ignore_accents: whether ``name`` also ignores accents, so that ``resume*`` finds ``Résumé.pdf``.
         :param min_size: the minimum size of a file in bytes, inclusive, as is ``max_size``.
         :param modified_after: the earliest modification time, inclusive. ``modified_before`` is exclusive.
         :param tags: the tags that a file must have. The value ``None`` matches any value.
@@ -105,6 +107,7 @@ class FileMethods(BaseClient):
             raise ValueError("a tag cannot contain a comma, and its key cannot contain '='")
         query = {
             "name": name,
+            "ignore_accents": "true" if ignore_accents else None,
             "type": None if is_directory is None else "directory" if is_directory else "file",
             "min_size": min_size,
             "max_size": max_size,

@@ -117,6 +117,10 @@ class Waypoints:
         """Return the waypoints of a principal."""
         return cls(metadata, principal, await candidates_of(metadata, principal))
 
+    def may_exist(self, directory: str) -> bool:
+        """Return whether there may be an entry point at or below a directory, without a query."""
+        return any(self._candidates.within(directory))
+
     async def get(self, path: str) -> Inode | None:
         """Return the inode at a path if it is an entry point or leads to one."""
         if path not in self._found:

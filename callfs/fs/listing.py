@@ -102,27 +102,28 @@ async def list_page(
     :raises callfs.errors.NotADirectory: the path is a file.
     """
     metadata = context.metadata
-    directory, access = await _open_directory(metadata, principal, path)
+    directory, access = await open_directory(metadata, principal, path)
     while True:
-        readable: dict[str, Access | None] = {}
+        visibility = Visibility(metadata, access)
         if recursive:
-            entries = await _walk(metadata, access, after, max_depth, limit + 1, readable)
+            entries = await _walk(metadata, path, visibility, after, max_depth, limit + 1)
         elif access.level_at(path):
             entries = await metadata.list_children(directory.id, paths.name(after), limit + 1)
         else:
             points = await Waypoints.of(metadata, principal)
             entries = await points.children(path, paths.subtree_start(path) + paths.name(after), limit + 1)
         before = directory
-        directory, access = await _open_directory(metadata, principal, path)
+        directory, access = await open_directory(metadata, principal, path)
         if before.id == directory.id:
             break
-    directories = {each: found for each, found in readable.items() if found is not None} | {path: access}
+    directories = visibility.readable | {path: access}
     if len(entries) <= limit:
         return Page(directory, entries, None, directories)
     return Page(directory, entries[:limit], entries[limit - 1].path, directories)
 
 
-async def _open_directory(metadata: IMetadataStore, principal: Principal, path: str) -> tuple[Inode, Access]:
+async def open_directory(metadata: IMetadataStore, principal: Principal, path: str) -> tuple[Inode, Access]:
+    """Return a directory that the principal can list, and their access. Raises the errors of :func:`list_page`."""
     access = await access_to(metadata, principal, path)
     directory = await readable_or_waypoint(metadata, access, path)
     if not directory.is_directory:
@@ -131,53 +132,74 @@ async def _open_directory(metadata: IMetadataStore, principal: Principal, path: 
 
 
 async def _walk(
-    metadata: IMetadataStore,
-    top: Access,
-    after: str,
-    max_depth: int | None,
-    limit: int,
-    readable: dict[str, Access | None],
+    metadata: IMetadataStore, directory: str, visibility: Visibility, after: str, max_depth: int | None, limit: int
 ) -> Sequence[Inode]:
-    """
-    Return one page of a recursive listing. Of an unreadable directory's entries it has only the waypoints.
-
-    :param readable: receives the access to each directory that is examined, or ``None`` if it is unreadable.
-    """
-    principal, directory = top.principal, top.whole_chain[-1].path
-    if principal.is_admin or not metadata.enforces_mode:
-        return await metadata.walk(directory, after, max_depth, limit)
-    readable[directory] = _if_readable(top)
-    points: Waypoints | None = None
+    """Return one page of a recursive listing."""
     found: list[Inode] = []
     page_size = limit
     while len(found) < limit:
         requested = min(page_size, limit - len(found))
         page = await metadata.walk(directory, after, max_depth, requested)
-        page_size *= 2
-        for inode in page:
-            after, parent = inode.path, paths.parent(inode.path)
-            if parent not in readable:
-                # The parent precedes the cursor, but need not be its ancestor: /a sorts before /a.txt and /a/b.
-                access = await access_to(metadata, principal, parent)
-                # If the parent was moved just now, its permissions are unknown.
-                readable[parent] = _if_readable(access) if access.whole_chain[-1].id == inode.parent_id else None
-            if (of_parent := readable[parent]) is not None:
-                found.append(inode)
-                if inode.is_directory:
-                    readable[inode.path] = _if_readable(of_parent.child(inode))
-                continue
-            if points is None:
-                points = await Waypoints.of(metadata, principal)
-            after, point = await points.next_stop(parent, after)
-            if point is not None:
-                found.append(point)
-            page_size = _PAGE_SIZE_AFTER_SKIP
+        visible, skip_to = await visibility.select(page)
+        found += visible
+        if skip_to is not None:
+            after, page_size = skip_to, _PAGE_SIZE_AFTER_SKIP
+        elif len(page) < requested:
             break
         else:
-            if len(page) < requested:
-                break
+            after, page_size = page[-1].path, 2 * page_size
     return found
 
 
-def _if_readable(access: Access) -> Access | None:
-    return access if access.level_at(access.whole_chain[-1].path) else None
+class Visibility:
+    """
+    The permission check of a walk. Of an unreadable directory's entries, a principal sees only the waypoints.
+
+    :param top: the access to the directory that is walked.
+    :ivar readable: the access to the directories that have been found readable, by path.
+    """
+
+    def __init__(self, metadata: IMetadataStore, top: Access) -> None:
+        self._metadata = metadata
+        self._principal = top.principal
+        self._points: Waypoints | None = None
+        self._unreadable: set[str] = set()
+        self.readable: dict[str, Access] = {}
+        self.sees_everything = top.principal.is_admin or not metadata.enforces_mode
+        self._note(top.whole_chain[-1].path, top)
+
+    def _note(self, directory: str, access: Access | None) -> None:
+        if access is not None and access.level_at(directory):
+            self.readable[directory] = access
+        else:
+            self.readable.pop(directory, None)
+            self._unreadable.add(directory)
+
+    def may_have_grants(self, directory: str) -> bool:
+        """Return false if it is known that no entry point is at or below a directory."""
+        return self._points is None or self._points.may_exist(directory)
+
+    async def select(self, page: Sequence[Inode]) -> tuple[Sequence[Inode], str | None]:
+        """
+        Return the visible entries of a page, up to the first unreadable directory.
+
+        :return: also the path after which the walk must continue, if it has reached such a directory.
+        """
+        if self.sees_everything:
+            return page, None
+        found: list[Inode] = []
+        for inode in page:
+            parent = paths.parent(inode.path)
+            if parent not in self.readable and parent not in self._unreadable:
+                # The parent precedes the cursor, but need not be its ancestor: /a sorts before /a.txt and /a/b.
+                access = await access_to(self._metadata, self._principal, parent)
+                # If the parent was moved just now, its permissions are unknown.
+                self._note(parent, access if access.whole_chain[-1].id == inode.parent_id else None)
+            if (of_parent := self.readable.get(parent)) is None:
+                self._points = self._points or await Waypoints.of(self._metadata, self._principal)
+                after, point = await self._points.next_stop(parent, inode.path)
+                return found if point is None else [*found, point], after
+            found.append(inode)
+            if inode.is_directory:
+                self._note(inode.path, of_parent.child(inode))
+        return found, None

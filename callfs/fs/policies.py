@@ -14,6 +14,7 @@ from callfs.metadata.commands import SetDirectory
 from callfs.metadata.features import Feature, require
 from callfs.metadata.history.policy import FIELDS, MAX_KEEP, NO_HISTORY, HistoryPolicy, firm_keep, own_history
 from callfs.metadata.quotas import NO_QUOTA, changed_quota, own_quota, quotas_along, with_quota
+from callfs.metadata.search import Criteria, Search
 from callfs.metadata.storage.layout import BUCKET, Layout
 from callfs.metadata.storage.policy import (
     DEFAULT_MIN_SURVIVE,
@@ -24,7 +25,7 @@ from callfs.metadata.storage.policy import (
     with_policy,
 )
 from callfs.metadata.storage.stored import COPIES, Goal, shard_counts, stored_of, written_at
-from callfs.model import Inode, Level, Principal, Quota
+from callfs.model import ROOT_USER, Inode, InodeType, Level, Principal, Quota
 from callfs.publishing import publication_of
 from callfs.storage.cluster_state import read_cluster
 from callfs.storage.context import StorageContext
@@ -142,10 +143,20 @@ class Policies:
         :return: the parts of the policy that each directory sets, by path, and the next value of ``after``, if any.
         """
         metadata = self._context.metadata
-        page = await metadata.walk(paths.ROOT, after, limit=SEARCH_PAGE_SIZE)
+        step = Search(
+            criteria=Criteria(type=InodeType.DIRECTORY),
+            principal=Principal(ROOT_USER, is_admin=True),
+            user=None,
+            readable={paths.ROOT},
+            may_have_grants=lambda _: True,
+            max_examined=SEARCH_PAGE_SIZE,
+            max_matches=SEARCH_PAGE_SIZE,
+        )
+        result = await metadata.search(paths.ROOT, after, step)
+        page = result.entries
         entries = page if after else [*await metadata.get_chain(paths.ROOT), *page]
         found = {each.path: parts for each in entries if each.is_directory and (parts := _own_parts(each))}
-        return found, page[-1].path if len(page) == SEARCH_PAGE_SIZE else None
+        return found, None if result.is_finished else page[-1].path
 
     async def change(self, principal: Principal, path: str, change: PolicyChange) -> None:
         """Change a policy. Raises the errors of :meth:`preview`."""

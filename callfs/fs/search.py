@@ -1,91 +1,67 @@
-"""Search below a directory: a recursive listing with a filter."""
+"""Search below a directory. The store discards most entries, and the rest is checked like a recursive listing."""
 
 from __future__ import annotations
 
-import fnmatch
-import re
-import unicodedata
-from collections.abc import Sequence
-from dataclasses import dataclass
-from functools import cached_property
-
-from callfs import paths
 from callfs.fs.context import FileContext
-from callfs.fs.listing import list_page
+from callfs.fs.listing import Visibility, open_directory
 from callfs.fs.types import Page
-from callfs.metadata.user_attributes import normalize_tag, tags_in
-from callfs.model import Inode, InodeType, Principal
-from callfs.permissions import Access, may_read_entry
+from callfs.metadata.interfaces import IMetadataStore
+from callfs.metadata.search import Criteria, Search
+from callfs.model import Inode, Principal
+from callfs.permissions import Access
+
+__all__ = ["Criteria", "search"]
 
 MAX_EXAMINED = 10_000
-"""The maximum number of entries that one request examines."""
-_PAGE_SIZE = 500
-
-
-@dataclass(frozen=True, kw_only=True)
-class Criteria:
-    """
-    The conditions that an entry must all meet. ``None`` means no condition. Sizes and tags match only files.
-
-    :param name: a shell pattern for the whole name. Case and Unicode normalization are ignored.
-    :param modified_after: the earliest mtime, inclusive.
-    :param modified_before: the latest mtime, exclusive.
-    :param tags: the required tags, each with its value or ``None`` for any value.
-    """
-
-    name: str | None = None
-    type: InodeType | None = None
-    min_size: int | None = None
-    max_size: int | None = None
-    modified_after: int | None = None
-    modified_before: int | None = None
-    tags: Sequence[tuple[str, str | None]] = ()
-
-    @cached_property
-    def _pattern(self) -> re.Pattern[str] | None:
-        return None if self.name is None else re.compile(fnmatch.translate(_folded(self.name)))
-
-    @cached_property
-    def _tags(self) -> set[tuple[str, str | None]]:
-        return {(normalize_tag(key), value and normalize_tag(value)) for key, value in self.tags}
-
-    def matches(self, principal: Principal, inode: Inode) -> bool:
-        """Return whether an entry matches. Tags match only if the principal can read the file."""
-        if (
-            self.type not in (None, inode.type)
-            or (self.min_size is not None and (inode.is_directory or inode.size < self.min_size))
-            or (self.max_size is not None and (inode.is_directory or inode.size > self.max_size))
-            or (self.modified_after is not None and inode.mtime < self.modified_after)
-            or (self.modified_before is not None and inode.mtime >= self.modified_before)
-            or (self._pattern is not None and not self._pattern.match(_folded(paths.name(inode.path))))
-        ):
-            return False
-        tags = tags_in(inode.headers) if self._tags and may_read_entry(principal, inode) else {}
-        return all(key in tags and value in (None, tags[key]) for key, value in self._tags)
-
-
-def _folded(text: str) -> str:
-    return unicodedata.normalize("NFC", text).lower()
+"""The maximum number of entries that one request examines. Entries that the principal cannot see do not count."""
+_EXAMINED_AFTER_SKIP = 16
+"""The size of the step after an unreadable directory. These are often adjacent, and reading them is wasted."""
 
 
 async def search(
     context: FileContext, principal: Principal, path: str, criteria: Criteria, after: str, limit: int
 ) -> Page:
     """
-    Return the next descendants of a directory that match. See :func:`list_page` for the paging and the errors.
+    Return the next descendants of a directory that match.
 
-    The work per call is limited, so a page that is not the last can have few entries, or none.
+    The paging and the errors are those of :func:`callfs.fs.listing.list_page`. The work per call is limited, so a
+    page that is not the last can have few entries, or none.
     """
-    found: list[Inode] = []
-    directories: dict[str, Access] = {}
-    examined = 0
+    directory, access = await open_directory(context.metadata, principal, path)
     while True:
-        page = await list_page(context, principal, path, True, None, after, _PAGE_SIZE)
-        found += [inode for inode in page.entries if criteria.matches(principal, inode)]
-        directories |= page.directories
-        examined += _PAGE_SIZE
-        if len(found) > limit:
-            return Page(page.directory, found[:limit], found[limit - 1].path, directories)
-        if page.after is None or len(found) == limit or examined >= MAX_EXAMINED:
-            return Page(page.directory, found, page.after, directories)
-        after = page.after
+        page = await _search(context.metadata, directory, access, criteria, after, limit)
+        directory, access = await open_directory(context.metadata, principal, path)
+        if directory.id == page.directory.id:
+            return page
+
+
+async def _search(
+    metadata: IMetadataStore, directory: Inode, top: Access, criteria: Criteria, after: str, limit: int
+) -> Page:
+    principal, visibility = top.principal, Visibility(metadata, top)
+    is_privileged = visibility.sees_everything or principal.is_limited_admin
+    matches: list[Inode] = []
+    remaining = step_size = MAX_EXAMINED
+    while True:
+        step = Search(
+            criteria=criteria,
+            principal=principal,
+            user=None if is_privileged else principal.user,
+            readable=visibility.readable,
+            may_have_grants=visibility.may_have_grants,
+            max_examined=max(1, min(step_size, remaining)),
+            max_matches=limit + 1 - len(matches),
+        )
+        found = await metadata.search(directory.path, after, step)
+        visible, skip_to = await visibility.select(found.entries)
+        matches += [inode for inode in visible if criteria.matches(principal, inode)]
+        if len(matches) > limit:
+            return Page(directory, matches[:limit], matches[limit - 1].path, visibility.readable)
+        if found.is_finished and skip_to is None:
+            return Page(directory, matches, None, visibility.readable)
+        after = skip_to or found.entries[-1].path
+        remaining -= found.omitted + len(visible)
+        # The client can decode the cursor, so it must be the path of a visible entry.
+        if remaining <= 0 and visible and visible[-1].path == after:
+            return Page(directory, matches, after, visibility.readable)
+        step_size = min(8 * step_size, MAX_EXAMINED) if skip_to is None else _EXAMINED_AFTER_SKIP

@@ -14,6 +14,7 @@ from callfs.metadata.commands import Command
 from callfs.metadata.export_format import Record
 from callfs.metadata.features import Feature
 from callfs.metadata.records import Row
+from callfs.metadata.search import Found, Search
 from callfs.model import BlobRef, Garbage, Inode, Instance, Link, Principal, Replication
 
 R = TypeVar("R")
@@ -188,6 +189,13 @@ class IMetadataStore(Interface):
         hidden directories.
 
         :param max_depth: the maximum depth to include, where direct children have depth 0. ``None`` means no limit.
+        """
+
+    def search(directory: str, after_path: str, step: Search) -> Deferred[Found]:
+        """
+        Like :meth:`walk`, but the store may omit entries that do not match. It keeps the ancestors of the others.
+
+        The cost depends on ``step.max_examined``, and not on the size of the store or the directory.
         """
 
     def walk_below(directory_id: str, after_path: str = "", limit: int = 1000) -> Deferred[Sequence[Inode]]:

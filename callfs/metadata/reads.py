@@ -13,6 +13,7 @@ from callfs.metadata.features import COMMAND_VERSION, Feature, rules_of
 from callfs.metadata.history.items import HIDDEN_DIRECTORIES, HISTORY_PATH
 from callfs.metadata.interfaces import BlobScan, ReplicationBacklog, StoredChain, StoredFile, StoreStatistics
 from callfs.metadata.records import Row, prefix_range
+from callfs.metadata.search import Found, Search
 from callfs.model import ROOT_INODE_ID, BlobRef, Garbage, Inode, Instance, Link, Principal, Replication
 from callfs.paths import AFTER_HIDDEN, ELLIPSIS, ROOT
 from callfs.permissions import passes_ancestors
@@ -114,9 +115,11 @@ class StoreReads(ABC):
         self, directory: str, after_path: str = "", max_depth: int | None = None, limit: int = 1000
     ) -> Deferred[Sequence[Inode]]:
         """Return a page of a directory's descendants."""
-        if directory == ROOT:
-            after_path = max(after_path if after_path.startswith(ROOT) else "", ROOT + AFTER_HIDDEN)
-        return self._page(limit, self.queries.walk, directory, after_path, max_depth)
+        return self._page(limit, self.queries.walk, directory, _after_hidden(directory, after_path), max_depth)
+
+    def search(self, directory: str, after_path: str, step: Search) -> Deferred[Found]:
+        """Return the next descendants of a directory that may match."""
+        return self._threaded(self.queries.search, directory, _after_hidden(directory, after_path), step)
 
     def walk_below(self, directory_id: str, after_path: str = "", limit: int = 1000) -> Deferred[Sequence[Inode]]:
         """Return a page of the descendants of a directory at any depth."""
@@ -206,3 +209,10 @@ class StoreReads(ABC):
     def verify(self) -> Deferred[Sequence[str]]:
         """Check the whole store. The read timeout does not apply."""
         return self._threaded(self.queries.verify, limited=False)
+
+
+def _after_hidden(directory: str, after_path: str) -> str:
+    """Return where a walk starts so that it omits the root's hidden directories."""
+    if directory != ROOT:
+        return after_path
+    return max(after_path if after_path.startswith(ROOT) else "", ROOT + AFTER_HIDDEN)

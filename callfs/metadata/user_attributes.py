@@ -21,8 +21,8 @@ MAX_ENCODED_TAG_BYTES = 4096
 MAX_METADATA_KEYS = 32
 MAX_METADATA_BYTES = 2048
 
-_TAG, _METADATA = ":tag:", ":meta:"
-ALL_TAGS, ALL_METADATA = _TAG, _METADATA
+TAG_PREFIX, _METADATA = ":tag:", ":meta:"
+ALL_TAGS, ALL_METADATA = TAG_PREFIX, _METADATA
 """In a change to stored headers, these names remove all earlier tags and all earlier metadata."""
 _METADATA_KEY = re.compile(r"[a-z0-9_.-]+")
 
@@ -32,7 +32,7 @@ Changes = Mapping[str, str | None]
 
 def tags_in(headers: Mapping[str, str] | None) -> dict[str, str]:
     """Return the tags among a file's stored headers."""
-    return _values(headers, _TAG)
+    return _values(headers, TAG_PREFIX)
 
 
 def metadata_in(headers: Mapping[str, str] | None) -> dict[str, str]:
@@ -63,7 +63,7 @@ def to_headers(tags: Changes, metadata: Changes) -> dict[str, str]:
     """
     headers = {}
     for key, value in tags.items():
-        headers[_TAG + _tag_key(key)] = "" if value is None else "=" + _tag_value(value)
+        headers[TAG_PREFIX + _tag_key(key)] = "" if value is None else "=" + _tag_value(value)
     for key, value in metadata.items():
         headers[_METADATA + _metadata_key(key)] = "" if value is None else "=" + _metadata_value(value)
     if len(headers) < len(tags) + len(metadata):

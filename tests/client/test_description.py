@@ -30,7 +30,9 @@ CALLS = {
     "keys": lambda client: client.keys("bob"),
     "login_of": lambda client: client.login_of("bob"),
     "list": lambda client: list(client.list("/d", recursive=True)),
-    "find": lambda client: list(client.find("/d", name="*.jpg", min_size=1, modified_after=TIME)),
+    "find": lambda client: list(
+        client.find("/d", name="*.jpg", ignore_accents=True, min_size=1, modified_after=TIME)
+    ),
     "uploads": lambda client: client.uploads(all_users=True),
     "share": lambda client: client.share("/d", max_uses=0, password="secret", upload=True),
     "links": lambda client: client.links(all_users=True),

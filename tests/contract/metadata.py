@@ -34,6 +34,7 @@ from tests.contract.metadata_queues import GarbageContract, InstanceContract, Li
 from tests.contract.metadata_races import RaceContract
 from tests.contract.metadata_reading import ListingContract, ReadingContract
 from tests.contract.metadata_records import FeedContract, Format3RulesContract, RecordContract
+from tests.contract.metadata_search import SearchContract
 from tests.contract.metadata_storage import StorageContract
 from tests.contract.metadata_trees import MoveContract, TreeRemovalContract
 from tests.contract.metadata_usage import UsageContract
@@ -71,6 +72,7 @@ class MetadataContract(
     AnyVersionContract,
     AccountContract,
     RecordContract,
+    SearchContract,
     FeedContract,
     Format3RulesContract,
     StorageContract,

@@ -19,6 +19,7 @@ _SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 604_800}
 @click.command(epilog=STATUS_HELP)
 @click.argument("paths", nargs=-1, metavar="[[NAME:]PATH]...")
 @click.option("--name", "-name", metavar="PATTERN", help="Match the whole name, such as '*.jpg'. Case is ignored.")
+@click.option("--ignore-accents", is_flag=True, help="Let --name ignore accents too.")
 @click.option("--type", "-type", "kind", type=click.Choice(["f", "d", "file", "directory"]), help="Match the type.")
 @click.option("--min-size", metavar="SIZE", help="Only files of at least this size, such as 500, 10k or 2GB.")
 @click.option("--max-size", metavar="SIZE", help="Only files of at most this size.")
@@ -32,6 +33,7 @@ _SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 604_800}
 def find(
     paths: tuple[str, ...],
     name: str | None,
+    ignore_accents: bool,
     kind: str | None,
     min_size: str | None,
     max_size: str | None,
@@ -50,6 +52,8 @@ def find(
         required = {key: value if has_value else None for key, has_value, value in (t.partition("=") for t in tags)}
         if len(required) < len(tags) or any("," in tag for tag in tags):
             raise UsageFailure("give each tag once, with its own --tag option and without commas")
+        if ignore_accents and name is None:
+            raise UsageFailure("--ignore-accents applies only to --name; add a pattern such as --name '*resume*'")
         sizes, times = (
             (parse_size(min_size), parse_size(max_size)),
             [None if text is None else parse_time(text) for text in (newer, older)],
@@ -60,6 +64,7 @@ def find(
                 for entry in servers.client(remote).find(
                     remote.path,
                     name=name,
+                    ignore_accents=ignore_accents,
                     is_directory=None if kind is None else kind.startswith("d"),
                     min_size=sizes[0],
                     max_size=sizes[1],

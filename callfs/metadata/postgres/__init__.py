@@ -9,7 +9,7 @@ The PostgreSQL metadata store (``metadata_store.type: postgres``).
 - ``facts``, ``effects``, ``directories``: the SQL for a decision's inputs and effects
 - ``locks``: the advisory locks that order commands across nodes
 - ``feed``: assigns feed positions, and reads the record table
-- ``queries``, ``lookup``, ``tree``, ``export``: reads
+- ``queries``, ``lookup``, ``tree``, ``search``, ``export``: reads
 - ``retry``: timeouts and retries
 - ``pool``, ``dsn``: the connection pool and the connection string
 - ``connection``: the connection type, and the adaptation of shared SQL to PostgreSQL

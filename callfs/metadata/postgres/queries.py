@@ -16,7 +16,9 @@ from callfs.errors import MetadataUnavailable
 from callfs.metadata.interfaces import ReplicationBacklog, StoreStatistics
 from callfs.metadata.postgres import feed, lookup, tree
 from callfs.metadata.postgres.connection import Connection, adapt_sql
+from callfs.metadata.postgres.search import SearchSource
 from callfs.metadata.postgres.standby import check_standby
+from callfs.metadata.search import Found, Search
 from callfs.metadata.sql import statements as sql
 from callfs.metadata.sql.rows import (
     ERASURE_KIND,
@@ -28,6 +30,7 @@ from callfs.metadata.sql.rows import (
     placement,
     replication_from_row,
 )
+from callfs.metadata.sql.search import search as search_tree
 from callfs.model import ROOT_INODE_ID, BlobRef, Garbage, Inode, Instance, Link, Replication
 from callfs.paths import ELLIPSIS, MAX_PATH_BYTES
 
@@ -118,6 +121,14 @@ def walk(
     """Return a page of a directory's descendants."""
     with snapshot(connection):
         return tree.page(connection, directory, after_path, max_depth, limit)
+
+
+def search(connection: Connection, directory: str, after_path: str, step: Search) -> Found:
+    """Return the next descendants of a directory that may match."""
+    with snapshot(connection):
+        if (top_id := tree.id_at(connection, directory)) is None:
+            return Found((), 0, True)
+        return search_tree(SearchSource(connection, step.user, after_path), (directory, top_id), after_path, step)
 
 
 def walk_below(connection: Connection, directory_id: str, after_path: str, limit: int) -> Sequence[Inode]:

@@ -48,9 +48,15 @@ def walk_path(
     :param after_path: start after this path.
     :param deepest: the maximum depth of the paths to include.
     """
-    names = path_segments(directory)
+    top_id = id_at(connection, directory)
+    return iter(()) if top_id is None else walk_from(connection, (directory, top_id), after_path, deepest)
+
+
+def id_at(connection: Connection, path: str) -> str | None:
+    """Return the ID of the inode at a path, if there is one."""
+    names = path_segments(path)
     row = connection.execute(ID_BY_PATH, (names, len(names))).fetchone()
-    return iter(()) if row is None else walk_from(connection, (directory, row[0]), after_path, deepest)
+    return None if row is None else str(row[0])
 
 
 def walk_from(
@@ -61,12 +67,12 @@ def walk_from(
 
     :param top: the directory's path and ID. If the path is ``paths.CUT``, the directory may be anywhere.
     """
-    reader = _DirectoryReader(connection, top[1] if top[0] == paths.ELLIPSIS else ROOT_INODE_ID, after_path)
+    reader = DirectoryReader(connection, top[1] if top[0] == paths.ELLIPSIS else ROOT_INODE_ID, after_path)
     for path, entry in walk(reader.children, reader.named, top, after_path, deepest, reader.read_ahead):
         yield inode_from_row(entry.row, path)
 
 
-class _DirectoryReader:
+class DirectoryReader:
     """
     A source of directory entries for a walk, with a read-ahead cache of bounded size.
 

@@ -30,6 +30,7 @@ from callfs.metadata.redis.records import (
     replication_from,
     rows_from,
 )
+from callfs.metadata.search import Found, Search
 from callfs.model import BlobRef, Garbage, Inode, Instance, Link, LocalPlacement, Principal, Replication
 from callfs.permissions import passes_ancestors
 from callfs.redis.connection import Argument
@@ -39,6 +40,8 @@ from callfs.redis.pool import RedisPool, Script
 _VERIFY_BATCH_SIZE = 500
 _VERIFY_SECTIONS = ("tree", "removed", "inodes", "replications", "links")
 _BLOB_LOOKUP_BATCH_SIZE = 1000
+
+_SEARCH_PAGE_SIZE = 500
 
 
 class RedisQueries:
@@ -110,6 +113,12 @@ class RedisQueries:
         deepest = "" if max_depth is None else paths.depth(directory) + 1 + max_depth
         reply = await self._run_script(PAGES, "walk", directory, after_path, deepest, limit)
         return list(inodes_from_members(decode_reply(reply)))
+
+    async def search(self, directory: str, after_path: str, step: Search) -> Found:
+        """Return a page of a directory's descendants, whether or not they match."""
+        size = min(step.max_examined, max(step.max_matches, _SEARCH_PAGE_SIZE))
+        page = await self.walk(directory, after_path, None, size + 1)
+        return Found(page[:size], 0, len(page) <= size)
 
     async def walk_below(self, directory_id: str, after_path: str, limit: int) -> Sequence[Inode]:
         """Return a page of the descendants of the directory with this ID."""

@@ -9,7 +9,7 @@ extends it.
 - ``writer``, ``group_commit``: the writer thread, and the transaction that a batch of commands shares
 - ``transaction``, ``transaction_cache``: command execution within a transaction, and its read and write cache
 - ``facts``, ``effects``: the SQL implementation of decision facts and effects
-- ``readers``, ``queries``: the read connections and their queries
+- ``readers``, ``queries``, ``search``: the read connections and their queries
 - ``statements``, ``rows``: SQLite-specific statements, and conversion between rows and frozen values
 - ``foreign_entries``: recomputes the foreign entry counts after an upgrade or an import
 - ``database_file``: opening, validating and upgrading the database file

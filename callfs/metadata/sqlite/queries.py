@@ -20,6 +20,7 @@ from callfs import paths
 from callfs.metadata.export_format import InodeRecord, Record, batch_records, inline_data_blob_ids, with_contents
 from callfs.metadata.interfaces import BlobScan, ReplicationBacklog, StoredChain, StoredFile, StoreStatistics
 from callfs.metadata.records import Row
+from callfs.metadata.search import Found, Search
 from callfs.metadata.sql import pages as sql_export
 from callfs.metadata.sql import statements as sql
 from callfs.metadata.sql.rows import (
@@ -31,10 +32,12 @@ from callfs.metadata.sql.rows import (
     replication_from_row,
     unpack_id,
 )
+from callfs.metadata.sql.search import search as search_tree
 from callfs.metadata.sql.walk import Entry, walk_all
 from callfs.metadata.sql.walk import walk as walk_tree
 from callfs.metadata.sqlite import statements
 from callfs.metadata.sqlite.rows import REMOVED, ROOT, pack_id, with_inode_id
+from callfs.metadata.sqlite.search import SearchSource
 from callfs.metadata.sqlite.statements import MAX_JOINED_SEGMENTS
 from callfs.model import BlobRef, Garbage, Inode, Instance, Link, Principal, Replication
 from callfs.permissions import OTHERS_MAY_READ
@@ -224,6 +227,16 @@ def walk(
             if top
             else []
         )
+
+
+def search(connection: sqlite3.Connection, directory: str, after_path: str, step: Search) -> Found:
+    """Return the next descendants of a directory that may match."""
+    with snapshot(connection):
+        for row in _rows_at(connection, directory):
+            return search_tree(
+                SearchSource(connection, step.user), (directory, unpack_id(row[0])), after_path, step
+            )
+    return Found((), 0, True)
 
 
 def walk_below(connection: sqlite3.Connection, directory_id: str, after_path: str, limit: int) -> Sequence[Inode]:

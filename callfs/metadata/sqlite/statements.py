@@ -7,6 +7,7 @@ is found by following its parents up to the root.
 
 from __future__ import annotations
 
+from callfs.metadata.sql.search import IS_CLOSED
 from callfs.metadata.sql.statements import invariants as shared_invariants
 from callfs.metadata.sql.statements import invariants_of_contents, removed_trees
 from callfs.model import DIRECTORY_MODE, ROOT_USER
@@ -94,6 +95,11 @@ BY_ID = _inodes("WHERE i.id = ?")
 BY_NAME = by_names(1)
 CHILDREN = _inodes("WHERE i.parent_id = ? AND i.name > ? ORDER BY i.parent_id, i.name LIMIT ?")
 NAMED_CHILDREN = _inodes("WHERE i.parent_id = ? AND i.name IN (SELECT w.value FROM json_each(?) w)")
+NAMES = f"""SELECT group_concat(name, '/'), group_concat(name || '/'
+    || CASE typeof(id) WHEN 'blob' THEN lower(hex(id)) ELSE id END || '/' || {IS_CLOSED}, '/')
+    FILTER (WHERE is_directory) FROM inodes WHERE parent_id = ?2 AND name > ?3 AND name <= coalesce(
+    (SELECT name FROM inodes WHERE parent_id = ?2 AND name > ?3 ORDER BY name LIMIT 1 OFFSET ?4 - 1), x'')"""
+"""Returns ``sql.search.Names``. All text sorts before a blob. A subquery with a limit would copy each row."""
 ENTRIES = """SELECT id, is_directory FROM inodes WHERE parent_id = ? AND name > ''
     ORDER BY parent_id, name LIMIT ?"""
 PARENT = "SELECT parent_id, name FROM inodes WHERE id = ?"

@@ -12,6 +12,7 @@ Rule 10, that an option is honored or refused, is checked by the steps that send
 
 from __future__ import annotations
 
+import json
 import re
 
 from tests.model.workday.office import ADMIN
@@ -104,10 +105,17 @@ def check_names(office, user):
     oracle = office.oracle
     area = office.pick(office.areas)
     path, readable = area.path, [entry for entry in oracle.below(area) if user in oracle.readers(entry)]
+    listed = f"/v1/directories{path}?recursive=true"
+    by_name = f"/v1/search{path}?name=%C3%91*x*&ignore_accents=true"
     answers = {
         target: office.get(user, target).body
-        for target in (f"/v1/directories{path}?recursive=true", f"/v1/search{path}", f"/v1/files{path}?archive=zip")
+        for target in (listed, by_name, f"/v1/search{path}", f"/v1/files{path}?archive=zip")
     }
+    in_listing, found = (
+        [item["path"] for item in json.loads(answers[target]).get("items", ()) if NAME.fullmatch(item["name"])]
+        for target in (listed, by_name)
+    )
+    assert found == in_listing, f"rule 5: {user} finds {found} instead of {in_listing}"
     if area is office.share and not office.published.is_listed:
         answers["an S3 listing"] = office.s3_client(user)("GET", f"{path}?list-type=2").body
     visible = {entry.name for entry in oracle.below(area) if entry.parent in readable}

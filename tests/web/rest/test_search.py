@@ -112,6 +112,9 @@ class TestSearch(RouteCase):
             "name=jpg": "",
             "name=%C3%9C*": "u",
             "name=[ab].???": "ab",
+            "name=uber*": "",
+            "name=uber*&ignore_accents=true": "u",
+            "name=uber*&ignore_accents=false": "",
             "type=directory": "s",
             "min_size=5": "bu",
             "max_size=5": "ab",
@@ -131,6 +134,8 @@ class TestSearch(RouteCase):
             "nmae=a",
             "name=",
             "name=a/b",
+            "ignore_accents=true",
+            "name=a&ignore_accents=perhaps",
             "type=f",
             "min_size=-1",
             "modified_after=today",
@@ -151,7 +156,6 @@ class TestSearch(RouteCase):
 
     async def test_pages(self):
         """Each request does limited work, and the pages together have every match once."""
-        TestCase.patch(self, search, "_PAGE_SIZE", 2)
         for examined, query, expected in (
             (2, "name=*.txt", [0, 1]),
             (100, "limit=1", [1] * 4),

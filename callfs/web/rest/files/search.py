@@ -28,13 +28,14 @@ from callfs.web.semantics.representation import Entry, entry
 _Size = Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
 _filter = partial(Parameter, is_reserved=False)
 _NAME = _filter("name", "A pattern for the whole name, with the wildcards * and ?. Case is ignored.")
+_IGNORE_ACCENTS = _filter("ignore_accents", "Whether name also ignores accents.", bool)
 _TYPE = _filter("type", "The type of the entries.", Literal["file", "directory"])
 _MIN_SIZE = _filter("min_size", "Only files of at least this many bytes.", _Size)
 _MAX_SIZE = _filter("max_size", "Only files of at most this many bytes.", _Size)
 _AFTER = _filter("modified_after", "Only entries modified at or after this RFC 3339 time or UTC date.")
 _BEFORE = _filter("modified_before", "Only entries modified before this RFC 3339 time or UTC date.")
 _TAG = _filter("tag", "Only files with all of these comma-separated tags, each as KEY or KEY=VALUE.")
-PARAMETERS = (_NAME, _TYPE, _MIN_SIZE, _MAX_SIZE, _AFTER, _BEFORE, _TAG, ACTIONS, LIMIT, CURSOR)
+PARAMETERS = (_NAME, _IGNORE_ACCENTS, _TYPE, _MIN_SIZE, _MAX_SIZE, _AFTER, _BEFORE, _TAG, ACTIONS, LIMIT, CURSOR)
 _NAMES = [parameter.name for parameter in PARAMETERS]
 
 
@@ -107,8 +108,12 @@ def _criteria(request: Request) -> Criteria:
         raise BadRequest(
             f"name must be a pattern of 1 to {MAX_SEGMENT_BYTES} characters without '/', such as *.jpg"
         )
+    ignore_accents = bool(_IGNORE_ACCENTS.of(request))
+    if ignore_accents and name is None:
+        raise BadRequest("ignore_accents applies only to name; add a pattern such as name=*resume*")
     return Criteria(
         name=name,
+        ignore_accents=ignore_accents,
         type=None if kind is None else InodeType(kind),
         min_size=_MIN_SIZE.of(request),
         max_size=_MAX_SIZE.of(request),

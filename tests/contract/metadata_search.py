@@ -1,0 +1,121 @@
+"""A search equals a filtered recursive listing, for any criteria, page size and reader."""
+
+import random
+import unicodedata
+from contextlib import suppress
+
+from callfs import paths
+from callfs.errors import CallFSError
+from callfs.fs import search
+from callfs.fs.search import Criteria
+from callfs.metadata.decisions.namespace.grants import SetAccess
+from callfs.metadata.sql import search as sql_search
+from callfs.model import InodeType, Level, Principal
+from tests.contract.history_model import set_history
+from tests.contract.metadata_base import StoreTests
+from tests.contract.metadata_keys import ADMIN, ALICE, BOB, filesystem_over
+from tests.tiers import sized
+
+_NAMES = ("a", "a-", "a-b", "a.b", "a0", "A b", "b", "\u00e9", "\U0010ffff")
+_NFD = unicodedata.normalize("NFD", "Résumé")
+_KOREAN = unicodedata.normalize("NFD", "한글")
+_DOTLESS = "\u0131\u015f\u0131k"
+_PATTERNS = {
+    # pattern: the matches, and the further matches if accents are ignored
+    "RÉSUMÉ": ({"Résumé", _NFD}, {"resume"}),
+    _NFD: ({"Résumé", _NFD}, {"resume"}),
+    "r?sum?": ({"Résumé", _NFD, "resume"}, set()),
+    "*[eè]": ({"resume", "Straße", "STRASSE"}, {"Résumé", _NFD}),
+    "strasse": ({"STRASSE"}, {"Straße"}),
+    "*ẞ*": ({"Straße"}, {"STRASSE"}),
+    "οδος": ({"ΟΔΟΣ"}, {"Οδός"}),
+    "*δοσ*": (set(), {"ΟΔΟΣ", "Οδός"}),
+    "istanbul": (set(), {"İstanbul"}),
+    "ISIK": (set(), {_DOTLESS}),
+    "lodz": (set(), {"Łódź"}),
+    "한?": ({_KOREAN}, set()),
+    "か": (set(), set()),
+    "100%_*": ({"100%_[x]"}, set()),
+    "*[[]x]": ({"100%_[x]"}, set()),
+    "*[x*": ({"100%_[x]"}, set()),
+}
+
+
+class SearchContract(StoreTests):
+    async def pages(self, principal, directory="/", limit=1000, after="", **criteria):
+        session, found = filesystem_over(self).session(principal), []
+        while after is not None:
+            page = await session.search(directory, Criteria(**criteria), after, limit)
+            found.append((list(page.entries), after := page.after))
+        return found
+
+    async def found(self, *arguments, **criteria):
+        return [inode for entries, _ in await self.pages(*arguments, **criteria) for inode in entries]
+
+    async def grant(self, path):
+        change = SetAccess(at=self.make.tick(), principal=ADMIN, path=path, grants={"user:bob": Level.READ})
+        await self.apply(change)
+
+    async def test_search_ignores_case_and_accents(self):
+        names = {name for groups in _PATTERNS.values() for group in groups for name in group} | {"が", "100ab"}
+        await self.apply_all(*(self.make.create(f"/{name}") for name in names))
+        for pattern, (plain, more) in _PATTERNS.items():
+            for ignore_accents, expected in ((False, plain), (True, plain | more)):
+                found = await self.found(ALICE, name=pattern, ignore_accents=ignore_accents)
+                assert [each.path[1:] for each in found] == sorted(expected), (pattern, ignore_accents)
+
+    async def test_search_matches_a_filtered_listing(self):
+        self.patch(sql_search, "_FIRST_NAMES", 4)
+        self.patch(sql_search, "_MAX_NAMES", 2)
+        for seed in range(sized(1, 10)):
+            rng, top = random.Random(seed), f"/{seed}"
+            for _ in range(80):
+                path = "/".join((top, *rng.choices(_NAMES, k=rng.choice((2, 2, 3, 3, 4)))))
+                with suppress(CallFSError):
+                    await self.apply(self.make.create(path))
+            inodes = await self.store.walk(top)
+            directories = [each.path for each in inodes if each.is_directory]
+            for path in rng.sample(directories, 14):
+                await self.apply(self.make.change(path, mode=0o700))
+            for path in rng.sample(directories, 8):
+                await self.grant(path)
+            scope, middle = rng.choice(directories), rng.choice(inodes)
+            readers = (ADMIN, ALICE, BOB, Principal("bob", is_restricted=True), ADMIN.with_key("k", scope=scope))
+            choices = (
+                *({"name": name} for name in ("*", "a?b", "É", "none")),
+                {"type": InodeType.DIRECTORY},
+                {"min_size": 1, "modified_before": middle.mtime},
+                {"max_size": 10**6, "modified_after": middle.mtime, "name": "a*"},
+            )
+            for principal in readers:
+                listing = await filesystem_over(self).session(principal).list_page(top, recursive=True, limit=1000)
+                visible = listing.entries
+                for criteria in choices:
+                    self.patch(search, "MAX_EXAMINED", rng.choice((3, 11, 10_000)))
+                    after, limit = rng.choice(("", rng.choice(inodes).path)), rng.choice((2, 7, 1000))
+                    pages = await self.pages(principal, top, limit, after, **criteria)
+                    matches = [each for each in visible if Criteria(**criteria).matches(principal, each)]
+                    case = (seed, principal, criteria, after, limit)
+                    found = [each for entries, _ in pages for each in entries]
+                    assert found == [each for each in matches if each.path > after], case
+                    assert max(len(entries) for entries, _ in pages) <= limit, case
+                    assert {cursor for _, cursor in pages[:-1]} <= {each.path for each in visible}, case
+
+    async def test_hidden_names_do_not_change_the_pages_of_a_search(self):
+        self.patch(search, "MAX_EXAMINED", 3)
+        files = [f"/d/{name}/{number}" for name in ("a", "closed", "e", "f") for number in range(4)]
+        await self.apply_all(*map(self.make.create, (*files, "/d/f/shared/x")))
+        for path in ("/d/closed", "/d/f"):
+            await self.apply(self.make.change(path, mode=0o700))
+        await self.grant("/d/f/shared")
+        before = [await self.pages(BOB, "/d", 1, after, name="secret*") for after in ("", "/d/closed/0")]
+        secrets = (f"/d/{name}/secret{number}" for name in ("closed", "f") for number in range(5))
+        await self.apply_all(*map(self.make.create, secrets))
+        assert [await self.pages(BOB, "/d", 1, after, name="secret*") for after in ("", "/d/closed/0")] == before
+        assert [cursor for _, cursor in before[0]][:3] == ["/d/a/1", "/d/closed", "/d/e/1"]
+
+    async def test_search_omits_the_history(self):
+        await self.apply_all(self.make.create("/d/kept"), self.make.create("/d/gone"))
+        await self.apply(set_history(self.make, "/d", keep=3600))
+        assert (await self.apply(self.make.remove("/d/gone"))).item is not None
+        assert [paths.name(each.path) for each in await self.found(ADMIN)] == ["d", "kept"]
