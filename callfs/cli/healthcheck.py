@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import os
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
 import click
 import msgspec
@@ -16,9 +17,10 @@ from callfs.client.connections import ConnectionPool, Request
 from callfs.client.daemon import DaemonFailure
 from callfs.client.errors import ConnectionFailed
 from callfs.config.addresses import default_base_url, tcp_address
-from callfs.config.loader import load
+from callfs.config.loader import LoadedConfig, load
 from callfs.config.schema import Config
 from callfs.config.sources import ConfigurationError
+from callfs.quick_healthcheck import digest_of, leave_note
 
 _MAX_RESPONSE_BYTES = 64 * 1024
 
@@ -56,13 +58,29 @@ def healthcheck(timeout: int) -> None:
 
 def _check(timeout_seconds: int) -> None:
     try:
-        config = load(config_path(), os.environ, Path.cwd()).config
+        loaded = _load()
     except ConfigurationError as error:
         raise DaemonFailure("; ".join(map(str, error.problems))) from error
-    readiness = _fetch(config, timeout_seconds)
+    readiness = _fetch(loaded.config, timeout_seconds)
     if readiness.status != "ready":
         reasons = [_describe(name, part) for name, part in readiness.parts.items() if not part.get("ok")]
         raise DaemonFailure(f"the node is not ready: {'; '.join(reasons)}")
+    with suppress(OSError, ConfigurationError):
+        _prepare_shortcut(loaded)
+
+
+def _load() -> LoadedConfig:
+    return load(config_path(), os.environ, Path.cwd())
+
+
+def _prepare_shortcut(loaded: LoadedConfig) -> None:
+    """Let the next check skip the configuration; see :mod:`callfs.quick_healthcheck`."""
+    config, files = loaded.config, list(map(str, loaded.inputs))
+    digest, url = digest_of(files), urlsplit(default_base_url(config.server.listen_addr, "http"))
+    cert_file = str(config.server.cert_file or "") if config.tls else ""
+    # A file may have changed before its digest was taken.
+    if url.hostname and url.port and config.tls == bool(cert_file) and _load() == loaded:
+        leave_note(digest, url.hostname, url.port, cert_file, files)
 
 
 def _fetch(config: Config, timeout_seconds: int) -> _Readiness:

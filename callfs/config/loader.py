@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -25,12 +25,14 @@ class LoadedConfig:
         ``key.name``. Keys that were left at their defaults are omitted.
     :param warnings: warnings for the operator. They never contain secrets.
     :param path: the file that was read, if any.
+    :param inputs: all files whose content or absence determined the result.
     """
 
     config: Config
     sources: Mapping[str, str]
     warnings: tuple[str, ...] = ()
     path: Path | None = None
+    inputs: tuple[Path, ...] = ()
 
 
 def load(
@@ -46,8 +48,14 @@ def load(
     :raises callfs.config.sources.ConfigurationError: the configuration is invalid. The error lists all problems.
     """
     path = find_file(config_path, cwd, system_file)
-    in_file, file_problems = _values_in_file(path)
-    environment = read_environment(environ, cwd, read_value)
+    inputs = [cwd / config_path] if config_path else [*(cwd / name for name in DEFAULT_FILE_NAMES), system_file]
+
+    def read_input(file: Path) -> str:
+        inputs.append(file)
+        return read_value(file)
+
+    in_file, file_problems = _values_in_file(path, read_input)
+    environment = read_environment(environ, cwd, read_input)
     config, sources, problems = assemble(in_file or {}, environment, cwd)
     problems = [*file_problems, *problems]
     if in_file is not None:
@@ -63,7 +71,8 @@ def load(
             problems = [_no_file_problem(cwd, system_file), *(problems if given else ())]
         raise ConfigurationError(dict.fromkeys(problems))
     config, sources = with_implied(config, sources)
-    return LoadedConfig(config, sources, (*environment.warnings, *rule_warnings(config)), path)
+    inputs += _required_files(config).values()
+    return LoadedConfig(config, sources, (*environment.warnings, *rule_warnings(config)), path, tuple(inputs))
 
 
 def check_short_names(environ: Mapping[str, str], cwd: Path) -> None:
@@ -88,7 +97,9 @@ def _no_file_problem(cwd: Path, system_file: Path) -> Problem:
     return Problem("", f"{looked_for}: create one with 'callfs config init', or specify yours with -c")
 
 
-def _values_in_file(path: Path | None) -> tuple[dict[str, RawValue] | None, tuple[Problem, ...]]:
+def _values_in_file(
+    path: Path | None, read: Callable[[Path], str]
+) -> tuple[dict[str, RawValue] | None, tuple[Problem, ...]]:
     """Return the file's values and problems. The values are ``None`` if it is unreadable, so no rule applies."""
     if path is None:
         return {}, ()
@@ -96,7 +107,7 @@ def _values_in_file(path: Path | None) -> tuple[dict[str, RawValue] | None, tupl
         file = read_file(path)
     except ConfigurationError as error:
         return None, error.problems
-    values, problems = flatten_tree(file.tree, Origin(str(path), path.parent, read_value, file.lines))
+    values, problems = flatten_tree(file.tree, Origin(str(path), path.parent, read, file.lines))
     return values, tuple(problems)
 
 
@@ -105,12 +116,18 @@ def _is_consequence(key: str, rejected: set[str]) -> bool:
     return any(other == key or other.startswith((f"{key}.", f"{key}[", f"{key} ")) for other in rejected if other)
 
 
-def _missing_files(config: Config) -> Iterator[Problem]:
+def _required_files(config: Config) -> dict[str, Path]:
+    files = {}
     for key, value in config.items():
         kind = VALUE_TYPES[key]
         needed = isinstance(kind, Optional) and isinstance(kind.kind, FilePath) and kind.kind.must_exist
-        if not needed or value is None:
-            continue
+        if needed and value is not None:
+            files[key] = value
+    return files
+
+
+def _missing_files(config: Config) -> Iterator[Problem]:
+    for key, value in _required_files(config).items():
         try:
             read_text(value)
         except UnreadableFile as error:

@@ -2,18 +2,28 @@
 
 from __future__ import annotations
 
+import os
+import re
 import threading
 from contextlib import closing
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 
+from callfs.cli.tls import self_signed_pair
 from tests.support.daemon import Daemon, callfs
 
 
-def healthcheck(daemon, *options):
-    done = callfs("healthcheck", "-c", str(daemon.config_path), *options)
+def healthcheck(daemon, *options, fresh=False, **variables):
+    environment = {"TMPDIR": str(daemon.folder), **variables}
+    done = callfs("healthcheck", "-c", str(daemon.config_path), *options, environment=environment, fresh=fresh)
     return done.returncode, done.stdout + done.stderr
+
+
+def takes_shortcut(daemon):
+    status, output = healthcheck(daemon, fresh=True, PYTHONPROFILEIMPORTTIME="1")
+    assert (status, output[:6]) == (0, "ready\n")
+    return not re.search(r"\| +(click|yaml|msgspec|typing|callfs\.c\w+)$", output, re.MULTILINE)
 
 
 def fails(daemon, reason, *options):
@@ -28,11 +38,45 @@ def test_follows_the_node(tmp_path, secure):
         assert fails(daemon, "Connection refused")
         daemon.start()
         assert healthcheck(daemon) == (0, "ready\n")
+        assert takes_shortcut(daemon)
+        assert healthcheck(daemon, "--timeout", "1") == (0, "ready\n")
         daemon.stop()
         assert fails(daemon, "timed out", "--timeout", "1")
         daemon.cont()
         daemon.root.rename(tmp_path / "unmounted")
         assert fails(daemon, "not ready: backends: the data directory")
+
+
+def test_a_repeated_check_notices_changes_to_the_configuration(tmp_path):
+    secret = tmp_path / "secret"
+    secret.write_text("s" * 40)
+    settings = {"auth": {"single_use_link_secret": {"file": "secret"}}}
+    with closing(Daemon(tmp_path, settings, secure=True)) as daemon:
+        daemon.start()
+        for file, text, reason in (
+            (secret, "short", "single_use_link_secret"),
+            (daemon.config_path, "[", "invalid YAML"),
+            (daemon.cert_path, self_signed_pair([daemon.host], 30)[0], "not trusted"),
+            (daemon.key_path, None, "key_file"),
+        ):
+            assert healthcheck(daemon) == (0, "ready\n")
+            original = file.read_text()
+            file.write_text(text) if text else file.unlink()
+            assert fails(daemon, reason)
+            file.write_text(original)
+        assert healthcheck(daemon) == (0, "ready\n")
+        assert healthcheck(daemon, CALLFS_SERVER__WORKERS="many")[0] == 1
+        assert healthcheck(daemon, TMPDIR=str(tmp_path / "missing")) == (0, "ready\n")
+
+
+@pytest.mark.root
+def test_another_users_note_is_ignored(tmp_path):
+    with closing(Daemon(tmp_path)) as daemon:
+        daemon.start()
+        assert not takes_shortcut(daemon)
+        (note,) = tmp_path.glob("callfs-healthcheck-*")
+        os.chown(note, 65534, 65534)
+        assert not takes_shortcut(daemon)
 
 
 def test_unusable_configuration(tmp_path):
