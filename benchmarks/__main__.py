@@ -12,6 +12,7 @@ from pathlib import Path
 from benchmarks import (
     changes,
     cluster,
+    deep_trees,
     erasure,
     grants,
     healthcheck,
@@ -55,6 +56,7 @@ _BENCHMARKS: Mapping[str, Callable[[Path, Scale], Iterator[Figure]]] = {
     "cli": transfers.measure,
     "pages": pages.measure,
     "search": search.measure,
+    "deep-trees": deep_trees.measure,
     "healthcheck": healthcheck.measure,
     "web-ui": web_ui.measure,
     "thumbnails": thumbnails.measure,

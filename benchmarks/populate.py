@@ -8,13 +8,15 @@ the change feed. Only the layout of format 3 is used, so the store remains usabl
 from __future__ import annotations
 
 import contextlib
-import hashlib
 import mimetypes
 import random
 import sqlite3
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import chain, count, islice
+from concurrent.futures import ThreadPoolExecutor
+from functools import cache
+from hashlib import sha256
+from itertools import chain, count
 from typing import Any
 
 import msgspec
@@ -52,7 +54,9 @@ _NAMES = (
     "README-{}.txt",
     "Σημειώσεις {}.txt",
 )
-_BATCH_FILES = 20_000
+_BATCH_ROWS = 20_000
+_BLOB_PREFIX = 16
+_STATEMENT_ROWS = 2500
 
 _Row = tuple[Any, ...]
 _INODE_COLUMNS = """parent_id, name, id, is_directory, mode, owner, mtime, ctime, created_at, generation,
@@ -113,11 +117,20 @@ def add_files(
         assert node.terminate() == 0
         store.begin()
         tree = _Tree(store.stored_id)
-        files = chain.from_iterable(tree.files(path, names, content) for path, names in directories)
-        while batch := list(islice(files, _BATCH_FILES)):
-            inodes, blobs, contents = zip(*batch, strict=True)
-            store.add([*tree.take_directories(), *inodes], blobs, contents)
+        with ThreadPoolExecutor(1) as writer:
+            writing = writer.submit(store.add, *tree.take_rows())
+            for path, names in directories:
+                for _ in tree.add(path, names, content):
+                    writing.result()
+                    writing = writer.submit(store.add, *tree.take_rows())
+            writing.result()
+        store.add(*tree.take_rows())
         store.finish(sorted(tree.usage_records(store.record)), tree.top_directories)
+
+
+@cache
+def _content_type(suffix: str) -> str:
+    return mimetypes.guess_type(f"name{suffix}")[0] or "application/octet-stream"
 
 
 class _Tree:
@@ -130,8 +143,8 @@ class _Tree:
         self._ids = {paths.ROOT: bytes.fromhex(ROOT_INODE_ID)}
         self._totals: dict[str, Totals] = {}
         """The files directly in each directory."""
-        self._new_directories: list[_Row] = []
-        self._types: dict[str, str] = {}
+        self.rows: tuple[list[_Row], list[_Row], list[_Row]] = ([], [], [])
+        """The inodes, blobs and contents that have yet to be written."""
         self.top_directories = 0
 
     def _new_id(self, at: int) -> bytes:
@@ -142,32 +155,33 @@ class _Tree:
             parent_id, at = self._directory(paths.parent(path)), next(self._times)
             self._ids[path] = self._new_id(at)
             attributes = (True, DIRECTORY_MODE, OWNER, at, at, at, 1, None, None)
-            self._new_directories.append((parent_id, paths.name(path), self._directory(path), *attributes))
+            self.rows[0].append((parent_id, paths.name(path), self._directory(path), *attributes))
             self.top_directories += paths.depth(path) == 1
         return self._stored_id(self._ids[path])
 
-    def take_directories(self) -> list[_Row]:
-        """Return the rows of the directories that were created since the last call."""
-        rows, self._new_directories = self._new_directories, []
+    def take_rows(self) -> tuple[list[_Row], list[_Row], list[_Row]]:
+        """Return the rows that were generated since the last call."""
+        rows, self.rows = self.rows, ([], [], [])
         return rows
 
-    def files(
-        self, directory: str, names: Iterable[str], content: Callable[[str], bytes]
-    ) -> Iterator[tuple[_Row, _Row, _Row]]:
-        """Yield the inode, blob and content rows of each file."""
-        parent_id, stored_id, files, size = self._directory(directory), self._stored_id, 0, 0
-        for name, at in zip(names, self._times, strict=False):
-            data, suffix = content(f"{directory}/{name}"), name.rpartition(".")[2] if "." in name else ""
-            if suffix not in self._types:
-                self._types[suffix] = mimetypes.guess_type(name)[0] or "application/octet-stream"
-            inode_id, blob_id = stored_id(self._new_id(at)), new_blob_id(at, self._random)
-            attributes = (FILE_MODE, OWNER, at, at, at, 1, self._types[suffix], stored_id(self._random(16)))
-            files, size = files + 1, size + len(data)
-            yield (
-                (parent_id, name, inode_id, False, *attributes),
-                (inode_id, blob_id, len(data), hashlib.sha256(data).digest()),
-                (blob_id, data),
-            )
+    def add(self, directory: str, names: Iterable[str], content: Callable[[str], bytes]) -> Iterator[None]:
+        """Generate the rows of a directory's files. Pause whenever a batch is ready for :meth:`take_rows`."""
+        parent_id, stored_id, at = self._directory(directory), self._stored_id, next(self._times)
+        first_id, blob_prefix = int.from_bytes(self._new_id(at)), new_blob_id(at, self._random)[:_BLOB_PREFIX]
+        inodes, blobs, contents = self.rows
+        files = size = 0
+        for files, name in enumerate(names, 1):
+            data = content(f"{directory}/{name}")
+            digest, inode_id = sha256(data).digest(), stored_id((first_id + files).to_bytes(16))
+            blob_id, content_id = f"{blob_prefix}{files:010x}", stored_id(digest[:8] + self._random(8))
+            kind = _content_type(name[name.rfind(".") :] if "." in name else "")
+            inodes.append((parent_id, name, inode_id, False, FILE_MODE, OWNER, at, at, at, 1, kind, content_id))
+            blobs.append((inode_id, blob_id, len(data), digest))
+            contents.append((blob_id, data))
+            size += len(data)
+            if len(inodes) >= _BATCH_ROWS:
+                yield
+                inodes, blobs, contents = self.rows
         self._totals[directory] = Totals(files, size)
 
     def usage_records(self, stored: Callable[[str], bytes | None]) -> Iterator[tuple[str, bytes]]:
@@ -197,20 +211,26 @@ class _Sqlite:
     stored_id = staticmethod(bytes)
 
     def __init__(self, database: str) -> None:
-        self._connection = sqlite3.connect(database, isolation_level=None, timeout=30)
+        self._connection = sqlite3.connect(database, isolation_level=None, timeout=30, cached_statements=16, check_same_thread=False)
 
     def record(self, key: str) -> bytes | None:
         rows = self._connection.execute("SELECT value FROM records WHERE key = ?", (key,)).fetchall()
         return rows[0][0] if rows else None
 
     def begin(self) -> None:
-        self._connection.executescript("PRAGMA journal_mode = OFF; PRAGMA cache_size = -200000; BEGIN")
+        self._connection.executescript("PRAGMA journal_mode = OFF; PRAGMA cache_size = -50000; BEGIN")
 
     def add(self, inodes: Sequence[_Row], blobs: Sequence[_Row], contents: Sequence[_Row]) -> None:
-        insert = self._connection.executemany
-        insert(f"INSERT INTO inodes ({_INODE_COLUMNS}) VALUES ({', '.join('?' * 12)})", inodes)
-        insert("INSERT INTO blobs (inode_id, blob_id, size, sha256, role, place) VALUES (?, ?, ?, ?, 0, 0)", blobs)
-        insert("INSERT INTO contents (blob_id, data) VALUES (?, ?)", contents)
+        self._insert(f"inodes ({_INODE_COLUMNS})", ", ".join("?" * 12), inodes)
+        self._insert("blobs (inode_id, blob_id, size, sha256, role, place)", "?, ?, ?, ?, 0, 0", blobs)
+        self._insert("contents (blob_id, data)", "?, ?", contents)
+
+    def _insert(self, table: str, values: str, rows: Sequence[_Row]) -> None:
+        """Insert many rows per statement, during which the thread that generates rows can run."""
+        for start in range(0, len(rows), _STATEMENT_ROWS):
+            part = rows[start : start + _STATEMENT_ROWS]
+            statement = f"INSERT OR FAIL INTO {table} VALUES {', '.join([f'({values})'] * len(part))}"
+            self._connection.execute(statement, list(chain.from_iterable(part)))
 
     def finish(self, records: Sequence[_Row], foreign_entries: int) -> None:
         connection = self._connection

@@ -163,6 +163,7 @@ class Visibility:
         self._metadata = metadata
         self._principal = top.principal
         self._points: Waypoints | None = None
+        self._chain: Sequence[Inode] = ()
         self._unreadable: set[str] = set()
         self.readable: dict[str, Access] = {}
         self.sees_everything = top.principal.is_admin or not metadata.enforces_mode
@@ -174,6 +175,13 @@ class Visibility:
         else:
             self.readable.pop(directory, None)
             self._unreadable.add(directory)
+
+    async def _access_to(self, directory: str) -> Access:
+        """Look up a directory. A walk that resumes deep in a tree then needs its ancestors, so keep the chain."""
+        depth = paths.depth(directory)
+        if depth >= len(self._chain) or self._chain[depth].path != directory:
+            self._chain = await self._metadata.get_chain(directory)
+        return Access.along(self._principal, self._chain[: depth + 1])
 
     def may_have_grants(self, directory: str) -> bool:
         """Return false if it is known that no entry point is at or below a directory."""
@@ -192,7 +200,7 @@ class Visibility:
             parent = paths.parent(inode.path)
             if parent not in self.readable and parent not in self._unreadable:
                 # The parent precedes the cursor, but need not be its ancestor: /a sorts before /a.txt and /a/b.
-                access = await access_to(self._metadata, self._principal, parent)
+                access = await self._access_to(parent)
                 # If the parent was moved just now, its permissions are unknown.
                 self._note(parent, access if access.whole_chain[-1].id == inode.parent_id else None)
             if (of_parent := self.readable.get(parent)) is None:

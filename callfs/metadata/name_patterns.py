@@ -52,6 +52,8 @@ class NamePattern:
 
     def select(self, names: Sequence[str]) -> Iterator[int]:
         """Yield the indexes of the names that match, in ascending order, without a step in Python per name."""
+        if not names:
+            return iter(())
         # Normalization is slow, so it is applied only to the names that need it.
         others = list(compress(count(), map(not_, map(str.isascii, names))))
         folded = self._fold("/".join(map(names.__getitem__, others)))

@@ -112,3 +112,13 @@ class DepthContract(StoreTests):
         await target.open()
         assert await target.verify() == []
         assert sum(isinstance(record, InodeRecord) for record in records) == 5 * 16 + 1
+
+    async def test_a_deep_chain_has_every_ancestor(self):
+        await self.apply(self.make.create("/d" * 35 + "/f"))
+        await self.apply(self.make.change("/d" * 17, mode=0o700))
+        inodes = await self.everything()
+        for depth in (11, 12, 13, 24, 35):
+            assert await self.store.get_chain("/d" * depth) == inodes[: depth + 1]
+            assert await self.store.get_chain("/d" * depth + "/missing" * 13) == inodes[: depth + 1]
+        for path in (inodes[-1].path, inodes[-1].path + "/below"):
+            assert await self.store.get_chain(path) == inodes

@@ -119,3 +119,12 @@ class SearchContract(StoreTests):
         await self.apply(set_history(self.make, "/d", keep=3600))
         assert (await self.apply(self.make.remove("/d/gone"))).item is not None
         assert [paths.name(each.path) for each in await self.found(ADMIN)] == ["d", "kept"]
+
+    async def test_resuming_deep_in_a_tree_looks_up_one_chain(self):
+        """Otherwise a page would take time in the square of the depth."""
+        await self.apply_all(*(self.make.create("/d" * depth + "/f") for depth in range(1, 41)))
+        looked_up, get_chain = [], self.store.get_chain
+        self.patch(self.store, "get_chain", lambda path: looked_up.append(path) or get_chain(path))
+        page = await filesystem_over(self).session(BOB).list_page("/d", recursive=True, after="/d" * 40)
+        assert [each.path for each in page.entries] == ["/d" * depth + "/f" for depth in range(40, 0, -1)]
+        assert set(looked_up) == {"/d", "/d" * 40}

@@ -14,13 +14,15 @@ from callfs.client.base import PAGE_ENTRIES
 from callfs.client.files import MAX_DEPTH
 from callfs.client.values import from_microseconds, to_microseconds
 
+_ENTRIES_PER_LEVEL = 32
+
 
 class RemoteTree(Tree):
     """
     A tree on a server.
 
-    To save requests, a directory is listed with one page of a recursive listing, and the listings of the
-    subdirectories that are complete in that page are cached until they are visited.
+    To save requests, a directory is listed with the start of a recursive listing, and the listings of the
+    subdirectories that are complete in that part are cached until they are visited.
 
     :param root: the absolute path of the root. A trailing slash requires it to be a directory.
     :ivar retained: the deletions that can be undone.
@@ -115,13 +117,20 @@ class RemoteTree(Tree):
 
     def _prefetch(self, path: str) -> None:
         entries = self.client.list(self.locate(path), recursive=True, max_depth=MAX_DEPTH)
-        items = self._items(path, islice(entries, PAGE_ENTRIES))
+        items: list[Item] = []
+        top_depth, depth, is_complete = join(path, "").count("/"), 0, False
+        # Each incomplete directory costs a request. In a deep tree, further pages are cheaper.
+        while not is_complete and len(items) <= depth * _ENTRIES_PER_LEVEL:
+            page = self._items(path, islice(entries, PAGE_ENTRIES))
+            items += page
+            depth = max([depth, *(item.path.count("/") - top_depth for item in page)])
+            is_complete = len(page) < PAGE_ENTRIES
         # A subdirectory that appears empty is not cached. It may be unreadable or too deep, and only its own
         # listing reveals that.
         listings: dict[str, list[Item]] = {path: []}
         for item in items:
             listings.setdefault(parent(item.path), []).append(item)
-        incomplete = items[-1].path if len(items) == PAGE_ENTRIES else path
+        incomplete = path if is_complete else items[-1].path
         while incomplete != path:
             incomplete = parent(incomplete)
             listings.pop(incomplete, None)

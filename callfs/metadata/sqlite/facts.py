@@ -22,6 +22,8 @@ from callfs.model import Inode, Instance, Link, Replication
 
 COUNT_GARBAGE_ON = "SELECT count(*) FROM garbage WHERE kind = ? AND instance_id = ?"
 
+_MAX_CACHED_DEPTH = 32
+
 
 class SqliteFacts:
     """The implementation of :class:`callfs.metadata.decisions.facts.Facts` for a transaction and its cache."""
@@ -61,7 +63,9 @@ class SqliteFacts:
         parent_path = paths.parent(path)
         ancestors = self._ancestors_by_parent.get(parent_path)
         if ancestors is None:
-            ancestors = self._ancestors_by_parent[parent_path] = tuple(paths.ancestors(path))
+            ancestors = tuple(paths.ancestors(path))
+            if len(ancestors) <= _MAX_CACHED_DEPTH:  # their total size grows with the square of the depth
+                self._ancestors_by_parent[parent_path] = ancestors
         return ancestors
 
     def has_children(self, directory_id: str) -> bool:

@@ -173,11 +173,19 @@ def get_chain(connection: sqlite3.Connection, path: str) -> Sequence[Inode]:
     with snapshot(connection):
         rows = connection.execute(statements.BY_ID, (ROOT,)).fetchall()
         chain = [inode_from_row(rows[0], paths.ROOT)]
-        for position, name in enumerate(path.split("/")[1:] if path != paths.ROOT else ()):
+        names = path.split("/")[1:] if path != paths.ROOT else []
+        while len(part := names[len(chain) - 1 : len(chain) - 1 + MAX_JOINED_SEGMENTS]) == MAX_JOINED_SEGMENTS:
+            found = connection.execute(_WITH_ANCESTORS[len(part), False], (rows[0][0], *part)).fetchall()
+            if not found:
+                break
+            rows, last = found, paths.join(chain[-1].path, "/".join(part))
+            chain += _cached_directories(rows[0][_INODE_COLUMN_COUNT:], paths.parent(last))[1:]
+            chain.append(inode_from_row(rows[0], last))
+        for name in part:
             rows = connection.execute(statements.BY_NAME, (rows[0][0], name)).fetchall()
             if not rows:
                 break
-            chain.append(inode_from_row(rows[0], paths.join(chain[position].path, name)))
+            chain.append(inode_from_row(rows[0], paths.join(chain[-1].path, name)))
         return chain
 
 
@@ -194,12 +202,13 @@ def get_likely_chain(connection: sqlite3.Connection, path: str, with_content: bo
 
 @lru_cache(256)
 def _cached_directories(columns: tuple[Any, ...], path: str) -> tuple[Inode, ...]:
-    """Decode the directories from the root to ``path``. See :func:`statements.with_ancestors`."""
+    """Decode the last directories of the chain to ``path``. See :func:`statements.with_ancestors`."""
     count, directories = len(statements.DIRECTORY_COLUMNS), []
-    for start, each in zip(range(0, len(columns), count), (*paths.ancestors(path), path), strict=True):
+    for start in reversed(range(0, len(columns), count)):
         inode_id, parent_id, *attributes, headers = columns[start : start + count]
-        directories.append(inode_from_row((inode_id, parent_id, "", True, *attributes, *[None] * 8, headers), each))
-    return tuple(directories)
+        directories.append(inode_from_row((inode_id, parent_id, "", True, *attributes, *[None] * 8, headers), path))
+        path = paths.parent(path)
+    return tuple(reversed(directories))
 
 
 def list_children(

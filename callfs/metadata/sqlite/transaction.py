@@ -39,6 +39,7 @@ from callfs.metadata.sqlite.transaction_cache import MAX_CACHED_PATHS, Transacti
 PURGE_LINKS = f"DELETE FROM links WHERE token_hash IN ({sql.OLD_LINKS})"
 
 _MAX_PREFETCH_SEGMENTS = 4096
+_MAX_DEPTH = paths.MAX_PATH_BYTES // 2
 _MAX_KEPT_ENTRIES = 512
 _CLEAR_INODE = (
     sql.delete_links(sql.OF_INODE),
@@ -73,7 +74,8 @@ class Transaction:
     @property
     def is_small(self) -> bool:
         """Whether the caches are small enough to keep for another transaction."""
-        return self._applied + len(self._cache.inodes) < _MAX_KEPT_ENTRIES
+        # The ancestors of the deepest path must fit, or each commit in a deep tree would load them again.
+        return self._applied < _MAX_KEPT_ENTRIES and len(self._cache.inodes) < _MAX_KEPT_ENTRIES + _MAX_DEPTH
 
     def prefetch(self, commands: Iterable[Command[Any]]) -> None:
         """Load the paths that upcoming commands will need, in batches. The commands do not have to be applied."""
