@@ -211,7 +211,9 @@ class _Sqlite:
     stored_id = staticmethod(bytes)
 
     def __init__(self, database: str) -> None:
-        self._connection = sqlite3.connect(database, isolation_level=None, timeout=30, cached_statements=16, check_same_thread=False)
+        self._connection = sqlite3.connect(
+            database, isolation_level=None, timeout=30, cached_statements=16, check_same_thread=False
+        )
 
     def record(self, key: str) -> bytes | None:
         rows = self._connection.execute("SELECT value FROM records WHERE key = ?", (key,)).fetchall()

@@ -56,7 +56,7 @@ def test_a_repeated_check_notices_changes_to_the_configuration(tmp_path):
         for file, text, reason in (
             (secret, "short", "single_use_link_secret"),
             (daemon.config_path, "[", "invalid YAML"),
-            (daemon.cert_path, self_signed_pair([daemon.host], 30)[0], "not trusted"),
+            (daemon.cert_path, self_signed_pair([daemon.host], 30)[0], "certificate verify failed"),
             (daemon.key_path, None, "key_file"),
         ):
             assert healthcheck(daemon) == (0, "ready\n")

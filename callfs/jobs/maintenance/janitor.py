@@ -40,6 +40,7 @@ T = TypeVar("T")
 
 _LINEAGE_INTERVAL_SECONDS = 6 * 3600.0
 _LINK_PURGE_BATCH_SIZE = 1000
+_INODES_PER_INTERVAL = 1_000_000
 _TREE_PURGE_BATCH_SIZE = 25
 """Number of inodes purged per command. This keeps the store's writer busy for less than 10 ms."""
 
@@ -87,6 +88,7 @@ class Janitor(Service):
         self._clock = clock
         self._metrics = metrics
         self._cancellable: set[Deferred[Any]] = set()
+        self._counts_to_skip = 0
         self._statistics = self._job("statistics", self._update_statistics, settings.statistics_interval_seconds)
         self._links = self._job("links", self._purge_links, settings.link_purge_interval_seconds)
         self._copies = self._job("copies", self._remove_copies, settings.copies_interval_seconds)
@@ -250,7 +252,12 @@ class Janitor(Service):
             self._cancellable.discard(pending)
 
     async def _update_statistics(self) -> None:
+        """Count the store. That reads every inode, so a large store skips runs to keep the average cost level."""
+        if self._counts_to_skip:
+            self._counts_to_skip -= 1
+            return
         counted = await self._cancel_on_stop(self._metadata.statistics())
+        self._counts_to_skip = (counted.files + counted.directories) // _INODES_PER_INTERVAL
         self._metrics.stored(counted.files, counted.directories, counted.bytes)
         self._metrics.garbage_queue_length(counted.garbage)
 

@@ -42,6 +42,7 @@ def test_both_sides_agree(
     for size in range(1, len(expected) + 1):
         monkeypatch.setattr(remote_tree, "PAGE_ENTRIES", size)
         monkeypatch.setattr(remote_tree, "MAX_DEPTH", size % 3)
+        monkeypatch.setattr(remote_tree, "_ENTRIES_PER_LEVEL", size % 2 * 2)
         remote = RemoteTree(files, home)
         assert [item.path for item in remote.walk(remote.stat(""), pytest.fail)] == expected
 
@@ -62,6 +63,19 @@ def test_directory_replaced_by_a_symlink(tmp_path: Path, files: Client, home: st
             Item("f", Kind.FILE), "a/f", print, private=False, is_new=True
         )
     assert os.listdir(tmp_path / "outside") == ["secret"]
+
+
+def test_a_deep_tree_is_not_listed_level_by_level(
+    files: Client, home: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for depth in range(1, 31):
+        files.write(f"{home}{'/d' * depth}/f", b"")
+    listed, list_directory = [], files.list
+    monkeypatch.setattr(remote_tree, "PAGE_ENTRIES", 10)
+    monkeypatch.setattr(files, "list", lambda path, **more: listed.append(path) or list_directory(path, **more))
+    tree = RemoteTree(files, home)
+    assert len(list(tree.walk(tree.stat(""), pytest.fail))) == 61
+    assert listed == [home]
 
 
 def test_deep_tree(run: Run, files: Client, folder: Path, home: str) -> None:

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from twisted.trial.unittest import TestCase
+
 from callfs.errors import LinkExpired, LinkNotFound, LinkUsed, MetadataUnavailable, OutcomeUnknown
+from callfs.jobs.maintenance import janitor as janitor_module
 from callfs.jobs.maintenance.garbage import BATCH_SIZE, MAX_RETRY_SECONDS
 from callfs.jobs.maintenance.janitor import Janitor
 from callfs.runtime.periodic_job import TRIGGER_DELAY_SECONDS
@@ -60,6 +63,18 @@ class TestCounting(JanitorCase):
         stopped = self.janitor.stopService()
         await settled(lambda: stopped.called)
         assert self.metrics.of["error", "janitor", "CancelledError"] == 0
+
+    async def test_a_large_store_is_counted_less_often(self) -> None:
+        TestCase.patch(self, janitor_module, "_INODES_PER_INTERVAL", 2)
+        for name in "abc":
+            await self.put(f"/{name}", b"x")
+        self.janitor.startService()
+        counts = []
+        for _ in range(4):
+            await self.at_rest()
+            counts.append(self.store.steps.passed["statistics"])
+            self.clock.advance(JanitorSettings(instance_id=NODE).statistics_interval_seconds * 1.2)
+        assert counts == [1, 1, 1, 2]
 
 
 class TestGarbage(JanitorCase):
