@@ -9,10 +9,8 @@ from __future__ import annotations
 import fnmatch
 import re
 import unicodedata
-from collections.abc import Iterator, Sequence
-from heapq import merge
-from itertools import compress, count
-from operator import not_
+from collections.abc import Iterable, Iterator
+from functools import lru_cache
 
 _ACCENTS = re.compile(
     "[\u0300-\u036f\u1ab0-\u1aff\u1dc0-\u1dff\ufe20-\ufe2f"
@@ -22,7 +20,8 @@ _ACCENTS = re.compile(
 _BASE_LETTERS = {"\u0131": "i", "ø": "o", "ł": "l", "đ": "d", "ħ": "h", "ŧ": "t", "æ": "ae", "œ": "oe"}
 """The lowercase letters that Unicode does not decompose, starting with the Turkish dotless i."""
 _WILDCARDS = re.compile(r"\[.*\]|[*?]", re.DOTALL)
-_MAX_LITERALS = 3
+_NON_ASCII = re.compile(r"([^\x00-\x7f]+)")
+_SAMPLE_CHARACTERS = 20_000
 
 
 def _without_case(text: str) -> str:
@@ -30,6 +29,14 @@ def _without_case(text: str) -> str:
 
 
 def _without_accents(text: str) -> str:
+    # Normalization is slow, so it is applied only to the parts that need it.
+    parts = _NON_ASCII.split(text)
+    parts[1::2] = map(_base_letters, parts[1::2])
+    return "".join(parts).lower()
+
+
+@lru_cache(4096)
+def _base_letters(text: str) -> str:
     text = _ACCENTS.sub("", unicodedata.normalize("NFD", text)).casefold()
     for letter, base in _BASE_LETTERS.items():
         text = text.replace(letter, base)
@@ -43,34 +50,24 @@ class NamePattern:
         self._fold = _without_accents if ignore_accents else _without_case
         folded = self._fold(pattern)
         self._match = re.compile(fnmatch.translate(folded)).match
-        self._literals = [each for each in _WILDCARDS.split(folded) if each][:_MAX_LITERALS] or [""]
-        """Texts that every match contains."""
+        self._literals = [each for each in _WILDCARDS.split(folded) if each] or [""]
+        """Texts that every match contains. Finding the rarest is much faster than matching each name."""
 
     def matches(self, name: str) -> bool:
         """Return whether a name matches."""
-        return self._match(name.lower() if name.isascii() else self._fold(name)) is not None
+        return self._match(self._fold(name)) is not None
 
-    def select(self, names: Sequence[str]) -> Iterator[int]:
-        """Yield the indexes of the names that match, in ascending order, without a step in Python per name."""
-        if not names:
-            return iter(())
-        # Normalization is slow, so it is applied only to the names that need it.
-        others = list(compress(count(), map(not_, map(str.isascii, names))))
-        folded = self._fold("/".join(map(names.__getitem__, others)))
-        lowered = "/".join(names).encode().lower().decode()
-        return merge(
-            (index for index in self._select(lowered) if names[index].isascii()),
-            (others[index] for index in self._select(folded) if others),
-        )
+    def select(self, lists: Iterable[str]) -> Iterator[int]:
+        """
+        Yield the indexes of the names that match, without a step in Python per name.
 
-    def _select(self, names: str) -> Iterator[int]:
-        """Yield the indexes of the matches in a slash-separated list of folded names."""
-        literal = min(self._literals, key=names.count) if len(self._literals) > 1 else self._literals[0]
-        names += "/"
-        index = start = 0
-        while 0 <= (found := names.find(literal, start)) < len(names):
-            index += names.count("/", start, found)
-            end = names.index("/", found)
-            if self._match(names[names.rfind("/", 0, found) + 1 : end]):
+        :param lists: the names, as consecutive slash-separated lists.
+        """
+        names = "".join([(each.lower() if each.isascii() else self._fold(each)) + "/" for each in lists])
+        literal = min(self._literals, key=names[-_SAMPLE_CHARACTERS:].count)
+        index = counted = end = 0
+        while 0 <= (found := names.find(literal, end)) < len(names):
+            start, end = names.rfind("/", 0, found) + 1, names.index("/", found) + 1
+            if self._match(names, start, end - 1):
+                index, counted = index + names.count("/", counted, start), start
                 yield index
-            index, start = index + 1, end + 1

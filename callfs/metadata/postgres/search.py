@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from itertools import islice
 from typing import Any
 
 from callfs.metadata.postgres.connection import Connection
 from callfs.metadata.postgres.lookup import BLOB, COLUMNS
 from callfs.metadata.postgres.tree import DirectoryReader
-from callfs.metadata.sql.search import IS_CLOSED, Condition, Names
+from callfs.metadata.sql.search import IS_CLOSED, Condition, Names, Upcoming
 from callfs.model import ROOT_INODE_ID
 
 # ruff: noqa: S608 -- statements are built only from constants
@@ -41,17 +41,20 @@ class SearchSource:
         self._prefetched: dict[str, Names] = {}
         self.named = DirectoryReader(connection, ROOT_INODE_ID, after_path).named
 
-    def names(self, directory_id: str, after_name: str, limit: int, upcoming: Iterator[str]) -> Names:
+    def names(self, directory_id: str, after_name: str, limit: int, upcoming: Upcoming) -> Names:
         """Return the next names in a directory. The first reads of all open directories have the same limit."""
         if after_name or limit == 1:
             return self._read([directory_id], after_name, limit)[directory_id]
         if directory_id not in self._prefetched:
-            self._prefetched |= self._read([directory_id, *islice(upcoming, _PREFETCH_DIRECTORIES - 1)], "", limit)
+            self._prefetched |= self._read(
+                [directory_id, *islice(upcoming(), _PREFETCH_DIRECTORIES - 1)], "", limit
+            )
         return self._prefetched.pop(directory_id)
 
     def _read(self, directory_ids: list[str], after_name: str, limit: int) -> dict[str, Names]:
         rows = self._execute(NAMES, (directory_ids, self._user, after_name, limit)).fetchall()
-        return {directory_id: (names, subdirectories) for directory_id, names, subdirectories in rows}
+        # The server does not promise to aggregate in order, and asking for it would make it sort.
+        return {row[0]: (row[1] and "/".join(sorted(row[1].split("/"))), row[2]) for row in rows}
 
     def rows(self, names: Mapping[str, Sequence[str]], condition: Condition) -> Sequence[Sequence[Any]]:
         """Return the inode rows that have the given names and meet a condition."""

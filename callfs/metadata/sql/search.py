@@ -10,7 +10,8 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import cache
 from heapq import heappop, heappush, nsmallest
 from itertools import islice, takewhile
 from typing import Any, Protocol
@@ -32,8 +33,8 @@ Names = tuple[str | None, str | None]
 """
 A part of a directory as two slash-separated lists, of which an empty one is ``None``.
 
-The first has the names of all entries. The second has three items per subdirectory: its name, its ID, and
-:data:`IS_CLOSED`. Neither needs to be sorted.
+The first has the names of all entries, in order. The second has three items per subdirectory: its name, its ID, and
+:data:`IS_CLOSED`.
 """
 IS_CLOSED = f"CASE WHEN mode & {OTHERS_MAY_READ} = 0 AND owner <> CAST(? AS text) THEN 'closed' ELSE '' END"
 """An SQL expression for a directory. Its parameter is ``Search.user``."""
@@ -42,16 +43,15 @@ Condition = tuple[str, tuple[Any, ...]]
 """An SQL condition on inode ``i`` and its blob ``b``, and its parameters."""
 _ALWAYS: Condition = ("TRUE", ())
 
+Upcoming = Callable[[], Iterator[str]]
+"""A function that yields the IDs of the directories that will probably be read next, from their start."""
+
 
 class Source(Protocol):
     """The queries of a search. They must share one snapshot."""
 
-    def names(self, directory_id: str, after_name: str, limit: int, upcoming: Iterator[str]) -> Names:
-        """
-        Return the first ``limit`` entries of a directory that sort after a name.
-
-        :param upcoming: the IDs of the directories that will probably be read next, from their start.
-        """
+    def names(self, directory_id: str, after_name: str, limit: int, upcoming: Upcoming) -> Names:
+        """Return the first ``limit`` entries of a directory that sort after a name."""
 
     def named(self, directory_id: str, names: Sequence[str]) -> Sequence[Entry]:
         """Return the entries with the given names from an ancestor of the position where the search resumes."""
@@ -65,7 +65,9 @@ class _Directory:
     A cursor over one directory.
 
     :ivar is_open: see :class:`callfs.metadata.search.Search`.
-    :ivar names: the names that were read last, of which the first ``done`` have been examined.
+    :ivar after: the last name that was read.
+    :ivar names: the names that were read last if any of them has to wait for a subdirectory, of which the first
+        ``done`` have been examined.
     :ivar pending: a heap of the subdirectories to enter, by the name and slash at which their contents sort.
     """
 
@@ -82,17 +84,23 @@ class _Directory:
         self.is_complete = False
         self.pending: list[tuple[str, str, bool]] = []
 
-    def read(self, source: Source, upcoming: Iterator[str]) -> None:
-        """Replace ``names`` with the next ones."""
-        limit = (_MAX_NAMES if self.names else _FIRST_NAMES) if self.is_open else 1
-        names, subdirectories = source.names(self.id, self.after, limit, upcoming)
-        self.names, self.done = sorted(names.split("/")) if names else [], 0
-        self.is_complete = len(self.names) < limit
-        self.after = self.names[-1] if names else self.after
+    def read(self, source: Source) -> _Run | None:
+        """Read the next names. Return them, unless subdirectories may sort among them and they are in ``names``."""
+        limit = (_MAX_NAMES if self.after else _FIRST_NAMES) if self.is_open else 1
+        names, subdirectories = source.names(self.id, self.after, limit, self.next_siblings)
+        count = names.count("/") + 1 if names else 0
+        self.is_complete = count < limit
+        if not names:
+            return None
+        self.after = names[names.rfind("/") + 1 :]
         if subdirectories:
             items = iter(subdirectories.split("/"))
             for name, inode_id, closed in zip(items, items, items, strict=True):
                 heappush(self.pending, (name + "/", inode_id, bool(closed)))
+        if not self.pending:
+            return self, names, count
+        self.names, self.done = names.split("/"), 0
+        return None
 
     def enter(self, name: str, directory_id: str, is_closed: bool, step: Search) -> _Directory | None:
         """Return the cursor over a subdirectory, or ``None`` if its contents are skipped."""
@@ -111,6 +119,8 @@ class _Directory:
 
 _Place = tuple[_Directory, str]
 """The directory and name of an entry."""
+_Run = tuple[_Directory, str, int]
+"""Consecutive entries of one directory: their slash-separated names, and their number."""
 
 
 def search(source: Source, top: tuple[str, str], after_path: str, step: Search) -> Found:
@@ -121,28 +131,31 @@ def search(source: Source, top: tuple[str, str], after_path: str, step: Search) 
     """
     start = paths.subtree_start(top[0])
     after_path = after_path if after_path.startswith(start) and after_path != start else ""
-    names: list[str] = []
     directories: list[_Directory] = []
+    lists: list[str] = []
     starts: list[int] = []
-    is_finished = False
-    for directory, run in _runs(source, _resume(source, top, after_path, step), step):
-        room = step.max_examined - len(names)
-        directories.append(directory)
-        starts.append(len(names))
-        names += run[:room]
-        if len(run) > room or not directory.is_open:
+    examined, is_finished = 0, False
+    for directory, names, count in _runs(source, _resume(source, top, after_path, step), step):
+        room = step.max_examined - examined
+        if room:
+            directories.append(directory)
+            lists.append(names if count <= room else "/".join(names.split("/")[:room]))
+            starts.append(examined)
+            examined += min(count, room)
+        if count > room or not directory.is_open:
             break
     else:
         is_finished = True
+    split = cache(lambda run: lists[run].split("/"))
 
     def place(index: int) -> _Place:
-        return directories[bisect_right(starts, index) - 1], names[index]
+        run = bisect_right(starts, index) - 1
+        return directories[run], split(run)[index - starts[run]]
 
-    # The last entry is read in any case, because the next step continues there.
-    pattern, others = step.criteria.pattern, names if is_finished else names[:-1]
-    candidates = iter(range(len(others))) if pattern is None else pattern.select(others)
+    # The last entry is read in any case, because the next step continues there. It may be in a hidden directory.
+    pattern, end = step.criteria.pattern, examined if is_finished else examined - 1
+    candidates = range(end) if pattern is None else takewhile(end.__gt__, pattern.select(lists))
     matches = dict(islice(_matches(source, ((each, place(each)) for each in candidates), step), step.max_matches))
-    examined = len(names)
     if len(matches) == step.max_matches:
         examined, is_finished = max(matches) + 1, False
     last = [] if is_finished or examined - 1 in matches else [place(examined - 1)]
@@ -173,16 +186,17 @@ def _resume(source: Source, top: tuple[str, str], after_path: str, step: Search)
     return directory
 
 
-def _runs(source: Source, directory: _Directory | None, step: Search) -> Iterator[tuple[_Directory, list[str]]]:
-    """Yield the names of all remaining entries in path order, as runs within one directory."""
+def _runs(source: Source, directory: _Directory | None, step: Search) -> Iterator[_Run]:
+    """Yield the names of all remaining entries in path order."""
     while directory is not None:
         names, done, pending = directory.names, directory.done, directory.pending
         end = bisect_left(names, pending[0][0], done) if pending else len(names)
         if end > done:
             directory.done = end
-            yield directory, names[done:end]
+            yield directory, "/".join(names[done:end]), end - done
         elif done == len(names) and not directory.is_complete:
-            directory.read(source, directory.next_siblings())
+            if run := directory.read(source):
+                yield run
         elif pending:
             key, directory_id, is_closed = heappop(pending)
             directory = directory.enter(key[:-1], directory_id, is_closed, step) or directory

@@ -7,7 +7,7 @@ import sqlite3
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from callfs.metadata.sql.search import Condition, Names
+from callfs.metadata.sql.search import Condition, Names, Upcoming
 from callfs.metadata.sql.walk import Entry
 from callfs.metadata.sqlite.rows import pack_id
 from callfs.metadata.sqlite.statements import NAMED_CHILDREN, NAMES
@@ -24,7 +24,7 @@ class SearchSource:
         self._execute = connection.execute
         self._user = user
 
-    def names(self, directory_id: str, after_name: str, limit: int, upcoming: Iterator[str]) -> Names:
+    def names(self, directory_id: str, after_name: str, limit: int, upcoming: Upcoming) -> Names:
         """Return the next names in a directory."""
         found: Names = self._execute(NAMES, (self._user, pack_id(directory_id), after_name, limit)).fetchall()[0]
         return found

@@ -99,7 +99,11 @@ NAMES = f"""SELECT group_concat(name, '/'), group_concat(name || '/'
     || CASE typeof(id) WHEN 'blob' THEN lower(hex(id)) ELSE id END || '/' || {IS_CLOSED}, '/')
     FILTER (WHERE is_directory) FROM inodes WHERE parent_id = ?2 AND name > ?3 AND name <= coalesce(
     (SELECT name FROM inodes WHERE parent_id = ?2 AND name > ?3 ORDER BY name LIMIT 1 OFFSET ?4 - 1), x'')"""
-"""Returns ``sql.search.Names``. All text sorts before a blob. A subquery with a limit would copy each row."""
+"""
+Returns ``sql.search.Names``. The rows come in the order of the primary key.
+
+All text sorts before a blob. A subquery with a limit would copy each row.
+"""
 ENTRIES = """SELECT id, is_directory FROM inodes WHERE parent_id = ? AND name > ''
     ORDER BY parent_id, name LIMIT ?"""
 PARENT = "SELECT parent_id, name FROM inodes WHERE id = ?"
