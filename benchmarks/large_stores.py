@@ -76,7 +76,7 @@ def _measure(directory: Path, kind: str, files: int, scale: Scale) -> Iterator[F
         }
         for name, cost in costs.items():
             cost(large), cost(small)
-            times = interleave_pair(scale.load_rounds, partial(cost, large), partial(cost, small))
+            times = interleave_pair(2 * scale.rounds, partial(cost, large), partial(cost, small))
             yield compare(f"time per {name}, {label}", times, "us", baseline)
 
 

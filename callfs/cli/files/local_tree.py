@@ -24,6 +24,7 @@ RENAME_NAME = re.compile(r"\.[0-9a-f]{16}\.callfs-rename")
 """Matches the temporary name that an entry has while it is being renamed."""
 
 _TRAVERSE = os.O_DIRECTORY | getattr(os, "O_PATH", os.O_RDONLY)
+_MAX_STEPWISE_DEPTH = 16
 _OTHERS_MAY_LIST = stat.S_IROTH | stat.S_IXOTH
 
 
@@ -56,7 +57,9 @@ class LocalTree(Tree):
             if len(os.fsencode(self.locate(path))) > MAX_PATH_BYTES:
                 raise OSError(errno.ENAMETOOLONG, f"the path is longer than {MAX_PATH_BYTES} bytes")
             *directories, name = (self._root, *path.split("/")) if path else (self._root,)
-            for directory in directories:
+            if len(directories) > _MAX_STEPWISE_DEPTH:
+                descriptor = _open_at_once(self._root, parent(path))
+            for directory in directories if descriptor is None else ():
                 previous, descriptor = descriptor, _open(directory, _TRAVERSE, descriptor)
                 if previous is not None:
                     os.close(previous)
@@ -220,6 +223,21 @@ def fold(name: str) -> str:
 def _open(name: str, flags: int, directory: int | None) -> int:
     """Open a name in a directory without following a symlink, or open the root."""
     return os.open(name, flags if directory is None else flags | os.O_NOFOLLOW, dir_fd=directory)
+
+
+def _open_at_once(root: str, path: str) -> int | None:
+    """
+    Open a directory below the root with a fixed number of system calls, instead of one per level.
+
+    :return: ``None`` unless Linux confirms that the directory is at that path, and not behind a symlink.
+    """
+    with suppress(OSError), ExitStack() as stack:
+        stack.callback(os.close, top := os.open(root, _TRAVERSE))
+        expected = os.path.join(os.readlink(f"/proc/self/fd/{top}"), path)
+        stack.callback(os.close, found := os.open(path, _TRAVERSE, dir_fd=top))
+        if os.readlink(f"/proc/self/fd/{found}") == expected:
+            return os.dup(found)
+    return None
 
 
 def _exists(name: str, directory: int | None) -> bool:

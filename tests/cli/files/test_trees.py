@@ -65,6 +65,17 @@ def test_directory_replaced_by_a_symlink(tmp_path: Path, files: Client, home: st
     assert os.listdir(tmp_path / "outside") == ["secret"]
 
 
+@pytest.mark.parametrize("level", [1, 15, 30])
+def test_a_symlink_in_a_deep_path_is_not_followed(tmp_path: Path, level: int) -> None:
+    deep = "d/" * 30
+    tree = LocalTree(str(create(tmp_path / "t", f"{deep}file")))
+    assert tree.stat(f"{deep}file").kind is Kind.FILE
+    replaced = tmp_path / "t" / ("d/" * level)
+    replaced.symlink_to(replaced.rename(tmp_path / "outside"))
+    with pytest.raises(NotADirectoryError):
+        tree.stat(f"{deep}file")
+
+
 def test_a_deep_tree_is_not_listed_level_by_level(
     files: Client, home: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
