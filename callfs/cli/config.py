@@ -31,6 +31,7 @@ _TEMPLATE = """\
 server:
   # Local connections only. To allow remote clients, use ":8443" and set cert_file and key_file.
   listen_addr: "127.0.0.1:8443"
+  max_upload_bytes: 5TiB
 
 auth:
   api_key_users:

@@ -42,7 +42,8 @@ server:
   #min_free_bytes: 1GiB
   # The oldest history is purged early while free disk space is below this; twice min_free_bytes by default
   #purge_below_bytes: null
-  #max_upload_bytes: 10GiB
+  # 10GiB if omitted
+  max_upload_bytes: 5TiB
   #max_websocket_upload_bytes: 100MiB
   #page: true   # serve the web UI at /
   #upload_expiry: 7d   # lifetime of resumable uploads
