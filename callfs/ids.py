@@ -101,9 +101,9 @@ def is_blob_id(text: str) -> bool:
 def blob_created_at(blob_id: str) -> int:
     """Return the timestamp encoded in a blob ID, with millisecond precision."""
     number = 0
-    for character in blob_id:
+    for character in blob_id[:-16]:  # without the 80 random bits
         number = number << 5 | _CROCKFORD.index(character)
-    return (number >> 80) * 1000
+    return number * 1000
 
 
 def upload_prefix(blob_id: str) -> str:

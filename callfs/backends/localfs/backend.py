@@ -42,6 +42,7 @@ from callfs.backends.localfs.staged_file import Disk, StagedFile
 from callfs.backends.localfs.syncfs import SyncfsFlusher
 from callfs.backends.localfs.system_calls import READ_FLAGS, Allocator, CachedOpener
 from callfs.backends.localfs.upload import FLUSH_BYTES, LocalStagedBlob
+from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.errors import CallFSError
 from callfs.ids import is_blob_id
 from callfs.runtime.deferreds import release_if_cancelled, returns_deferred, shielded
@@ -53,7 +54,7 @@ _REMOVE_BATCH_SIZE = 1000
 
 _TOTAL_BUFFER_BYTES = 8 * 1024 * 1024
 """Approximate limit on buffered data across all staged blobs. The threads can hold the same amount again."""
-_MAX_PRELOADED_BYTES = 16 * 1024
+_MAX_PRELOADED_BYTES = CHUNK_BYTES
 """The maximum size of a blob that is read when it is opened, if it is in the page cache."""
 _MIN_FLUSH_BYTES = 128 * 1024
 

@@ -30,7 +30,7 @@ from callfs.runtime.threads import ThreadRunner
 _MAX_BATCH_FILES = 64
 """Maximum number of files in one batch. All of them are open during the commit."""
 
-_MAX_BATCHED_FILE_BYTES = 64 * 1024
+_MAX_BATCHED_FILE_BYTES = 256 * 1024
 """Maximum size of a batched file. Larger files are written and hashed in parallel, on several cores."""
 
 _MAX_DIRECTORY_FSYNCS = 2

@@ -19,6 +19,7 @@ from callfs.web.s3.request import Payload, S3Request
 
 MAX_PUT_BYTES = 5 * 1024**3
 SMALL_BYTES = 64 * 1024
+_MAX_COLLECTED_BYTES = 256 * 1024
 """Bodies up to this size are collected and hashed on the reactor, and then take the fast path for small files."""
 
 
@@ -162,7 +163,7 @@ async def receive(request: S3Request, digests: DeclaredDigests, spec: WriteSpec)
     if size == 0 and "content-length" not in request.headers and "transfer-encoding" not in request.headers:
         raise S3Error("MissingContentLength", "the request needs a Content-Length")
     body: bytes | AsyncIterator[bytes]
-    if size is not None and size <= SMALL_BYTES:
+    if size is not None and size <= _MAX_COLLECTED_BYTES:
         body = await _collect(payload, size)
         digests.update(body)
         digests.verify()

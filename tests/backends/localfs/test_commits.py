@@ -182,9 +182,9 @@ class TogetherTests(TestCase):
 
     async def test_large_ones(self) -> None:
         """A blob that takes a while to write holds up no other."""
-        large = [StagedFile(self.disk, new_id(), 100_000, ()) for _ in range(2)]
-        await gatherResults([self.commits.commit(file, [bytes(50_000)] * 2) for file in large])
-        assert {len(content) for content in self.stored().values()} == {100_000}
+        large = [StagedFile(self.disk, new_id(), 300_000, ()) for _ in range(2)]
+        await gatherResults([self.commits.commit(file, [bytes(150_000)] * 2) for file in large])
+        assert {len(content) for content in self.stored().values()} == {300_000}
         assert "whole" not in self.steps
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
 
 _FORWARDED_FOR = re.compile(r'(?:^|;)\s*for\s*=\s*("(?:[^"\\]|\\.)*"|[^;,\s]*)', re.IGNORECASE)
@@ -49,7 +50,7 @@ class TrustedProxies:
 
     def client_uses_tls(self, peer: str, headers: Mapping[str, str]) -> bool:
         """Return whether a trusted proxy reports that the client connected to it over TLS."""
-        if not self.is_trusted(peer):
+        if not self._networks or not self.is_trusted(peer):
             return False
         reported = headers.get("x-forwarded-proto", "").rpartition(",")[2].strip().lower()
         found = _FORWARDED_PROTO.findall(headers.get("forwarded", ""))
@@ -72,6 +73,7 @@ class TrustedProxies:
         return any(address in network for network in self._networks)
 
 
+@lru_cache(maxsize=1024)
 def normalize_address(host: str) -> str:
     """
     Return a peer address in canonical form.
