@@ -7,7 +7,14 @@ from typing import Any, TypeVar
 
 from twisted.internet.defer import Deferred
 
-from callfs.backends.interfaces import IBlobBackend, ICopyingBackend, ISidecarBackend, IStagedBlob, ISyncingBackend
+from callfs.backends.interfaces import (
+    IBlobBackend,
+    ICopyingBackend,
+    ISidecarBackend,
+    IStagedBlob,
+    IStagedFile,
+    ISyncingBackend,
+)
 from callfs.backends.labels import ILabelingBackend
 from callfs.runtime.deferreds import is_settled
 from callfs.runtime.interface_proxies import make_proxy
@@ -20,7 +27,7 @@ _OPERATIONS = {"list_blobs": "list", "store": "commit", "sync": "commit"}
 """Metric labels for the methods that are not reported under their own name."""
 
 # Individual writes are too small and too frequent to be worth measuring. Sidecars belong to other operations.
-_NOT_COUNTED = ("write", "close", "read_sidecar", "write_sidecar")
+_NOT_COUNTED = ("write", "append_file", "close", "read_sidecar", "write_sidecar")
 
 
 def instrumented_backend(backend: IBlobBackend, observe: Observe, now_seconds: Callable[[], float]) -> IBlobBackend:
@@ -49,7 +56,7 @@ def instrumented_backend(backend: IBlobBackend, observe: Observe, now_seconds: C
         return result
 
     def instrumented_blob(staged: T) -> T:
-        return make_proxy(staged, call, IStagedBlob)
+        return make_proxy(staged, call, IStagedFile, IStagedBlob)
 
     return make_proxy(
         backend, call, IBlobBackend, ICopyingBackend, ILabelingBackend, ISidecarBackend, ISyncingBackend

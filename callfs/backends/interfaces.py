@@ -74,6 +74,19 @@ class IStagedBlob(Interface):
         """Discard the blob. Never fails, and does nothing if the blob was committed."""
 
 
+class IStagedFile(IStagedBlob):
+    """A staged blob on this node's disk, to which the kernel can append other blobs."""
+
+    def append_file(descriptor: int, checksums: Checksums, sha256: bytes | None = None) -> Deferred[int]:
+        """
+        Append as much of a blob as can be copied and verified, and return the number of bytes, which may be 0.
+
+        The caller writes the rest, and may close the descriptor once the Deferred has fired or is cancelled.
+
+        :param sha256: the blob's digest, if it is the whole content. It is then verified only by its checksums.
+        """
+
+
 class IBlobReader(Interface):
     """An open blob. It stays readable until :meth:`close`, even if the blob is deleted in the meantime."""
 

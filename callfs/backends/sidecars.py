@@ -70,6 +70,13 @@ class Checksums(msgspec.Struct, frozen=True):
             count += length
         return count
 
+    def sidecar(self, sha256: bytes) -> bytes | None:
+        """Return the sidecar of the blob, which has the given digest, or ``None`` if it needs none."""
+        if self.size <= CHUNK_BYTES:
+            return None
+        body = _HEADER.pack(_MAGIC, self.size, sha256) + self.packed
+        return body + _packed_crc(body)
+
 
 class ChunkHasher:
     """A hasher that computes the checksums of chunks. Its digest is their concatenation."""
@@ -103,10 +110,7 @@ class ChunkHasher:
 
     def sidecar(self, sha256: bytes) -> bytes | None:
         """Return the sidecar of the content, which has the given digest, or ``None`` if it needs none."""
-        if self.size <= CHUNK_BYTES:
-            return None
-        body = _HEADER.pack(_MAGIC, self.size, sha256) + self.digest()
-        return body + _packed_crc(body)
+        return Checksums(self.size, self.digest()).sidecar(sha256)
 
 
 class BlobHasher:
@@ -121,7 +125,7 @@ class BlobHasher:
         """The number of bytes hashed."""
         return self._chunks.size
 
-    def update(self, data: bytes, /) -> None:
+    def update(self, data: bytes | memoryview, /) -> None:
         """Add the next part of the content."""
         self._sha256.update(data)
         self._chunks.update(data)

@@ -10,7 +10,7 @@ import msgspec
 from callfs.fs import access, namespace, read, write_locks
 from callfs.fs.actions import actions_in
 from callfs.fs.context import FileContext
-from callfs.fs.copies.copy_file import copy_file, must_be_private_below
+from callfs.fs.copies.copy_file import copy_content, copy_file, must_be_private_below
 from callfs.fs.copies.copy_tree import Copy
 from callfs.fs.history_items import Item
 from callfs.fs.listing import Listing, list_page, open_listing
@@ -126,6 +126,10 @@ class Session(msgspec.Struct, frozen=True):
     def copy_file(self, source: str, path: str, spec: WriteSpec, share: bool = False) -> Operation[Written]:
         """Copy a file on the server. See :func:`callfs.fs.copies.copy_file.copy_file`."""
         return copy_file(self._context, self.principal, source, path, spec, share)
+
+    def copy_content(self, opened: OpenFile, path: str, spec: WriteSpec, max_size: int) -> Operation[Written]:
+        """Write the content of an open file. See :func:`callfs.fs.copies.copy_file.copy_content`."""
+        return copy_content(Write(self._context, self.principal, path, spec, self.recheck), opened, max_size)
 
     def is_copy_private(self, top: str, source: Inode, path: str, version_of: str | None) -> Operation[bool]:
         """See :func:`callfs.fs.copies.copy_file.must_be_private_below`."""

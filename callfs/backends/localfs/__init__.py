@@ -5,6 +5,7 @@ The backend that stores blobs on the local disk.
 ``backend.py``          The blob backend, which is the entry point of this package
 ``upload.py``           Staged blobs: buffering of writes on the reactor thread
 ``staged_file.py``      The blocking file operations of a staged blob
+``kernel_copy.py``      Appends a blob to a staged file in the kernel
 ``commits.py``          Group commit of staged files
 ``reservations.py``     Counts the space that the node's processes have reserved
 ``syncfs.py``           Flushes many files with one ``syncfs`` call

@@ -13,7 +13,7 @@ from callfs.backends.localfs.labels import current_file, write_label
 from callfs.backends.localfs.layout import BlobLayout
 from callfs.backends.localfs.sidecar_files import write_sidecar
 from callfs.backends.localfs.system_calls import Allocator
-from callfs.backends.sidecars import BlobHasher
+from callfs.backends.sidecars import BlobHasher, Checksums
 from callfs.errors import BlobTaken, InsufficientStorage
 from callfs.runtime.clock import system_clock
 from callfs.runtime.failpoints import Failpoint
@@ -56,14 +56,17 @@ class StagedFile:
 
     :param declared_size: the expected size in bytes, or ``None`` if unknown.
     :param hashers: hash objects to update with the content, in addition to SHA-256.
+    :ivar hasher: the hash of the content so far.
+    :ivar known: the digest and the checksums of the whole content, if they are known without hashing.
     """
 
     def __init__(self, disk: Disk, blob_id: str, declared_size: int | None, hashers: Sequence[Hasher]) -> None:
         self._disk = disk
         self._blob_id = blob_id
         self._declared_size = declared_size or 0
-        self._hasher = BlobHasher()
-        self._hashers: tuple[Hasher, ...] = (self._hasher, *hashers)
+        self.hasher = BlobHasher()
+        self.known: tuple[bytes, Checksums] | None = None
+        self.hashers = hashers
         self._digest = b""
         self.path = disk.layout.staged_path(blob_id)
         self._fd: int | None = None
@@ -100,6 +103,11 @@ class StagedFile:
         """The size to reserve in advance."""
         return self._declared_size
 
+    @property
+    def size(self) -> int:
+        """The number of bytes written."""
+        return self._size
+
     def prepare(self, reservation: Reservation) -> None:
         """Create the file before its content arrives. See :meth:`FreeSpace.admit`."""
         if self._declared_size:
@@ -133,18 +141,51 @@ class StagedFile:
         :raises callfs.errors.InsufficientStorage: there is not enough free space.
         :raises OSError: the disk failed. The amount of data written is unknown.
         """
+        length = sum(map(len, chunks))
+        assert self.known is None or not length
+        self._make_room(length)
+        self._write(chunks, length)
+        self._grow(length)
+        for chunk in chunks:
+            self.hasher.update(chunk)
+            for hasher in self.hashers:
+                hasher.update(chunk)
+
+    def append_range(self, source: int, start: int, end: int, may_share: bool) -> bool:
+        """
+        Append a range of another file without hashing it, and return whether that file is long enough.
+
+        :param may_share: whether the file system may let both files use the same extents.
+        """
+        self._make_room(end - start)
+        while start < end:
+            if may_share:
+                count = os.copy_file_range(source, self.fd, end - start, start)
+            else:
+                count = os.sendfile(self.fd, source, start, end - start)
+            if not count:
+                return False
+            self._grow(count)
+            start += count
+        return True
+
+    def truncate(self, size: int) -> None:
+        """Remove content that :meth:`append_range` has added."""
+        if self._fd is not None:
+            os.ftruncate(self._fd, size)
+            os.lseek(self._fd, size, os.SEEK_SET)
+        self._size, self._writeback_offset = size, min(size, self._writeback_offset)
+
+    def _make_room(self, length: int) -> None:
         if self._fd is None:
             self.create()
-        length = sum(map(len, chunks))
         missing = self._size + length - self._allowed_bytes
         if missing > 0:
             self._reserve_more(missing)
-        self._write(chunks, length)
+
+    def _grow(self, length: int) -> None:
         self._size += length
         self._release(min(self._reserved_bytes, length))
-        for chunk in chunks:
-            for hasher in self._hashers:
-                hasher.update(chunk)
         self._start_writeback()
 
     # The steps of a commit, in order. See callfs.backends.localfs.commits.
@@ -152,7 +193,7 @@ class StagedFile:
     def complete(self, chunks: Sequence[bytes]) -> None:
         """Write the final chunks and the label."""
         self.append(chunks)
-        self._digest = self._hasher.digest()
+        self._digest = self.hasher.digest() if self.known is None else self.known[0]
         self._disk.failpoint("blob.written")
         if self._declared_size > self._size:
             os.ftruncate(self.fd, self._size)  # frees the unused preallocated space
@@ -198,7 +239,8 @@ class StagedFile:
         self._release(self._reserved_bytes)
         with contextlib.suppress(OSError):
             os.close(fd)
-        write_sidecar(self._disk.layout, self._blob_id, self._hasher.sidecar())
+        sidecar = self.hasher.sidecar() if self.known is None else self.known[1].sidecar(self._digest)
+        write_sidecar(self._disk.layout, self._blob_id, sidecar)
         self._disk.failpoint("blob.committed")
         return CommittedBlob(size=self._size, sha256=self._digest)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
@@ -9,10 +10,12 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
 from zope.interface import implementer
 
-from callfs.backends.interfaces import CommittedBlob, IStagedBlob
+from callfs.backends.interfaces import CommittedBlob, IStagedFile
 from callfs.backends.localfs.commits import GroupCommitter
 from callfs.backends.localfs.disk import Reservation, ReservationRefused
+from callfs.backends.localfs.kernel_copy import copy_step
 from callfs.backends.localfs.staged_file import StagedFile
+from callfs.backends.sidecars import Checksums
 from callfs.runtime.deferreds import Signal, returns_deferred, shielded
 from callfs.runtime.threads import ThreadRunner
 
@@ -21,7 +24,7 @@ FLUSH_BYTES = 1024 * 1024
 T = TypeVar("T")
 
 
-@implementer(IStagedBlob)
+@implementer(IStagedFile)
 class LocalStagedBlob:
     """
     A staged blob that buffers new data while a thread writes the previous buffer. A small blob needs only one job.
@@ -56,6 +59,7 @@ class LocalStagedBlob:
         self._failure: Exception | None = None
         self._closed = False
         self._finished = False
+        self._can_copy = not file.hashers
 
     def write(self, data: bytes) -> Deferred[None]:
         """See :meth:`IStagedBlob.write`. A write error is reported by the next call."""
@@ -63,6 +67,37 @@ class LocalStagedBlob:
             self._buffer(data)
             return succeed(None)
         return self._write(data)
+
+    @returns_deferred
+    async def append_file(self, descriptor: int, checksums: Checksums, sha256: bytes | None = None) -> int:
+        """See :meth:`IStagedFile.append_file`."""
+        self._check_usable()
+        if self._chunks:
+            await self._write(b"")
+        if self._busy:
+            await self._idle.wait()
+        self._check_usable()
+        file, copied = self._file, 0
+        assert sha256 is None or not file.size
+        while self._can_copy and copied < checksums.size:
+            step = self._run_job("copy", self._copy_step, descriptor, checksums, copied, sha256 is None)
+            count = await shielded(step)
+            copied += count
+            self._can_copy = count > 0
+        if sha256 is None or not copied:
+            return copied
+        if copied < checksums.size:  # the rest cannot be added to a hash that was never started
+            await shielded(self._run_job("copy", self._jobs.run, file.truncate, 0))
+            return 0
+        file.known = sha256, checksums
+        return copied
+
+    async def _copy_step(self, descriptor: int, checksums: Checksums, start: int, is_part: bool) -> int:
+        source = os.dup(descriptor)  # the step outlives a cancelled caller
+        try:
+            return await copy_step(self._file, self._jobs, source, checksums, start, is_part)
+        finally:
+            os.close(source)
 
     def commit(self) -> Deferred[CommittedBlob]:
         """See :meth:`IStagedBlob.commit`. This implementation shields itself from cancellation."""

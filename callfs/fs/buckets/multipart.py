@@ -1,7 +1,7 @@
 """
 The operations on multipart uploads; see :mod:`callfs.metadata.buckets.multipart`.
 
-Any node accepts any part. Completing an upload streams the parts through the ordinary write path, so the object is
+Any node accepts any part. Completing an upload passes the parts through the ordinary write path, so the object is
 ordinary content that follows its directory's storage policy.
 
 Parts are stored as whole copies. One command publishes the file and removes the upload. The content ID derives from
@@ -22,7 +22,7 @@ from msgspec.structs import asdict, replace
 from twisted.internet.defer import DeferredLock
 
 from callfs import paths
-from callfs.backends.interfaces import prepare_read
+from callfs.backends.interfaces import BlobDamaged
 from callfs.errors import BadRequest, ContentLost, PeerUnavailable, QuotaExceeded, RateLimited
 from callfs.fs.access import access_to
 from callfs.fs.buckets.keys import check_listable
@@ -61,8 +61,7 @@ from callfs.metadata.rolling_upgrade import require_part_mode
 from callfs.metadata.system_attributes import PUBLIC
 from callfs.model import Inode, Preconditions, Principal
 from callfs.permissions import OTHERS_MAY_READ, Access, check_scope
-from callfs.storage.content.copy_blob import read_source
-from callfs.storage.content.read import AllCopiesMissing, Unreadable, require_blob
+from callfs.storage.content.read import require_blob
 from callfs.storage.context import microseconds
 
 _PAGE_SIZE = 1000
@@ -278,22 +277,21 @@ class MultipartUploads:
         )
         write = _Completion(context, principal, upload.path, spec)
         write.upload = upload
-        async with self._joins.setdefault(upload.id, DeferredLock()), aclosing(self._joined(parts)) as body:
+        async with self._joins.setdefault(upload.id, DeferredLock()), aclosing(self._joined(write, parts)) as body:
             written = await write.store(Source(body, size, size))
         context.on_garbage_queued()
         return written.inode
 
-    async def _joined(self, parts: Sequence[Inode]) -> AsyncGenerator[bytes, None]:
+    async def _joined(self, write: Write, parts: Sequence[Inode]) -> AsyncGenerator[bytes, None]:
         for part in parts:
             try:
                 opened = await open_with_retry(self._context, partial(self._same_part, part))
-                with closing(opened.reader) as reader:
-                    await prepare_read(reader, 0, part.size)
-                    async for chunk in read_source(reader):
+                with closing(opened.reader):
+                    async for chunk in write.chunks_of(opened, is_whole=len(parts) == 1):
                         yield chunk
-            except (ContentLost, AllCopiesMissing):
+            except (ContentLost, BlobDamaged):
                 raise _invalid_part(part, "is lost; upload it again") from None
-            except (PeerUnavailable, Unreadable):
+            except PeerUnavailable:
                 raise PeerUnavailable(f"part {part_number(part)} is temporarily unavailable") from None
 
     async def _same_part(self, part: Inode) -> StoredFile:

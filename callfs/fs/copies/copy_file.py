@@ -1,4 +1,4 @@
-"""Server-side file copies, done natively by the backend if possible and otherwise by streaming the content."""
+"""Server-side file copies, done by the bucket or the kernel if possible, and otherwise by streaming the content."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from callfs.backends.interfaces import BlobMissing, ICopyingBackend
 from callfs.errors import ChecksumMismatch, PeerUnavailable
 from callfs.fs.context import FileContext
 from callfs.fs.read import open_file, stat
+from callfs.fs.types import OpenFile
 from callfs.fs.write.pipeline import Write
 from callfs.fs.write.spec import ExpectedDigest, Source, WriteSpec
 from callfs.ids import new_blob_id
@@ -41,32 +42,48 @@ async def copy_file(
     :param share: see :func:`callfs.permissions.is_copy_private`.
     """
     inode = await stat(context, principal, source)
-    # A native copy is unverified, so it could inherit damage that another copy does not have.
-    if (blob := require_blob(inode)).stored_blobs() and not blob.replicas:
+    if _may_copy_natively(context, inode):  # saves opening the content
         write = Write(context, principal, path, await _spec_of_copy(context, inode, path, spec, share))
         if (written := await write.adopt(partial(_copy_natively, context, inode))) is not None:
             context.metrics.file_operation("read", backend_type(inode))
             return written
     opened = await open_file(context, principal, source)
-    inode = opened.inode
     with closing(opened.reader):
-        write = Write(context, principal, path, await _spec_of_copy(context, inode, path, spec, share))
-        try:
-            async with aclosing(opened.chunks()) as body:
-                return await write.store(Source(body, inode.size))
-        except ChecksumMismatch:
-            log_corrupt(context.metrics, inode.path, require_blob(inode))
-            raise PeerUnavailable(f"the content of {inode.path} is corrupt") from None
+        write = Write(context, principal, path, await _spec_of_copy(context, opened.inode, path, spec, share))
+        return await _store_copy(write, opened, opened.inode.size)
+
+
+async def copy_content(write: Write, opened: OpenFile, max_size: int) -> Written:
+    """Write the content of an open file. The specification must have its size and its SHA-256."""
+    context, inode = write.context, opened.inode
+    may_adopt = inode.size <= max_size and _may_copy_natively(context, inode)
+    written = await write.adopt(partial(_copy_natively, context, inode)) if may_adopt else None
+    return written or await _store_copy(write, opened, max_size)
+
+
+async def _store_copy(write: Write, opened: OpenFile, max_size: int) -> Written:
+    try:
+        async with aclosing(write.chunks_of(opened, is_whole=True)) as body:
+            return await write.store(Source(body, max_size))
+    except ChecksumMismatch:
+        log_corrupt(write.context.metrics, opened.inode.path, require_blob(opened.inode))
+        raise PeerUnavailable(f"the content of {opened.inode.path} is corrupt") from None
+
+
+def _may_copy_natively(context: FileContext, inode: Inode) -> bool:
+    blob = require_blob(inode)
+    # A native copy is unverified, so it could inherit damage that another copy does not have.
+    if not blob.stored_blobs() or blob.replicas or blob.shards or blob.id in damaged_ids(inode):
+        return False
+    return ICopyingBackend.providedBy(context.own_backend(blob.placement))
 
 
 async def _copy_natively(context: FileContext, inode: Inode, locations: Collection[str]) -> BlobRef | None:
-    """Let the source's backend copy its blob, if it can and if the new file belongs there."""
+    """Let the source's backend copy its blob, if the new file belongs there."""
     blob = require_blob(inode)
-    if blob.shards or location_of(blob) not in locations or blob.id in damaged_ids(inode):
+    if location_of(blob) not in locations:
         return None
     backend = context.own_backend(blob.placement)
-    if backend is None or not ICopyingBackend.providedBy(backend):
-        return None
     copy = BlobRef(new_blob_id(context.now(), context.token_bytes), blob.size, blob.sha256, blob.placement)
     try:
         result = await ICopyingBackend(backend).copy(blob.id, copy.id)

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import hashlib
 import sys
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Collection, Sequence
 from contextlib import closing
 from typing import Any, NamedTuple
 
@@ -24,7 +24,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import CancelledError
 from twisted.logger import Logger
 
-from callfs.backends.interfaces import ContentReader, Hasher
+from callfs.backends.interfaces import ContentReader, Hasher, prepare_read
 from callfs.errors import (
     BadRequest,
     CallFSError,
@@ -45,6 +45,7 @@ from callfs.fs.access import access_for_write
 from callfs.fs.context import FileContext, locked
 from callfs.fs.namespace import set_attributes
 from callfs.fs.quotas import Guard, apply_with_usage, check_size
+from callfs.fs.types import OpenFile
 from callfs.fs.write.spec import CHECKSUMS_HEADER, ExpectedDigest, Source, WriteSpec
 from callfs.ids import new_blob_id, new_content_id, new_small_blob_id
 from callfs.metadata.commands import AttributeChanges, CreateFile, PutFile, Written
@@ -57,6 +58,7 @@ from callfs.model import (
     INLINE,
     NO_PRECONDITIONS,
     BlobRef,
+    ByteRange,
     Inode,
     Level,
     LocalPlacement,
@@ -78,7 +80,7 @@ from callfs.storage.content.new_content import (
     plan_blob,
 )
 from callfs.storage.content.publishing import CommandOutcomeUnknown, apply_publishing
-from callfs.storage.content.read import Unreadable, open_blob
+from callfs.storage.content.read import Unreadable, open_blob, require_blob
 from callfs.storage.content.writers import CopyWriter, ShardWriter
 from callfs.storage.discard import discard_all
 from callfs.storage.placement.rules import LOCAL_BACKEND, backend_type, lacks_replica
@@ -128,6 +130,8 @@ class Write:
     _source = Source(iter_chunks(ContentReader(b"")), sys.maxsize)  # not bytes, whose length would be the size
     _rewrites = 0
     _has_command = False
+    _writer: CopyWriter | ShardWriter | None = None
+    _streamed_bytes = 0
 
     def __init__(
         self, context: FileContext, principal: Principal, path: str, spec: WriteSpec, recheck: Recheck | None = None
@@ -379,21 +383,36 @@ class Write:
 
     async def _stream(self, writer: CopyWriter | ShardWriter, goal: Goal) -> Written:
         """Stream the body into a staged blob in each location."""
-        context, size = self.context, 0
+        context = self.context
+        self._writer, self._streamed_bytes = writer, 0
         context.metrics.upload_started()
         try:
             await writer.stage(self.size, self._start_hashing())
             async for chunk in self._source.chunks():
-                size += len(chunk)
-                self._check_limit(size)
+                self._streamed_bytes += len(chunk)
+                self._check_limit(self._streamed_bytes)
                 await writer.write(chunk)
-            self._check_size(size)
+            self._check_size(self._streamed_bytes)
         except Exception:
             await context.background.shield(writer.abort())
             raise
         finally:
             context.metrics.upload_ended()
-        return await context.background.run(self._commit(writer, goal, size))
+        return await context.background.run(self._commit(writer, goal, self._streamed_bytes))
+
+    async def chunks_of(self, opened: OpenFile, is_whole: bool = False) -> AsyncGenerator[bytes, None]:
+        """
+        Yield a stored file as part of this write's body, without the bytes that the kernel can copy directly.
+
+        :param is_whole: whether the file is the whole body. The size of the body must be declared in any case.
+        """
+        reader, size, copied = opened.reader, opened.inode.size, 0
+        await prepare_read(reader, 0, size)
+        if isinstance(self._writer, CopyWriter):
+            copied = await self._writer.copy_from(reader, require_blob(opened.inode).sha256 if is_whole else None)
+            self._streamed_bytes += copied
+        async for chunk in iter_chunks(reader, ByteRange(copied, size)):
+            yield chunk
 
     async def _commit(self, writer: CopyWriter | ShardWriter, goal: Goal, size: int) -> Written:
         try:

@@ -14,7 +14,7 @@ from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from callfs.backends.interfaces import Hasher, IStagedBlob
+from callfs.backends.interfaces import Hasher, IBlobReader, IStagedBlob, IStagedFile, IVerifyingReader
 from callfs.errors import InsufficientStorage, InternalError, PeerUnavailable
 from callfs.ids import new_blob_id, new_small_blob_id
 from callfs.metadata.storage.layout import BUCKET, location_of, placement_at
@@ -195,6 +195,19 @@ class CopyWriter:
         if len(self._staged) == 1 and not self._hashers:
             return next(iter(self._staged.values()))[1].write(data)
         return self._write_all(data)
+
+    def copy_from(self, reader: IBlobReader, sha256: bytes | None) -> Deferred[int]:
+        """
+        Let the kernel append a blob, if it and the only new copy are on this node's disk.
+
+        See :meth:`callfs.backends.interfaces.IStagedFile.append_file`.
+        """
+        (_, staged), *others = self._staged.values()
+        checksums = reader.checksums if IVerifyingReader.providedBy(reader) else None
+        descriptor = reader.fileno()
+        if others or self._hashers or not IStagedFile.providedBy(staged) or checksums is None or descriptor is None:
+            return succeed(0)
+        return staged.append_file(descriptor, checksums, sha256)
 
     @returns_deferred
     async def _write_all(self, data: bytes) -> None:

@@ -13,7 +13,7 @@ from callfs.metadata import user_attributes
 from callfs.metadata.buckets.objects import etag_of
 from callfs.metadata.commands import AttributeChanges
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
-from callfs.metadata.system_attributes import PUBLIC, RETENTION
+from callfs.metadata.system_attributes import CHECKSUM, ETAG, PARTS, PUBLIC, RETENTION
 from callfs.model import DEFAULT_CONTENT_TYPE, IN_BUCKET, Inode
 from callfs.permissions import PRIVATE_FILE_MODE
 from callfs.web import write_options
@@ -162,16 +162,22 @@ async def _copy_content(
     request: S3Request, path: str, name: ObjectName, opened: OpenFile, new: ObjectAttributes, algorithm: str | None
 ) -> Inode:
     source, checksum = opened.inode, checksums.checksum_of(opened.inode)
-    digests = Digests(algorithm or (None if checksum is None else checksum.algorithm))
+    algorithm = algorithm or (None if checksum is None else checksum.algorithm)
+    max_size = request.services.settings.max_upload_bytes
     spec = WriteSpec(
         preconditions=attributes.write_conditions(request.headers),
+        size=source.size,
         digests=() if source.blob is None else (ExpectedDigest("sha256", source.blob.sha256),),
         content_type=new.content_type,
         headers=new.headers,
         mode=await mode_of_copy(request, name, source, path),
     )
+    if (stored := _stored_digests(source, algorithm)) is not None:
+        spec = replace(spec, headers=new.headers | stored)
+        return (await request.session.copy_content(opened, path, spec, max_size)).inode
+    digests = Digests(algorithm)
     async with aclosing(opened.chunks()) as chunks:
-        body, max_size = digests.hashed(chunks, request.services.jobs), request.services.settings.max_upload_bytes
+        body = digests.hashed(chunks, request.services.jobs)
         try:
             written = await request.session.write(
                 path, spec, Source(body, max_size, source.size, digests.attributes)
@@ -179,3 +185,11 @@ async def _copy_content(
             return written.inode
         except ChecksumMismatch:
             raise PeerUnavailable("the content of the source is corrupt") from None
+
+
+def _stored_digests(source: Inode, algorithm: str | None) -> dict[str, str] | None:
+    """Return the attributes with the digests of a copy, or ``None`` if the source lacks any of them."""
+    stored, checksum = source.headers or {}, checksums.checksum_of(source)
+    if ETAG not in stored or PARTS in stored or algorithm != (None if checksum is None else checksum.algorithm):
+        return None
+    return {name: stored[name] for name in (ETAG, CHECKSUM) if name in stored}
