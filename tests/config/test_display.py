@@ -117,7 +117,7 @@ class TestSample:
         sampled = by_key(tree)
         assert list(sampled) == list(VALUE_TYPES)
         new = {"backend.inline_max_size": "auto", "erasure.scrub_interval": 30 * 86400}  # as in every new one
-        default = dict(Config().items()) | new
+        default = dict(Config().items()) | new | {"server.max_upload_bytes": 5 << 40}
         for key, value in sampled.items():
             parsed = VALUE_TYPES[key].read(key, value, Origin("sample", Path(), read_value))
             assert parsed == default[key] or (parsed is None and not default[key]), key
