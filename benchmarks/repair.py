@@ -53,7 +53,7 @@ def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
     """Scrub and repair copies of 20 KB in both versions."""
     released = {"PYTHONPATH": str(released_code(directory, RELEASE_COMMIT))}
     new, old = (
-        _scrub_and_repair(directory / name, environment, scale.small_files // 4, _SMALL_BYTES)
+        _scrub_and_repair(directory / name, environment, scale.small_files // 5, _SMALL_BYTES)
         for name, environment in (("new", {}), ("old", released))
     )
     for job in new:
@@ -86,7 +86,7 @@ def _scrub_and_repair(directory: Path, environment: dict[str, str], files: int, 
                 server_of(nodes[number % len(nodes)]), "PUT", target, random.Random(number).randbytes(size)
             )
 
-        with ThreadPoolExecutor(16 if size < MIB else 2) as threads:
+        with ThreadPoolExecutor(48 if size < MIB else 2) as threads:
             list(threads.map(store, range(files)))
         _wait(lambda: _is_healthy(victim))
         before = _digests(nodes)
