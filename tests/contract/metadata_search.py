@@ -113,6 +113,7 @@ class SearchContract(StoreTests):
         await self.apply_all(*map(self.make.create, secrets))
         assert [await self.pages(BOB, "/d", 1, after, name="secret*") for after in ("", "/d/closed/0")] == before
         assert [cursor for _, cursor in before[0]][:3] == ["/d/a/1", "/d/closed", "/d/e/1"]
+        assert before[1][0] == ([], "/d/e/1")
 
     async def test_search_omits_the_history(self):
         await self.apply_all(self.make.create("/d/kept"), self.make.create("/d/gone"))
