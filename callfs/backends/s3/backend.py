@@ -28,7 +28,7 @@ from callfs.backends.s3.client import S3Client
 from callfs.backends.s3.errors import Cause, S3Fault, S3Refusal, advice
 from callfs.backends.s3.multipart_requests import S3Copier, S3Multipart
 from callfs.backends.s3.objects import LIST_PAGE_SIZE, OpenObject, S3Objects
-from callfs.backends.s3.parts import CopyLimits
+from callfs.backends.s3.parts import MAX_LARGE_BUDGETS_BYTES, CopyLimits, large_budget_bytes
 from callfs.backends.s3.quarantine import S3Quarantine
 from callfs.backends.s3.reader import FIRST_REQUEST_BYTES, S3BlobReader
 from callfs.backends.s3.settings import S3Keys, S3Settings
@@ -37,7 +37,7 @@ from callfs.backends.s3.upload import S3StagedBlob
 from callfs.backends.s3.xml import ListedObject
 from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.backends.whole_blobs import store_in_steps
-from callfs.errors import CallFSError, InternalError, PeerUnavailable
+from callfs.errors import CallFSError, InternalError, PeerUnavailable, ServiceUnavailable
 from callfs.ids import is_blob_id
 from callfs.runtime.deferreds import release_if_cancelled, returns_deferred, shielded
 from callfs.runtime.threads import ThreadRunner
@@ -221,6 +221,10 @@ class S3Backend:
         """
         if not is_blob_id(blob_id) or blob_id in self._staged:
             return fail(ValueError(f"invalid or duplicate ID for a new blob: {blob_id!r}"))
+        if wanted := large_budget_bytes(declared_size):
+            held = sum(each.large_budget_bytes for each in self._staged.values())
+            if held and held + wanted > MAX_LARGE_BUDGETS_BYTES:
+                return fail(ServiceUnavailable("too many very large uploads to S3 are running; retry later"))
         self._staged[blob_id] = staged = S3StagedBlob(
             self._keys.blob(blob_id),
             declared_size,

@@ -12,6 +12,8 @@ MIN_PART_BYTES = 8 * MIB
 MAX_PARTS = 10_000
 MEMORY_BYTES = 4 * MIN_PART_BYTES
 """The memory budget of an upload, as long as two parts fit into it."""
+MAX_LARGE_BUDGETS_BYTES = 2 * GIB
+"""The limit on the sum of a process's :func:`large_budget_bytes`. Declaring a size costs a client nothing."""
 
 
 _UNKNOWN_PART_BYTES = 32 * MIB
@@ -56,6 +58,12 @@ def part_bytes(number: int, before_bytes: int, declared_size: int | None) -> int
 def memory_bytes(next_part_bytes: int) -> int:
     """Return the memory budget of an upload: four parts, or two if the parts are large."""
     return max(MEMORY_BYTES, 2 * next_part_bytes)
+
+
+def large_budget_bytes(declared_size: int | None) -> int:
+    """Return the memory budget of an upload whose declared size needs large parts, and 0 for any other."""
+    size = part_bytes(1, 0, declared_size)
+    return memory_bytes(size) if size > _UNKNOWN_PART_BYTES else 0
 
 
 def copy_ranges(size: int, limits: CopyLimits) -> list[tuple[int, int]]:

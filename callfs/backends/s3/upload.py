@@ -14,7 +14,7 @@ from callfs.backends.s3.errors import S3Fault
 from callfs.backends.s3.multipart_requests import S3Multipart
 from callfs.backends.s3.objects import S3Objects
 from callfs.backends.s3.part_uploader import HashQueue, PartUploader
-from callfs.backends.s3.parts import MAX_PARTS, PartBuffer, memory_bytes, part_bytes
+from callfs.backends.s3.parts import MAX_PARTS, PartBuffer, large_budget_bytes, memory_bytes, part_bytes
 from callfs.backends.s3.request import content_of
 from callfs.backends.sidecars import ChunkHasher
 from callfs.errors import PayloadTooLarge
@@ -49,6 +49,7 @@ class S3StagedBlob:
     ) -> None:
         self._key = key
         self._declared_size = declared_size
+        self.large_budget_bytes = large_budget_bytes(declared_size)
         self._sha256 = hashlib.sha256()
         self._chunk_hasher = ChunkHasher()
         self._extra_hashers = (self._chunk_hasher, *hashers)
