@@ -108,6 +108,16 @@ class ChunkHasher:
         other.size, other._complete, other._crc = self.size, self._complete.copy(), self._crc
         return other
 
+    def checkpoint(self) -> Callable[[], None]:
+        """Return a function that restores the present state. Unlike :meth:`copy`, this takes constant time."""
+        size, length, crc = self.size, len(self._complete), self._crc
+
+        def restore() -> None:
+            self.size, self._crc = size, crc
+            del self._complete[length:]
+
+        return restore
+
     def sidecar(self, sha256: bytes) -> bytes | None:
         """Return the sidecar of the content, which has the given digest, or ``None`` if it needs none."""
         return Checksums(self.size, self.digest()).sidecar(sha256)
@@ -139,6 +149,16 @@ class BlobHasher:
         other = BlobHasher()
         other._sha256, other._chunks = self._sha256.copy(), self._chunks.copy()
         return other
+
+    def checkpoint(self) -> Callable[[], None]:
+        """See :meth:`ChunkHasher.checkpoint`."""
+        sha256, restore_chunks = self._sha256.copy(), self._chunks.checkpoint()
+
+        def restore() -> None:
+            self._sha256 = sha256
+            restore_chunks()
+
+        return restore
 
     def sidecar(self) -> bytes | None:
         """Return the sidecar of the content so far, or ``None`` if it needs none."""

@@ -33,16 +33,15 @@ async def copy_step(
     :raises OSError: the step could not be undone.
     """
     end, size = min(start + STEP_BYTES, checksums.size), file.size
-    hasher = file.hasher.copy() if is_part else None
+    hasher, restore_hash = file.hasher if is_part else None, file.hasher.checkpoint()
     steps = [
         jobs.run(file.append_range, source, start, end, is_part),
         jobs.run(_is_intact, source, checksums, start, end, hasher),
     ]
     if await DeferredList(steps, consumeErrors=True) != [(True, True), (True, True)]:
+        restore_hash()
         await jobs.run(file.truncate, size)
         return 0
-    if hasher is not None:
-        file.hasher = hasher
     return end - start
 
 

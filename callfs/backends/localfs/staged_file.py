@@ -170,7 +170,10 @@ class StagedFile:
         return True
 
     def truncate(self, size: int) -> None:
-        """Remove content that :meth:`append_range` has added."""
+        """Undo :meth:`append_range`. This frees preallocated space too, so the rest must be reserved again."""
+        self._refund(size)
+        self._release(self._reserved_bytes)
+        self._allowed_bytes = size
         if self._fd is not None:
             os.ftruncate(self._fd, size)
             os.lseek(self._fd, size, os.SEEK_SET)

@@ -82,6 +82,7 @@ class LocalStagedBlob:
         while self._can_copy and copied < checksums.size:
             step = self._run_job("copy", self._copy_step, descriptor, checksums, copied, sha256 is None)
             count = await shielded(step)
+            self._check_usable()
             copied += count
             self._can_copy = count > 0
         if sha256 is None or not copied:

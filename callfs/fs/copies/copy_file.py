@@ -50,18 +50,11 @@ async def copy_file(
     opened = await open_file(context, principal, source)
     with closing(opened.reader):
         write = Write(context, principal, path, await _spec_of_copy(context, opened.inode, path, spec, share))
-        return await _store_copy(write, opened, opened.inode.size)
+        return await copy_content(write, opened, opened.inode.size)
 
 
 async def copy_content(write: Write, opened: OpenFile, max_size: int) -> Written:
-    """Write the content of an open file. The specification must have its size and its SHA-256."""
-    context, inode = write.context, opened.inode
-    may_adopt = inode.size <= max_size and _may_copy_natively(context, inode)
-    written = await write.adopt(partial(_copy_natively, context, inode)) if may_adopt else None
-    return written or await _store_copy(write, opened, max_size)
-
-
-async def _store_copy(write: Write, opened: OpenFile, max_size: int) -> Written:
+    """Write and verify the content of an open file. The specification must have its size and its SHA-256."""
     try:
         async with aclosing(write.chunks_of(opened, is_whole=True)) as body:
             return await write.store(Source(body, max_size))

@@ -83,7 +83,7 @@ def test_the_command_line(daemon):
 
 def test_revocation_ends_uploads_in_flight(daemon, alice, bucket):
     key = create_key(daemon)
-    raw, content = signing_with(daemon, key), b"x" * 100_000
+    raw, content = signing_with(daemon, key), b"x" * 300_000
     fields = s3_client(daemon, raw.signer).generate_presigned_post(bucket, "form")["fields"]
     form, form_headers = form_request(fields, content)
     uploads = [

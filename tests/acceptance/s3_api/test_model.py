@@ -101,7 +101,7 @@ class Model:
 
     def put(self):
         key = self.key()
-        content = b"" if key.endswith("/") else self.rng.randbytes(self.rng.choice((0, 10, 10, 70_000)))
+        content = b"" if key.endswith("/") else self.rng.randbytes(self.rng.choice((0, 10, 70_000, 10, 300_000)))
         self.write(key, content, partial(self.call, "put_object", Body=content))
 
     def put_in_parts(self):

@@ -11,6 +11,7 @@ from twisted.trial.unittest import TestCase
 
 from callfs.backends.localfs import kernel_copy
 from callfs.backends.sidecars import CHUNK_BYTES, BlobHasher, parse_sidecar
+from callfs.errors import InsufficientStorage
 from tests.backends.localfs.test_files import files
 from tests.backends.support import make_local, new_folder
 from tests.contract.backends import MIB, content, get, new_id, put
@@ -119,3 +120,20 @@ class TestKernelCopy(TestCase):
             await appending
         await staged.abort()
         assert files(self.root) == before
+
+    async def test_an_abort_ends_the_copy(self):
+        before, staged = files(self.root), await self.backend.stage(new_id(), len(DATA))
+        with self.source.open("rb") as file:
+            appending = staged.append_file(file.fileno(), self.checksums)
+            await staged.abort()
+            with pytest.raises(ValueError, match="aborted"):
+                await appending
+        assert files(self.root) == before
+
+    async def test_the_rest_is_reserved_again_after_a_failure(self):
+        staged = await self.backend.stage(new_id(), len(DATA))
+        self.backend.space.min_free_bytes = 1 << 62
+        with mock.patch("os.copy_file_range", side_effect=OSError(errno.ENOSYS, "")):
+            await self.append(staged)
+        with pytest.raises(InsufficientStorage):
+            await staged.commit()
