@@ -395,12 +395,14 @@ async def check_all(store: IMetadataStore, storage: Storage, config: Config, opt
         )
 
     results, backends = Findings(), storage.backends()
-    store_report, in_store = check(backends).check_store(), Findings()
+    # With one connection, the check of the files would time out behind that of the store.
+    store_report = check(backends).check_store() if config.metadata_store.pool_size > 1 else None
+    in_store = Findings()
     try:
         await _consume("Files", check(backends).check_files(), results)
     finally:
         # If the check of the files has failed, a damaged database may be the reason.
-        await _consume("Database", store_report, in_store)
+        await _consume("Database", store_report or check(backends).check_store(), in_store)
         if in_store.findings and config.metadata_path is not None:
             click.echo("The database is damaged. Stop the daemon and run 'callfs fsck --salvage'.", err=True)
     results.findings[:0] = in_store.findings
