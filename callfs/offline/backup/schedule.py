@@ -38,6 +38,7 @@ class VerificationSchedule:
         self._unfinished = directory / UNFINISHED
         self._length = -(-_RING // runs)
         self._has_found_damage = False
+        self._can_advance = True
         backups = history(directory, instance_id)
         self._previous = next(reversed(backups), None)
         position = self._read_position()
@@ -59,15 +60,17 @@ class VerificationSchedule:
         """Record that the previous backup has a damaged blob, in case this run is interrupted."""
         if not self._has_found_damage and self._previous is not None:
             self._has_found_damage = True
-            with suppress(OSError):
+            try:
                 mark_damaged(self._previous)
+            except OSError:
+                self._can_advance = False
 
     def finish(self) -> None:
         """Store the position for the next backup. Call this once the share is verified, and before publishing."""
         if self._is_partial and (self._has_found_damage or self._is_marked()):
             # This backup may have inherited more damage, or the damage that "--verify" has found meanwhile.
             mark_damaged(self._unfinished)
-        if self._length < _RING:
+        if self._length < _RING and self._can_advance:
             # No sync is needed: if the position is lost or old, more is read.
             temporary = self._unfinished / self._file.name
             with open(temporary, "x") as file:

@@ -95,7 +95,7 @@ class _Verifier:
 
     def verify(self, generation: Path) -> bool:
         """Verify a backup, report the result, and return whether it is intact."""
-        tree, intact = BlobTree(generation / BLOBS), Total("blob")
+        tree, intact, manifest = BlobTree(generation / BLOBS), Total("blob"), None
         try:
             manifest = read_manifest(generation)
             inventory = Inventory(generation, manifest.instance_id)
@@ -105,9 +105,11 @@ class _Verifier:
         except NoBackup as error:
             self._report.warn(str(error))
             self._report.say(f"{generation} cannot be restored.")
+            if manifest is not None:
+                self._record_damage(generation, manifest)
             return False
         self._previous, self._failed_in_previous = tree, failed
-        if failed:
+        if failed or inventory.damaged:
             self._record_damage(generation, manifest)
         for path in inventory.damaged:
             self._report.warn(f"{generation}: damaged (inline): {path}")
@@ -122,14 +124,14 @@ class _Verifier:
 
     def _record_damage(self, generation: Path, manifest: About) -> None:
         """Mark a backup and the newer ones, which may share its blobs, so that the next one reads them all."""
-        series = list(history(generation.resolve().parent, manifest.instance_id))
         try:
+            series = list(history(generation.resolve().parent, manifest.instance_id))
             for each in series[series.index(generation.resolve()) :] if generation.resolve() in series else ():
                 mark_damaged(each)
         except OSError as error:
             self._report.warn(
-                f"Warning: cannot record the damage in {each}: {error.strerror}. Create the next backup without "
-                "--verify-every."
+                f"Warning: cannot record the damage in {generation}: {error.strerror}. Create the next backup "
+                "without --verify-every."
             )
 
     def _verify_node(self, tree: BlobTree, inventory: Inventory, intact: Total, includes_s3: bool) -> set[str]:

@@ -10,7 +10,7 @@ from callfs.offline import blob_tree
 from callfs.offline.backup import schedule
 from callfs.offline.backup.rotation import prune_backups
 from callfs.offline.blob_tree import BlobTree
-from callfs.offline.generation import BLOBS, DAMAGE_MARK
+from callfs.offline.generation import BLOBS, DAMAGE_MARK, METADATA
 from tests.cli.backups.test_making import Node, blob_id, lost, saved, verify
 from tests.support.disk_calls import DiskCalls
 
@@ -168,6 +168,14 @@ def test_damage_that_verify_found_is_healed_at_once(node, is_newest):
     with DiskCalls(node.newest) as calls:
         assert verify(node.newest if is_newest else older).exit_code == 1
     assert calls.of("fsync") == [("fsync", ".")]
+    assert node.backup()[0].replaced == [path]
+
+
+def test_damage_is_remembered_if_the_metadata_is_damaged_too(node):
+    rot(node.in_backup(path := node.not_due()))
+    with (node.newest / METADATA).open("ab") as export:
+        export.write(b"damage")
+    assert verify(node.newest).exit_code == 1
     assert node.backup()[0].replaced == [path]
 
 
