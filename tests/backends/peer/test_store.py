@@ -10,6 +10,7 @@ from twisted.trial.unittest import TestCase
 from callfs.backends.interfaces import BlobMissing
 from callfs.backends.peer import small_blobs
 from callfs.errors import InsufficientStorage, PeerUnavailable
+from callfs.runtime.http.short_requests import MAX_RESPONSE_BYTES
 from callfs.runtime.written_file import current_file, set_written_path
 from tests.backends.peer.support import THERE, Holder, Observed, ScriptedPeer, make_peers
 from tests.backends.support import make_local, new_folder
@@ -129,7 +130,7 @@ class StoreTests(TestCase):
     async def test_unusable_responses(self):
         for response in (
             b"SSH-2.0\r\n\r\n",
-            b"x" * 100_000,
+            b"x" * (MAX_RESPONSE_BYTES + 1),
             b"HTTP/1.0 502 Bad Gateway\r\n\r\n<html>",
             HEAD + b"Content-Length: -1\r\n\r\n",
             HEAD + b"Content-Length: 1\r\n\r\n" + REPORT,
