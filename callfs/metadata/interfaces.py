@@ -294,6 +294,9 @@ class IMetadataStore(Interface):
     def instances() -> Deferred[Sequence[Instance]]:
         """Return all nodes that have ever registered."""
 
+    def count_garbage() -> Deferred[int]:
+        """Return the length of the garbage queue. The cost does not depend on the number of files."""
+
     def statistics() -> Deferred[StoreStatistics]:
         """Return store-wide counts, which include retained content. This can be slow on large stores."""
 

@@ -197,6 +197,10 @@ class StoreReads(ABC):
         """Return all nodes that have ever registered."""
         return self._inline(self.queries.instances)
 
+    def count_garbage(self) -> Deferred[int]:
+        """Return the length of the garbage queue."""
+        return self._threaded(self.queries.count_garbage)
+
     def statistics(self) -> Deferred[StoreStatistics]:
         """Return store-wide counts. The read timeout does not apply."""
         return Deferred.fromCoroutine(self._statistics())

@@ -83,7 +83,7 @@ class NodesOfCopiesContract(CopiesTests):
         assert await self.garbage_ids() == set()
         assert len(await self.garbage_ids("localfs", "node-2")) == 1
         assert len(await self.garbage_ids("s3", None)) == 1
-        assert (await self.store.statistics()).garbage == 2
+        assert (await self.store.statistics()).garbage == await self.store.count_garbage() == 2
         assert await self.store.verify() == []
 
     async def test_a_node_that_is_not_known(self) -> None:

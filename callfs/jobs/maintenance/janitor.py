@@ -255,6 +255,7 @@ class Janitor(Service):
         """Count the store. That reads every inode, so a large store skips runs to keep the average cost level."""
         if self._counts_to_skip:
             self._counts_to_skip -= 1
+            self._metrics.garbage_queue_length(await self._cancel_on_stop(self._metadata.count_garbage()))
             return
         counted = await self._cancel_on_stop(self._metadata.statistics())
         self._counts_to_skip = (counted.files + counted.directories) // _INODES_PER_INTERVAL

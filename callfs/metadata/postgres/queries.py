@@ -211,13 +211,18 @@ def instances(connection: Connection) -> Sequence[Instance]:
     return [instance_from_row(row) for row in connection.execute(adapt_sql(sql.INSTANCES)).fetchall()]
 
 
+def count_garbage(connection: Connection) -> int:
+    """Return the length of the garbage queue."""
+    return int(_row(connection, sql.COUNT_GARBAGE)[0])
+
+
 def statistics(connection: Connection) -> StoreStatistics:
     """Return store-wide counts. The directory count includes the root but not the directory of removed trees."""
     with snapshot(connection, whole_store=True):
         files, directories = _row(connection, sql.COUNT_INODES)
         (size,) = _row(connection, sql.SUM_OF_SIZES)
         (links,) = _row(connection, sql.COUNT_LINKS)
-        (waiting,) = _row(connection, sql.COUNT_GARBAGE)
+        waiting = count_garbage(connection)
         queued, repairs = _row(connection, sql.COUNT_REPLICATIONS)
     return StoreStatistics(files, directories - 1, int(size), links, waiting, queued, repairs)
 

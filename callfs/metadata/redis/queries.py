@@ -218,6 +218,10 @@ class RedisQueries:
         found = [instance_from(key.decode(), record) for key, record in zip(parts[::2], parts[1::2], strict=True)]
         return sorted(found, key=lambda node: node.id)
 
+    async def count_garbage(self) -> int:
+        """Return the length of the garbage queue."""
+        return (await self.statistics()).garbage
+
     async def statistics(self) -> StoreStatistics:
         """Return the store-wide counts that the scripts maintain."""
         files, directories, size, _, links, garbage, replications, repairs = await self._counts()

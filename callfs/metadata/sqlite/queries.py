@@ -399,13 +399,18 @@ def instances(connection: sqlite3.Connection) -> Sequence[Instance]:
     return [instance_from_row(row) for row in connection.execute(sql.INSTANCES).fetchall()]
 
 
+def count_garbage(connection: sqlite3.Connection) -> int:
+    """Return the length of the garbage queue."""
+    return int(connection.execute(sql.COUNT_GARBAGE).fetchall()[0][0])
+
+
 def statistics(connection: sqlite3.Connection) -> StoreStatistics:
     """Return store-wide counts. The root counts as a directory, but the directory of removed trees does not."""
     with snapshot(connection):
         files, directories = connection.execute(sql.COUNT_INODES).fetchall()[0]
         size = connection.execute(sql.SUM_OF_SIZES).fetchall()[0][0]
         links = connection.execute(sql.COUNT_LINKS).fetchall()[0][0]
-        waiting = connection.execute(sql.COUNT_GARBAGE).fetchall()[0][0]
+        waiting = count_garbage(connection)
         queued, repairs = connection.execute(sql.COUNT_REPLICATIONS).fetchall()[0]
     return StoreStatistics(files, directories - 1, size, links, waiting, queued, repairs)
 

@@ -76,6 +76,16 @@ class TestCounting(JanitorCase):
             self.clock.advance(JanitorSettings(instance_id=NODE).statistics_interval_seconds * 1.2)
         assert counts == [1, 1, 1, 2]
 
+    async def test_garbage_is_counted_in_every_run(self) -> None:
+        TestCase.patch(self, janitor_module, "_INODES_PER_INTERVAL", 1)
+        await self.put("/a", b"x")
+        self.janitor.startService()
+        await self.at_rest()
+        self.metrics.garbage_queue_length(7)
+        self.clock.advance(JanitorSettings(instance_id=NODE).statistics_interval_seconds * 1.2)
+        await self.at_rest()
+        assert (self.store.steps.passed["statistics"], self.metrics.of["garbage_queue_length",]) == (1, 0)
+
 
 class TestGarbage(JanitorCase):
     async def test_at_start(self) -> None:
