@@ -176,6 +176,12 @@ class Visibility:
             self.readable.pop(directory, None)
             self._unreadable.add(directory)
 
+    def _forget(self, directory: str) -> None:
+        """Drop all knowledge of a path and its descendants, after another directory has taken its place."""
+        self._chain = ()
+        self.readable = {path: each for path, each in self.readable.items() if not paths.is_within(path, directory)}
+        self._unreadable = {path for path in self._unreadable if not paths.is_within(path, directory)}
+
     async def _access_to(self, directory: str) -> Access:
         """Look up a directory. A walk that resumes deep in a tree then needs its ancestors, so keep the chain."""
         depth = paths.depth(directory)
@@ -198,6 +204,8 @@ class Visibility:
         found: list[Inode] = []
         for inode in page:
             parent = paths.parent(inode.path)
+            if (known := self.readable.get(parent)) is not None and known.whole_chain[-1].id != inode.parent_id:
+                self._forget(parent)
             if parent not in self.readable and parent not in self._unreadable:
                 # The parent precedes the cursor, but need not be its ancestor: /a sorts before /a.txt and /a/b.
                 access = await self._access_to(parent)

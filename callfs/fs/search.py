@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from callfs.fs.context import FileContext
 from callfs.fs.listing import Visibility, open_directory
 from callfs.fs.types import Page
@@ -14,6 +16,8 @@ __all__ = ["Criteria", "search"]
 
 MAX_EXAMINED = 10_000
 """The maximum number of entries that one request examines. Entries that the principal cannot see do not count."""
+_WAYPOINT_COST = 100
+"""The number of entries that an entry of an unreadable directory counts as, because it takes steps of its own."""
 _EXAMINED_AFTER_SKIP = 16
 """The size of the step after an unreadable directory. These are often adjacent, and reading them is wasted."""
 
@@ -32,7 +36,7 @@ async def search(
         page = await _search(context.metadata, directory, access, criteria, after, limit)
         directory, access = await open_directory(context.metadata, principal, path)
         if directory.id == page.directory.id:
-            return page
+            return replace(page, directories={**page.directories, path: access})
 
 
 async def _search(
@@ -60,8 +64,11 @@ async def _search(
         if found.is_finished and skip_to is None:
             return Page(directory, matches, None, visibility.readable)
         after = skip_to or found.entries[-1].path
-        remaining -= found.omitted + len(visible)
-        # The client can decode the cursor, so it must be the path of a visible entry.
-        if remaining <= 0 and visible and visible[-1].path == after:
+        # The client can decode the cursor, so it must be the path of a visible entry. Its position must not depend
+        # on the number of steps, which hidden names influence.
+        can_stop = bool(visible) and visible[-1].path == after
+        remaining -= found.omitted + len(visible) + (_WAYPOINT_COST - 1 if can_stop and skip_to else 0)
+        if remaining <= 0 and can_stop:
             return Page(directory, matches, after, visibility.readable)
-        step_size = min(8 * step_size, MAX_EXAMINED) if skip_to is None else _EXAMINED_AFTER_SKIP
+        examined = found.omitted + len(found.entries)
+        step_size = _EXAMINED_AFTER_SKIP if skip_to else max(_EXAMINED_AFTER_SKIP, 8 * examined)

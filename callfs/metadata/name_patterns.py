@@ -9,7 +9,7 @@ from __future__ import annotations
 import fnmatch
 import re
 import unicodedata
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator, Sequence
 from functools import lru_cache
 
 _ACCENTS = re.compile(
@@ -52,17 +52,24 @@ class NamePattern:
         self._match = re.compile(fnmatch.translate(folded)).match
         self._literals = [each for each in _WILDCARDS.split(folded) if each] or [""]
         """Texts that every match contains. Finding the rarest is much faster than matching each name."""
+        self._with_accents = NamePattern(pattern) if ignore_accents and re.search(r"[?[]", pattern) else None
+        """Folding turns ß into two characters and changes sets. Ignoring accents must not lose those matches."""
 
     def matches(self, name: str) -> bool:
         """Return whether a name matches."""
-        return self._match(self._fold(name)) is not None
+        return bool(self._match(self._fold(name)) or (self._with_accents and self._with_accents.matches(name)))
 
-    def select(self, lists: Iterable[str]) -> Iterator[int]:
+    def select(self, lists: Sequence[str]) -> Iterator[int]:
         """
-        Yield the indexes of the names that match, without a step in Python per name.
+        Return the indexes of the names that match, in order, without a step in Python per name.
 
         :param lists: the names, as consecutive slash-separated lists.
         """
+        if self._with_accents is None:
+            return self._select(lists)
+        return iter(sorted({*self._select(lists), *self._with_accents.select(lists)}))
+
+    def _select(self, lists: Sequence[str]) -> Iterator[int]:
         names = "".join([(each.lower() if each.isascii() else self._fold(each)) + "/" for each in lists])
         literal = min(self._literals, key=names[-_SAMPLE_CHARACTERS:].count)
         index = counted = end = 0

@@ -65,8 +65,8 @@ class Search:
 
     The caller checks the permissions on the result. Hidden names must not influence where a step ends or how long
     it takes, so a store applies the criteria only in *open* directories: those in ``readable``, and the
-    subdirectories of open directories that are not closed to ``user``. The step ends at the first entry of any
-    other directory.
+    subdirectories of open directories that are not closed to ``user`` or have a grant for the principal. The step
+    ends at the first entry of any other directory.
 
     :param user: the user to whom directories can be closed, or ``None`` if none is.
     :param readable: the paths of directories that the principal is known to be able to read.

@@ -3,6 +3,7 @@
 import random
 import unicodedata
 from contextlib import suppress
+from dataclasses import replace
 
 from callfs import paths
 from callfs.errors import CallFSError
@@ -27,6 +28,8 @@ _PATTERNS = {
     "r?sum?": ({"Résumé", _NFD, "resume"}, set()),
     "*[eè]": ({"resume", "Straße", "STRASSE"}, {"Résumé", _NFD}),
     "strasse": ({"STRASSE"}, {"Straße"}),
+    "stra?e": ({"Straße"}, set()),
+    "*[!é]sume": ({"resume"}, set()),
     "*ẞ*": ({"Straße"}, {"STRASSE"}),
     "οδος": ({"ΟΔΟΣ"}, {"Οδός"}),
     "*δοσ*": (set(), {"ΟΔΟΣ", "Οδός"}),
@@ -114,6 +117,61 @@ class SearchContract(StoreTests):
         assert [await self.pages(BOB, "/d", 1, after, name="secret*") for after in ("", "/d/closed/0")] == before
         assert [cursor for _, cursor in before[0]][:3] == ["/d/a/1", "/d/closed", "/d/e/1"]
         assert before[1][0] == ([], "/d/e/1")
+
+    async def test_actions_of_a_search_in_a_waypoint(self):
+        await self.apply(self.make.create("/a/b/f"))
+        await self.grant("/a/b")
+        for principal in (Principal("bob", is_restricted=True), ALICE.with_key("k", scope="/a/b")):
+            session = filesystem_over(self).session(principal)
+            actions = await session.actions(await session.search("/", Criteria(name="*"), "", 10))
+            assert {path for path, names in actions.items() if "read" in names} == {"/a/b", "/a/b/f"}
+
+    async def test_a_rename_during_a_search_exposes_nothing(self):
+        names = ("open/a", "open/b", "open/c", "private/secret", "private/sub/secret", "z")
+        await self.apply_all(*(self.make.create(f"/d/{name}") for name in names))
+        await self.apply(self.make.change("/d/private", mode=0o700))
+        renames, store_search = [("/d/private", "/d/open"), ("/d/open", "/gone")], self.store.search
+
+        async def search_then_rename(directory, after, step):
+            found = await store_search(directory, after, replace(step, max_examined=2))
+            while renames:
+                await self.apply(self.make.move(*renames.pop()))
+            return found
+
+        self.patch(self.store, "search", search_then_rename)
+        assert [each.path for each in await self.found(BOB, "/d")] == ["/d/open", "/d/open/a", "/d/z"]
+
+    async def with_private_directories(self, granted):
+        """Create 40 private directories, grant a path in each, and return the list of later search steps."""
+        for number in range(40):
+            await self.apply(self.make.create(f"/d/{number:02}/sub/f"))
+            await self.apply(self.make.change(f"/d/{number:02}", mode=0o700))
+            await self.grant(f"/d/{number:02}{granted}")
+        steps, store_search = [], self.store.search
+        self.patch(self.store, "search", lambda *arguments: steps.append(arguments) or store_search(*arguments))
+        return steps
+
+    async def test_a_search_does_not_stop_at_private_directories_with_a_grant(self):
+        steps = await self.with_private_directories(granted="")
+        assert len(await self.found(BOB, "/d", name="f")) == 40
+        assert len(steps) == 1
+
+    async def test_grants_below_private_directories_count_as_work(self):
+        await self.with_private_directories(granted="/sub")
+        self.patch(search, "MAX_EXAMINED", 1000)
+        longest, read = [0], sql_search._Directory.read
+
+        def measured(directory, *arguments):
+            run = read(directory, *arguments)
+            longest.append(len(directory.names))
+            return run
+
+        self.patch(sql_search._Directory, "read", measured)
+        assert len(await self.pages(BOB, "/d", name="none")) >= 4
+        self.patch(search, "MAX_EXAMINED", 10**6)
+        longest.clear()
+        assert len(await self.found(BOB, "/d", name="f")) == 40
+        assert sum(count > 30 for count in longest) <= 1, "each step has read the rest of /d"
 
     async def test_search_omits_the_history(self):
         await self.apply_all(self.make.create("/d/kept"), self.make.create("/d/gone"))

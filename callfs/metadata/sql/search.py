@@ -22,7 +22,7 @@ from callfs.metadata.sql.rows import inode_from_row, unpack_id
 from callfs.metadata.sql.walk import Entry, pending_siblings
 from callfs.metadata.user_attributes import TAG_PREFIX
 from callfs.model import Inode, InodeType
-from callfs.permissions import OTHERS_MAY_READ
+from callfs.permissions import OTHERS_MAY_READ, may_read_entry
 
 _FIRST_NAMES = 256
 """The number of names in the first read of a directory."""
@@ -84,9 +84,9 @@ class _Directory:
         self.is_complete = False
         self.pending: list[tuple[str, str, bool]] = []
 
-    def read(self, source: Source) -> _Run | None:
+    def read(self, source: Source, step: Search) -> _Run | None:
         """Read the next names. Return them, unless subdirectories may sort among them and they are in ``names``."""
-        limit = (_MAX_NAMES if self.after else _FIRST_NAMES) if self.is_open else 1
+        limit = min(_MAX_NAMES if self.after else _FIRST_NAMES, step.max_examined + 1) if self.is_open else 1
         names, subdirectories = source.names(self.id, self.after, limit, self.next_siblings)
         count = names.count("/") + 1 if names else 0
         self.is_complete = count < limit
@@ -102,18 +102,23 @@ class _Directory:
         self.names, self.done = names.split("/"), 0
         return None
 
-    def enter(self, name: str, directory_id: str, is_closed: bool, step: Search) -> _Directory | None:
+    def enter(
+        self, source: Source, name: str, directory_id: str, is_closed: bool, step: Search
+    ) -> _Directory | None:
         """Return the cursor over a subdirectory, or ``None`` if its contents are skipped."""
         path = paths.join(self.path, name)
         is_open = (self.is_open and not is_closed) or path in step.readable
         if paths.is_too_long(path) or (self.is_open and not is_open and not step.may_have_grants(path)):
             return None
+        if self.is_open and not is_open:
+            is_open = may_read_entry(step.principal, _read(source, [(self, name)])[self.id, name])
         return _Directory(self, path, directory_id, is_open)
 
     def next_siblings(self) -> Iterator[str]:
         """Yield the IDs of the directories that follow this one in its parent, as far as they are open."""
-        if self.parent is not None and self.parent.is_open:
-            following = nsmallest(_FIRST_NAMES, self.parent.pending)
+        pending = self.parent.pending if self.parent is not None and self.parent.is_open else []
+        if pending and not pending[0][2]:
+            following = nsmallest(_FIRST_NAMES, pending)
             yield from (each[1] for each in takewhile(lambda each: not each[2], following))
 
 
@@ -177,7 +182,7 @@ def _resume(source: Source, top: tuple[str, str], after_path: str, step: Search)
                 mode, owner = entry.row[4:6]
                 is_closed = not mode & OTHERS_MAY_READ and step.user not in (None, owner)
                 if entry.name == name and not is_last:
-                    inside = directory.enter(name, unpack_id(entry.id), is_closed, step)
+                    inside = directory.enter(source, name, unpack_id(entry.id), is_closed, step)
                 else:
                     heappush(directory.pending, (entry.name + "/", unpack_id(entry.id), is_closed))
         if inside is None:
@@ -195,11 +200,11 @@ def _runs(source: Source, directory: _Directory | None, step: Search) -> Iterato
             directory.done = end
             yield directory, "/".join(names[done:end]), end - done
         elif done == len(names) and not directory.is_complete:
-            if run := directory.read(source):
+            if run := directory.read(source, step):
                 yield run
         elif pending:
             key, directory_id, is_closed = heappop(pending)
-            directory = directory.enter(key[:-1], directory_id, is_closed, step) or directory
+            directory = directory.enter(source, key[:-1], directory_id, is_closed, step) or directory
         else:
             directory = directory.parent
 
