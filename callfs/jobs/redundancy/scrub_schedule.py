@@ -35,6 +35,7 @@ class _Progress(msgspec.Struct):
     :param after: the ID of the last blob that the current pass has verified, or ``None`` between passes.
     :param is_requested: whether the next pass starts regardless of the age.
     :param age_seconds: the time from the start of the last pass until ``saved_at``.
+    :param run_seconds: the part of that time for which the node ran. No step of the wall clock affects it.
     :param finished_at: the timestamp at which a pass last finished, or 0.
     """
 
@@ -42,6 +43,7 @@ class _Progress(msgspec.Struct):
     is_requested: bool = False
     age_seconds: float = 0.0
     saved_at: int = 0
+    run_seconds: float = 0.0
     finished_at: int = 0
 
 
@@ -78,7 +80,8 @@ class ScrubSchedule:
         # The checks are not exactly punctual, and one that is slightly early must not postpone the pass.
         is_due = progress.age_seconds >= self._interval_seconds - self.check_seconds / 100
         if progress.after is None and (is_due or progress.is_requested):
-            progress.after, progress.is_requested, progress.age_seconds = "", False, 0.0
+            progress.after, progress.is_requested = "", False
+            progress.age_seconds = progress.run_seconds = 0.0
         await self.save()
         return progress.after
 
@@ -108,6 +111,7 @@ class ScrubSchedule:
         """Bring the state up to date, and return it."""
         now, seconds = self._context.earliest(), self._context.clock.seconds()
         progress.age_seconds += max(seconds - self._aged_seconds, (now - progress.saved_at) / MICROSECONDS)
+        progress.run_seconds += seconds - self._aged_seconds
         progress.saved_at, self._aged_seconds = now, seconds
         progress.is_requested, self._is_requested = progress.is_requested or self._is_requested, False
         return progress
@@ -131,8 +135,8 @@ class ScrubSchedule:
     def _report_if_overdue(self, progress: _Progress) -> None:
         alarms, limit_seconds = self._context.alarms, max(2 * self._interval_seconds, _MIN_OVERDUE_SECONDS)
         finding = None
-        if progress.after is not None and progress.age_seconds > limit_seconds:
-            text = f"its pass began {progress.age_seconds // _DAY_SECONDS:.0f} days ago and has not finished"
+        if progress.after is not None and progress.run_seconds > limit_seconds:
+            text = f"its pass has run for {progress.run_seconds // _DAY_SECONDS:.0f} days and has not finished"
             finding = warning("scrubber", text, "look for scrub_failed in the log, or raise erasure.scrub_rate")
         if finding != alarms.active.get("scrub_overdue"):
             alarms.set("scrub_overdue", finding)

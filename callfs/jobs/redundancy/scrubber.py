@@ -1,7 +1,7 @@
 """
 The scrubber, the one background job that detects damage. It sets and clears marks, and repairs inline content.
 
-It takes an inventory of this node's disk at startup and hourly, and of the bucket at startup and once per interval.
+It takes an inventory of this node's disk at startup and hourly, and of the bucket at startup and at least daily.
 A slow pass verifies every local blob, and the inline content; ``scrub_schedule`` decides when. The marked pieces of
 lost files are verified again whenever they change, so a restored blob or a remounted disk takes effect at once.
 """
@@ -42,6 +42,7 @@ from callfs.storage.placement.rules import LOCAL_BACKEND, S3_BACKEND, backend_of
 from callfs.storage.shards.labels import label_shards
 
 INVENTORY_SECONDS = 3600.0
+_MAX_BUCKET_INVENTORY_SECONDS = 24 * 3600.0
 RECHECK_SECONDS = 10.0
 PAGE_SIZE = 100
 PASS_PAGE_SIZE = 1000
@@ -110,9 +111,8 @@ class Scrubber(Service):
         self._recheck = self._new_job("marks", "scrub_failed", self.recheck_marks, RECHECK_SECONDS)
         self._inventory = self._new_job("shard_census", "shard_watch_failed", self.check_disk, INVENTORY_SECONDS)
         self._pass = self._new_job("scrub", "scrub_failed", self.verify_disk, self._schedule.check_seconds)
-        self._bucket = self._new_job(
-            "bucket_census", "bucket_census_failed", self.check_bucket, settings.interval_seconds
-        )
+        bucket_seconds = min(settings.interval_seconds, _MAX_BUCKET_INVENTORY_SECONDS)
+        self._bucket = self._new_job("bucket_census", "bucket_census_failed", self.check_bucket, bucket_seconds)
         self._jobs = [self._recheck]
         self._jobs += [self._inventory, self._pass] if LOCAL_BACKEND in context.backends else [self._pass]
         self._jobs += [self._bucket] if S3_BACKEND in context.backends else []

@@ -234,14 +234,23 @@ class TestSchedule(ScrubCase):
 
     async def test_an_overdue_pass_raises_an_alarm_until_it_finishes(self):
         error = translate_read_error(OSError(errno.EMFILE, "too many"), "read", "blob")
-        self.disks[NODE].steps.fail("read", *[error] * 4)
+        self.disks[NODE].steps.fail("read", *[error] * 8)
         await self.restart()
-        self.error_days = 31
+        await self.wait(20 * DAY)
         await self.restart()
+        await self.wait(11 * DAY)
         alarms = self.service._context.alarms.active
         assert "31 days" in alarms["scrub_overdue"].text
         await self.wait(HOUR)
         assert "scrub_overdue" not in alarms
+
+    async def test_a_step_of_the_clock_does_not_make_a_pass_overdue(self):
+        error = translate_read_error(OSError(errno.EMFILE, "too many"), "read", "blob")
+        self.disks[NODE].steps.fail("read", *[error] * 100)
+        await self.restart()
+        self.error_days = 20_000
+        await self.wait(HOUR)
+        assert "scrub_overdue" not in self.service._context.alarms.active
 
     async def test_small_blobs_need_no_lookups(self):
         await self.restart()
@@ -273,6 +282,16 @@ class TestBucket(ScrubCase):
         assert await self.marks_of("/f", "/g", "/plain") == lost
         assert self.store.steps.passed["MarkDamaged"] == 3
         assert await self.reconcile() == 2
+
+    async def test_the_inventory_is_daily_even_if_passes_are_monthly(self):
+        settings = ScrubSettings(rate_bytes=1 << 40, interval_seconds=30 * DAY, position=None)
+        for name in NODES:
+            self.make_scrubber(name, settings).startService()
+        await self.advance(1)
+        lost = (await self.blob_of("/plain")).id
+        await self.s3.inner.delete(lost)
+        await self.advance(DAY)
+        assert await self.marks_of("/plain") == {lost}
 
     async def test_nothing_is_marked_in_the_wrong_bucket(self):
         for blob_id in (await self.ids_at(self.s3))[:8]:
