@@ -9,6 +9,8 @@ from dataclasses import dataclass, field
 from callfs.raft.types import MAX_LOG_BYTES, Settings
 
 TICKS_PER_HEARTBEAT = 2
+_MAX_IDLE_HEARTBEAT_TICKS = 3 * TICKS_PER_HEARTBEAT
+"""The followers may have a shorter election timeout than the leader."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -53,7 +55,7 @@ class ClusterSettings:
         election_ticks = max(2, math.ceil(self.election_timeout_seconds / self.tick_seconds))
         return Settings(
             election_ticks=election_ticks,
-            idle_heartbeat_ticks=election_ticks // 3,
+            idle_heartbeat_ticks=min(election_ticks // 3, _MAX_IDLE_HEARTBEAT_TICKS),
             heartbeat_ticks=TICKS_PER_HEARTBEAT,
             keep_entries=max(1, self.snapshot_threshold // 2),
             max_log_bytes=self.max_log_bytes,

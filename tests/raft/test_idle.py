@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from callfs.cluster.settings import ClusterSettings
 from callfs.raft.messages import Heartbeat
 from callfs.raft.types import Role, Settings
 from tests.raft.cores import Network
@@ -28,6 +29,15 @@ def heartbeats(network: Network, ticks: int) -> int:
 def test_an_idle_leader_stays_with_fewer_heartbeats(network: Network) -> None:
     assert heartbeats(network, 120) == 20
     assert network.leader is network["a"]
+
+
+def test_a_long_election_timeout_does_not_stretch_the_interval() -> None:
+    """The followers may have the default timeout."""
+    settings = ClusterSettings(node_id="a", raft_address="a:1", election_timeout_seconds=5.0)
+    network = Network("a", "b", "c", settings=settings.core_settings())
+    network.elect("a")
+    network.tick(12)
+    assert heartbeats(network, 120) == 20
 
 
 def test_a_missing_response_restores_the_normal_interval(network: Network) -> None:
