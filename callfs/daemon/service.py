@@ -347,6 +347,7 @@ class NodeService(Service):
             initial_keep=math.ceil(self._config.metadata_store.initial_keep),
             report=report,
             saves_writes=self._config.raft_metadata and self._config.erasure.repair_delay >= ALIVE_SECONDS,
+            may_be_behind=lambda: node.clock_watch.may_be_behind,
         )
         try:
             await heartbeat.register()

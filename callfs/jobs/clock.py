@@ -40,6 +40,7 @@ MAX_DOUBT_BACKWARD = microseconds(600)
 MAX_DOWNTIME = 7 * _DAY
 """The longest time since its last run that a single node believes at startup."""
 _SAVE_INTERVAL = microseconds(3600)
+_NOTABLE_SKEW = microseconds(1)
 
 _log = Logger()
 
@@ -84,10 +85,15 @@ def majority(own: int, anchor: int | None, peers: Sequence[int]) -> int | None:
 
 
 class ClockWatch(PeriodicService):
-    """The job that sets a node's clock. :meth:`check` must succeed once before anything can expire."""
+    """
+    The job that sets a node's clock. :meth:`check` must succeed once before anything can expire.
+
+    :ivar may_be_behind: whether another node may have a later time, so that this node's heartbeats look older.
+    """
 
     def __init__(self, context: StorageContext, clock: NodeClock) -> None:
         super().__init__(new_job(context, "clock", "clock", "clock_check_failed", self._run, INTERVAL_SECONDS))
+        self.may_be_behind = True
         self._context = context
         self._clock = clock
         self._heartbeats: dict[str, _Heartbeat] = {}
@@ -131,6 +137,7 @@ class ClockWatch(PeriodicService):
             earliest, latest = accepted if is_confirmed else min([accepted, *peers]), accepted
         self._anchor = accepted or self._anchor
         clock.set(earliest, latest)
+        self.may_be_behind = max([latest, *peers]) - own > _NOTABLE_SKEW
         self._report(own, earliest, latest, is_downtime=self._anchor is None and not peers and own == latest)
         is_ahead = accepted is None and own > earliest
         if accepted is not None or is_ahead:

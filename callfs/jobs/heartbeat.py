@@ -53,6 +53,8 @@ class Heartbeat(Service):
     :param report: a function that returns the state to publish.
     :param saves_writes: whether to save the writes of a Raft cluster, in which every node stores every heartbeat.
         The nodes then send theirs at the same times, and omit every second one while it has no news.
+    :param may_be_behind: a function that returns whether a peer's clock may be ahead of this node's. No heartbeat
+        is omitted then, because the peer judges their age by its own clock.
     :param on_displaced: called with a message for the operator if another data directory has taken this node's ID.
     """
 
@@ -73,8 +75,10 @@ class Heartbeat(Service):
         report: Callable[[], NodeReport] = NodeReport,
         interval_seconds: float = HEARTBEAT_SECONDS,
         saves_writes: bool = False,
+        may_be_behind: Callable[[], bool] = lambda: False,
     ) -> None:
         self._saves_writes = saves_writes
+        self._may_be_behind = may_be_behind
         self._interval = microseconds(interval_seconds)
         self._sent_at = 0
         self._published: NodeReport | None = None
@@ -142,7 +146,7 @@ class Heartbeat(Service):
     async def _beat(self) -> None:
         if self._has_data_directory is not None and not await self._has_data_directory():
             raise ServiceUnavailable("the data directory is missing; check that its disk is mounted")
-        if self._saves_writes and self._may_omit():
+        if self._saves_writes and not self._may_be_behind() and self._may_omit():
             return
         try:
             await self.register()

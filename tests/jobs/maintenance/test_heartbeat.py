@@ -5,9 +5,12 @@ from __future__ import annotations
 import pytest
 
 from callfs.errors import Conflict, MetadataUnavailable
+from callfs.jobs.clock import ClockWatch
 from callfs.jobs.heartbeat import Heartbeat
+from callfs.metadata.commands import RegisterInstance
 from callfs.metadata.storage.topology import NodeReport
 from callfs.model import Instance
+from callfs.runtime.clock import NodeClock
 from tests.support.engine import NODE, EngineCase, settled
 
 ROOT_ID = "a" * 32
@@ -89,6 +92,18 @@ class TestPresence(EngineCase):
             assert await self.beats(1) == 1
         self.store.steps.fail("RegisterInstance", *[MetadataUnavailable("no leader")] * 4)
         assert await self.beats(4) >= 3
+
+    async def test_a_node_whose_clock_is_behind_omits_nothing(self) -> None:
+        watch = ClockWatch(self.filesystem.context, NodeClock(self.now, lambda: int(self.clock.seconds() * 10**6)))
+        presence = self.presence(saves_writes=True, may_be_behind=lambda: watch.may_be_behind)
+        await presence.register()
+        presence.startService()
+        await self.beats(2)
+        for skew_seconds, expected in ((0, 2), (40, 4), (-40, 2)):
+            at = self.now() + skew_seconds * 10**6
+            await self.store.apply(RegisterInstance(at=at, instance_id="peer", root_id=None, api_endpoint=ENDPOINT))
+            await watch.check()
+            assert await self.beats(4) == expected
 
     async def test_without_its_root_folder(self) -> None:
         """A node whose disk is away gives no sign of life until it is back."""
