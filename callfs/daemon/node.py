@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import dataclasses
 import secrets
 import time
 from collections.abc import Callable
@@ -334,8 +333,12 @@ def build(
     certificates = Certificates(config, peer_clients, raft_tls, metrics.registry, reactor)
     locks = build_locks(config, reactor, metrics, membership, processes.locks())
     settings = engine_settings(config)
+    recent = None
+    if membership is not None:
+        recent = instrumented_store(membership.recent_view(raw_store), metrics.metadata_query, reactor.seconds)
     storage = StorageContext(
         metadata=store,
+        recent_metadata=recent,
         backends=backends,
         peers=peer_clients.peers,
         settings=settings,
@@ -361,17 +364,11 @@ def build(
         earliest=storage.earliest,
         alarms=storage.alarms,
     )
-    polling, polled_store = storage, raw_store
-    if membership is not None:
-        polled_store = membership.recent_view(raw_store)
-        recent = instrumented_store(polled_store, metrics.metadata_query, reactor.seconds)
-        recent.apply = store.apply  # type: ignore[method-assign]
-        polling = dataclasses.replace(storage, metadata=recent)
-    reconciler: Reconciler = Reconciler(polling, config.erasure.repair_delay)
-    scrubber = Scrubber(polling, scrub_settings(config))
+    reconciler: Reconciler = Reconciler(storage, config.erasure.repair_delay)
+    scrubber = Scrubber(storage, scrub_settings(config))
     if membership is not None:
         membership.state.on_damaged_content = scrubber.inline.report
-    monitor = Monitor(polling, reconciler, membership.raft.status if membership else lambda: None)
+    monitor = Monitor(storage, reconciler, membership.raft.status if membership else lambda: None)
     file_context = FileContext(
         metadata=store,
         backends=backends,
@@ -440,7 +437,8 @@ def build(
     dispatcher = Dispatcher(
         DeliveryContext(
             instance_id=instance_id,
-            metadata=polling.metadata,
+            metadata=store,
+            recent_metadata=recent,
             feed=feed,
             sender=sender,
             now=wall_clock,
@@ -450,11 +448,11 @@ def build(
     )
     is_redis = config.metadata_store.type == "redis"
     max_entries, max_bytes = (MAX_REDIS_ENTRIES, MAX_REDIS_BYTES) if is_redis else (MAX_ENTRIES, MAX_BYTES)
-    trimmer = FeedTrimmer(polling.metadata, max_entries, max_bytes, CLOCK.earliest, reactor, metrics)
+    trimmer = FeedTrimmer(store, max_entries, max_bytes, CLOCK.earliest, reactor, metrics, recent)
     queries = ThreadRunner(reactor, pools.queries)
     thumbnail_cache = build_thumbnail_cache(config)
     early_purge: EarlyPurge = build_early_purge(
-        config, polling, filesystem.users, polled_store, disk, queries, trimmer.trim, thumbnail_cache
+        config, storage, filesystem.users, raw_store, disk, queries, trimmer.trim, thumbnail_cache
     )
     render = processes.metrics_renderer(metrics)
     sign_in = SignIn(config, reactor, filesystem, storage, root_password)
@@ -464,7 +462,7 @@ def build(
     inspector = Inspector(
         storage, reports, monitor.raft_status, config.metadata_store.type, config.integrity.max_backup_age
     )
-    clock_watch = ClockWatch(polling, CLOCK)
+    clock_watch = ClockWatch(storage, CLOCK)
     jobs = BackgroundJobs()
     jobs.add("the clock check", clock_watch)
     if disk is not None:
@@ -476,8 +474,8 @@ def build(
     jobs.add("the status assessment", StatusWatch(storage, inspector), stops_first=True)
     jobs.add("the feed trimmer", trimmer)
     jobs.add("the webhook dispatcher", dispatcher, stops_first=True)  # so that another node takes over at once
-    jobs.add("the usage job", UsageJob(instance_id, polling.metadata, wall_clock, reactor, metrics))
-    jobs.add("the charge job", ChargeJob(polling))
+    jobs.add("the usage job", UsageJob(instance_id, store, wall_clock, reactor, metrics, recent))
+    jobs.add("the charge job", ChargeJob(storage))
     jobs.add("the upgrade of older links", OlderLinksJob(storage, filesystem.links))
     jobs.add("the early purge", early_purge)
     if config.s3.listen_addr:

@@ -31,7 +31,7 @@ class ChargeJob(PeriodicService):
 
 async def charge_moved_trees(context: StorageContext, should_stop: Callable[[], bool]) -> None:
     """Finish all takeovers. One that is interrupted starts over, and skips the files that are already charged."""
-    async for stored in TAKEOVERS.read_all(context.metadata):
+    async for stored in TAKEOVERS.read_all(context.recent.metadata):
         if await _charge(context, stored.name, stored.value, should_stop):
             with suppress(Conflict):  # the tree has been moved again
                 await context.metadata.apply(

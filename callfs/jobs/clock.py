@@ -113,7 +113,10 @@ class ClockWatch(PeriodicService):
     async def check(self) -> None:
         """Judge the system clock, set the node's clock, and update the alarm."""
         context, clock = self._context, self._clock
-        others = [node for node in await context.metadata.instances() if node.id != context.settings.instance_id]
+        # A view that may be old only serves to confirm a clock that was accepted and has not stepped since.
+        is_steady = "clock" not in context.alarms.active and _agree(clock.system() - clock.uptime(), self._anchor)
+        registered = await (context.recent if is_steady else context).metadata.instances()
+        others = [node for node in registered if node.id != context.settings.instance_id]
         if self._checked_uptime is None:
             await self._load(others)
         uptime = clock.uptime()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from statistics import fmean
 
 from twisted.internet.interfaces import IReactorTime
@@ -39,6 +39,8 @@ class FeedTrimmer(PeriodicService):
 
     An entry is needed for as long as its successor is, because a cursor refers to it. The newest entry therefore
     always stays.
+
+    :param recent_metadata: a view that may be a few seconds old, which tells whether there is anything to delete.
     """
 
     def __init__(
@@ -49,11 +51,12 @@ class FeedTrimmer(PeriodicService):
         now: Callable[[], int],
         clock: IReactorTime,
         metrics: Metrics,
+        recent_metadata: IMetadataStore | None = None,
     ) -> None:
         super().__init__(
             PeriodicJob(
                 "feed_trimming",
-                lambda: self.trim(max_entries),
+                lambda: self._run(max_entries),
                 interval_seconds=INTERVAL_SECONDS,
                 clock=clock,
                 metrics=metrics,
@@ -61,9 +64,14 @@ class FeedTrimmer(PeriodicService):
             )
         )
         self._metadata = metadata
+        self._recent = recent_metadata
         self._max_bytes = max_bytes
         self._now = now
         self._metrics = metrics
+
+    async def _run(self, max_entries: int) -> None:
+        if self._recent is None or await anext(self._excess(self._recent, max_entries), None) is not None:
+            await self.trim(max_entries)
 
     async def trim(self, max_entries: int, needed_position: int | None = None) -> None:
         """
@@ -71,10 +79,16 @@ class FeedTrimmer(PeriodicService):
 
         :param needed_position: the position of an entry to keep, with all later ones, unless it is too old.
         """
-        metadata = self._metadata
+        async for drop in self._excess(self._metadata, max_entries, needed_position):
+            await self._metadata.apply(WriteRecords(at=self._now(), lock="feed", writes=(drop,)))
+
+    async def _excess(
+        self, metadata: IMetadataStore, max_entries: int, needed_position: int | None = None
+    ) -> AsyncIterator[DropRecords]:
+        """Yield the ranges to delete. Each must be deleted before the next is requested."""
         if (newest := await CHANGES.read_last(metadata)) is None:
             return
-        first_position = await self._first_position(int(newest.name), max_entries)
+        first_position = await self._first_position(metadata, int(newest.name), max_entries)
         if needed_position is not None:
             first_position = min(first_position, needed_position)
         oldest_at = self._now() - MAX_AGE_SECONDS * 1_000_000
@@ -87,21 +101,20 @@ class FeedTrimmer(PeriodicService):
             ):
                 keep += 1
             if keep:
-                drop = DropRecords(entries[0].key, entries[keep].key)
-                await metadata.apply(WriteRecords(at=self._now(), lock="feed", writes=(drop,)))
+                yield DropRecords(entries[0].key, entries[keep].key)
             if keep + 1 < limit:
                 return
             limit = _BATCH_ENTRIES
 
-    async def _first_position(self, newest: int, max_entries: int) -> int:
+    async def _first_position(self, metadata: IMetadataStore, newest: int, max_entries: int) -> int:
         """Return the oldest position within the length and size limits. Evenly spaced samples estimate the size."""
-        (oldest,) = await CHANGES.read_page(self._metadata, limit=1)
+        (oldest,) = await CHANGES.read_page(metadata, limit=1)
         first = max(int(oldest.name), newest - max_entries + 1)
         stride = max(_SAMPLE_ENTRIES, (newest - first) // _SAMPLES + 1)
         bytes_left = float(self._max_bytes)
         for end in range(newest + 1, first, -stride):
             start = max(first, end - stride)
-            sample = await CHANGES.read_page(self._metadata, after=name_of(start - 1), limit=_SAMPLE_ENTRIES)
+            sample = await CHANGES.read_page(metadata, after=name_of(start - 1), limit=_SAMPLE_ENTRIES)
             mean_bytes = fmean(len(entry.data) for entry in sample)
             if mean_bytes * (end - start) > bytes_left:
                 return end - int(bytes_left / mean_bytes)

@@ -48,6 +48,7 @@ class UsageJob(PeriodicService):
         now: Callable[[], int],
         clock: IReactorTime,
         metrics: Metrics,
+        recent_metadata: IMetadataStore | None = None,
     ) -> None:
         super().__init__(
             PeriodicJob(
@@ -61,6 +62,7 @@ class UsageJob(PeriodicService):
         )
         self._instance_id = instance_id
         self._metadata = metadata
+        self._recent = metadata if recent_metadata is None else recent_metadata
         self._now = now
         self._clock = clock
         self._metrics = metrics
@@ -71,7 +73,7 @@ class UsageJob(PeriodicService):
     async def _run(self) -> None:
         metadata = self._metadata
         while metadata.supports(Feature.FORMAT_3) and not self.job.should_stop():
-            stored = await STATES.read(metadata, STATE_NAME)
+            stored = await STATES.read(self._recent, STATE_NAME)
             if stored is not None:
                 await self._measure_history(stored.value)
             if stored is not None and not await self._has_work(stored.value):
@@ -92,7 +94,7 @@ class UsageJob(PeriodicService):
     async def _has_work(self, state: UsageState) -> bool:
         """Return whether a step would change anything, and update the metrics."""
         try:
-            entries = await read_after(self._metadata, Cursor.parse(state.cursor), 1)
+            entries = await read_after(self._recent, Cursor.parse(state.cursor), 1)
         except CursorExpired:
             self._metrics.usage_progress(0.0, is_recounting=True)
             return True

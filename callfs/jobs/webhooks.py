@@ -52,7 +52,11 @@ _CHECKPOINT_SECONDS = 10.0
 
 @dataclass(frozen=True, kw_only=True)
 class DeliveryContext:
-    """The dependencies that all delivery loops share."""
+    """
+    The dependencies that all delivery loops share.
+
+    :param recent_metadata: a view that may be a few seconds old, in which the dispatcher looks for webhooks.
+    """
 
     instance_id: str
     metadata: IMetadataStore
@@ -61,6 +65,7 @@ class DeliveryContext:
     now: Callable[[], int]
     clock: IReactorTime
     metrics: Metrics
+    recent_metadata: IMetadataStore | None = None
 
 
 class Delivery:
@@ -244,7 +249,7 @@ class Dispatcher(PeriodicService):
             return
         # Set this before the read, so that a kick during the read is not lost.
         self._idle_until = context.clock.seconds() + _IDLE_SECONDS * (not self._deliveries)
-        hooks = await HOOKS.read_page(context.metadata)
+        hooks = await HOOKS.read_page(context.recent_metadata or context.metadata)
         if not hooks:
             await self._release()
             return

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from functools import cached_property
 from typing import Any, Protocol
 
 from twisted.internet.defer import Deferred, DeferredSemaphore, fail, succeed
@@ -107,6 +108,7 @@ class StorageContext:
     :param peers: the other nodes.
     :param now: a function that returns the current wall-clock timestamp.
     :param lower_bound: the function behind :meth:`earliest`, or ``None`` if ``now`` is never in doubt.
+    :param recent_metadata: the store's view behind :attr:`recent`, or ``None`` if it has none.
     :param failpoint: a hook called at named points, where a test can terminate the process.
     :param background: the runner for work that must complete even if its caller is cancelled.
     :param jobs: the runner for erasure encoding and decoding.
@@ -125,6 +127,7 @@ class StorageContext:
     token_bytes: TokenBytes
     metrics: Metrics
     lower_bound: Callable[[], int] | None = None
+    recent_metadata: IMetadataStore | None = None
     failpoint: Failpoint = no_failpoint
     background: BackgroundTasks = field(default_factory=BackgroundTasks)
     jobs: JobRunner = field(default_factory=SynchronousRunner)
@@ -135,6 +138,17 @@ class StorageContext:
     cache: ClusterCache = field(default_factory=ClusterCache)
     alarms: Alarms = field(default_factory=Alarms)
     quotas: QuotaSettings = field(default_factory=QuotaSettings)
+
+    @cached_property
+    def recent(self) -> StorageContext:
+        """
+        A context for polling, whose reads are cheaper but may miss the last few seconds.
+
+        Use it only to look for work, or for metrics. The work itself must read its evidence from this context.
+        """
+        if self.recent_metadata is None:
+            return self
+        return replace(self, metadata=self.recent_metadata, recent_metadata=None, cache=ClusterCache())
 
     def earliest(self) -> int:
         """Return a time that has certainly been reached. Only this may decide that data has expired."""

@@ -66,9 +66,9 @@ class Collector:
                 stopping=pacer.should_stop,
             )
 
-    async def look_for_history(self) -> bool:
-        """Update and return :attr:`has_history`."""
-        metadata = self._context.metadata
+    async def look_for_history(self, is_polling: bool = False) -> bool:
+        """Update and return :attr:`has_history`. A poll may miss history that is a few seconds old."""
+        metadata = (self._context.recent if is_polling else self._context).metadata
         if not self.has_history:
             self.has_history = await metadata.get_by_id(HISTORY_ID) is not None
         return self.has_history

@@ -114,7 +114,7 @@ class EarlyPurge(PeriodicService):
         return await self._disk.free(self._disk.min_free_bytes + request.size)
 
     async def _run(self) -> None:
-        if not await self._collector.look_for_history():
+        if not await self._collector.look_for_history(is_polling=True):
             return
         await self._in_background(self._keep_margins)
         await self._quotas.run()

@@ -85,8 +85,8 @@ class Monitor(PeriodicService):
         began_seconds = context.clock.seconds()
         if began_seconds < self._not_before_seconds:
             return
-        status = await read_status(context, self.raft_status(), skip_suspected=True)
-        own = (await self.backlog(status)).get(own_id, Backlog(0, 0, context.now()))
+        status = await read_status(context.recent, self.raft_status(), skip_suspected=True)
+        own = (await self.backlog(context.recent, status)).get(own_id, Backlog(0, 0, context.now()))
         self._not_before_seconds = began_seconds + _REST_FACTOR * (context.clock.seconds() - began_seconds)
         files = status.files()
         metrics.lost_files(files[Condition.LOST])
@@ -102,9 +102,9 @@ class Monitor(PeriodicService):
         )
         metrics.replication_backlog(own.waiting, own.failing, max(0, context.now() - own.oldest_at) / MICROSECONDS)
 
-    async def backlog(self, status: Status) -> dict[str, Backlog]:
+    async def backlog(self, context: StorageContext, status: Status) -> dict[str, Backlog]:
         """Return the backlog of each node that has one, including the tasks that format 2 queued."""
-        context, cluster, now = self._context, status.survey.cluster, self._context.now()
+        cluster, now = status.survey.cluster, context.now()
         queued = await context.metadata.replication_backlog()
         found = {each.by: Backlog(each.waiting, each.failing, each.oldest_queued_at) for each in queued}
         pending = [(verdict.group, count) for verdict, count in status.counted if verdict.is_pending]

@@ -70,6 +70,10 @@ class Rebalancer:
         """End the pause after the last round."""
         self._not_before_at = 0
 
+    def may_have_work(self, cluster: Cluster) -> bool:
+        """Return whether :meth:`step` might move anything."""
+        return self._remaining_bytes > 0 or self._own_id in bytes_to_move(cluster)
+
     async def step(self, cluster: Cluster, groups: Sequence[Group], deadline: float) -> bool:
         """Move pieces until ``deadline`` if this node is overfull, and return whether more should follow."""
         context = self._context

@@ -166,12 +166,14 @@ class Reconciler(Service):
     async def _round(self) -> bool:
         """Work on one page of each group that can be improved, and return whether another round should follow."""
         context, deadline = self._context, self._context.clock.seconds() + INTERVAL_SECONDS
-        cluster = await read_cluster(context)
+        cluster = await read_cluster(context.recent)
         hopeful = Planner(cluster=cluster, receivers=cluster.receivers(), lost=self._lost_nodes.lost)
-        all_groups = await read_groups(context, cluster)
+        all_groups = await read_groups(context.recent, cluster)
         groups = [each for each in all_groups if hopeful.plan(each.layout, each.goal)]
         if groups:
             cluster = await probe_cluster(context, skip_suspected=True)
+        elif self._rebalancer.may_have_work(cluster):
+            cluster = await read_cluster(context)
         prefixes = {group.prefix for group in groups}
         self._files.keep_groups(prefixes)
         self._cursors = {prefix: after for prefix, after in self._cursors.items() if prefix in prefixes}

@@ -296,11 +296,10 @@ class Scrubber(Service):
         await self.inline.retry(self._recheck.should_stop)
         if not self.is_checked and not self._inventory.is_busy:
             self._inventory.trigger()
-        cluster, cursors = await read_cluster(context), {}
+        cluster, cursors = await read_cluster(context.recent), {}
         # A marked inline file has no pieces at all.
-        groups = [
-            each for each in await read_groups(context, cluster) if each.layout.damaged or not each.layout.intact
-        ]
+        all_groups = await read_groups(context.recent, cluster)
+        groups = [each for each in all_groups if each.layout.damaged or not each.layout.intact]
         own = {self._own_id, BUCKET} if groups and await self._minds_bucket() else {self._own_id}
         for group in groups:
             layout = group.layout

@@ -71,13 +71,13 @@ class Walker:
         """Advance each walk by a page at a time, so that a long one delays no other, until none is left."""
         has_more = True
         while has_more and not self._should_stop():
-            metadata = self._context.metadata
+            metadata = self._context.recent.metadata
             reads: list[Deferred[Any]] = [self._read(WALKS), self._read(TIERING), metadata.replication_backlog()]
             walks, tierings, backlog = await gather_all(reads)  # together, they need one round trip
             pending = [(walk, False) for walk in walks] + [(walk, True) for walk in tierings]
             if not pending and not backlog:
                 return
-            live = [node.id for node in (await read_cluster(self._context)).nodes.values() if node.is_up]
+            live = [node.id for node in (await read_cluster(self._context.recent)).nodes.values() if node.is_up]
             own_id, has_more = self._context.settings.instance_id, False
             for walk, is_tiering in pending:
                 if responsible_node(walk.name, live) == own_id and not self._should_stop():
@@ -87,7 +87,7 @@ class Walker:
 
     @returns_deferred
     async def _read(self, kind: RecordKind[Walk]) -> list[Stored[Walk]]:
-        return [walk async for walk in kind.read_all(self._context.metadata)]
+        return [walk async for walk in kind.read_all(self._context.recent.metadata)]
 
     async def _convert_queue(self, node: str) -> bool:
         """Turn a page of the tasks that format 2 queued into goals and marks, and return whether there were any."""

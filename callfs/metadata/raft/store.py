@@ -280,7 +280,8 @@ class RecentStore(ReplicatedStore):
     A view of a store for background jobs that poll. Its reads do not wake the other nodes of an idle cluster.
 
     A read sees this node's own changes, and never goes back in time, but it may miss the changes that other nodes
-    made in the last few seconds. It must not serve requests, or decide which blobs are deleted.
+    made in the last few seconds. It must not serve requests, or decide what is deleted. See
+    :attr:`callfs.storage.context.StorageContext.recent`.
 
     :param barrier: replaces the replicator's read barrier.
     """

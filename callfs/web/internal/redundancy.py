@@ -141,7 +141,7 @@ class RedundancyResource:
                 "failing": each.failing,
                 "oldest_queued_at": rfc3339(each.oldest_at),
             }
-            for node, each in sorted((await self._monitor.backlog(status)).items())
+            for node, each in sorted((await self._monitor.backlog(self._context, status)).items())
         ]
         failures = [
             {

@@ -88,7 +88,7 @@ class StatusTests(StatusCase):
         assert metrics.registry.get_sample_value("callfs_redundancy_incomplete") == 0
         assert metrics.registry.get_sample_value("callfs_files_below_target") == len(PATHS)
         assert metrics.registry.get_sample_value("callfs_replication_backlog") > 0
-        backlog = await monitor.backlog(await read_status(self.context))
+        backlog = await monitor.backlog(self.context, await read_status(self.context))
         assert sum(each.waiting for each in backlog.values()) == len(PATHS)
 
 
