@@ -27,7 +27,8 @@ _READY = b'{"status":"ready","parts":{'
 
 def _note_path() -> str:
     invocation = hashlib.sha256(ascii((sys.argv[1:], os.getcwd())).encode()).hexdigest()[:16]
-    return os.path.join(os.environ.get("TMPDIR") or "/tmp", f"callfs-healthcheck-{os.geteuid()}-{invocation}")  # noqa: S108
+    directory = os.environ.get("TMPDIR") or "/tmp"  # noqa: S108  # nosec B108  # the note's owner is checked
+    return os.path.join(directory, f"callfs-healthcheck-{os.geteuid()}-{invocation}")
 
 
 def digest_of(files: list[str]) -> str:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import io
 import os
 import select
-import subprocess
+import subprocess  # nosec B404
 import sys
 from collections import deque
 from contextlib import suppress
@@ -44,7 +44,7 @@ class ConcurrentCheck:
 
     def _start(self) -> None:
         with suppress(OSError):
-            self._process = subprocess.Popen(
+            self._process = subprocess.Popen(  # nosec B603  # runs this module, without a shell
                 [sys.executable, "-P", "-m", __name__, self._generation.absolute()],
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
