@@ -131,10 +131,11 @@ class Metrics(MetricRegistry):
         )
 
     def _create_maintenance_metrics(self) -> None:
-        schedule = "every 5 minutes, plus 5 minutes per million files and directories"
-        self._files = self._gauge("callfs_files", f"Files, counted {schedule}.")
-        self._directories = self._gauge("callfs_directories", f"Directories, counted {schedule}.")
-        self._file_bytes = self._gauge("callfs_file_bytes", f"Total file size, computed {schedule}.")
+        self._files = self._gauge("callfs_files", "Files, counted every 5 minutes, plus 5 per million entries.")
+        self._directories = self._gauge(
+            "callfs_directories", "Directories, counted every 5 minutes, plus 5 per million entries."
+        )
+        self._file_bytes = self._gauge("callfs_file_bytes", "Total file size, computed together with callfs_files.")
         self._garbage_queued = self._gauge("callfs_garbage_queue_length", "Blobs queued for deletion.")
         self._garbage_deleted = self._counters(
             "callfs_garbage_deleted_total", "Blobs deleted from the garbage queue.", "backend_type"
