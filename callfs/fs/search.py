@@ -14,10 +14,13 @@ from callfs.permissions import Access
 
 __all__ = ["Criteria", "search"]
 
-MAX_EXAMINED = 10_000
+MAX_EXAMINED = 100_000
 """The maximum number of entries that one request examines. Entries that the principal cannot see do not count."""
-_WAYPOINT_COST = 100
+MAX_UNFILTERED = 10_000
+"""The same limit for a store that cannot discard entries, which makes each far more expensive."""
+_WAYPOINT_COST = 500
 """The number of entries that an entry of an unreadable directory counts as, because it takes steps of its own."""
+_MAX_STEP = 10_000
 _EXAMINED_AFTER_SKIP = 16
 """The size of the step after an unreadable directory. These are often adjacent, and reading them is wasted."""
 
@@ -45,7 +48,7 @@ async def _search(
     principal, visibility = top.principal, Visibility(metadata, top)
     is_privileged = visibility.sees_everything or principal.is_limited_admin
     matches: list[Inode] = []
-    remaining = step_size = MAX_EXAMINED
+    work, max_work, step_size = 0, MAX_EXAMINED, _MAX_STEP
     while True:
         step = Search(
             criteria=criteria,
@@ -53,7 +56,7 @@ async def _search(
             user=None if is_privileged else principal.user,
             readable=visibility.readable,
             may_have_grants=visibility.may_have_grants,
-            max_examined=max(1, min(step_size, remaining)),
+            max_examined=max(1, min(step_size, _MAX_STEP, max_work - work)),
             max_matches=limit + 1 - len(matches),
         )
         found = await metadata.search(directory.path, after, step)
@@ -67,8 +70,9 @@ async def _search(
         # The client can decode the cursor, so it must be the path of a visible entry. Its position must not depend
         # on the number of steps, which hidden names influence.
         can_stop = bool(visible) and visible[-1].path == after
-        remaining -= found.omitted + len(visible) + (_WAYPOINT_COST - 1 if can_stop and skip_to else 0)
-        if remaining <= 0 and can_stop:
+        work += found.omitted + len(visible) + (_WAYPOINT_COST - 1 if can_stop and skip_to else 0)
+        max_work = max_work if found.is_filtered else min(max_work, MAX_UNFILTERED)
+        if work >= max_work and can_stop:
             return Page(directory, matches, after, visibility.readable)
         examined = found.omitted + len(found.entries)
-        step_size = _EXAMINED_AFTER_SKIP if skip_to else max(_EXAMINED_AFTER_SKIP, 8 * examined)
+        step_size = _EXAMINED_AFTER_SKIP if skip_to else max(step_size, 8 * examined)

@@ -115,11 +115,11 @@ class StoreReads(ABC):
         self, directory: str, after_path: str = "", max_depth: int | None = None, limit: int = 1000
     ) -> Deferred[Sequence[Inode]]:
         """Return a page of a directory's descendants."""
-        return self._page(limit, self.queries.walk, directory, _after_hidden(directory, after_path), max_depth)
+        return self._page(limit, self.queries.walk, directory, after_hidden(directory, after_path), max_depth)
 
     def search(self, directory: str, after_path: str, step: Search) -> Deferred[Found]:
         """Return the next descendants of a directory that may match."""
-        return self._threaded(self.queries.search, directory, _after_hidden(directory, after_path), step)
+        return self._threaded(self.queries.search, directory, after_hidden(directory, after_path), step)
 
     def walk_below(self, directory_id: str, after_path: str = "", limit: int = 1000) -> Deferred[Sequence[Inode]]:
         """Return a page of the descendants of a directory at any depth."""
@@ -215,7 +215,7 @@ class StoreReads(ABC):
         return self._threaded(self.queries.verify, limited=False)
 
 
-def _after_hidden(directory: str, after_path: str) -> str:
+def after_hidden(directory: str, after_path: str) -> str:
     """Return where a walk starts so that it omits the root's hidden directories."""
     if directory != ROOT:
         return after_path

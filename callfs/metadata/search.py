@@ -90,8 +90,10 @@ class Found:
 
     :param entries: in path order. Unless the walk is finished, the last one is where it continues.
     :param omitted: the number of entries that were examined and left out.
+    :param is_filtered: false if the store never leaves an entry out.
     """
 
     entries: Sequence[Inode]
     omitted: int
     is_finished: bool
+    is_filtered: bool = True

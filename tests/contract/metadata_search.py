@@ -156,9 +156,23 @@ class SearchContract(StoreTests):
         assert len(await self.found(BOB, "/d", name="f")) == 40
         assert len(steps) == 1
 
+    async def test_a_store_that_cannot_filter_examines_less(self):
+        await self.apply_all(*(self.make.create(f"/d/{number}") for number in range(9)))
+        self.patch(search, "MAX_UNFILTERED", 3)
+        self.patch(search, "_MAX_STEP", 3)
+        results, store_search = [], self.store.search
+
+        async def recorded(*arguments):
+            results.append(await store_search(*arguments))
+            return results[-1]
+
+        self.patch(self.store, "search", recorded)
+        pages = await self.pages(ALICE, "/d", name="none")
+        assert len(pages) == (1 if any(each.omitted for each in results) else 3)
+
     async def test_grants_below_private_directories_count_as_work(self):
         await self.with_private_directories(granted="/sub")
-        self.patch(search, "MAX_EXAMINED", 1000)
+        self.patch(search, "MAX_EXAMINED", 5000)
         longest, read = [0], sql_search._Directory.read
 
         def measured(directory, *arguments):
@@ -169,9 +183,10 @@ class SearchContract(StoreTests):
         self.patch(sql_search._Directory, "read", measured)
         assert len(await self.pages(BOB, "/d", name="none")) >= 4
         self.patch(search, "MAX_EXAMINED", 10**6)
+        self.patch(search, "MAX_UNFILTERED", 10**6)
         longest.clear()
         assert len(await self.found(BOB, "/d", name="f")) == 40
-        assert sum(count > 30 for count in longest) <= 1, "each step has read the rest of /d"
+        assert sum(count > 30 for count in longest) <= 2, "each step has read the rest of /d"
 
     async def test_search_omits_the_history(self):
         await self.apply_all(self.make.create("/d/kept"), self.make.create("/d/gone"))

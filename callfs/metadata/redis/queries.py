@@ -118,7 +118,7 @@ class RedisQueries:
         """Return a page of a directory's descendants, whether or not they match."""
         size = min(step.max_examined, max(step.max_matches, _SEARCH_PAGE_SIZE))
         page = await self.walk(directory, after_path, None, size + 1)
-        return Found(page[:size], 0, len(page) <= size)
+        return Found(page[:size], 0, len(page) <= size, is_filtered=False)
 
     async def walk_below(self, directory_id: str, after_path: str, limit: int) -> Sequence[Inode]:
         """Return a page of the descendants of the directory with this ID."""

@@ -24,7 +24,7 @@ T = TypeVar("T")
 Query = Callable[..., T]
 """A function that takes a connection followed by the query's arguments."""
 
-_INLINE_ROWS = 64
+INLINE_ROWS = 64
 """The largest page that is read on the reactor thread, where it costs less than a thread handoff."""
 
 
@@ -95,12 +95,12 @@ class Readers:
         Most directories are small, so the first rows are read on the reactor thread. The pool is used only if there
         are more.
         """
-        first = self.inline(query, *args, min(limit, _INLINE_ROWS))
-        if limit <= _INLINE_ROWS:
+        first = self.inline(query, *args, min(limit, INLINE_ROWS))
+        if limit <= INLINE_ROWS:
             return first
 
         def complete(rows: Sequence[T]) -> Sequence[T] | Deferred[Sequence[T]]:
-            return rows if len(rows) < _INLINE_ROWS else self.threaded(query, *args, limit)
+            return rows if len(rows) < INLINE_ROWS else self.threaded(query, *args, limit)
 
         return first.addCallback(complete)
 

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import dataclasses
 import os
 import sqlite3
 from collections.abc import Callable, Sequence
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -20,13 +22,14 @@ from callfs.ids import TokenBytes
 from callfs.metadata.commands import Command
 from callfs.metadata.export_format import Record
 from callfs.metadata.interfaces import BlobScan, IMetadataStore, StoredChain, StoreUnusable, UnfinishedImport
-from callfs.metadata.reads import StoreReads
+from callfs.metadata.reads import StoreReads, after_hidden
+from callfs.metadata.search import Found, Search
 from callfs.metadata.sqlite import queries, statements
 from callfs.metadata.sqlite.activation import activate, is_activated
 from callfs.metadata.sqlite.database_file import DatabaseFile
 from callfs.metadata.sqlite.disk import READ_ONLY_MESSAGE, DatabaseDisk, free_page_bytes, has_free_pages
 from callfs.metadata.sqlite.file_lock import FileLock
-from callfs.metadata.sqlite.readers import Readers
+from callfs.metadata.sqlite.readers import INLINE_ROWS, Readers
 from callfs.metadata.sqlite.writer import CommandWriter
 from callfs.model import Inode, Principal
 from callfs.runtime.deferreds import gather_all, returns_deferred
@@ -274,6 +277,15 @@ class SqliteStore(StoreReads):
     def get_likely_chain(self, path: str, with_content: bool) -> Deferred[StoredChain]:
         """Return the existing inodes along a path that probably exists."""
         return self._inline(queries.get_likely_chain, path, with_content)
+
+    def search(self, directory: str, after_path: str, step: Search) -> Deferred[Found]:
+        """Take a step of a search. Most directories are small, so first try to finish without a thread."""
+        in_thread = partial(super().search, directory, after_path, step)
+        if after_path:
+            return in_thread()
+        short = dataclasses.replace(step, max_examined=min(step.max_examined, INLINE_ROWS))
+        first = self._inline(queries.search, directory, after_hidden(directory, after_path), short)
+        return first.addCallback(lambda found: found if found.is_finished else in_thread())
 
     def _get_visible(self, path: str, principal: Principal) -> Deferred[Inode | None]:
         return self._inline(queries.get_visible, path, principal)

@@ -78,7 +78,7 @@ class SearchResource:
         """
         Search below a directory by name, size, date and tag.
 
-        A request examines at most 10,000 entries. Follow next_cursor even if a page is empty.
+        A request examines a limited number of entries. Follow next_cursor even if a page is empty.
         """
         with_actions = ACTIONS.of(request)
         page = await self._filesystem.session(request.principal).search(
