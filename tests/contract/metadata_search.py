@@ -55,7 +55,7 @@ class SearchContract(StoreTests):
     async def found(self, *arguments, **criteria):
         return [inode for entries, _ in await self.pages(*arguments, **criteria) for inode in entries]
 
-    async def grant(self, path):
+    async def grant_to_reader(self, path):
         change = SetAccess(at=self.make.tick(), principal=ADMIN, path=path, grants={"user:bob": Level.READ})
         await self.apply(change)
 
@@ -81,7 +81,7 @@ class SearchContract(StoreTests):
             for path in rng.sample(directories, 14):
                 await self.apply(self.make.change(path, mode=0o700))
             for path in rng.sample(directories, 8):
-                await self.grant(path)
+                await self.grant_to_reader(path)
             scope, middle = rng.choice(directories), rng.choice(inodes)
             readers = (ADMIN, ALICE, BOB, Principal("bob", is_restricted=True), ADMIN.with_key("k", scope=scope))
             choices = (
@@ -110,7 +110,7 @@ class SearchContract(StoreTests):
         await self.apply_all(*map(self.make.create, (*files, "/d/f/shared/x")))
         for path in ("/d/closed", "/d/f"):
             await self.apply(self.make.change(path, mode=0o700))
-        await self.grant("/d/f/shared")
+        await self.grant_to_reader("/d/f/shared")
         before = [await self.pages(BOB, "/d", 1, after, name="secret*") for after in ("", "/d/closed/0")]
         secrets = (f"/d/{name}/secret{number}" for name in ("closed", "f") for number in range(5))
         await self.apply_all(*map(self.make.create, secrets))
@@ -120,7 +120,7 @@ class SearchContract(StoreTests):
 
     async def test_actions_of_a_search_in_a_waypoint(self):
         await self.apply(self.make.create("/a/b/f"))
-        await self.grant("/a/b")
+        await self.grant_to_reader("/a/b")
         for principal in (Principal("bob", is_restricted=True), ALICE.with_key("k", scope="/a/b")):
             session = filesystem_over(self).session(principal)
             actions = await session.actions(await session.search("/", Criteria(name="*"), "", 10))
@@ -146,7 +146,7 @@ class SearchContract(StoreTests):
         for number in range(40):
             await self.apply(self.make.create(f"/d/{number:02}/sub/f"))
             await self.apply(self.make.change(f"/d/{number:02}", mode=0o700))
-            await self.grant(f"/d/{number:02}{granted}")
+            await self.grant_to_reader(f"/d/{number:02}{granted}")
         steps, store_search = [], self.store.search
         self.patch(self.store, "search", lambda *arguments: steps.append(arguments) or store_search(*arguments))
         return steps

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from twisted.trial.unittest import TestCase
 
-from callfs.metadata.raft.store import ReplicatedStore
+from callfs.metadata.raft.store import RecentStore, ReplicatedStore
 from tests.contract.metadata import AnyVersionContract, MetadataContract
 from tests.contract.metadata_contents import ContentContract
 from tests.contract.metadata_copying import CopyContract
@@ -23,6 +23,19 @@ class ReplicatedTests(
 
     provider = ReplicatedStore
     machine_examples = 5
+
+
+@pytest.mark.slow
+class RecentViewTests(ReplicatedTests):
+    """The view for background jobs, which is never behind on a log of one node."""
+
+    provider = RecentStore
+
+    async def open_store(self):
+        store = await super().open_store()
+        view = RecentStore(store, store._replicator.read_barrier)
+        view.open, view.close = store.open, store.close
+        return view
 
 
 @pytest.mark.slow
