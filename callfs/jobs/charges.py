@@ -48,6 +48,9 @@ async def _charge(
         began_seconds, top = context.clock.seconds(), await metadata.get_by_id(directory_id)
         if top is None or not (page := await metadata.walk_below(directory_id, after, _PAGE_SIZE)):
             return True
+        current = await TAKEOVERS.read(metadata, directory_id)
+        if current is None or current.value != takeover:
+            return False  # the tree has been moved again, or another node has finished
         after = page[-1].path
         found = (
             top.path + each.path.removeprefix(paths.ELLIPSIS)

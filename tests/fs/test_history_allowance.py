@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 from msgspec.structs import replace
 from twisted.internet import reactor, task
-from twisted.internet.defer import Deferred, DeferredList
+from twisted.internet.defer import Deferred, DeferredList, succeed
 
 from callfs.errors import QuotaExceeded
 from callfs.fs.history_allowance import GRACES, grace_writes
@@ -15,8 +15,10 @@ from callfs.jobs.purge import history_pools
 from callfs.jobs.purge.candidates import Candidates
 from callfs.jobs.purge.quota_purge import QuotaPurge
 from callfs.metadata.commands import AttributeChanges, SetDirectory, WriteRecords
+from callfs.metadata.decisions.tree.charges import TAKEOVERS
 from callfs.metadata.history.policy import HistoryPolicy
 from callfs.metadata.quotas import Totals
+from callfs.metadata.records import prefix_range
 from callfs.model import Level, Principal, Quota
 from callfs.telemetry.metrics import Metrics
 from tests.fs.test_history_usage import HistoryCase
@@ -316,6 +318,18 @@ class TestMoves(AllowanceCase):
         await self.move("/bob/t/deep", "/bob/deep", BOB)
         await charge_moved_trees(self.context, lambda: False)
         assert (await self.used("dave"), await self.used("bob")) == (0, 60)
+
+    async def test_a_takeover_from_a_stale_view_charges_nothing(self):
+        await self.write("/shared/tree/a", 30, DAVE)
+        await self.move("/shared/tree", "/bob/t", BOB)
+        rows = await self.context.metadata.records(*prefix_range(TAKEOVERS.prefix), 10)
+        assert rows
+        await self.filesystem.grants.change(ADMIN, "/bob", {"user:dave": Level.MANAGE})
+        await self.move("/bob/t", "/dave/t", DAVE)
+        await charge_moved_trees(self.context, lambda: False)
+        stale = SimpleNamespace(records=lambda *_: succeed(rows))
+        await charge_moved_trees(with_fields(self.context, recent_metadata=stale), lambda: False)
+        assert (await self.used("dave"), await self.used("bob")) == (30, 0)
 
     async def test_a_rename_in_a_tree_that_another_user_took_away_costs_nothing(self):
         await self.write("/shared/tree/a", 30, DAVE)
