@@ -126,7 +126,8 @@ class _Verifier:
         """Mark a backup and the newer ones, which may share its blobs, so that the next one reads them all."""
         try:
             series = list(history(generation.resolve().parent, manifest.instance_id))
-            for each in series[series.index(generation.resolve()) :] if generation.resolve() in series else ():
+            affected = series[series.index(generation.resolve()) :] if generation.resolve() in series else []
+            for each in reversed(affected):  # the newest matters most, and an older one may be read-only
                 mark_damaged(each)
         except OSError as error:
             self._report.warn(
