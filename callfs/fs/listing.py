@@ -189,6 +189,11 @@ class Visibility:
             self._chain = await self._metadata.get_chain(directory)
         return Access.along(self._principal, self._chain[: depth + 1])
 
+    def is_readable(self, directory: str, inode_id: str) -> bool:
+        """Return whether the directory with this path and ID is known to be readable."""
+        access = self.readable.get(directory)
+        return access is not None and access.whole_chain[-1].id == inode_id
+
     def may_have_grants(self, directory: str) -> bool:
         """Return false if it is known that no entry point is at or below a directory."""
         return self._points is None or self._points.may_exist(directory)

@@ -147,7 +147,7 @@ class Policies:
             criteria=Criteria(type=InodeType.DIRECTORY),
             principal=Principal(ROOT_USER, is_admin=True),
             user=None,
-            readable={paths.ROOT},
+            is_readable=lambda *_: True,
             may_have_grants=lambda _: True,
             max_examined=SEARCH_PAGE_SIZE,
             max_matches=SEARCH_PAGE_SIZE,

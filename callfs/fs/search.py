@@ -54,7 +54,7 @@ async def _search(
             criteria=criteria,
             principal=principal,
             user=None if is_privileged else principal.user,
-            readable=visibility.readable,
+            is_readable=visibility.is_readable,
             may_have_grants=visibility.may_have_grants,
             max_examined=max(1, min(step_size, _MAX_STEP, max_work - work)),
             max_matches=limit + 1 - len(matches),

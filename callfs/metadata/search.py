@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 
@@ -64,12 +64,13 @@ class Search:
     One step of a search.
 
     The caller checks the permissions on the result. Hidden names must not influence where a step ends or how long
-    it takes, so a store applies the criteria only in *open* directories: those in ``readable``, and the
+    it takes, so a store applies the criteria only in *open* directories: those that ``is_readable``, and the
     subdirectories of open directories that are not closed to ``user`` or have a grant for the principal. The step
     ends at the first entry of any other directory.
 
     :param user: the user to whom directories can be closed, or ``None`` if none is.
-    :param readable: the paths of directories that the principal is known to be able to read.
+    :param is_readable: returns whether the principal is known to be able to read a directory, given its path and
+        its ID. Another directory may have taken that path since the last step.
     :param may_have_grants: returns whether a grant may open a closed directory or a part of it, given its path. If
         not, the store may skip its contents. It can be called in any thread.
     """
@@ -77,7 +78,7 @@ class Search:
     criteria: Criteria
     principal: Principal
     user: str | None
-    readable: Container[str]
+    is_readable: Callable[[str, str], bool]
     may_have_grants: Callable[[str], bool]
     max_examined: int
     max_matches: int

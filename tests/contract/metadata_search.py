@@ -141,6 +141,24 @@ class SearchContract(StoreTests):
         self.patch(self.store, "search", search_then_rename)
         assert [each.path for each in await self.found(BOB, "/d")] == ["/d/open", "/d/open/a", "/d/z"]
 
+    async def test_a_rename_during_a_search_does_not_apply_its_pattern_to_hidden_names(self):
+        names = ("open/a", "open/b", "open/c", *(f"private/secret-{number}" for number in range(5)))
+        await self.apply_all(*(self.make.create(f"/d/{name}") for name in names))
+        await self.apply(self.make.change("/d/private", mode=0o700))
+        renames, store_search, omitted = [("/d/private", "/d/open"), ("/d/open", "/gone")], self.store.search, []
+
+        async def search_then_rename(directory, after, step):
+            found = await store_search(directory, after, replace(step, max_examined=2) if renames else step)
+            omitted.append(found.omitted)
+            while renames:
+                await self.apply(self.make.move(*renames.pop()))
+            return found
+
+        self.patch(self.store, "search", search_then_rename)
+        assert await self.found(BOB, "/d", name="guess") == []
+        assert len(omitted) > 1
+        assert not any(omitted[1:])
+
     async def with_private_directories(self, granted):
         """Create 40 private directories, grant a path in each, and return the list of later search steps."""
         for number in range(40):

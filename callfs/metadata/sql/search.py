@@ -107,7 +107,7 @@ class _Directory:
     ) -> _Directory | None:
         """Return the cursor over a subdirectory, or ``None`` if its contents are skipped."""
         path = paths.join(self.path, name)
-        is_open = (self.is_open and not is_closed) or path in step.readable
+        is_open = (self.is_open and not is_closed) or step.is_readable(path, directory_id)
         if paths.is_too_long(path) or (self.is_open and not is_open and not step.may_have_grants(path)):
             return None
         if self.is_open and not is_open:
@@ -171,7 +171,7 @@ def search(source: Source, top: tuple[str, str], after_path: str, step: Search) 
 
 def _resume(source: Source, top: tuple[str, str], after_path: str, step: Search) -> _Directory:
     """Return the cursor over the deepest directory that was being read when ``after_path`` was examined."""
-    directory, start = _Directory(None, *top, top[0] in step.readable), paths.subtree_start(top[0])
+    directory, start = _Directory(None, *top, step.is_readable(*top)), paths.subtree_start(top[0])
     names = after_path[len(start) :].split("/") if after_path else []
     for depth, name in enumerate(names, 1):
         is_last = depth == len(names)
