@@ -25,7 +25,8 @@ _SAMPLE_CHARACTERS = 20_000
 
 
 def _without_case(text: str) -> str:
-    return unicodedata.normalize("NFC", text).lower()
+    # A capital sigma has two lowercase forms, which depend on the letter that follows.
+    return unicodedata.normalize("NFC", text).lower().replace("\u03c2", "\u03c3")
 
 
 def _without_accents(text: str) -> str:
