@@ -272,6 +272,8 @@ def _report(builder: BackupBuilder, generation: Path) -> None:
         )
     for path in builder.replaced:
         click.echo(f"Warning: damaged in the previous backup, so it was copied again: {path}", err=True)
+    if builder.replaced:
+        click.echo("Older backups keep that damage. 'callfs backup --verify' shows which.", err=True)
     for path in sorted(set(builder.inventory.marked) - {each.path for each in builder.lost}):
         click.echo(f"Warning: intact in the backup, but marked as damaged on this node: {path}", err=True)
     tree = BlobTree(generation / BLOBS)
