@@ -15,8 +15,7 @@ COUNT = 12_000
 @pytest.fixture(scope="module")
 def node(tmp_path_factory):
     with closing(Daemon(tmp_path_factory.mktemp("large"), secure=True)) as daemon:
-        daemon.start().terminate()
-        fill(daemon.database, "/large", COUNT)
+        fill(daemon.start(), "/large", COUNT)
         yield daemon.start()
 
 
