@@ -52,9 +52,11 @@ class ContentReader:
 
     :param directories: data directories and backups, which are searched before any server is asked.
     :param services: the clients for the bucket and the other nodes.
+    :param hint: a sentence for the error about content that cannot be read.
     """
 
-    def __init__(self, directories: Sequence[Path], services: RemoteBlobs | None = None) -> None:
+    def __init__(self, directories: Sequence[Path], services: RemoteBlobs | None = None, hint: str = "") -> None:
+        self._hint = hint and f". {hint}"
         self._directories = [str(each) for each in directories]
         self._services = services
 
@@ -100,7 +102,7 @@ class ContentReader:
                 problems.append(f"{place}: {error}")
             else:
                 return partial(_verified, produce, content)
-        raise ContentUnreadable(f"cannot read the content ({'; '.join(dict.fromkeys(problems))})")
+        raise ContentUnreadable(f"cannot read the content ({'; '.join(dict.fromkeys(problems))}){self._hint}")
 
     def _candidates(
         self, content: BlobRef, inline_data: bytes, problems: list[str]

@@ -44,6 +44,7 @@ CLUSTER = "*"
 """The node ID in the manifest of a cluster backup."""
 NODE_VERSION = 1
 CLUSTER_VERSION = 2
+OLDER_BACKUP_HINT = "To restore an older backup instead, specify its directory"
 
 
 class NoBackup(Exception):
@@ -182,7 +183,7 @@ def select_backup(directory: Path, instance_id: str, now: int, store_id: str | N
         try:
             read_manifest(generation)
         except NoBackup as error:
-            raise NoBackup(f"{error}. To restore an older backup instead, specify its directory") from error
+            raise NoBackup(f"{error}. {OLDER_BACKUP_HINT}") from error
     return (own or found)[-1]
 
 

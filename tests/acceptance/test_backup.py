@@ -195,6 +195,7 @@ def test_damaged_backup(start_daemon: StartDaemon, tmp_path: Path) -> None:
         (newer / name).write_text(text.replace(good, f"{good}0"))
         done = command(daemon, "restore", str(backups))
         assert (done.returncode, name in done.stderr, daemon.root.exists()) == (1, True, False)
+        assert re.search("specify its directory|Specify the directory", done.stderr)
         (newer / name).write_text(text)
     done = command(daemon, "restore", str(backups))
     assert (done.returncode, "Clean" in done.stdout) == (1, False)
@@ -215,6 +216,9 @@ def test_nothing_to_restore(start_daemon: StartDaemon, tmp_path: Path) -> None:
     done = command(daemon, "restore", backups)
     assert (done.returncode, done.stdout) == (1, "")
     assert "nothing was restored" in done.stderr
+    assert "use --deep" in done.stderr
+    done = command(daemon, "restore", "--deep", backups)
+    assert (done.returncode, "nothing was restored" in done.stderr, "--deep" in done.stderr) == (1, True, False)
     shutil.rmtree(daemon.root)
     done = command(daemon, "restore", backups)
     assert done.returncode == 0, done.stderr

@@ -369,6 +369,7 @@ def test_restore_into_a_running_node(start_daemon, tmp_path):
         blob.write_bytes(bytes(len(FILES["/a/b/large"])))
     done = command(node, "restore", backups, "--path", "/home/docs/deep/large")
     assert (done.returncode, "damaged" in done.stderr, alice.exists("/home/docs/deep/large")) == (1, True, False)
+    assert "To restore an older backup instead" in done.stderr
     node.terminate()
     assert "the node must be running" in command(node, "restore", backups, "--path", "/home").stderr
 

@@ -20,6 +20,7 @@ from callfs.offline.catalog import open_backup
 from callfs.offline.content import ContentReader
 from callfs.offline.generation import (
     CLUSTER,
+    OLDER_BACKUP_HINT,
     NoBackup,
     future_date_warnings,
     generations,
@@ -47,16 +48,19 @@ def restore_path(backups: Path, path: str, to: Path | None, overwrite: bool, dat
             refuse_overlap(to, [backups, *data_dirs, *(config.data_paths() if config else ())])
         try:
             generation = _select(backups, config, to is None)
-            click.echo(f"Restoring {path} from {generation}.")
-            catalog = stack.enter_context(open_backup(generation, path))
         except NoBackup as error:
             raise OSError(str(error)) from error
+        click.echo(f"Restoring {path} from {generation}.")
+        try:
+            catalog = stack.enter_context(open_backup(generation, path))
+        except NoBackup as error:
+            raise OSError(f"{error}. {OLDER_BACKUP_HINT}") from error
         if catalog.chain[-1].inode.path != path:
             raise FileNotFoundError(f"{path} is not in {generation}; to use another backup, specify its directory")
         # Other nodes are never asked, because their addresses would come from the backup.
         has_bucket = config is not None and config.backend.s3_bucket_name is not None
         services = stack.enter_context(running_services(config)) if config and has_bucket else None
-        reader = ContentReader([generation, *data_dirs], services)
+        reader = ContentReader([generation, *data_dirs], services, OLDER_BACKUP_HINT)
         if to is not None:
             write_tree(catalog, reader, to, failures)
         else:

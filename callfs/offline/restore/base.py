@@ -13,7 +13,7 @@ from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import BlobRef, Instance, LocalPlacement, S3Placement
 from callfs.offline.backup.verify import check_origin
 from callfs.offline.catalog import File, Inventory
-from callfs.offline.generation import read_manifest
+from callfs.offline.generation import OLDER_BACKUP_HINT, NoBackup, read_manifest
 from callfs.offline.new_store import NewStore, with_hold
 from callfs.offline.reporting import CommandFailed, Environment
 from callfs.offline.restore.cluster_content import ClusterContent
@@ -79,8 +79,11 @@ class Restore:
 
         :raises NoBackup: the backup is unusable.
         """
-        await self._in_thread(deque, self._inventory.blob_files(), 0)
-        check_origin(self._generation, self._manifest, self._inventory)
+        try:
+            await self._in_thread(deque, self._inventory.blob_files(), 0)
+            check_origin(self._generation, self._manifest, self._inventory)
+        except NoBackup as error:
+            raise NoBackup(f"{error}. {OLDER_BACKUP_HINT}") from error
 
     def _place_on(self, nodes: Sequence[Instance]) -> None:
         """Choose the nodes of the restored store."""

@@ -52,7 +52,7 @@ class NodeRestore(Restore):
                 self._report.say(f"Restored the metadata from {self._generation}.")
                 self._report.say(f"Recovered the metadata of {self._inventory.files}.")
             else:
-                raise CommandFailed(NOTHING_RESTORED)
+                raise self._nothing_restored()
 
     def _restore_blobs(self, target: RestoreTarget, entries: list[tuple[File, BlobRef]]) -> None:
         source, deep, known = BlobTree(self._generation / BLOBS), self._options.deep, len(target.lost)
@@ -64,10 +64,17 @@ class NodeRestore(Restore):
         )
         target.lost[known:] = [FileBlob(file.path, blob) for file, blob in failed]
 
+    def _nothing_restored(self) -> CommandFailed:
+        if self._options.deep:
+            return CommandFailed(f"{NOTHING_RESTORED}. To repair an inline file, start the daemon and use --path")
+        return CommandFailed(
+            f"{NOTHING_RESTORED}. To replace damaged content, use --deep, or start the daemon and use --path"
+        )
+
     def _report_result(self, target: RestoreTarget) -> None:
         say, generation = self._report.say, self._generation
         if not (self.has_imported or target.is_new or target.restored.count or target.lost):
-            raise CommandFailed(NOTHING_RESTORED)
+            raise self._nothing_restored()
         if not target.lost:
             say(f"Restored {generation}.")
         if self.has_imported:

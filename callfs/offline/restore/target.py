@@ -23,7 +23,7 @@ NOTHING_RESTORED = (
     "nothing was restored: the metadata store already has its metadata, and none of the content that it references "
     "had to be taken from this backup. To recover deleted or overwritten files, first try 'callfs trash ls' and "
     "'callfs versions'. Otherwise restore the backup on a separate node with an empty store, and copy them from "
-    "there. To replace damaged content, use --deep, or for a small file start the daemon and use --path"
+    "there"
 )
 UNRELATED_METADATA = (
     "the metadata store contains unrelated metadata; configure an empty store for this node. Nothing was changed"
