@@ -182,6 +182,7 @@ class Scrubber(Service):
         context = self._context
         if (after := await self._schedule.resume()) is None:
             raise RunSkipped
+        _log.info("{verb} a scrub pass", event="scrub_started", verb="resuming" if after else "starting")
         with_inline = context.settings.has_metadata_replica or await self._is_responsible("inline")
         node = None if with_inline else self._own_id
         while page := await context.metadata.list_blobs(after, PASS_PAGE_SIZE, node):
@@ -192,6 +193,7 @@ class Scrubber(Service):
                     return
             after = page[-1][0].id
         await self._schedule.advance(None)
+        _log.info("the scrub pass has finished; 'callfs status' shows any damage", event="scrub_finished")
 
     async def _has_marks_or_shards(self) -> bool:
         """Return whether an intact blob on this disk may have a mark to clear or a label to update."""
@@ -282,7 +284,7 @@ class Scrubber(Service):
         if Layout.of(inode.blob, {*damaged_ids(inode), piece.id}).tolerance(str) == UNREADABLE:
             _log.critical(
                 "{path} is damaged and has no intact copy, so it was left unchanged. Restore it from a backup "
-                "with 'callfs restore --deep'",
+                "with 'callfs restore --path'",
                 event="blob_damaged",
                 path=path,
                 blob_id=piece.id,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 
 from twisted.internet.defer import succeed
-from twisted.logger import capturedLogs
+from twisted.logger import capturedLogs, formatEvent
 
 from callfs.backends.localfs.disk import translate_read_error
 from callfs.backends.sidecars import CHUNK_BYTES
@@ -229,8 +229,13 @@ class TestSchedule(ScrubCase):
         await self.restart(rate_bytes=CHUNK_BYTES // 100)
         while self.reads < 4:
             await self.wait(10)
-        await self.restart()
+        with capturedLogs() as logged:
+            await self.restart()
         assert (self.reads, self.counts[NODE].finished["scrub"]) == (5, 1)
+        assert [formatEvent(each).split(";")[0] for each in logged] == [
+            "resuming a scrub pass",
+            "the scrub pass has finished",
+        ]
 
     async def test_an_overdue_pass_raises_an_alarm_until_it_finishes(self):
         error = translate_read_error(OSError(errno.EMFILE, "too many"), "read", "blob")
