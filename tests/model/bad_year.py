@@ -2,17 +2,23 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+from unittest.mock import patch
+
+from callfs.jobs.redundancy import scrubber
 from callfs.jobs.redundancy.status import read_status
 from callfs.metadata.commands import IssueLink, SetDirectory
 from callfs.metadata.history.policy import HistoryPolicy
+from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import FIRM_ID, LinkKind, LinkTerms
 from callfs.storage.placement.assessment import Condition
 from tests.model.cluster import REPAIR_DELAY_SECONDS, THRESHOLD
-from tests.model.oracle import pieces_of
+from tests.model.oracle import holder_of, intact_data, pieces_of
 from tests.support.engine import ADMIN, SECOND
 
 DAY = 86_400
 _KEEP = 3 * DAY
+_UPTIME = 8
 
 
 class BadYear:
@@ -126,6 +132,31 @@ class BadYear:
             assert status.has_findings, "the status ignores the loss of the bucket's objects"
         cluster.bucket.restore(contents | cluster.bucket.contents())
         await self._scrub()
+
+    async def restart_often_while_a_disk_rots(self):
+        """Let a node find damage on schedule, although it never stays up for a whole pass or interval."""
+        cluster, disks = self._cluster, self._properties.disks()
+        pieces = [piece for file in await self._properties.stored_files() for piece in pieces_of(file.blob)]
+        intact = [each for each in pieces if holder_of(each) and intact_data(each, disks)]
+        if not intact:
+            return
+        piece = max(intact, key=lambda each: each.id)  # the last one that a pass reads
+        node = cluster.nodes[holder_of(piece)]
+        cluster.log(f"let {piece.id} rot on {node.id}, which restarts every {_UPTIME} s")
+        self._properties.note_damage([piece.id])
+        node.disk.overwrite(piece.id, bytes(each ^ 1 for each in intact_data(piece, disks)))
+        blobs = await cluster.store.list_blobs("", 10_000)
+        rate = sum(scrubber._ROW_BYTES + blob.size for blob, _ in blobs) // (2 * _UPTIME)
+        cluster.scrub_settings = replace(cluster.scrub_settings, rate_bytes=rate, interval_seconds=20 * _UPTIME)
+        with patch.object(scrubber, "PASS_PAGE_SIZE", 1):
+            for _ in range(25):
+                node.server.crash()
+                await cluster.start(node)
+                await cluster.scheduler.wait(_UPTIME)
+                file = await cluster.store.get_by_blob(piece.id)
+                if file is None or piece.id in damaged_ids(file):
+                    return
+        raise AssertionError("the scrubber never found the damage")
 
     async def _scrub(self):
         for node in self._cluster.up_nodes():

@@ -178,7 +178,7 @@ class Daemon(Process):
         self.context = context = StorageContext(**parts)
         self.clock_watch = ClockWatch(context, clock)
         self.reconciler = Reconciler(context, REPAIR_DELAY_SECONDS)
-        self.scrubber = Scrubber(context, FAST_SCRUB)
+        self.scrubber = Scrubber(context, cluster.scrub_settings)
         common = {name: parts[name] for name in ("metadata", "now", "clock", "metrics")}
         self.heartbeat = Heartbeat(
             instance_id=node.id,
@@ -256,6 +256,7 @@ class Cluster:
         self.locks = LocalLocks(self.clock)
         self.nodes, self.all_nodes = {}, {}
         self.outages, self.events = 0, []
+        self.scrub_settings = FAST_SCRUB
         self.size = 3 + seed % 4
         self.zone_count = random.choice((None, None, 2, 3, 3, 4))
         self.bucket = Disk("s3", self.now) if random.random() < 0.5 else None

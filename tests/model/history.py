@@ -86,6 +86,7 @@ class History:
             for path in clients.contents:
                 await clients.read(path)
         await clients.back_up_while_the_backup_rots()
+        await self._bad_year.restart_often_while_a_disk_rots()
         assert list(await cluster.store.verify()) == []
 
     async def _episode(self):
