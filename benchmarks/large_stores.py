@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import itertools
+import os
 import random
 import statistics
 import time
@@ -14,7 +15,7 @@ from urllib.parse import quote
 
 from benchmarks.clients import UnexpectedResponse, request_rate, send_request
 from benchmarks.datasets import store_factory
-from benchmarks.figures import FULL, Figure, Scale, compare, interleave_pair
+from benchmarks.figures import FULL, MIB, Figure, Scale, compare, interleave_pair
 from benchmarks.populate import (
     LARGE_DIRECTORY_FILES,
     OWNER,
@@ -27,7 +28,7 @@ from benchmarks.populate import (
 )
 from benchmarks.s3_api import S3Server
 from benchmarks.servers import daemon, server_of
-from benchmarks.subjects import NEW_CONFIGURATION
+from benchmarks.subjects import NEW_CONFIGURATION, WITHOUT_SCRUB
 from benchmarks.wrk import cpu_seconds
 from tests.support.daemon import Daemon, merged
 from tests.support.s3_api import s3_address, s3_settings
@@ -40,8 +41,7 @@ _SECONDS = 0.4
 _PREPARED_REQUESTS = 6000
 _PAGES_PER_ROUND = 5
 _CONTENT = b"x" * 1024
-# The first pass of the scrubber would run during the measurement of only the large store.
-_SETTINGS = merged(NEW_CONFIGURATION, {"erasure": {"scrub_rate": 1}})
+_SETTINGS = merged(NEW_CONFIGURATION, WITHOUT_SCRUB)
 
 
 def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
@@ -74,7 +74,11 @@ def _measure(directory: Path, kind: str, files: int, scale: Scale) -> Iterator[F
             "S3 listing page": _Store.list_keys,
             "PUT": _Store.put,  # last, because it adds files
         }
+        if kind == "sqlite":
+            times = interleave_pair(scale.rounds, large.get_uncached, small.get)
+            yield compare(f"time per GET from outside the page cache, {label}", times, "us", baseline)
         for name, cost in costs.items():
+            large.fill_page_cache(), small.fill_page_cache()
             cost(large), cost(small)
             times = interleave_pair(2 * scale.rounds, partial(cost, large), partial(cost, small))
             yield compare(f"time per {name}, {label}", times, "us", baseline)
@@ -87,6 +91,7 @@ class _Store:
         self.size = size
         self._node = node
         self._files = files
+        self._database = Path(node.settings["metadata_store"]["sqlite_path"])
         self._rest = server_of(node)
         self._s3 = S3Server(s3_address(node)[1], node.keys[OWNER])
         self._numbers = itertools.count()
@@ -115,6 +120,18 @@ class _Store:
 
     def get(self) -> float:
         return self._load(lambda: self._rest.head("GET", f"/v1/files{quote(self.random_path())}"))
+
+    def get_uncached(self) -> float:
+        with self._database.open("rb") as file:
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+        return self.get()
+
+    def fill_page_cache(self) -> None:
+        """Read an SQLite database. Some virtual machines evict idle pages even while memory is free."""
+        if self._database.is_file():
+            with self._database.open("rb", buffering=0) as file:
+                while file.read(MIB):
+                    pass
 
     def put(self) -> float:
         """Create files in random directories, which changes the most pages of the database."""

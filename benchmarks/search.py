@@ -15,6 +15,7 @@ from benchmarks.figures import FULL, Figure, Scale
 from benchmarks.populate import OWNER, PROJECT_FILES, directory_of, path_of, populate
 from benchmarks.released import RELEASE, RELEASE_COMMIT, released_code
 from benchmarks.servers import daemon
+from benchmarks.subjects import WITHOUT_SCRUB
 from callfs import paths
 from callfs.client import Client
 from tests.support.daemon import Daemon
@@ -27,7 +28,7 @@ def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
     released = released_code(directory, RELEASE_COMMIT)
     for kind, files in (("sqlite", 1_000_000), ("postgres", 200_000)):
         with store_factory(kind, directory) as factory:
-            settings = {"metadata_store": factory.new()}
+            settings = {"metadata_store": factory.new(), **WITHOUT_SCRUB}
             with daemon(directory / kind, settings, {"PYTHONPATH": str(released)}) as (node, _):
                 yield from _compare(node, kind, files if scale is FULL else files // 10, scale.rounds)
 
