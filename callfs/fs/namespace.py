@@ -58,8 +58,10 @@ async def create_directory(
     preconditions: Preconditions,
     inode_id: str = "",
     mode: int | None = None,
+    is_implicit: bool = False,
 ) -> Written:
-    return await context.background.shield(_create(context, principal, path, preconditions, inode_id, mode))
+    creation = _create(context, principal, path, preconditions, inode_id, mode, is_implicit)
+    return await context.background.shield(creation)
 
 
 @returns_deferred
@@ -70,6 +72,7 @@ async def _create(
     preconditions: Preconditions,
     inode_id: str,
     mode: int | None,
+    is_implicit: bool,
 ) -> Written:
     async with locked(context, path):
         written = await context.metadata.apply(
@@ -81,6 +84,7 @@ async def _create(
                 parent_ids=context.parent_ids(path),
                 preconditions=preconditions,
                 mode=UNSET if mode is None else mode,
+                is_implicit=is_implicit or UNSET,
             )
         )
     if written.created:

@@ -222,6 +222,7 @@ class CreateDirectory(Command[Written], frozen=True, kw_only=True, tag="create_d
     Create a directory and its missing parents. An existing directory only stops being implicit.
 
     :param mode: the mode of the new directory, if not the default.
+    :param is_implicit: create an implicit directory, and leave an existing one unchanged.
     :raises callfs.errors.FileAlreadyExists: the path is a file.
     :raises callfs.errors.ParentNotADirectory: an ancestor is a file.
     """
@@ -232,10 +233,13 @@ class CreateDirectory(Command[Written], frozen=True, kw_only=True, tag="create_d
     parent_ids: tuple[str, ...]
     preconditions: Preconditions = NO_PRECONDITIONS
     mode: int | msgspec.UnsetType = msgspec.UNSET
+    is_implicit: bool | msgspec.UnsetType = msgspec.UNSET
 
     needs_space = True
 
     def required_feature(self) -> Feature:
+        if self.is_implicit is not msgspec.UNSET:
+            return Feature.FORMAT_4
         is_basic = self.mode is msgspec.UNSET and self.preconditions.inside is None
         return Feature.FORMAT_1 if is_basic else Feature.FORMAT_3
 

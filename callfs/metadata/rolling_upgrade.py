@@ -159,6 +159,8 @@ def _to_format_3(command: Command[Any]) -> Command[Any]:
     """Return a command without the fields of format 4 that it can do without."""
     if isinstance(command, Purge) and command.shortage is not None:
         return replace(command, shortage=None)  # the purge is only logged
+    if isinstance(command, CreateDirectory) and command.is_implicit is not UNSET:
+        return replace(command, is_implicit=UNSET)  # the older release imports every directory as a key
     if isinstance(command, Move) and command.destination_inside is not None:
         return replace(command, destination_inside=None)
     if isinstance(command, IssueLink) and isinstance(command.more, LinkTerms) and command.more.closed is not None:

@@ -82,6 +82,14 @@ class KeyListingContract(StoreTests):
             await self.apply(self.make.change(path, mode=0o700))
         return await self.store.walk("/b"), closed
 
+    async def test_creating_an_implicit_directory_adds_and_removes_no_key(self):
+        await self.apply(self.make.make_directory("/b"))
+        await self.apply(self.make.make_directory("/b/marked"))
+        for path in ("/b/prefix", "/b/marked") * 2:
+            await self.apply(self.make.make_directory(path, is_implicit=True))
+            await self.apply(self.make.put(f"{path}/f"))
+        assert await self.listed_keys(ADMIN) == ["marked/", "marked/f", "prefix/f"]
+
     async def test_key_listings_match_a_sorted_list(self):
         listings = filesystem_over(self).buckets.keys
         for seed in range(sized(1, 10)):

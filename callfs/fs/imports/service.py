@@ -34,7 +34,7 @@ from callfs.fs.uploads.publish import publish_staged
 from callfs.fs.users import Users
 from callfs.fs.write.pipeline import Write
 from callfs.fs.write.spec import ExpectedDigest, Source, WriteSpec
-from callfs.metadata.buckets.directories import DropDirectoryMarker, PutDirectoryMarker
+from callfs.metadata.buckets.directories import PutDirectoryMarker
 from callfs.metadata.buckets.objects import is_implicit
 from callfs.metadata.commands import AttributeChanges
 from callfs.metadata.features import Feature, require
@@ -141,12 +141,10 @@ class Imports:
 
     async def _make_directory(self, operation: MakeDirectory) -> Inode:
         context, path, principal = self._context, operation.path, Principal(operation.owner, is_admin=True)
-        written = await namespace.create_directory(context, principal, path, NO_PRECONDITIONS, mode=operation.mode)
-        if operation.is_implicit and written.created and paths.depth(path) > 1:
-            command = DropDirectoryMarker(
-                at=context.now(), principal=principal, path=path, preconditions=NO_PRECONDITIONS
-            )
-            await context.background.shield(context.metadata.apply(command))
+        is_prefix = operation.is_implicit and paths.depth(path) > 1  # a bucket is never implicit
+        written = await namespace.create_directory(
+            context, principal, path, NO_PRECONDITIONS, mode=operation.mode, is_implicit=is_prefix
+        )
         return written.inode
 
     async def _mark_directory(self, operation: MarkDirectory) -> Inode:

@@ -36,6 +36,11 @@ def open_or_die(source, file, original=BucketSource.open):
         os.kill(os.getpid(), signal.SIGKILL)
     return original(source, file)
 BucketSource.open = open_or_die"""
+CONCURRENT_BATCHES = """
+from callfs.cli.importing import plan
+original = plan.plan_directory
+plan.plan_directory = lambda path, existing, *rest: original(path, None, *rest)"""
+"""Makes each batch create its directories, as it does if it has looked for them before another one created them."""
 
 
 @pytest.fixture(scope="module")
@@ -113,6 +118,14 @@ def test_a_client_sees_the_same_objects(move):
     assert move.run().stderr == ""
     move.check()
     assert move.run().stdout.endswith("; 5 unchanged.\n")
+    move.check()
+
+
+def test_a_prefix_that_several_batches_create_does_not_become_a_key(move):
+    for key in ("a/large", "a/b/large", "marked/large"):
+        move.put(key, os.urandom(LARGE), ContentType="a/b")
+    move.put("marked/", b"", ContentType="a/b")
+    move.run("--jobs", "1", program=hooked(CONCURRENT_BATCHES))
     move.check()
 
 

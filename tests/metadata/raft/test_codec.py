@@ -46,7 +46,7 @@ from callfs.model import (
 )
 from tests.support.commands import Commands
 
-WIRE_FORMAT = "2ae7dfe56b70dbc11331c3f5e9b714765300e62724fd0b885aab99b8533610e2"
+WIRE_FORMAT = "b2b4b23cc2309b7a9ff559debdcb408d229370aa1d6161220654b75c7d0eca80"
 """
 Of all kinds and their fields. When it changes, commands in the logs of older nodes mean something else, or can't be
 read. A new command declares ``since``. A new field is omitted while it is unused, and is otherwise reported by
@@ -193,6 +193,11 @@ def test_what_is_of_version_6():
 def test_the_directory_of_a_move_needs_format_4():
     assert Commands().move("/f", "/d/f", destination_inside="1").required_feature() == 7
     assert "destination_inside" not in fields_of(Commands().move("/f", "/d/f"))
+
+
+def test_an_implicit_directory_needs_format_4():
+    assert Commands().make_directory("/b/d", is_implicit=True).required_feature() == 7
+    assert "is_implicit" not in fields_of(Commands().make_directory("/b/d"))
 
 
 def test_empty_fields_are_left_out() -> None:

@@ -124,6 +124,10 @@ class TestFormat3(SingleLogBinding, StoreTests, TestCase):
         await self.refused(self.make.move("/f", "/d/f", create_parents=True, destination_inside=inside), Conflict)
         await self.apply(self.make.move("/f", "/e/f", destination_inside=inside))
 
+    async def test_an_imported_prefix_becomes_an_ordinary_directory(self):
+        written = await self.apply(self.make.make_directory("/b/d", is_implicit=True))
+        assert (written.created, written.inode.headers) == (True, None)
+
     async def test_a_link_does_without_its_private_ancestors(self):
         inode = (await self.apply(self.make.create("/f"))).inode
         link = await self.apply(self.make.issue_link(inode, more=LinkTerms(as_admin=True, closed=())))

@@ -90,7 +90,7 @@ def create_directory(command: CreateDirectory, facts: Facts) -> Decision:
         if not lookup.inode.is_directory:
             raise already_exists_error(lookup.inode)
         check_preconditions(lookup.inode, command.preconditions)
-        if is_implicit(lookup.inode) and lookup.access.level >= Level.APPEND:
+        if is_implicit(lookup.inode) and command.is_implicit is not True and lookup.access.level >= Level.APPEND:
             explicit = system_attributes.with_attribute(lookup.inode, system_attributes.IMPLICIT, None)
             explicit = msgspec.structs.replace(explicit, generation=explicit.generation + 1)
             return Decision(Written(explicit, created=False), (ChangeInode(explicit),))
@@ -99,6 +99,8 @@ def create_directory(command: CreateDirectory, facts: Facts) -> Decision:
     check_preconditions(None, command.preconditions)
     effects, parent_id = new_parents(facts, lookup, command.parent_ids, command.principal.user, command.at)
     inode = new_directory(command.path, command.inode_id, parent_id, command.principal.user, command.at)
+    if command.is_implicit is True:
+        inode = system_attributes.with_attribute(inode, system_attributes.IMPLICIT, "1")
     if isinstance(command.mode, int):
         inode = msgspec.structs.replace(inode, mode=command.mode)
         if not command.mode & OTHERS_MAY_READ:
