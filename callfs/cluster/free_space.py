@@ -136,7 +136,7 @@ class FreeSpaceMonitor:
         return succeed(None) if self._reserve is None else self._check()
 
     def set_obstacle(self, part: str, obstacle: str | None) -> None:
-        """Record why the log or the state machine is currently unwritable, or ``None`` if it is writable again."""
+        """Record why the log, the state machine or a snapshot cannot be written, or ``None`` once it can."""
         was_writable = self.is_writable
         if obstacle is None:
             self._obstacles.pop(part, None)

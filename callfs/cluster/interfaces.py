@@ -291,6 +291,7 @@ class IStateMachine(Interface):
 
         :raises StateUnusable: the file is not a valid snapshot, or does not match ``meta``. The old state remains
             in use.
+        :raises callfs.errors.InsufficientStorage: the disk is full. The old state remains in use.
         """
 
     def close() -> Deferred[None]:

@@ -31,6 +31,7 @@ from callfs.cluster.snapshots.receiver import SnapshotReceiver
 from callfs.cluster.snapshots.sender import SnapshotSender
 from callfs.cluster.transport.connection import RequestDeclined
 from callfs.cluster.transport.frames import MalformedFrame
+from callfs.errors import InsufficientStorage
 from callfs.ids import TokenBytes
 from callfs.raft.core import Core
 from callfs.raft.messages import Message, Sender
@@ -134,6 +135,7 @@ class ClusterMember:
             in_thread=lambda function, *args: deferToThreadPool(reactor, pool, function, *args),
             wants=self._wants_snapshot,
             install=self._install,
+            on_blocked=self._snapshot_blocked,
             observer=observer,
         )
         self._membership_changes = MembershipChanges(
@@ -296,6 +298,7 @@ class ClusterMember:
     def _on_applied(self, steps: Sequence[Step]) -> None:
         self.core.applied(steps[-1].index)
         self._membership_changes.applied(steps)
+        self._space.set_obstacle("snapshot", None)  # another leader may still have had the missing entries
         if self.reads.has_in_flight or self.core.applied_index < self.core.commit_index:
             self.wake()
 
@@ -336,6 +339,11 @@ class ClusterMember:
         self.wake()
         return wanted
 
+    def _snapshot_blocked(self, meta: SnapshotMeta, obstacle: str) -> None:
+        """Count the disk as full until the node advances. Its log may still fit in the space that it has."""
+        if self._wants_snapshot(meta):
+            self._space.set_obstacle("snapshot", obstacle)
+
     @returns_deferred
     async def _install(self, file: Path, meta: SnapshotMeta) -> bool:
         """
@@ -358,7 +366,9 @@ class ClusterMember:
         except Exception as error:
             self.core.installation_failed()
             self._observer.raft_snapshot("failed")
-            if not isinstance(error, StateUnusable):
+            if isinstance(error, InsufficientStorage):
+                self._snapshot_blocked(meta, error.message)
+            if not isinstance(error, StateUnusable | InsufficientStorage):
                 self._log.failure("couldn't install a snapshot", event="raft_snapshot_failed")
             else:
                 self._log.error(
@@ -369,6 +379,7 @@ class ClusterMember:
         if not self._stopping:
             self.core.snapshot_installed(meta)
             self.proposals.snapshot_installed(meta.index)
+            self._space.set_obstacle("snapshot", None)
             self.wake()
         return True
 

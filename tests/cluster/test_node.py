@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import errno
 import hashlib
 import random
 import secrets
 from typing import Any
+from unittest import mock
 
 import msgspec
 import pytest
@@ -17,12 +19,13 @@ from callfs.cluster.interfaces import ChangeRefused, PeerIdentity, SnapshotMeta,
 from callfs.cluster.log.file import LogFile, LogUnusable
 from callfs.cluster.reads import STALLED_TIMEOUT_SECONDS
 from callfs.cluster.rpc_messages import Chunk, Install, Offer, encode
+from callfs.cluster.snapshots import receiver
 from callfs.cluster.snapshots.sender import chunk_checksum
 from callfs.cluster.transport.connection import RequestDeclined
 from callfs.errors import InsufficientStorage, MetadataUnavailable, OutcomeUnknown
 from callfs.raft.types import HardState
 from tests.cluster.nodes import ELECTION_SECONDS, Cluster, propose_all, reactor, temporary_folder, turns, until
-from tests.support.raft import KeptState, Network
+from tests.support.raft import KeptState, MemoryState, Network
 from tests.support.speculative_state import SpeculativeMemoryState
 
 
@@ -496,6 +499,35 @@ class BothWays(ClusterCase):
         follower.state.failure = None
         await until(lambda: not follower.node.status().disk_obstacle, "room")
         assert await follower.node.read_barrier() >= applied.index
+
+    async def check_a_snapshot_without_space(self, owner, step):
+        """Make one step of a needed snapshot fail. The follower's log stays writable."""
+        cluster = await self.formed(snapshot_threshold=20)
+        leader, follower = await cluster.leader_and_follower()
+        await follower.node.stop()
+        for number in range(10):
+            await propose_all(leader, [f"{number}.{part}" for part in range(10)])
+        await until(lambda: leader.node.status().raft.first_index > 50, "a compacted log")
+        with mock.patch.object(owner, step, side_effect=OSError(errno.ENOSPC, "No space left on device")):
+            await follower.start()
+            await until(lambda: follower.node.status().disk_obstacle, "the full disk")
+            assert isinstance(await failure(follower.node.propose(b"no")), InsufficientStorage)
+            assert "metadata disk of this node is full" in (await failure(follower.node.read_barrier())).message
+        await until(lambda: not follower.node.status().disk_obstacle, "free space")
+        await follower.node.propose(b"yes")
+        assert (await cluster.agree())[100:] == ["yes"]
+
+    async def test_a_node_without_space_to_begin_a_snapshot_is_full(self):
+        await self.check_a_snapshot_without_space(receiver.SnapshotReceiver, "_prepare")
+
+    async def test_a_node_without_space_to_receive_a_snapshot_is_full(self):
+        await self.check_a_snapshot_without_space(receiver.SnapshotReceiver, "_write")
+
+    async def test_a_node_without_space_to_sync_a_snapshot_is_full(self):
+        await self.check_a_snapshot_without_space(receiver, "_sync_and_verify")
+
+    async def test_a_node_without_space_to_install_a_snapshot_is_full(self):
+        await self.check_a_snapshot_without_space(MemoryState, "_save")
 
     async def test_a_node_with_a_full_disk_stops_while_a_state_waits_to_be_installed(self) -> None:
         """What is being applied never ends on a full disk, and the installation waits for it: the end doesn't."""

@@ -132,9 +132,12 @@ class MemoryState:
             return fail(StateUnusable("this isn't a state"))
         if state.meta != meta:
             return fail(StateUnusable("this is another state"))
+        try:
+            self._save(file.read_bytes())
+        except OSError as error:
+            return fail(InsufficientStorage("full") if error.errno == errno.ENOSPC else StateUnusable(str(error)))
         self.installed += 1
         self._state = state
-        self._save(file.read_bytes())
         return succeed(None)
 
     def close(self) -> Deferred[None]:

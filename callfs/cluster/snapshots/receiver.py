@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import hashlib
 import os
 from collections.abc import Callable
@@ -17,6 +18,7 @@ from callfs.cluster.rpc_messages import CHUNK_BYTES, Chunk, Install, Offer, Snap
 from callfs.cluster.snapshots.sender import SnapshotObserver, chunk_checksum
 from callfs.cluster.transport.connection import RequestDeclined
 from callfs.runtime.deferreds import returns_deferred
+from callfs.runtime.disk_space import is_disk_full_error
 
 INCOMING_DIRECTORY = "incoming"
 """The subdirectory of ``raft.data_dir`` for partially received snapshots."""
@@ -40,6 +42,7 @@ class SnapshotReceiver:
     :param wants: returns whether a snapshot would advance this node.
     :param install: installs the snapshot in a file. It returns ``False`` if the snapshot is no longer needed, and
         fails with ``RequestDeclined`` if it cannot be installed.
+    :param on_blocked: called with the snapshot and the cause if the disk is full or read-only.
     """
 
     _log = Logger()
@@ -51,12 +54,14 @@ class SnapshotReceiver:
         in_thread: InThread,
         wants: Callable[[SnapshotMeta], bool],
         install: Callable[[Path, SnapshotMeta], Deferred[bool]],
+        on_blocked: Callable[[SnapshotMeta, str], None],
         observer: SnapshotObserver,
     ) -> None:
         self._directory = directory / INCOMING_DIRECTORY
         self._in_thread = in_thread
         self._wants = wants
         self._install = install
+        self._on_blocked = on_blocked
         self._observer = observer
         self._lock = DeferredLock()
         self._offer: Offer | None = None
@@ -85,7 +90,10 @@ class SnapshotReceiver:
         if not self._wants(offer.meta):
             return SnapshotPosition(0, True)
         self._offer = offer
-        self._offset = await self._in_thread(self._prepare, offer)
+        try:
+            self._offset = await self._in_thread(self._prepare, offer)
+        except OSError as error:
+            raise self._abandon(offer, error) from error
         return SnapshotPosition(self._offset, False)
 
     @returns_deferred
@@ -97,9 +105,7 @@ class SnapshotReceiver:
             try:
                 await self._in_thread(self._write, offer, chunk)
             except OSError as error:
-                self._log.error("can't store an incoming snapshot: {error}", error=str(error))
-                self._offer = None
-                raise RequestDeclined("disk") from error
+                raise self._abandon(offer, error) from error
             self._offset += len(chunk.data)
         return SnapshotPosition(self._offset, False)
 
@@ -113,10 +119,9 @@ class SnapshotReceiver:
             intact = await self._in_thread(_sync_and_verify, path, offer)
         except OSError as error:
             # Discard the file: after a failed fsync its content is unknown, and the next fsync may falsely succeed.
-            self._log.error("can't make a received snapshot durable: {error}", error=str(error))
-            self._offer = None
+            declined = self._abandon(offer, error)
             await self._in_thread(_remove, path)
-            raise RequestDeclined("disk") from error
+            raise declined from error
         if not intact:
             self._log.error(
                 "a received snapshot is damaged and will be transferred again", event="raft_snapshot_damaged"
@@ -135,6 +140,14 @@ class SnapshotReceiver:
                 "installed a snapshot up to index {index}", event="raft_snapshot_installed", index=offer.meta.index
             )
         return SnapshotPosition(offer.size, True)
+
+    def _abandon(self, offer: Offer, error: OSError) -> RequestDeclined:
+        """End the transfer after a disk error, and return the response for the sender."""
+        self._log.error("can't store an incoming snapshot: {error}", error=str(error))
+        self._offer = None
+        if is_disk_full_error(error) or error.errno == errno.EROFS:
+            self._on_blocked(offer.meta, f"a snapshot can't be stored in {self._directory}: {error.strerror}")
+        return RequestDeclined("disk")
 
     def _current_offer(self, sha256: bytes) -> Offer:
         if self._offer is None or self._offer.sha256 != sha256:

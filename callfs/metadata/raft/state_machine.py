@@ -255,7 +255,7 @@ class MetadataState:
             await self._halt(str(error))
             raise
         except InsufficientStorage as error:
-            raise StateUnusable(
+            raise InsufficientStorage(
                 f"there isn't enough disk space for the snapshot that a peer sent: {error.message}"
             ) from error
         old, self._file = self._file, replacement

@@ -62,6 +62,7 @@ class ReceivingTests(SynchronousTestCase):
             in_thread=at_once,
             wants=lambda _: self.wanted,
             install=self.install,
+            on_blocked=lambda meta, cause: self.fail(cause),
             observer=self.observer,
         )
 
@@ -156,6 +157,7 @@ class ReceivingTests(SynchronousTestCase):
             in_thread=at_once,
             wants=lambda _: True,
             install=lambda file, meta: fail(RequestDeclined("install")),
+            on_blocked=lambda meta, cause: self.fail(cause),
             observer=self.observer,
         )
         self.all_came()

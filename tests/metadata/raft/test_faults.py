@@ -228,7 +228,7 @@ _COMING_IN = """
         fill()
         try:
             await state.install(incoming, SnapshotMeta(3, 1, MEMBERS))
-        except StateUnusable as error:
+        except InsufficientStorage as error:
             assert "isn't enough disk space" in str(error), error
         else:
             raise AssertionError("there was room")
