@@ -56,6 +56,7 @@ class FreeSpaceMonitor:
     has free space                held                     written        all
     full                          released step by step    written        all except those that need space
     full, including the reserve   exhausted                writes wait    none
+    too full for a snapshot       held                     written        none
     ============================  =======================  =============  =================================
 
     :param directory: ``raft.data_dir``.
@@ -82,6 +83,7 @@ class FreeSpaceMonitor:
         self._in_thread = in_thread
         self._observer = observer
         self._obstacles: dict[str, str] = {}
+        self._lacks_snapshot = False
         self._checked_at = clock.seconds()
         self._released_until = 0.0
         self._checking = DeferredLock()
@@ -96,11 +98,18 @@ class FreeSpaceMonitor:
         """Whether the log and the state machine can be written."""
         return not self._obstacles
 
+    @property
+    def can_catch_up(self) -> bool:
+        """Whether there is space for the changes that this node lacks."""
+        return self.is_writable and not self._lacks_snapshot
+
     def accepts(self, needs_space: bool) -> bool:
         """Return whether a local command can be accepted now."""
         if not self.obstacle:
             return True
-        return not needs_space and (self.is_writable or self._clock.seconds() < self._released_until)
+        if needs_space or self._lacks_snapshot:
+            return False
+        return self.is_writable or self._clock.seconds() < self._released_until
 
     def prepare(self) -> Deferred[None]:
         """Release as much of the reserve as is needed to open the log and the state machine."""
@@ -136,7 +145,7 @@ class FreeSpaceMonitor:
         return succeed(None) if self._reserve is None else self._check()
 
     def set_obstacle(self, part: str, obstacle: str | None) -> None:
-        """Record why the log, the state machine or a snapshot cannot be written, or ``None`` once it can."""
+        """Record why the log or the state machine is currently unwritable, or ``None`` if it is writable again."""
         was_writable = self.is_writable
         if obstacle is None:
             self._obstacles.pop(part, None)
@@ -147,6 +156,18 @@ class FreeSpaceMonitor:
             # Until a check shows otherwise, assume that the reserve has space for the pending writes.
             self._released_until = 0.0 if self._reserve is None else self._clock.seconds() + RELEASE_SECONDS
             self.writable_changed(self.is_writable)
+            self._check()
+
+    def set_snapshot_obstacle(self, obstacle: str | None) -> None:
+        """
+        Record why a needed snapshot cannot be stored, or ``None`` once the node has advanced.
+
+        The reserve is not released for a snapshot, because votes and restarts depend on it.
+        """
+        lacked_snapshot, self._lacks_snapshot = self._lacks_snapshot, obstacle is not None
+        if obstacle is not None:
+            self._report_disk_full(obstacle)
+        elif lacked_snapshot:
             self._check()
 
     def check(self) -> None:
@@ -171,7 +192,7 @@ class FreeSpaceMonitor:
             self._released_until = self._checked_at + RELEASE_SECONDS if result else 0.0
         elif isinstance(result, str):
             self._report_disk_full(result)
-        elif result is None and self.obstacle and self.is_writable:
+        elif result is None and self.obstacle and self.can_catch_up:
             self.obstacle = ""
             self._observer.raft_disk_full(False)
             self._log.info("the metadata disk of this node has free space again", event="raft_disk_has_room")

@@ -118,7 +118,7 @@ class ClusterMember:
             timeout_seconds=settings.apply_timeout_seconds,
             wake=self.wake,
             stall_reason=lambda: (
-                explain_non_membership(core, identity().cluster_id) if space.is_writable else _DISK_FULL
+                explain_non_membership(core, identity().cluster_id) if space.can_catch_up else _DISK_FULL
             ),
         )
         self._snapshot_sender = SnapshotSender(
@@ -298,7 +298,7 @@ class ClusterMember:
     def _on_applied(self, steps: Sequence[Step]) -> None:
         self.core.applied(steps[-1].index)
         self._membership_changes.applied(steps)
-        self._space.set_obstacle("snapshot", None)  # another leader may still have had the missing entries
+        self._space.set_snapshot_obstacle(None)  # another leader may still have had the missing entries
         if self.reads.has_in_flight or self.core.applied_index < self.core.commit_index:
             self.wake()
 
@@ -342,7 +342,7 @@ class ClusterMember:
     def _snapshot_blocked(self, meta: SnapshotMeta, obstacle: str) -> None:
         """Count the disk as full until the node advances. Its log may still fit in the space that it has."""
         if self._wants_snapshot(meta):
-            self._space.set_obstacle("snapshot", obstacle)
+            self._space.set_snapshot_obstacle(obstacle)
 
     @returns_deferred
     async def _install(self, file: Path, meta: SnapshotMeta) -> bool:
@@ -379,7 +379,7 @@ class ClusterMember:
         if not self._stopping:
             self.core.snapshot_installed(meta)
             self.proposals.snapshot_installed(meta.index)
-            self._space.set_obstacle("snapshot", None)
+            self._space.set_snapshot_obstacle(None)
             self.wake()
         return True
 

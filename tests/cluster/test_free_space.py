@@ -44,6 +44,20 @@ def test_a_quota_that_has_no_room_for_all_of_it(tmp_path: Path) -> None:
     assert SpaceReserve(tmp_path / "reserve").held_bytes == 4 << 20
 
 
+def test_a_snapshot_that_does_not_fit_leaves_the_reserve_alone(tmp_path):
+    clock = Clock()
+    room = space(tmp_path, clock)
+    room.begin()
+    room.set_snapshot_obstacle("no space")
+    for _ in range(10):
+        assert (room.obstacle, room.accepts(needs_space=False)) == ("no space", False)
+        clock.advance(CHECK_SECONDS)
+        room.check()
+    assert SpaceReserve(tmp_path / "reserve").held_bytes == 4 << 20
+    room.set_snapshot_obstacle(None)
+    assert (room.obstacle, room.accepts(needs_space=True)) == ("", True)
+
+
 def test_one_thread_at_a_time(tmp_path: Path) -> None:
     """A step is released only after the reserve has been taken, and not meanwhile."""
     begun: list[tuple[Callable[[], Any], Deferred[Any]]] = []

@@ -105,7 +105,10 @@ class SnapshotReceiver:
             try:
                 await self._in_thread(self._write, offer, chunk)
             except OSError as error:
-                raise self._abandon(offer, error) from error
+                declined = self._abandon(offer, error)
+                if is_disk_full_error(error):
+                    await self._in_thread(_remove, self._path(offer))  # the log needs the space
+                raise declined from error
             self._offset += len(chunk.data)
         return SnapshotPosition(self._offset, False)
 

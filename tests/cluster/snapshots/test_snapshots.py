@@ -53,6 +53,7 @@ class ReceivingTests(SynchronousTestCase):
         self.folder = temporary_folder(self)
         self.wanted = True
         self.installed: list[bytes] = []
+        self.blocked: list[SnapshotMeta] = []
         self.observer = Recording()
         self.receiving = self.make()
 
@@ -62,7 +63,7 @@ class ReceivingTests(SynchronousTestCase):
             in_thread=at_once,
             wants=lambda _: self.wanted,
             install=self.install,
-            on_blocked=lambda meta, cause: self.fail(cause),
+            on_blocked=lambda meta, cause: self.blocked.append(meta),
             observer=self.observer,
         )
 
@@ -157,7 +158,7 @@ class ReceivingTests(SynchronousTestCase):
             in_thread=at_once,
             wants=lambda _: True,
             install=lambda file, meta: fail(RequestDeclined("install")),
-            on_blocked=lambda meta, cause: self.fail(cause),
+            on_blocked=lambda meta, cause: self.blocked.append(meta),
             observer=self.observer,
         )
         self.all_came()
@@ -188,6 +189,15 @@ class ReceivingTests(SynchronousTestCase):
         self.offer()
         (self.folder / INCOMING_DIRECTORY).rmdir()
         self.failureResultOf(self.receiving.handle_chunk(chunk(0)), RequestDeclined)
+
+    def test_a_snapshot_that_fills_the_disk_is_removed(self):
+        self.offer()
+        self.came(chunk(0))
+        (arriving,) = self.left()
+        arriving.unlink()
+        arriving.symlink_to("/dev/full")
+        self.failureResultOf(self.receiving.handle_chunk(chunk(CHUNK_BYTES)), RequestDeclined)
+        assert (self.left(), self.blocked) == ([], [META])
 
     def test_a_state_that_cannot_be_made_durable_is_fetched_anew(self) -> None:
         """What a failed fsync left behind is never taken for stored."""
