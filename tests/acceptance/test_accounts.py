@@ -7,11 +7,14 @@ import re
 import signal
 from base64 import b64encode
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, chdir, closing
 
 import pytest
+from click.testing import CliRunner
 
+from callfs.cli import main
 from callfs.client import BadRequest, Client, Conflict, NotFound, PermissionDenied
+from callfs.client import Client as ApiClient
 from tests.acceptance.conftest import DaemonShare, shown_on_failure
 from tests.support import http, tus
 from tests.support.daemon import callfs
@@ -107,6 +110,40 @@ def test_new_users_are_restricted_by_the_setting(start_daemon):
     for options in ("", "--unrestricted", "--admin"):
         assert "start it first" in local(f"user add erin {options}", status=6).stderr
     assert node.config_path.read_text() == configuration
+
+
+def test_add_several_users(node, tmp_path):
+    environment = {"CALLFS_CLIENT_URL": node.origin, "CALLFS_CLIENT_KEY": node.keys["carol"]}
+
+    def remote(line, text="", status=0):
+        done = CliRunner().invoke(main, line.split(), env=environment, input=text, catch_exceptions=False)
+        assert done.exit_code == status, done.stderr
+        return done
+
+    line, good = "user add ann a/b ben --group family --group kids --password", "correct horse battery\n"
+    with chdir(tmp_path):
+        assert "password for ben must be" in remote(line, good * 2 + "short\n", status=2).stderr
+        assert "standard input is empty" in remote(line, good, status=2).stderr
+        assert "a group name must" in remote("user add ann --group a/b", status=2).stderr
+        assert "ann" not in remote("user list").stdout
+        added = remote(line, good * 3, status=1)
+        assert re.fullmatch(f"ann {KEY_LINE}ben {KEY_LINE}", added.stdout)
+        assert "a/b: " in added.stderr
+        assert re.search(r"^family +ann ben\nkids +ann ben$", remote("group list").stdout, re.MULTILINE)
+        new = json.loads(remote("user add cleo --json").stdout)
+    assert (new["user"], new["home"]) == ("cleo", "/home/cleo")
+    with ApiClient(node.origin, added.stdout.split()[3]) as ben:
+        assert ben.login_of("ben").has_password
+
+
+def test_add_several_users_to_the_configuration(start_daemon):
+    node = start_daemon({})
+    node.terminate()
+    added = run("user add ann alice ben", status=1, folder=node.folder)
+    assert [line.split()[0] for line in added.stdout.splitlines()] == ["ann", "ben"]
+    assert "alice already exists" in added.stderr
+    assert all(key in node.config_path.read_text() for key in added.stdout.split())
+    assert "start it first" in run("user add cleo --group family", status=6, folder=node.folder).stderr
 
 
 def test_commands_on_the_node(start_daemon, using):

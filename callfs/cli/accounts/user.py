@@ -3,22 +3,25 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import asdict, replace
 
 import click
 
+from callfs.auth.passwords import MAX_LENGTH, MIN_LENGTH
 from callfs.cli.accounts.target import Target, connected
 from callfs.cli.accounts.user_file import UserChangeError, UserFile
 from callfs.cli.administrator import server_options
 from callfs.cli.files.common import json_option, print_json, printable
-from callfs.cli.files.failures import STATUS_HELP, UsageFailure, format_error, report_failures
+from callfs.cli.files.failures import STATUS_HELP, UsageFailure, format_error, hint, report_failures
 from callfs.cli.files.quotas import parse_quota, quota_options, quota_text
 from callfs.cli.files.servers import read_secret
 from callfs.cli.options import config_option
 from callfs.cli.output import table
-from callfs.client import Account, CallFSError, NotFound
+from callfs.client import Account, CallFSError, NewUser, NotFound
 from callfs.config.loader import LoadedConfig
+from callfs.errors import BadRequest
+from callfs.metadata.accounts import check_name
 
 
 @click.command(epilog=STATUS_HELP)
@@ -79,41 +82,104 @@ def user() -> None:
 
 
 @user.command(epilog=STATUS_HELP)
-@click.argument("name")
+@click.argument("names", nargs=-1, required=True, metavar="NAME...")
 @click.option("--admin", is_flag=True, help="Make the user an administrator, with full access to all files.")
 @click.option(
     "--restricted/--unrestricted",
     default=None,
     help="Whether the user sees only their home and what is shared with them. Defaults to auth.restrict_new_users.",
 )
+@click.option(
+    "--group",
+    "groups",
+    metavar="NAME",
+    multiple=True,
+    help="Add the user to this group, creating it if needed. Can be repeated.",
+)
+@click.option(
+    "--password",
+    is_flag=True,
+    help="Prompt for each user's web UI password, or read one line for each from standard input.",
+)
 @quota_options
 @server_options
+@json_option
 def add(
-    name: str, admin: bool, restricted: bool | None, quota: str | None, quota_files: str | None, server: str
+    names: tuple[str, ...],
+    admin: bool,
+    restricted: bool | None,
+    groups: tuple[str, ...],
+    password: bool,
+    quota: str | None,
+    quota_files: str | None,
+    server: str,
+    as_json: bool,
 ) -> None:
     """
-    Add the user NAME and print the new API key.
+    Add each user NAME and print the new API key. With several names, each line has the name and then the key.
 
     A stored user also gets the private directory /home/NAME. The user is added to the configuration file instead if
-    the local node is stopped or lacks auth.stored_users, unless auth.restrict_new_users is set, or --restricted or
-    a quota is given.
+    the local node is stopped or lacks auth.stored_users, unless auth.restrict_new_users is set, or --restricted,
+    --group, --password or a quota is given.
     """
-    with report_failures("user add"):
+
+    def report(new: NewUser) -> None:
+        if as_json:
+            print_json(**asdict(new))
+        else:
+            click.echo(new.key if len(names) == 1 else f"{new.user} {new.key}")
+        if new.warning is not None:
+            click.echo(printable(f"Warning: {new.warning}"), err=True)
+
+    def label(name: str) -> str:
+        return name if len(names) > 1 else ""
+
+    with report_failures("user add") as failures:
         limits = parse_quota(quota, quota_files)
         target = Target(server)
         local = target.local
-        # A user in the configuration can't be restricted.
-        is_plain = not (restricted or limits or (local is not None and local.config.auth.restrict_new_users))
+        # A user in the configuration can't be restricted, and the daemon must know a user to store anything more.
+        is_plain = not (restricted or limits or groups or password)
+        is_plain = is_plain and local is not None and not local.config.auth.restrict_new_users
         if local is not None and is_plain and not (local.config.auth.stored_users and target.is_running()):
-            click.echo(_add_to_file(target, local, name, admin))
+            for name in dict.fromkeys(names):
+                with failures.continuing(label(name)):
+                    report(
+                        NewUser(user=name, key=_add_to_file(target, local, name, admin), home=None, warning=None)
+                    )
             return
         if restricted is None and not admin and local is not None and local.config.auth.restrict_new_users:
             restricted = True  # the daemon may not have reloaded the setting yet
         with target.client() as client:
-            new = client.add_user(name, admin=admin, restricted=restricted, quota=limits)
-        click.echo(new.key)
-        if new.warning is not None:
-            click.echo(printable(f"Warning: {new.warning}"), err=True)
+            _check_group_names(groups)
+            passwords = {name: _read_password(name) if password else None for name in dict.fromkeys(names)}
+            for name, secret in passwords.items():
+                with failures.continuing(label(name)):
+                    report(client.add_user(name, admin=admin, restricted=restricted, quota=limits))
+                    for group in groups:
+                        advice = f"{name} was added; run 'callfs group add {group} {name}'"
+                        with failures.continuing(label(name)), hint(CallFSError, advice):
+                            client.add_to_group(group, [name])
+                    if secret is not None:
+                        with hint(CallFSError, f"{name} was added; run 'callfs user passwd {name}'"):
+                            client.set_password(name, secret)
+
+
+def _check_group_names(groups: Sequence[str]) -> None:
+    for group in groups:
+        try:
+            check_name("group", group)
+        except BadRequest as error:
+            raise UsageFailure(f"--group {group}: {error}; no user was added") from None
+
+
+def _read_password(name: str) -> str:
+    password = read_secret(f"Password for {name}", confirm=True)
+    if not MIN_LENGTH <= len(password) <= MAX_LENGTH:
+        raise UsageFailure(
+            f"the password for {name} must be {MIN_LENGTH} to {MAX_LENGTH} characters long; no user was added"
+        )
+    return password
 
 
 def _add_to_file(target: Target, local: LoadedConfig, name: str, is_admin: bool) -> str:
@@ -124,7 +190,8 @@ def _add_to_file(target: Target, local: LoadedConfig, name: str, is_admin: bool)
             is_stored = not client.account(name).configured_keys
     if is_stored:
         raise UserChangeError(f"user {name} already exists; 'callfs user rotate {name}' generates a new key")
-    key = UserFile(local).add(name, is_admin)
+    with closing(UserFile(local)) as file:
+        key = file.add(name, is_admin)
     reason = "auth.stored_users is not set" if not local.config.auth.stored_users else "no daemon is running"
     click.echo(f"Added {name} to the configuration file, because {reason}.", err=True)
     return key

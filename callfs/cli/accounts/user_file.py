@@ -41,15 +41,20 @@ class UserFile:
             raise UserChangeError("the configuration comes only from environment variables; change the users there")
         self._loaded = loaded
         self._path = loaded.path.resolve()
-        # Hold the lock until the process exits. Otherwise one of two concurrent changes would undo the other.
+        # Without the lock, one of two concurrent changes would undo the other.
         self._lock = _lock_file(self._path)
         auth = read_file(self._path).tree.get("auth") or {}
         for name in ("api_key_users", "admins"):
             if is_file_reference(reference := auth.get(name)):
+                self.close()
                 raise UserChangeError(f"auth.{name} is stored in the file {reference['file']}; change it there")
         self.keys: dict[str, Any] = dict(auth.get("api_key_users") or {})
         self.admins: list[str] = [str(name) for name in auth.get("admins") or []]
         self._admins_before = tuple(self.admins)
+
+    def close(self) -> None:
+        """Unlock the file, which otherwise stays locked until the process exits."""
+        os.close(self._lock)
 
     def add(self, name: str, is_admin: bool) -> str:
         """Add a user, and return their key."""
