@@ -17,11 +17,11 @@ from callfs.cli.options import config_option, config_path, exit_if_invalid, load
 from callfs.config.display import render_config
 from callfs.config.loader import check_short_names
 from callfs.config.rules import worker_count
-from callfs.config.scalars import text_from_bytes
 from callfs.config.schema import AUTO
 from callfs.config.sources import DEFAULT
 from callfs.runtime.cores import usable_cores
 from callfs.runtime.durable_files import sync_directory
+from callfs.runtime.quantities import text_from_bytes
 
 TEMPORARY_PREFIX = ".callfs-new-"
 """Starts the name of a file that :func:`write_new` leaves behind if it is killed."""

@@ -13,6 +13,7 @@ import msgspec
 
 from callfs.cli.connect import pinned_context, run_or_exit
 from callfs.cli.options import config_option, config_path
+from callfs.cli.quantities import Duration
 from callfs.client.connections import ConnectionPool, Request
 from callfs.client.daemon import DaemonFailure
 from callfs.client.errors import ConnectionFailed
@@ -36,9 +37,8 @@ class _Readiness(msgspec.Struct):
 @config_option
 @click.option(
     "--timeout",
-    metavar="SECONDS",
-    type=click.IntRange(1, 3600),
-    default=15,
+    type=Duration("1s", "1h"),
+    default="15s",
     show_default=True,
     help="How long to wait for the node.",
 )

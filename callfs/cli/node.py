@@ -14,6 +14,7 @@ import msgspec
 from callfs.cli.connect import FAILURE_STATUS, connect, run_or_exit, url_option
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.output import show_progress, size_text, table
+from callfs.cli.quantities import Duration
 from callfs.cli.redundancy.report import ROUTES, fetch_status, file_findings, optional_size, poll
 from callfs.client.daemon import DaemonClient, DaemonFailure
 from callfs.config.schema import Config
@@ -39,14 +40,11 @@ RESERVE_SECONDS = 900
 @click.option("--reserve", is_flag=True, help="Keep other stops from being approved until the node has restarted.")
 @click.option(
     "--reserve-for",
-    type=click.IntRange(1, 7 * 24 * 3600),
-    metavar="SECONDS",
+    type=Duration("1s", "7d"),
     help=f"Like --reserve, which expires after {RESERVE_SECONDS} seconds, with another expiry.",
 )
 @click.option("--release", is_flag=True, help="Only release the node's reservation.")
-@click.option(
-    "--wait", type=click.IntRange(0), default=0, metavar="SECONDS", help="Wait up to this long for exit status 0."
-)
+@click.option("--wait", type=Duration("0", "10000y"), default=0, help="Wait up to this long for exit status 0.")
 def safe_to_stop(
     url: str | None, instance: str | None, reserve: bool, reserve_for: int | None, release: bool, wait: int
 ) -> None:

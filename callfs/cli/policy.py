@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import asdict, replace
+from functools import partial
 from typing import Any
 
 import click
@@ -14,10 +14,10 @@ from callfs.cli.administrator import connected, server_options
 from callfs.cli.files import remote_paths
 from callfs.cli.files.common import json_option, local_time, print_json, printable, utc_time
 from callfs.cli.files.failures import STATUS_HELP, UsageFailure, report_failures
-from callfs.cli.files.find import parse_size
 from callfs.cli.files.quotas import parse_quota, quota_options
 from callfs.cli.options import config_option
 from callfs.cli.output import count_text, size_text, table
+from callfs.cli.quantities import Duration, Size
 from callfs.client import Client, Policy, PolicyPreview
 from callfs.client.policies import PolicyValue
 
@@ -29,9 +29,8 @@ OTHERS_MAY_CREATE, MAY_PUBLISH = "others_may_create", "may_publish"
 PREVIEW_SECONDS = 5.0
 """How long a change examines files for its estimate. A dry run examines all."""
 
-_UNITS = {"d": 86_400, "h": 3600, "m": 60, "s": 1, "w": 604_800}
-_AGE = re.compile(r"([0-9]{1,9})([smhdw])")
-
+_UNITS = {"d": 86_400, "h": 3600, "m": 60, "s": 1}
+_age = partial(Duration, "1s", "10000y", needs_unit=True, is_long=True)
 _dry_run_option = click.option("--dry-run", is_flag=True, help="Only show the result and the space that it needs.")
 
 
@@ -64,7 +63,12 @@ def show(path: str, server: str, as_json: bool) -> None:
 
 @policy.command("set", epilog=STATUS_HELP)
 @click.argument("path", metavar="[NAME:]PATH")
-@click.option("--keep", metavar="AGE|0", help="Keep deleted entries in the trash for this long, such as 30d.")
+@click.option(
+    "--keep",
+    type=_age(off="0"),
+    metavar="AGE|0",
+    help="Keep deleted entries in the trash for this long, such as 30d.",
+)
 @click.option("--overwrites/--no-overwrites", default=None, help="Also keep the old content of overwritten files.")
 @click.option(
     "--firm/--no-firm",
@@ -74,8 +78,15 @@ def show(path: str, server: str, as_json: bool) -> None:
 @click.option("--survive", type=int, metavar="N", help="Number of zones that a file should be able to lose.")
 @click.option("--min-survive", type=int, metavar="N", help="Tolerance that a write needs to be acknowledged.")
 @click.option("--shards", metavar="K+M|none", help="Erasure-code large files, such as 4+2, or keep whole copies.")
-@click.option("--shards-from", metavar="SIZE", help="Size from which files are erasure-coded, such as 16MiB.")
-@click.option("--s3-after", metavar="AGE|never", help="Move content to S3 at this age, such as 90d or 12h.")
+@click.option(
+    "--shards-from", type=Size(is_large=True), help="Size from which files are erasure-coded, such as 16MiB."
+)
+@click.option(
+    "--s3-after",
+    type=_age(off="never"),
+    metavar="AGE|never",
+    help="Move content to S3 at this age, such as 90d or 12h.",
+)
 @quota_options
 @click.option(
     "--others-may-create", type=bool, metavar="yes|no", help="Whether users without a grant may create entries."
@@ -90,15 +101,15 @@ def show(path: str, server: str, as_json: bool) -> None:
 @json_option
 def set_command(
     path: str,
-    keep: str | None,
+    keep: int | None,
     overwrites: bool | None,
     firm: bool | None,
     survive: int | None,
     min_survive: int | None,
     shards: str | None,
-    shards_from: str | None,
-    s3_after: str | None,
-    quota: str | None,
+    shards_from: int | None,
+    s3_after: int | None,
+    quota: int | str | None,
     quota_files: str | None,
     others_may_create: bool | None,
     may_publish: str | None,
@@ -114,12 +125,12 @@ def set_command(
     reduction takes effect only after the old keep has passed.
     """
     with _directory("set", path, server) as (client, directory):
-        values = (survive, min_survive, shards, parse_size(shards_from), _parse_age(s3_after, "never"))
+        values = (survive, min_survive, shards, shards_from, s3_after)
         fields = {name: value for name, value in zip(FIELDS, values, strict=True) if value is not None}
         limits = parse_quota(quota, quota_files)
         given = {OTHERS_MAY_CREATE: others_may_create, MAY_PUBLISH: may_publish}
         access = {name: value for name, value in given.items() if value is not None}
-        retention = zip(HISTORY_FIELDS, (_parse_age(keep, "0"), overwrites, firm), strict=True)
+        retention = zip(HISTORY_FIELDS, (keep, overwrites, firm), strict=True)
         history = {name: value for name, value in retention if value is not None}
         if not (fields or limits or access or history):
             raise UsageFailure("specify at least one field, such as --keep 30d, --survive 1 or --quota 10GiB")
@@ -287,14 +298,3 @@ def _value_text(name: str, value: PolicyValue) -> str:
 def _age_text(seconds: int) -> str:
     unit = next(unit for unit, length in _UNITS.items() if seconds % length == 0)
     return f"{seconds // _UNITS[unit]}{unit}"
-
-
-def _parse_age(text: str | None, off: str) -> int | None:
-    """Return an age in seconds, or 0 for the word ``off``."""
-    if text is None or text == off:
-        return None if text is None else 0
-    if (match := _AGE.fullmatch(text)) is None or not int(match[1]):
-        raise UsageFailure(
-            f"'{text}' is not an age; use a positive number and a unit, such as 90d or 12h, or {off}"
-        )
-    return int(match[1]) * _UNITS[match[2]]

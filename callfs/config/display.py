@@ -6,11 +6,12 @@ import json
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from callfs.config.scalars import Duration, Size, text_from_bytes, text_from_seconds
+from callfs.config.scalars import Duration, Size
 from callfs.config.schema import VALUE_TYPES, Config
 from callfs.config.secret import MASK, Secret
 from callfs.config.sources import DEFAULT
 from callfs.config.types import ListOf, Optional, ValueType
+from callfs.runtime.quantities import text_from_bytes, text_from_seconds
 
 
 def render_config(config: Config, sources: Mapping[str, str] | None = None) -> str:

@@ -12,7 +12,7 @@ from callfs.config.merge import assemble, flatten_tree, with_implied
 from callfs.config.rules import rule_problems, rule_warnings, unsupported_options
 from callfs.config.scalars import FilePath
 from callfs.config.schema import VALUE_TYPES, Config
-from callfs.config.sources import ConfigurationError, Origin, Problem, RawValue, UnreadableFile
+from callfs.config.sources import ConfigurationError, Origin, Problem, RawText, RawValue, UnreadableFile
 from callfs.config.types import Optional
 
 
@@ -72,7 +72,15 @@ def load(
         raise ConfigurationError(dict.fromkeys(problems))
     config, sources = with_implied(config, sources)
     inputs += _required_files(config).values()
-    return LoadedConfig(config, sources, (*environment.warnings, *rule_warnings(config)), path, tuple(inputs))
+    warnings = (*environment.warnings, *rule_warnings(config), *_doubts({**(in_file or {}), **environment.values}))
+    return LoadedConfig(config, sources, warnings, path, tuple(inputs))
+
+
+def _doubts(values: Mapping[str, RawValue]) -> Iterator[str]:
+    """Yield a warning for each value that may lack a unit or have the wrong one."""
+    for key, raw in values.items():
+        if doubt := VALUE_TYPES[key].doubt(raw.value.text if isinstance(raw.value, RawText) else str(raw.value)):
+            yield f"{key}: {doubt}"
 
 
 def check_short_names(environ: Mapping[str, str], cwd: Path) -> None:

@@ -1,7 +1,7 @@
 """
 Scalar value types: numbers, durations, sizes, text, secrets, paths and addresses.
 
-Durations and sizes are parsed and formatted with units, such as ``5m`` and ``10GiB``.
+Durations and sizes are parsed with units, such as ``5m`` and ``10GiB``.
 """
 
 from __future__ import annotations
@@ -10,13 +10,19 @@ import ipaddress
 import math
 import re
 from collections.abc import Callable
-from decimal import Decimal
 from pathlib import Path
 
 from callfs.config.addresses import base_url, is_listen_address, parse_host_port
 from callfs.config.secret import MIN_SECRET_LENGTH, Secret
 from callfs.config.sources import Origin, RawText
 from callfs.config.types import ValueType
+from callfs.runtime.quantities import (
+    bytes_from_text,
+    doubt_about_duration,
+    doubt_about_size,
+    is_bare_number,
+    seconds_from_text,
+)
 
 MAX_INTEGER = 2**63 - 1
 _INTEGER = re.compile(r"[+-]?[0-9]{1,20}")
@@ -33,73 +39,6 @@ _BOOLEANS = {
 }
 _CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
-_DURATION_UNITS = {
-    "ms": Decimal("0.001"),
-    "s": Decimal(1),
-    "m": Decimal(60),
-    "h": Decimal(3600),
-    "d": Decimal(86400),
-}
-_DURATION_PART = re.compile(r"([0-9]{1,15}(?:\.[0-9]{1,9})?) ?(ms|s|m|h|d)")
-_NUMBER = re.compile(r"[0-9]{1,20}(?:\.[0-9]{1,9})?")
-_SIZE = re.compile(r"([0-9]{1,20}(?:\.[0-9]{1,9})?) ?([a-z]*)", re.IGNORECASE)
-_SIZE_UNITS = {"": 1, "b": 1}
-for _power, _letter in enumerate("kmgtpe", start=1):
-    _SIZE_UNITS[_letter + "ib"] = 1024**_power
-    _SIZE_UNITS[_letter + "b"] = 1000**_power
-
-
-def seconds_from_text(text: str) -> float | None:
-    """
-    Parse ``250ms``, ``30s``, ``5m``, ``1h``, ``7d``, a sum such as ``1h30m``, or a bare number of seconds.
-
-    :return: the seconds, or ``None`` if ``text`` is not a duration.
-    """
-    text = text.strip()
-    if _NUMBER.fullmatch(text):
-        return float(text)
-    total, position = Decimal(0), 0
-    while match := _DURATION_PART.match(text, position):
-        total += Decimal(match[1]) * _DURATION_UNITS[match[2]]
-        position = match.end()
-    return float(total) if text and position == len(text) else None
-
-
-def bytes_from_text(text: str) -> int | None:
-    """
-    Parse ``64KiB``, ``10GiB`` (powers of 1024), ``5MB`` (powers of 1000) or a bare number of bytes.
-
-    Units are case-insensitive.
-
-    :return: the number of bytes, or ``None`` if ``text`` is not a size or not a whole number of bytes.
-    """
-    match = _SIZE.fullmatch(text.strip())
-    unit = _SIZE_UNITS.get(match[2].lower()) if match else None
-    if match is None or unit is None:
-        return None
-    size = Decimal(match[1]) * unit
-    return int(size) if size == size.to_integral_value() else None
-
-
-def text_from_seconds(seconds: float) -> str:
-    """Format a duration as the shortest text that :func:`seconds_from_text` parses to the same value."""
-    milliseconds = round(seconds * 1000)
-    if milliseconds == 0 or abs(milliseconds / 1000 - seconds) > 1e-9:
-        return f"{seconds:.9f}".rstrip("0").rstrip(".") + "s"
-    for unit in ("h", "m", "s"):
-        whole, rest = divmod(milliseconds, int(_DURATION_UNITS[unit] * 1000))
-        if rest == 0:
-            return f"{whole}{unit}"
-    return f"{milliseconds}ms"
-
-
-def text_from_bytes(size: int) -> str:
-    """Format a size exactly, in the largest unit that divides it."""
-    for unit in ("TiB", "TB", "GiB", "GB", "MiB", "MB", "KiB", "kB"):
-        whole, rest = divmod(size, _SIZE_UNITS[unit.lower()])
-        if whole and not rest:
-            return f"{whole}{unit}"
-    return str(size)
 
 
 class Boolean(ValueType):
@@ -166,12 +105,14 @@ class Rate(ValueType):
 class Duration(ValueType):
     """A duration, in seconds when parsed."""
 
-    def __init__(self, allow_zero: bool = False, max_days: int = 366) -> None:
+    def __init__(self, allow_zero: bool = False, max_days: int = 366, is_long: bool = False) -> None:
         """
         Create the type.
 
         :param allow_zero: whether 0 is allowed.
+        :param is_long: whether values are usually days or more, so that ``30`` or ``6m`` may be a mistake.
         """
+        self._is_long = is_long
         self._allow_zero = allow_zero
         self._max_seconds = max_days * 86400
         limit = "at least 0" if allow_zero else "above 0"
@@ -189,6 +130,9 @@ class Duration(ValueType):
             self.reject(key, value, origin)
         return float(seconds)
 
+    def doubt(self, text: str) -> str | None:
+        return doubt_about_duration(text) if self._is_long else None
+
 
 def _bounded(number: int | float) -> float:
     # An integer may be too large for a float.
@@ -196,17 +140,27 @@ def _bounded(number: int | float) -> float:
 
 
 class Size(ValueType):
-    """A number of bytes."""
+    """
+    A number of bytes.
 
-    def __init__(self, minimum: int = 0) -> None:
+    :param is_large: whether values are usually megabytes or more, so that a small bare number may be a mistake.
+    """
+
+    def __init__(self, minimum: int = 0, is_large: bool = False) -> None:
         self._minimum = minimum
+        self._is_large = is_large
         self.allowed = f"a number of bytes or text like 64KiB, 10GiB; at least {minimum}"
 
     def check(self, key: str, value: object, origin: Origin) -> int:
         size = bytes_from_text(value) if isinstance(value, str) else value
         if isinstance(size, bool) or not isinstance(size, int) or not self._minimum <= size <= MAX_INTEGER:
             self.reject(key, value, origin)
+        if isinstance(value, str) and is_bare_number(value) and float(value) % 1:
+            self.reject(key, value, origin)
         return size
+
+    def doubt(self, text: str) -> str | None:
+        return doubt_about_size(text) if self._is_large else None
 
 
 class SizeOr(Size):

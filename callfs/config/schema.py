@@ -66,7 +66,7 @@ BUCKET = Text(
 
 Flag = Annotated[bool, Boolean()]
 Seconds = Annotated[float, Duration()]
-Retention = Annotated[float, Duration(allow_zero=True, max_days=36600)]
+Retention = Annotated[float, Duration(allow_zero=True, max_days=36600, is_long=True)]
 Keys = tuple[Secret, ...]
 OptionalText = Annotated[str | None, Optional(Text())]
 OptionalSecret = Annotated[Secret | None, Optional(SecretText())]
@@ -291,7 +291,7 @@ class ErasureConfig:
     write_parity: Annotated[int | None, Optional(Integer(1, 255))] = None
     chunk_size: Annotated[int, Size(minimum=1)] = 256 * KIB
     repair_delay: Seconds = 900.0
-    scrub_rate: Annotated[int, Size(minimum=1)] = 32 * MIB
+    scrub_rate: Annotated[int, Size(minimum=1, is_large=True)] = 32 * MIB
     scrub_interval: Seconds = 86400.0
 
 
@@ -301,7 +301,7 @@ class IntegrityConfig:
 
     verify_reads: Flag = True
     strict: Flag = False
-    max_backup_age: Annotated[float, Duration(allow_zero=True)] = 48 * 3600.0
+    max_backup_age: Annotated[float, Duration(allow_zero=True, is_long=True)] = 48 * 3600.0
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -346,7 +346,7 @@ class ThumbnailsConfig:
     """The ``thumbnails`` section: thumbnails of images, and the size of the node's cache for them."""
 
     enabled: Flag = True
-    cache_size: Annotated[int, Size()] = 512 * MIB
+    cache_size: Annotated[int, Size(is_large=True)] = 512 * MIB
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -52,6 +52,10 @@ class ValueType:
         """Validate a plain value and return its parsed form."""
         raise NotImplementedError
 
+    def doubt(self, text: str) -> str | None:
+        """Say how a valid value is read if its author may have meant something else. Otherwise return ``None``."""
+        return None
+
     def reject(self, key: str, value: object, origin: Origin, allowed: str | None = None) -> NoReturn:
         """Raise an error that describes the value and the allowed values."""
         reject(key, value, self.allowed if allowed is None else allowed, origin, self.secret)

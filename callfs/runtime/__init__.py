@@ -24,7 +24,7 @@ Low-level building blocks that the rest of CallFS runs on.
 ``shared_memory.py``      Memory that the processes of a node share
 ``file_owner.py``         Preserves file ownership when running as root
 ``sqlite_wal.py``         Detects lost commits in SQLite's write-ahead log
-``quantities.py``         Formats sizes and counts
+``quantities.py``         Parses and formats durations, sizes and counts
 ``failpoints.py``         Named steps at which tests can inject failures
 ========================  ====================================================================
 """

@@ -1,8 +1,102 @@
-"""Formatting of sizes and counts for messages."""
+"""Parses and formats durations, sizes and counts, for the configuration, the command line and messages."""
 
 from __future__ import annotations
 
+import re
+from decimal import Decimal
+
 _UNITS = ("KiB", "MiB", "GiB", "TiB")
+_DURATION_UNITS = {
+    "ms": Decimal("0.001"),
+    "s": Decimal(1),
+    "m": Decimal(60),
+    "h": Decimal(3600),
+    "d": Decimal(86400),
+    "w": Decimal(7 * 86400),
+    "y": Decimal(365 * 86400),
+}
+_NUMBER = r"[0-9]{1,20}(?:\.[0-9]{1,9})?"
+_DURATION_PART = re.compile(rf"({_NUMBER}) ?({'|'.join(_DURATION_UNITS)})")
+_SIZE = re.compile(rf"({_NUMBER}) ?([a-zA-Z]*)")
+_SIZE_UNITS = {
+    letter + suffix: base**power
+    for power, letter in enumerate(("", *"kmgtpe"))
+    for suffix, base in (("", 1024), ("ib", 1024), ("b", 1000))
+}
+
+
+def is_bare_number(text: str) -> bool:
+    """Return whether a text is a number without a unit."""
+    return re.fullmatch(_NUMBER, text.strip()) is not None
+
+
+def seconds_from_text(text: str) -> float | None:
+    """
+    Parse ``250ms``, ``30s``, ``5m``, ``1h``, ``7d``, ``2w``, ``1y``, a sum such as ``1h30m``, or bare seconds.
+
+    :return: the seconds, or ``None`` if ``text`` is not a duration.
+    """
+    text = text.strip()
+    if is_bare_number(text):
+        return float(text)
+    total, position = Decimal(0), 0
+    while match := _DURATION_PART.match(text, position):
+        total += Decimal(match[1]) * _DURATION_UNITS[match[2]]
+        position = match.end()
+    return float(total) if text and position == len(text) else None
+
+
+def bytes_from_text(text: str) -> int | None:
+    """
+    Parse ``64k`` or ``64KiB`` (powers of 1024), ``5MB`` (powers of 1000) or a bare number of bytes.
+
+    Units are case-insensitive. A fraction of a byte is dropped.
+
+    :return: the number of bytes, or ``None`` if ``text`` is not a size.
+    """
+    match = _SIZE.fullmatch(text.strip())
+    if match is None or (unit := _SIZE_UNITS.get(match[2].lower())) is None:
+        return None
+    return int(Decimal(match[1]) * unit)
+
+
+def doubt_about_duration(text: str) -> str | None:
+    """Say how a duration is read if its author may have meant days or months. Otherwise return ``None``."""
+    text = text.strip()
+    if is_bare_number(text) and 0 < float(text) <= 366:
+        return f"{text} means seconds; write {text}d for days, or {text}s to confirm"
+    if re.fullmatch("[0-9]{1,2}m", text) and 0 < (count := int(text[:-1])) <= 36:
+        return f"{text} means minutes, not months; write {count * 30}d for months, or {count * 60}s to confirm"
+    return None
+
+
+def doubt_about_size(text: str) -> str | None:
+    """Say how a size is read if its author may have meant a larger unit. Otherwise return ``None``."""
+    text = text.strip()
+    if is_bare_number(text) and 0 < float(text) < 100_000:
+        return f"{text} means bytes; add a unit as in {text}MiB, or write {text}B to confirm"
+    return None
+
+
+def text_from_seconds(seconds: float) -> str:
+    """Format a duration as the shortest text that :func:`seconds_from_text` parses to the same value."""
+    milliseconds = round(seconds * 1000)
+    if milliseconds == 0 or abs(milliseconds / 1000 - seconds) > 1e-9:
+        return f"{seconds:.9f}".rstrip("0").rstrip(".") + "s"
+    for unit in ("h", "m", "s"):
+        whole, rest = divmod(milliseconds, int(_DURATION_UNITS[unit] * 1000))
+        if rest == 0:
+            return f"{whole}{unit}"
+    return f"{milliseconds}ms"
+
+
+def text_from_bytes(size: int) -> str:
+    """Format a size exactly, in the largest unit that divides it."""
+    for unit in ("TiB", "TB", "GiB", "GB", "MiB", "MB", "KiB", "kB"):
+        whole, rest = divmod(size, _SIZE_UNITS[unit.lower()])
+        if whole and not rest:
+            return f"{whole}{unit}"
+    return str(size)
 
 
 def size_text(size: int) -> str:

@@ -14,7 +14,6 @@ from twisted.internet.testing import MemoryReactorClock
 
 from callfs.config.addresses import base_url, default_base_url, endpoint_description, is_listen_address
 from callfs.config.environment import variable_name
-from callfs.config.scalars import bytes_from_text, seconds_from_text, text_from_bytes, text_from_seconds
 from callfs.config.schema import (
     VALUE_TYPES,
     Config,
@@ -25,6 +24,7 @@ from callfs.config.schema import (
 from callfs.config.secret import Secret
 from callfs.config.sources import ConfigurationError, Problem
 from callfs.model import ErasurePlacement
+from callfs.runtime.quantities import bytes_from_text, seconds_from_text, text_from_bytes, text_from_seconds
 from callfs.storage.settings import ErasureSettings
 from tests.config.support import Folder
 
@@ -38,6 +38,9 @@ from tests.config.support import Folder
         ("1h", 3600),
         ("7d", 604800),
         ("1h30m", 5400),
+        ("2w", 14 * 86400),
+        ("1y", 365 * 86400),
+        ("6M", None),
         ("1.5s", 1.5),
         ("30 s", 30),
         ("30", 30),
@@ -75,16 +78,16 @@ def test_durations(text: str, seconds: float | None) -> None:
         ("17B", 17),
         ("", None),
         ("KiB", None),
-        ("64K", None),
+        ("64K", 65536),
         ("-1", None),
-        ("1.5", None),
-        ("0.3KiB", None),
+        ("1.5", 1),
+        ("0.3KiB", 307),
         ("1e3", None),
         ("64XiB", None),
     ],
 )
 def test_sizes(text: str, size: int | None) -> None:
-    """A size is a whole number of bytes, or a number with a unit."""
+    """A size is a number of bytes, or a number with a unit."""
     assert bytes_from_text(text) == size
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from dataclasses import asdict
 from datetime import UTC, datetime
 
@@ -13,11 +12,11 @@ from callfs.cli.files.common import json_option, local_time, print_json, printab
 from callfs.cli.files.failures import STATUS_HELP
 from callfs.cli.options import config_option
 from callfs.cli.output import table
+from callfs.cli.quantities import Duration
 from callfs.client import Key
 from callfs.fs.accounts.s3_keys import stored_key_id
 
 _ADVICE = "log in with another key"
-_UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 604_800, "y": 365 * 86_400}
 _user_option = click.option("--user", metavar="NAME", help="Act for this user. For administrators.")
 
 
@@ -30,15 +29,6 @@ def key() -> None:
     The commands use the same server as `callfs ls`. With -c, or if you have not logged in to a server, they use the
     running daemon of this machine's configuration and need --user instead of an API key.
     """
-
-
-def _parse_expiry(_ctx: click.Context, _parameter: click.Parameter, text: str) -> int | None:
-    if text == "never":
-        return None
-    match = re.fullmatch(r"([0-9]{1,10})([smhdwy])", text)
-    if match is None or not 1 <= int(match[1]) * _UNITS[match[2]] <= 100 * _UNITS["y"]:
-        raise click.BadParameter(f"{text} is not a duration from 1s to 100y, such as 90m, 12h or 30d, or never")
-    return int(match[1]) * _UNITS[match[2]]
 
 
 def _expiry(found: Key) -> str:
@@ -66,11 +56,11 @@ def _print(found: Key) -> None:
 )
 @click.option(
     "--expires",
+    "--for",
     "seconds",
-    metavar="DURATION",
     default="never",
     show_default=True,
-    callback=_parse_expiry,
+    type=Duration("1s", "100y", off="never", needs_unit=True, is_long=True),
     help="The key's lifetime, such as 12h or 30d.",
 )
 @click.option("--label", metavar="TEXT", default="", help="A note on what the key is for.")
@@ -79,11 +69,13 @@ def _print(found: Key) -> None:
 @server_options
 @json_option
 def create(
-    path: str, level: str, seconds: int | None, label: str, s3: bool, user: str | None, server: str, as_json: bool
+    path: str, level: str, seconds: int, label: str, s3: bool, user: str | None, server: str, as_json: bool
 ) -> None:
     """Create an API key and print it. It is shown only once, and never allows more than its user may do."""
     with connected("key create", server, _ADVICE) as client:
-        new = client.create_key(level=level, path=path, expiry_seconds=seconds, label=label, user=user, s3=s3)
+        new = client.create_key(
+            level=level, path=path, expiry_seconds=seconds or None, label=label, user=user, s3=s3
+        )
         if as_json:
             _print(new)
             return

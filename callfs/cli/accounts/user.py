@@ -110,7 +110,7 @@ def add(
     restricted: bool | None,
     groups: tuple[str, ...],
     password: bool,
-    quota: str | None,
+    quota: int | str | None,
     quota_files: str | None,
     server: str,
     as_json: bool,
@@ -296,7 +296,7 @@ def set_command(
     admin: bool | None,
     restricted: bool | None,
     disabled: bool | None,
-    quota: str | None,
+    quota: int | str | None,
     quota_files: str | None,
     server: str,
 ) -> None:

@@ -54,7 +54,10 @@ _CHECK_ONLY = Options(deep=False, repair=False, remove_lost=False, adopt_root=Fa
     help="Write ordinary files to this directory. No node or configuration is needed.",
 )
 @click.option(
-    "--overwrite", is_flag=True, help="With --path: replace files in the node that differ from the backup."
+    "--overwrite",
+    "--force",
+    is_flag=True,
+    help="With --path: replace files in the node that differ from the backup.",
 )
 @data_dir_option
 @click.option(

@@ -17,35 +17,28 @@ from callfs.cli.certificates import CertificateAuthority, certificate_pem, gener
 from callfs.cli.cluster.failure import SetupFailed, reporting
 from callfs.cli.cluster.node_files import read_certificate, write_like
 from callfs.cli.options import config_option, config_path, load_configuration
+from callfs.cli.quantities import Duration
 from callfs.cli.running_daemon import reload_daemon
 from callfs.cluster.join_token import JoinToken, fingerprint
 from callfs.config.addresses import is_host
-from callfs.config.scalars import seconds_from_text, text_from_seconds
 from callfs.config.schema import Config
 from callfs.runtime.durable_files import replace_durably
+from callfs.runtime.quantities import text_from_seconds
 
 F = TypeVar("F", bound=Callable[..., Any])
 
 TOKEN_VARIABLE = "CALLFS_JOIN_TOKEN"  # noqa: S105 - a variable's name
-_MAX_TOKEN_SECONDS = 30 * 86400
 _MAX_TOKEN_CHARACTERS = 1024
-
-
-def _parse_lifetime(_ctx: click.Context, _parameter: click.Parameter, text: str) -> int:
-    seconds = seconds_from_text(text)
-    if seconds is None or not 1 <= seconds <= _MAX_TOKEN_SECONDS:
-        raise click.BadParameter(f"{text} is not a duration from 1s to 30d, such as 15m or 12h")
-    return int(seconds)
 
 
 def token_options(function: F) -> F:
     """Add the options ``--expires`` and ``--token-file``."""
     expires = click.option(
         "--expires",
-        metavar="DURATION",
+        "--for",
         default="1h",
         show_default=True,
-        callback=_parse_lifetime,
+        type=Duration("1s", "30d"),
         help="Lifetime of the join token.",
     )
     token_file = click.option(

@@ -25,7 +25,7 @@ from callfs.client import DirectoryNotEmpty, FileAlreadyExists, FileNotFound, Re
 @click.argument("sources", nargs=-1, metavar="[NAME:]SOURCE...")
 @click.argument("target", required=False, metavar="[NAME:]TARGET")
 @click.option("-r", "-R", "--recursive", is_flag=True, help="Copy directories recursively.")
-@click.option("-f", "--force", is_flag=True, help="Overwrite existing files.")
+@click.option("-f", "--force", "--overwrite", is_flag=True, help="Overwrite existing files.")
 @click.option(
     "--share",
     is_flag=True,
@@ -78,7 +78,7 @@ def _hint_if_local(source: RemotePath, arguments: tuple[str, ...]) -> AbstractCo
 @click.command(epilog=STATUS_HELP)
 @click.argument("sources", nargs=-1, metavar="[NAME:]SOURCE...")
 @click.argument("target", required=False, metavar="[NAME:]TARGET")
-@click.option("-f", "--force", is_flag=True, help="Overwrite existing files.")
+@click.option("-f", "--force", "--overwrite", is_flag=True, help="Overwrite existing files.")
 def mv(sources: tuple[str, ...], target: str | None, force: bool) -> None:
     """
     Move or rename files and directories on a server.

@@ -16,10 +16,10 @@ import click
 
 from callfs.cli.files.common import json_option, long_line, print_entry, print_json, printable, utc_time
 from callfs.cli.files.failures import STATUS_HELP, Failures, UsageFailure, hint, report_failures
-from callfs.cli.files.find import parse_time
 from callfs.cli.files.remote_paths import RemotePath, Servers, parse
 from callfs.cli.files.undo import quoted
 from callfs.cli.output import count_text, size_text, table
+from callfs.cli.quantities import Time
 from callfs.client import (
     CallFSError,
     Client,
@@ -86,7 +86,9 @@ def list_command(path: str, all_kinds: bool, version: str | None, purged: bool, 
 @click.argument("path", metavar="[NAME:]PATH")
 @click.option("--version", metavar="ID", help="The version from `callfs trash ls`. The default is the newest.")
 @click.option("--to", "target", metavar="PATH", help="Restore to this path on the same server.")
-@click.option("--overwrite", is_flag=True, help="Replace an existing file. Its content goes into the history.")
+@click.option(
+    "--overwrite", "--force", is_flag=True, help="Replace an existing file. Its content goes into the history."
+)
 @json_option
 def restore(path: str, version: str | None, target: str | None, overwrite: bool, as_json: bool) -> None:
     """Restore a deleted file or directory, or an entry inside a deleted directory."""
@@ -311,14 +313,14 @@ def _exact_time(when: datetime) -> str:
     "--to",
     "time",
     required=True,
-    metavar="TIME",
+    type=Time(),
     help="A time such as 2026-01-31T08:15:00Z, a local date or time, or an age such as 2h.",
 )
 @click.option("--renames", is_flag=True, help="Also undo the renames and moves within PATH.")
 @click.option("-n", "--dry-run", is_flag=True, help="Show what would be restored without changing anything.")
 @click.option("-v", "--verbose", is_flag=True, help="Show each restored entry.")
 @json_option
-def rollback(path: str, time: str, renames: bool, dry_run: bool, verbose: bool, as_json: bool) -> None:
+def rollback(path: str, time: datetime, renames: bool, dry_run: bool, verbose: bool, as_json: bool) -> None:
     """
     Restore the entries at and below PATH that were deleted or overwritten after a time.
 
@@ -345,7 +347,7 @@ def rollback(path: str, time: str, renames: bool, dry_run: bool, verbose: bool, 
             if step.problem:
                 failures.add(CallFSError(step.problem), step.path)
 
-        result = client.rollback(remote.path, parse_time(time), dry_run=dry_run, renames=renames, on_step=report)
+        result = client.rollback(remote.path, time, dry_run=dry_run, renames=renames, on_step=report)
         for warning in result.warnings:
             failures.add(CallFSError(warning))
         if as_json:

@@ -6,21 +6,23 @@ import click
 
 from callfs.cli.files.common import F
 from callfs.cli.files.failures import UsageFailure
-from callfs.cli.files.find import parse_size
 from callfs.cli.output import count_text, size_text
+from callfs.cli.quantities import Size
 
 NO_LIMIT = "none"
-_MAX_LIMIT = 2**53 - 1
+_QUOTA = Size(off=NO_LIMIT, limit="8192TiB", is_large=True)
 
 
 def quota_options(function: F) -> F:
     """Add the options ``--quota`` and ``--quota-files``, whose values :func:`parse_quota` takes."""
-    size = click.option("--quota", metavar="SIZE|none", help="Maximum total size of the files, such as 10GiB.")
+    size = click.option(
+        "--quota", type=_QUOTA, metavar="SIZE|none", help="Maximum total size of the files, such as 10GiB."
+    )
     files = click.option("--quota-files", metavar="N|none", help="Maximum number of files.")
     return size(files(function))
 
 
-def parse_quota(size: str | None, files: str | None) -> dict[str, int | None]:
+def parse_quota(size: int | str | None, files: str | None) -> dict[str, int | None]:
     """
     Return the limits that were specified, as ``bytes`` and ``files``. ``None`` removes a limit.
 
@@ -28,7 +30,7 @@ def parse_quota(size: str | None, files: str | None) -> dict[str, int | None]:
     """
     limits: dict[str, int | None] = {}
     if size is not None:
-        limits["bytes"] = None if size == NO_LIMIT else _parse_bytes(size)
+        limits["bytes"] = None if size == NO_LIMIT else int(size)
     if files is not None:
         if files != NO_LIMIT and not (files.isascii() and files.isdecimal() and len(files) <= 15):
             raise UsageFailure(f"'{files}' is not a file limit; use a whole number such as 100000, or {NO_LIMIT}")
@@ -40,15 +42,3 @@ def quota_text(size: int | None, files: int | None) -> str:
     """Format a quota, such as ``10.0 GiB, 500 files``."""
     limits = ([] if size is None else [size_text(size)]) + ([] if files is None else [count_text(files, "file")])
     return ", ".join(limits) or NO_LIMIT
-
-
-def _parse_bytes(text: str) -> int:
-    try:
-        size = parse_size(text)
-    except UsageFailure:
-        size = None
-    if size is None or size > _MAX_LIMIT:
-        raise UsageFailure(
-            f"'{text}' is not a quota; use a size below 8192TiB, such as 500MiB, 10GiB or 2TB, or {NO_LIMIT}"
-        )
-    return size

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from contextlib import suppress
 from posixpath import normpath
 
@@ -14,31 +13,20 @@ from callfs.cli.files.failures import STATUS_HELP, UsageFailure, report_failures
 from callfs.cli.files.remote_paths import RemotePath, Servers, parse
 from callfs.cli.files.servers import read_secret
 from callfs.cli.files.undo import quoted
+from callfs.cli.quantities import Duration
 from callfs.client import Client, LinkNotFound, OwnLink
 
-_MAX_SECONDS = 365 * 86_400
 _UNLIMITED = 0
-_UNITS = {"": 1, "s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 604_800, "y": _MAX_SECONDS}
 _CREATION_OPTIONS = {"seconds": "--for", "uses": "--uses", "has_password": "--password", "upload": "--upload"}
-
-
-def _parse_duration(_ctx: click.Context, _parameter: click.Parameter, text: str) -> int:
-    """Parse a duration such as ``90s``, ``10m``, ``2h`` or ``1d`` into seconds."""
-    match = re.fullmatch(r"(\d+)([smhdwy]?)", text)
-    if match is None:
-        raise click.BadParameter(f"{text} is not a duration such as 90s, 10m, 2h or 30d")
-    seconds = int(match[1]) * _UNITS[match[2]]
-    if not 1 <= seconds <= _MAX_SECONDS:
-        raise click.BadParameter(f"a link can be valid for 1s to 1y (365d), not for {text}")
-    return seconds
 
 
 @click.command(epilog=STATUS_HELP)
 @click.argument("path", required=False, metavar="[NAME:]PATH")
 @click.option(
     "--for",
+    "--expires",
     "seconds",
-    callback=_parse_duration,
+    type=Duration("1s", "1y"),
     default="1d",
     show_default=True,
     help="How long the link is valid, at most 1y. More than 1d requires write permission.",

@@ -35,7 +35,10 @@ from callfs.errors import InvalidPath
 )
 @click.option("--owner", metavar="USER", help="Owner of the new files and directories.")
 @click.option(
-    "--overwrite", is_flag=True, help="Also replace files and attributes that this source did not provide."
+    "--overwrite",
+    "--force",
+    is_flag=True,
+    help="Also replace files and attributes that this source did not provide.",
 )
 @click.option("--checksum", is_flag=True, help="Compare the content of all files, and repair damaged copies.")
 @click.option("--ca-file", metavar="FILE", help="CA certificate of the source's server.")

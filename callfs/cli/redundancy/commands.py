@@ -10,6 +10,7 @@ import msgspec
 from callfs.cli.connect import FAILURE_STATUS, connect, run_or_exit, url_option
 from callfs.cli.files.common import json_option, print_json, printable
 from callfs.cli.options import config_option, config_path, load_configuration
+from callfs.cli.quantities import Duration
 from callfs.cli.redundancy.each_node import post_to_nodes
 from callfs.cli.redundancy.report import OTHER_CONDITIONS, ROUTES, fetch_status, gaps, poll, render, with_alarms
 from callfs.config.schema import Config
@@ -27,9 +28,7 @@ def redundancy() -> None:
 @redundancy.command("status")
 @config_option
 @url_option
-@click.option(
-    "--wait", type=click.IntRange(0), default=0, metavar="SECONDS", help="Wait up to this long for repairs."
-)
+@click.option("--wait", type=Duration("0", "10000y"), default=0, help="Wait up to this long for repairs.")
 @click.option("--all", "count_all", is_flag=True, help="Also count intentional single copies. This can be slow.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def status_command(url: str | None, wait: int, count_all: bool, as_json: bool) -> None:

@@ -38,7 +38,7 @@ MISTAKES = [
     ("sync --delete :HOME ''", 2, "path is empty"),
     ("sync --allow-empty trip :HOME", 2, "requires --delete"),
     ("sync --exclude '[z-a]' trip :HOME", 2, "not a valid pattern"),
-    ("share HOME/f --for 366d", 2, "'--for': a link can be valid for 1s to 1y"),
+    ("share HOME/f --for 366d", 2, "'366d' is not a duration from 1s to 1y"),
     ("share HOME --list --uses 2", 2, "--uses applies only to a new link"),
     ("share --end", 2, "PATH is missing"),
     ("login host:8443", 2, "use https://host:8443"),
