@@ -13,7 +13,7 @@ from pathlib import Path
 import click
 
 import callfs
-from callfs.cli import main
+from callfs.cli import FULL_HELP, main
 from callfs.daemon.tls import certificate_watch
 from callfs.web.rest.openapi import document
 from tests.support.published_names import Source
@@ -25,6 +25,7 @@ def contexts(
 ) -> Iterator[click.Context]:
     """Yield the context of a command and of all its subcommands."""
     context = click.Context(command, info_name=name, parent=parent, terminal_width=100, max_content_width=100)
+    context.meta[FULL_HELP] = True
     yield context
     if isinstance(command, click.Group):
         for each in command.list_commands(context):

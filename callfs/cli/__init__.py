@@ -11,7 +11,8 @@ daemon's imports.
 - ``status``, ``doctor``, ``healthcheck``, ``where``: diagnose problems
 - ``files/``: ``callfs ls``, ``get``, ``put``, ``sync`` and the other file commands, for any server
 - ``certificates``: creates the keys and certificates of ``tls`` and ``cluster/``
-- ``completion``: shell completion
+- ``completion``, ``completers``: shell completion
+- ``verbs``, ``quantities``, ``json_report``: the synonyms, units and JSON reports that all commands share
 - ``connect``, ``administrator``, ``running_daemon``, ``store_job``: reach a daemon or its metadata store
 - ``options``, ``output``, ``interrupt``: configuration loading, formatting and signals
 """
@@ -22,7 +23,9 @@ import difflib
 import errno
 import os
 import sys
+from collections.abc import Mapping, Sequence
 from importlib import import_module
+from pathlib import Path
 from typing import Any
 
 import click
@@ -30,7 +33,7 @@ from click.shell_completion import CompletionItem
 
 from callfs import __version__
 from callfs.cli import files
-from callfs.cli.options import config_option
+from callfs.cli.options import config_option, selected_server, server_option
 from callfs.cli.output import os_error_text
 
 COMMANDS = {
@@ -67,26 +70,41 @@ COMMANDS = {
 }
 """The node commands. Each maps to its module, its attribute name in that module, and its summary in the help."""
 
-_SETUP_COMMANDS = (
-    "serve",
-    "server",
-    "import",
-    "config",
-    "user",
-    "group",
-    "key",
-    "webhook",
-    "tls",
-    "status",
-    "doctor",
-    "healthcheck",
-    "completion",
-)
-_SECTIONS = {
-    "File commands (for any server)": tuple(files.COMMANDS),
-    "Set up and run a node": _SETUP_COMMANDS,
-    "Maintain a node or cluster": tuple(name for name in COMMANDS if name not in _SETUP_COMMANDS),
+_EVERYDAY = {
+    "Work with files on any server": (
+        "login",
+        "ls",
+        "find",
+        "get",
+        "put",
+        "sync",
+        "cp",
+        "mv",
+        "rm",
+        "mkdir",
+        "share",
+        "grant",
+        "trash",
+    ),
+    "Run a server": (
+        "serve",
+        "status",
+        "user",
+        "group",
+        "policy",
+        "backup",
+        "restore",
+    ),
 }
+"""The sections of ``--help``. All other commands are listed only by ``--help-all``."""
+_IN_SHORT_HELP = {name for names in _EVERYDAY.values() for name in names}
+_SECTIONS = {
+    **_EVERYDAY,
+    "More file commands": tuple(name for name in files.COMMANDS if name not in _IN_SHORT_HELP),
+    "More commands for a node or cluster": tuple(name for name in COMMANDS if name not in _IN_SHORT_HELP),
+}
+FULL_HELP = "callfs.full_help"
+"""The key in :attr:`click.Context.meta` that makes the help list all commands."""
 _SYNONYMS = {
     "cp": ("copy",),
     "mv": ("move", "rename"),
@@ -116,6 +134,33 @@ def _discard_unwritable_output() -> None:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
+def _takes_server(command: click.Command) -> bool:
+    return any("--server" in parameter.opts for parameter in command.params)
+
+
+def _subcommands(command: click.Command) -> dict[str, click.Command]:
+    return dict(command.commands) if isinstance(command, click.Group) else {}
+
+
+def _add_server_option(command: click.Command, is_file_command: bool) -> None:
+    """Add ``--server`` to every file command, and to every group whose commands all have it."""
+    subcommands = _subcommands(command).values()
+    for each in subcommands:
+        _add_server_option(each, is_file_command)
+    if not _takes_server(command) and subcommands and all(map(_takes_server, subcommands)):
+        server_option("Use this server from `callfs login`.")(command)
+    elif not _takes_server(command) and is_file_command:
+        server_option()(command)
+
+
+def _add_completers(command: click.Command, name: str) -> None:
+    from callfs.cli.completers import add_completers
+
+    add_completers(command, name)
+    for subname, each in _subcommands(command).items():
+        _add_completers(each, f"{name} {subname}")
+
+
 class LazyGroup(click.Group):
     """A group whose commands are imported when they are called."""
 
@@ -130,6 +175,7 @@ class LazyGroup(click.Group):
             return None
         module, name, _ = found
         command: click.Command = getattr(import_module(module), name)
+        _add_server_option(command, cmd_name in files.COMMANDS)
         return command
 
     def resolve_command(
@@ -143,7 +189,20 @@ class LazyGroup(click.Group):
             if similar := similar or difflib.get_close_matches(name.lower(), names):
                 suggestions = " or ".join(f"'callfs {command}'" for command in similar)
                 ctx.fail(f"No such command {name!r}. Did you mean {suggestions}?")
-        return super().resolve_command(ctx, args)
+        found = super().resolve_command(ctx, args)
+        if ctx.resilient_parsing and found[1] is not None:
+            _add_completers(found[1], name)
+        return found
+
+    def main(self, *arguments: Any, **options: Any) -> Any:
+        """Run the command line, or answer a request of the completion script."""
+        if os.environ.get("_CALLFS_COMPLETE") != "line":
+            return super().main(*arguments, **options)
+        from callfs.cli.completers import add_completers
+        from callfs.cli.completion import answer
+
+        add_completers(self, "")
+        return answer(self)
 
     def invoke(self, ctx: click.Context) -> Any:
         """Run the command, and report an error if its output cannot be written because the disk is full."""
@@ -169,18 +228,51 @@ class LazyGroup(click.Group):
         names = [name for name in commands if name.startswith(incomplete)]
         return [CompletionItem(name, help=commands[name][2]) for name in names]
 
+    def format_help(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """Write the everyday commands, or the whole help if :data:`FULL_HELP` is set."""
+        if ctx.meta.get(FULL_HELP):
+            super().format_help(ctx, formatter)
+            return
+        self.format_usage(ctx, formatter)
+        self.format_help_text(ctx, formatter)
+        _write_sections(_EVERYDAY, formatter)
+        formatter.write_paragraph()
+        formatter.write_text(
+            "`callfs COMMAND --help` explains a command. `callfs --help-all` lists all commands and options."
+        )
+
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """List the commands without importing them."""
-        commands = {**COMMANDS, **files.COMMANDS}
-        for title, names in _SECTIONS.items():
-            with formatter.section(title):
-                formatter.write_dl([(name, commands[name][2]) for name in names])
+        """List all commands without importing them."""
+        _write_sections(_SECTIONS, formatter)
+
+
+def _write_sections(sections: Mapping[str, Sequence[str]], formatter: click.HelpFormatter) -> None:
+    commands = {**COMMANDS, **files.COMMANDS}
+    for title, names in sections.items():
+        with formatter.section(title):
+            formatter.write_dl([(name, commands[name][2]) for name in names])
+
+
+def _show_full_help(ctx: click.Context, _parameter: click.Parameter, is_given: bool) -> None:
+    if is_given and not ctx.resilient_parsing:
+        ctx.meta[FULL_HELP] = True
+        click.echo(ctx.get_help())
+        ctx.exit()
+
+
+def _is_configured(ctx: click.Context) -> bool:
+    """Return whether there is a configuration file or any setting in the environment."""
+    from callfs.config.files import find_file
+
+    return find_file(ctx.obj, Path.cwd()) is not None or any(
+        name.startswith("CALLFS_") and not name.startswith("CALLFS_CLIENT_") for name in os.environ
+    )
 
 
 _EPILOG = """
-Without a command, callfs starts the daemon, like `callfs server`. Without -c, the configuration is read from
-config.yaml, config.yml or config.json in the working directory, or else from /etc/callfs/config.yaml. Environment
-variables such as CALLFS_SERVER__LISTEN_ADDR=:8080 override the file.
+Without a command, callfs starts a configured daemon, like `callfs server`. Without -c, the configuration is read
+from config.yaml, config.yml or config.json in the working directory, or else from /etc/callfs/config.yaml.
+Environment variables such as CALLFS_SERVER__LISTEN_ADDR=:8080 override the file.
 
 Exit status: 0 on success, 1 on failure or if problems were found, 2 on a usage or configuration error.
 """
@@ -194,20 +286,37 @@ Exit status: 0 on success, 1 on failure or if problems were found, 2 on a usage 
 )
 @click.version_option(__version__, "--version", prog_name="callfs", message="%(prog)s %(version)s")
 @config_option
+@server_option("Use this server from `callfs login`.")
+@click.option(
+    "--help-all",
+    is_flag=True,
+    is_eager=True,
+    expose_value=False,
+    callback=_show_full_help,
+    help="List all commands and exit.",
+)
 @click.pass_context
 def main(ctx: click.Context) -> None:
     """
     CallFS: a self-hosted file server.
 
-    To use a server, start with `callfs login URL`. To try CallFS, run `callfs serve DIR`, which creates a
-    configuration and an empty store in DIR. `callfs server` runs a node that is already configured.
+    To use a server, start with `callfs login URL`. /docs is then a path on the default server, and NAME:/docs is
+    one on the server NAME. To try CallFS, run `callfs serve DIR`.
     """
     if ctx.obj is not None and ctx.invoked_subcommand in files.COMMANDS:
         raise click.UsageError(
             "-c applies only to node commands; file commands use the server from `callfs login` or "
             "CALLFS_CLIENT_URL"
         )
+    name = ctx.invoked_subcommand or "server"
+    command = main.get_command(ctx, name)
+    assert command is not None
+    if selected_server() and not _takes_server(command):
+        raise click.UsageError(
+            f"`callfs {name}` cannot use a saved login, so it does not take --server; run it on the node. "
+            "`callfs status --server NAME` checks a server from any machine"
+        )
     if ctx.invoked_subcommand is None:
-        command = main.get_command(ctx, "server")
-        if command is not None:
-            ctx.invoke(command)
+        if not _is_configured(ctx):
+            click.echo(f"{ctx.get_help()}\n", err=True)
+        ctx.invoke(command)

@@ -13,7 +13,7 @@ from callfs.cli.connect import administrator_client
 from callfs.cli.files import servers
 from callfs.cli.files.common import F
 from callfs.cli.files.failures import UsageFailure, hint, report_failures
-from callfs.cli.options import config_option, config_path, load_configuration
+from callfs.cli.options import config_option, config_path, load_configuration, server_option
 from callfs.client import AuthenticationFailed, CallFSError, Client, PermissionDenied
 from callfs.config.files import find_file
 from callfs.config.schema import Config
@@ -23,7 +23,7 @@ _ADVICE = "log in with an administrator's key, or run the command on a node with
 
 def server_options(function: F) -> F:
     """Add the options ``--server`` and ``--config``."""
-    option = click.option("--server", metavar="NAME", default="", help="Name of a server from `callfs login`.")
+    option = server_option("Use this server from `callfs login`.", expose_value=True)
     return config_option(option(function))
 
 
@@ -34,9 +34,11 @@ def uses_configuration(server: str) -> bool:
             raise UsageFailure("specify either --config or --server, not both")
         return True
     has_server = server or os.environ.get("CALLFS_CLIENT_URL") or servers.load(servers.store_path(os.environ))
-    return not has_server and (
-        find_file(None, Path.cwd()) is not None or "CALLFS_AUTH__INTERNAL_PROXY_SECRET" in os.environ
-    )
+    return not has_server and _has_configuration()
+
+
+def _has_configuration() -> bool:
+    return find_file(None, Path.cwd()) is not None or "CALLFS_AUTH__INTERNAL_PROXY_SECRET" in os.environ
 
 
 @contextmanager
@@ -69,10 +71,16 @@ def local_client(config: Config, timeout_seconds: float | None = None) -> Iterat
 
 @contextmanager
 def server_client(server: str, advice: str = _ADVICE) -> Iterator[Client]:
-    """Provide a client for a server from ``callfs login``, or for that in the environment."""
+    """
+    Provide a client for a server from ``callfs login``, or for that in the environment.
+
+    The server is named on standard error if the user may have meant the local node.
+    """
     if not server and not os.environ.get("CALLFS_CLIENT_URL"):
         saved = servers.load(servers.store_path(os.environ))
         if len(saved) > 1 and servers.DEFAULT_NAME not in saved:
             raise UsageFailure(f"specify a server with --server; saved servers: {', '.join(sorted(saved))}")
     with hint(PermissionDenied, advice), servers.find_server(server, os.environ).client() as client:
+        if not server and _has_configuration():
+            click.echo(f"Target: the server {client.url}; use -c FILE for the local node", err=True)
         yield client

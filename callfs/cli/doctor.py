@@ -18,6 +18,7 @@ from callfs.backends.localfs.sidecar_files import read_sidecar
 from callfs.cli.administrator import local_client
 from callfs.cli.connect import connect
 from callfs.cli.files.common import printable
+from callfs.cli.json_report import json_report, record_item
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.redundancy.report import subject_of
 from callfs.cli.running_daemon import running_pid
@@ -50,6 +51,7 @@ from callfs.telemetry.metrics import Metrics
 
 @click.command()
 @config_option
+@json_report("findings")
 def doctor() -> None:
     """
     Check the configuration and everything that it refers to, and suggest fixes.
@@ -74,6 +76,8 @@ def doctor() -> None:
         for each in findings:
             mark = "NOTE   " if each.is_advisory else "FINDING" if each.is_problem else "ok     "
             click.echo(f"{mark} {each.subject}" + (f": {each.line}" if each.line else ""))
+            state = {"FINDING": "problem", "NOTE   ": "note"}.get(mark, "ok")
+            record_item("findings", state=state, subject=each.subject, text=each.line)
             if mark == "FINDING":
                 problems.append(each.subject)
 

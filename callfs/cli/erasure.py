@@ -9,6 +9,7 @@ from typing import Any
 import click
 
 from callfs.cli.connect import FAILURE_STATUS, connect, run_or_exit, url_option
+from callfs.cli.json_report import json_report, record
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.output import show_progress
 from callfs.cli.redundancy.report import POLL_SECONDS, fetch_status, file_findings, gaps
@@ -29,6 +30,7 @@ def erasure() -> None:
 @erasure.command("status")
 @config_option
 @url_option
+@json_report()
 def status_command(url: str | None) -> None:
     """
     Check the shards on all nodes and report degraded and lost files.
@@ -45,6 +47,7 @@ def status_command(url: str | None) -> None:
 @erasure.command("repair")
 @config_option
 @url_option
+@json_report()
 def repair_command(url: str | None) -> None:
     """
     Check the shards on all nodes and queue missing ones for rebuilding.
@@ -75,6 +78,7 @@ def _scan(client: DaemonClient, queue: bool) -> None:
             lost += page["lost"]
             after = page["after"]
             progress.step(page["files"], f"{damaged} with missing shards")
+    record(files=coded, damaged=damaged, unavailable=unavailable, queued=queued, lost=lost)
     queued_text = f", {queued} repairs queued" if queue else ""
     click.echo(f"{coded} erasure-coded files, {damaged} with missing shards{queued_text}.")
     if unavailable:
@@ -84,6 +88,7 @@ def _scan(client: DaemonClient, queue: bool) -> None:
     status = _wait_for_repairs(client) if queue else fetch_status(client)
     findings = [f"Erasure-coded or waiting to be: {line}" for line in file_findings(status["coded_files"])]
     findings += gaps(status)
+    record(findings=findings)
     for line in findings:
         click.echo(line, err=True)
     if any(status["files"][name] > count for name, count in status["coded_files"].items()):

@@ -12,6 +12,7 @@ import click
 import msgspec
 
 from callfs.cli.connect import pinned_context, run_or_exit
+from callfs.cli.json_report import is_recording, json_report, record
 from callfs.cli.options import config_option, config_path
 from callfs.cli.quantities import Duration
 from callfs.client.connections import ConnectionPool, Request
@@ -42,6 +43,7 @@ class _Readiness(msgspec.Struct):
     show_default=True,
     help="How long to wait for the node.",
 )
+@json_report()
 def healthcheck(timeout: int) -> None:
     """
     Check that the node of this configuration is ready to serve requests.
@@ -62,11 +64,13 @@ def _check(timeout_seconds: int) -> None:
     except ConfigurationError as error:
         raise DaemonFailure("; ".join(map(str, error.problems))) from error
     readiness = _fetch(loaded.config, timeout_seconds)
+    record(status=readiness.status, parts=readiness.parts)
     if readiness.status != "ready":
         reasons = [_describe(name, part) for name, part in readiness.parts.items() if not part.get("ok")]
         raise DaemonFailure(f"the node is not ready: {'; '.join(reasons)}")
-    with suppress(OSError, ConfigurationError):
-        _prepare_shortcut(loaded)
+    if not is_recording():  # the shortcut prints only text
+        with suppress(OSError, ConfigurationError):
+            _prepare_shortcut(loaded)
 
 
 def _load() -> LoadedConfig:

@@ -12,10 +12,12 @@ import click
 import msgspec
 
 from callfs.cli.connect import FAILURE_STATUS, connect, run_or_exit, url_option
+from callfs.cli.json_report import json_report, record
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.output import show_progress, size_text, table
 from callfs.cli.quantities import Duration
 from callfs.cli.redundancy.report import ROUTES, fetch_status, file_findings, optional_size, poll
+from callfs.cli.verbs import VerbGroup
 from callfs.client.daemon import DaemonClient, DaemonFailure
 from callfs.config.schema import Config
 
@@ -45,6 +47,7 @@ RESERVE_SECONDS = 900
 )
 @click.option("--release", is_flag=True, help="Only release the node's reservation.")
 @click.option("--wait", type=Duration("0", "10000y"), default=0, help="Wait up to this long for exit status 0.")
+@json_report()
 def safe_to_stop(
     url: str | None, instance: str | None, reserve: bool, reserve_for: int | None, release: bool, wait: int
 ) -> None:
@@ -66,10 +69,12 @@ def safe_to_stop(
         client = connect(config, url)
         if release:
             was_held = client.post(f"{ROUTES}/release", {"instance_id": node})["released"]
+            record(node=node, released=was_held)
             click.echo(f"Released the reservation of {node}." if was_held else f"{node} has no reservation.")
             return
         request = {"instance_id": node, "reserve_seconds": seconds}
         result = poll(lambda: client.post(f"{ROUTES}/stop", request), lambda each: each["safe"], wait)
+        record(node=node, safe=result["safe"], obstacles=result["obstacles"])
         if not result["safe"]:
             click.echo(
                 "\n".join((f"It is not safe to stop {node}:", *(f"- {each}" for each in result["obstacles"])))
@@ -99,7 +104,7 @@ class _PassResult:
     failed: tuple[tuple[str, str], ...] = ()
 
 
-@click.group()
+@click.group(cls=VerbGroup)
 @config_option
 def node() -> None:
     """List nodes, check one before maintenance, or remove one without losing the data on its disk."""
@@ -162,6 +167,7 @@ def list_command(url: str | None, usage: bool, as_json: bool) -> None:
 )
 @click.option("--forget", is_flag=True, help="Forget the node afterwards. It must already be permanently stopped.")
 @click.option("--force", is_flag=True, help="Also move files that then have less redundancy than their target.")
+@json_report()
 def drain_command(url: str | None, instance: str, target: str | None, forget: bool, force: bool) -> None:
     """
     Move all data, including replicas, off the local disk of node ID.
@@ -188,6 +194,9 @@ def drain_command(url: str | None, instance: str, target: str | None, forget: bo
             raise DaemonFailure(
                 f"{failure}. Relocated {_copies(totals.moved)}; run the drain again to resume"
             ) from failure
+        finally:
+            failed = [{"path": path, "reason": reason} for path, reason in totals.failed]
+            record(node=instance, moved=totals.moved, bytes=totals.bytes, failed=failed)
         click.echo(f"Relocated {_copies(totals.moved)}; {size_text(totals.bytes)} copied.")
         if totals.failed:
             for path, reason in totals.failed:

@@ -1,4 +1,4 @@
-"""The ``-c/--config`` option, and loading of the configuration that it names."""
+"""The options that select a command's target, ``-c/--config`` and ``--server``, and configuration loading."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ F = TypeVar("F", bound=Callable[..., Any] | click.Command)
 
 USAGE_STATUS = 2
 """The exit status for a usage or configuration error."""
+_SERVER = "callfs.server"
 
 
 def _store_path(ctx: click.Context, _parameter: click.Parameter, value: str | None) -> None:
@@ -40,6 +41,37 @@ def config_path() -> Path | None:
     """Return the path given with ``-c/--config``, before or after the name of the running command."""
     path: Path | None = click.get_current_context().obj
     return path
+
+
+def _store_server(ctx: click.Context, parameter: click.Parameter, value: str | None) -> str:
+    # An unset shell variable must not redirect a command. The commands that take the value have always allowed it.
+    if value == "" and not parameter.expose_value:
+        raise click.BadParameter("it is empty; 'callfs login' lists the saved servers")
+    # All contexts share this map. As for -c, the last occurrence wins.
+    if value:
+        ctx.meta[_SERVER] = value.removesuffix(":") or value
+    return str(ctx.meta.get(_SERVER, ""))
+
+
+def server_option(
+    help: str = "Use this server from `callfs login` for paths without NAME:.", *, expose_value: bool = False
+) -> Callable[[F], F]:
+    """Return a decorator that adds the ``--server`` option. :func:`selected_server` returns its value."""
+    return click.option("--server", metavar="NAME", expose_value=expose_value, callback=_store_server, help=help)
+
+
+def selected_server(name: str = "") -> str:
+    """
+    Return the name given with ``--server``, before or after the name of the running command, or an empty string.
+
+    :param name: the name from a command's other way to select a server, if it was used.
+    :raises click.UsageError: the two names differ.
+    """
+    ctx = click.get_current_context(silent=True)
+    selected: str = "" if ctx is None else ctx.meta.get(_SERVER, "")
+    if name and selected not in ("", name):
+        raise click.UsageError(f"two servers were given, {name} and {selected}; specify only one")
+    return name or selected
 
 
 def load_configuration(path: Path | None, *, warn: bool = True) -> Any:

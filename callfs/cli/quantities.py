@@ -20,7 +20,7 @@ def _warn(parameter: click.Parameter | None, doubt: str | None) -> None:
         click.echo(f"Warning: {parameter.opts[0]} {doubt}.", err=True)
 
 
-class Duration(click.ParamType):
+class Duration(click.ParamType):  # type: ignore[type-arg]  # not generic in click 8.2
     """
     A duration, converted to whole seconds.
 
@@ -53,7 +53,7 @@ class Duration(click.ParamType):
         return int(seconds)
 
 
-class Size(click.ParamType):
+class Size(click.ParamType):  # type: ignore[type-arg]  # not generic in click 8.2
     """
     A size, converted to bytes.
 
@@ -82,7 +82,7 @@ class Size(click.ParamType):
         return size
 
 
-class Time(click.ParamType):
+class Time(click.ParamType):  # type: ignore[type-arg]  # not generic in click 8.2
     """
     A date, a time or an age, converted to UTC. Without a time zone, it is local.
 

@@ -10,6 +10,7 @@ import click
 import msgspec
 
 from callfs.cli.connect import FAILURE_STATUS, connect, run_or_exit, url_option
+from callfs.cli.json_report import json_report, record
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.output import count_text, show_progress, table
 from callfs.cli.redundancy.report import file_findings, gaps
@@ -56,6 +57,7 @@ def status_command(url: str | None, as_json: bool) -> None:
 @config_option
 @url_option
 @click.option("--dry-run", is_flag=True, help="Only count the files that have no replica.")
+@json_report()
 def queue_command(url: str | None, dry_run: bool) -> None:
     """
     Scan all files and queue the creation of missing replicas.
@@ -71,6 +73,7 @@ def queue_command(url: str | None, dry_run: bool) -> None:
     def job() -> None:
         client = connect(config, url)
         files, missing, queued = _scan(client, queue=not dry_run)
+        record(files=files, missing=missing, queued=queued)
         click.echo(f"{count_text(files, 'file')}, {missing} without a replica, {queued} newly queued.")
         if dry_run and missing:
             sys.exit(FAILURE_STATUS)

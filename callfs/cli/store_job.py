@@ -17,6 +17,7 @@ from twisted.python.threadpool import ThreadPool
 
 from callfs.cli.files.common import printable
 from callfs.cli.interrupt import exit_on_signals
+from callfs.cli.json_report import record_error
 from callfs.cli.options import config_path, load_configuration
 from callfs.cli.output import os_error_text
 from callfs.config.schema import Config
@@ -114,6 +115,7 @@ async def _run_job(command: str, reactor: Any, config: Config, job: Job, read_on
         await job(store, reactor, pool)
     except (CallFSError, StartupError, ExportUnreadable, ImportMismatch, CommandFailed, NoBackup, OSError) as error:
         click.echo(f"callfs {command}: {_format_error(error)}", err=True)
+        record_error(_format_error(error))
         sys.exit(FAILURE_STATUS)
     finally:
         await store.close()

@@ -9,13 +9,15 @@ import click
 from callfs.cli.administrator import connected, server_options
 from callfs.cli.files.common import json_option, print_json, printable, utc_time
 from callfs.cli.files.failures import STATUS_HELP, UsageFailure
+from callfs.cli.json_report import json_report, record
 from callfs.cli.options import config_option
 from callfs.cli.output import table
+from callfs.cli.verbs import VerbGroup
 from callfs.client import CallFSError, Client, NotFound, Webhook
 from callfs.client.webhooks import without_password
 
 
-@click.group(epilog=STATUS_HELP)
+@click.group(cls=VerbGroup, epilog=STATUS_HELP)
 @config_option
 def webhook() -> None:
     """
@@ -94,6 +96,7 @@ def list_command(server: str, as_json: bool) -> None:
 @webhook.command("test", epilog=STATUS_HELP)
 @click.argument("name", metavar="ID|URL")
 @server_options
+@json_report()
 def test_command(name: str, server: str) -> None:
     """
     Send a signed test message, and fail unless the receiver accepts it.
@@ -103,6 +106,7 @@ def test_command(name: str, server: str) -> None:
     with connected("webhook test", server) as client:
         hook = _find(client, name)
         result = client.test_webhook(hook.id)
+        record(id=hook.id, delivered=result.delivered, status=result.status)
         if not result.delivered:
             raise CallFSError(result.error)
         click.echo(f"The receiver accepted the test message with status {result.status}.")
@@ -121,11 +125,13 @@ def enable(name: str, server: str) -> None:
 @webhook.command(epilog=STATUS_HELP)
 @click.argument("name", metavar="ID|URL")
 @server_options
+@json_report()
 def skip(name: str, server: str) -> None:
     """Drop the message that the receiver keeps rejecting, so that the later ones are sent."""
     with connected("webhook skip", server) as client:
         hook = _find(client, name)
         skipped = client.skip_webhook_message(hook.id)
+        record(id=hook.id, kind=skipped.kind, path=skipped.path, delivery_error=skipped.error)
         click.echo(printable(f"Skipped the message: {skipped.kind} {skipped.path}"))
         click.echo(printable(f"Its delivery had failed: {skipped.error}"))
         _warn_if_disabled(hook)

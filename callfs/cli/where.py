@@ -8,6 +8,7 @@ import click
 from msgspec.structs import replace
 from twisted.python.threadpool import ThreadPool
 
+from callfs.cli.json_report import json_report, record, record_item
 from callfs.cli.options import config_option
 from callfs.cli.output import size_text, table
 from callfs.cli.store_job import CommandFailed, run_with_store
@@ -26,6 +27,7 @@ from callfs.storage.placement.rules import backend_of
 @click.command()
 @config_option
 @click.argument("name", metavar="PATH|BLOB")
+@json_report("blobs")
 def where(name: str) -> None:
     """
     Show where the file PATH is stored, or the file that owns the blob BLOB.
@@ -42,13 +44,18 @@ def where(name: str) -> None:
         if inode.blob is None:
             raise CommandFailed(f"{inode.path} is a directory; only files have content")
         urls = {instance.id: instance.api_endpoint for instance in await store.instances()}
-        click.echo(f"{await display_path(store, inode.path)}: {size_text(inode.blob.size)}, owned by {inode.owner}")
+        path = await display_path(store, inode.path)
+        record(path=path, size=inode.blob.size, owner=inode.owner, inline=inode.blob.placement == INLINE)
+        click.echo(f"{path}: {size_text(inode.blob.size)}, owned by {inode.owner}")
         chain = await store.get_chain(inode.path if inode.path.startswith(ROOT) else ROOT)
         topology, damaged = topology_of(chain[0]), damaged_ids(inode)
         rows = [
             (copy.id, *_location(copy, urls, topology), "damaged" if copy.id in damaged else "")
             for copy in inode.blob.stored_blobs() or inode.blob.copies()
         ]
+        for blob, backend, node, url, zone, mark in rows:
+            place = {"node": None if node == "all" and not url else node, "url": url or None, "zone": zone or None}
+            record_item("blobs", id=blob, backend=backend, **place, damaged=bool(mark))
         if inode.blob.placement == INLINE:
             click.echo("Stored inline: as safe as the metadata store, regardless of the storage policy")
         else:

@@ -130,7 +130,7 @@ def test_add_several_users(node, tmp_path):
         assert re.fullmatch(f"ann {KEY_LINE}ben {KEY_LINE}", added.stdout)
         assert "a/b: " in added.stderr
         assert re.search(r"^family +ann ben\nkids +ann ben$", remote("group list").stdout, re.MULTILINE)
-        new = json.loads(remote("user add cleo --json").stdout)
+        (new,) = json.loads(remote("user add cleo --json").stdout)["users"]
     assert (new["user"], new["home"]) == ("cleo", "/home/cleo")
     with ApiClient(node.origin, added.stdout.split()[3]) as ben:
         assert ben.login_of("ben").has_password

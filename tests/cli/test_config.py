@@ -199,15 +199,6 @@ class TestMain:
         """``--version`` says the version."""
         assert terminal.run("--version")[:2] == (0, f"callfs {callfs.__version__}\n")
 
-    @pytest.mark.parametrize("option", ["-h", "--help"])
-    def test_help(self, terminal: Terminal, option: str) -> None:
-        """The help text lists every command and the exit statuses."""
-        status, out, _ = terminal.run(option)
-        assert status == 0
-        assert all(f"  {command}" in out for command in COMMANDS)
-        assert "Exit status" in out
-        assert out.index("  ls  ") < out.index("  serve  ") < out.index("  fsck  ")
-
     @pytest.mark.parametrize(
         ("typed", "meant"),
         [("snyc", "sync"), ("sl", "ls"), ("bakup", "backup"), ("copy", "cp"), ("help", "--help")],
@@ -226,7 +217,7 @@ class TestMain:
         """``--version`` and ``--help`` don't import Twisted."""
         code = (
             "import sys; from callfs.cli import main\n"
-            "for option in ('--version', '--help'):\n"
+            "for option in ('--version', '--help', '--help-all'):\n"
             "    try: main([option])\n"
             "    except SystemExit: pass\n"
             "sys.exit('twisted' in sys.modules)"

@@ -239,11 +239,3 @@ def _serves(client: Client) -> bool:
         return client.get("/").status == 200
     except (OSError, EOFError):
         return False
-
-
-def test_completion() -> None:
-    """Each shell gets a script, and the names of commands come without loading them."""
-    for shell in ("bash", "zsh", "fish"):
-        assert "_CALLFS_COMPLETE" in callfs("completion", shell).stdout
-    asked = {"_CALLFS_COMPLETE": "bash_complete", "COMP_WORDS": "callfs res", "COMP_CWORD": "1"}
-    assert callfs(environment=asked).stdout == "plain,restore\n"

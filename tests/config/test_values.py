@@ -407,3 +407,21 @@ def test_secret_compares_and_hides() -> None:
     assert Secret("a") != "a"
     assert len({Secret("a"), Secret("a")}) == 1
     assert "abc" not in f"{Secret('abc')} {Secret('abc')!r}"
+
+
+@pytest.mark.parametrize(
+    ("value", "seconds", "warning"),
+    [("30", 30, "30 means seconds"), ("6m", 360, "6m means minutes"), ("30s", 30, ""), ("86400", 86400, "")],
+)
+def test_a_doubtful_retention_is_kept_with_a_warning(folder, value, seconds, warning):
+    in_file = folder.load(f"metadata_store: {{initial_keep: {value}}}")
+    for loaded in (in_file, folder.load("{}", CALLFS_METADATA_STORE__INITIAL_KEEP=value)):
+        assert loaded.config.metadata_store.initial_keep == seconds
+        found = [each.partition(";")[0] for each in loaded.warnings if "initial_keep" in each]
+        assert [each.partition(",")[0] for each in found] == [f"metadata_store.initial_keep: {warning}"] * bool(
+            warning
+        )
+
+
+def test_a_fraction_of_a_byte_is_a_missing_unit(folder):
+    assert "min_free_bytes" in folder.problem(CALLFS_SERVER__MIN_FREE_BYTES="1.5")

@@ -9,9 +9,10 @@ from callfs.cli.files.common import json_option, print_json
 from callfs.cli.files.failures import STATUS_HELP
 from callfs.cli.options import config_option
 from callfs.cli.output import table
+from callfs.cli.verbs import VerbGroup
 
 
-@click.group(epilog=STATUS_HELP)
+@click.group(cls=VerbGroup, epilog=STATUS_HELP)
 @config_option
 def group() -> None:
     """

@@ -13,6 +13,7 @@ from callfs.cli.files.failures import STATUS_HELP
 from callfs.cli.options import config_option
 from callfs.cli.output import table
 from callfs.cli.quantities import Duration
+from callfs.cli.verbs import VerbGroup
 from callfs.client import Key
 from callfs.fs.accounts.s3_keys import stored_key_id
 
@@ -20,7 +21,7 @@ _ADVICE = "log in with another key"
 _user_option = click.option("--user", metavar="NAME", help="Act for this user. For administrators.")
 
 
-@click.group(epilog=STATUS_HELP)
+@click.group(cls=VerbGroup, epilog=STATUS_HELP)
 @config_option
 def key() -> None:
     """

@@ -16,8 +16,10 @@ from callfs.cli.files.common import json_option, print_json, printable
 from callfs.cli.files.failures import STATUS_HELP, UsageFailure, format_error, hint, report_failures
 from callfs.cli.files.quotas import parse_quota, quota_options, quota_text
 from callfs.cli.files.servers import read_secret
+from callfs.cli.json_report import is_recording, json_report, record, record_item
 from callfs.cli.options import config_option
 from callfs.cli.output import table
+from callfs.cli.verbs import VerbGroup
 from callfs.client import Account, CallFSError, NewUser, NotFound
 from callfs.config.loader import LoadedConfig
 from callfs.errors import BadRequest
@@ -49,6 +51,7 @@ def passwd(name: str, remove: bool, server: str) -> None:
 @click.argument("subject", required=False)
 @click.option("--remove", is_flag=True, help="Detach the user's identity, and end their sessions.")
 @server_options
+@json_report()
 def identity(name: str, subject: str | None, remove: bool, server: str) -> None:
     """
     Let the person with the ID SUBJECT at the OpenID Connect provider sign in as the user NAME.
@@ -64,10 +67,11 @@ def identity(name: str, subject: str | None, remove: bool, server: str) -> None:
         login = client.login_of(name)
         if login.subject is None:
             raise NotFound(f"{name} has no identity; 'callfs user identity {name} SUBJECT' attaches one")
+        record(user=name, issuer=login.issuer, subject=login.subject)
         click.echo(printable(f"{login.issuer}  {login.subject}"))
 
 
-@click.group(epilog=STATUS_HELP)
+@click.group(cls=VerbGroup, epilog=STATUS_HELP)
 @config_option
 def user() -> None:
     """
@@ -103,7 +107,7 @@ def user() -> None:
 )
 @quota_options
 @server_options
-@json_option
+@json_report("users")
 def add(
     names: tuple[str, ...],
     admin: bool,
@@ -113,7 +117,6 @@ def add(
     quota: int | str | None,
     quota_files: str | None,
     server: str,
-    as_json: bool,
 ) -> None:
     """
     Add each user NAME and print the new API key. With several names, each line has the name and then the key.
@@ -124,9 +127,8 @@ def add(
     """
 
     def report(new: NewUser) -> None:
-        if as_json:
-            print_json(**asdict(new))
-        else:
+        record_item("users", **asdict(new))
+        if not is_recording():
             click.echo(new.key if len(names) == 1 else f"{new.user} {new.key}")
         if new.warning is not None:
             click.echo(printable(f"Warning: {new.warning}"), err=True)
@@ -224,6 +226,7 @@ def _file_of(target: Target, name: str) -> UserFile | None:
 @click.argument("name")
 @click.option("--now", is_flag=True, help="Revoke the previous keys, remove the password and end all sessions.")
 @server_options
+@json_report()
 def rotate(name: str, now: bool, server: str) -> None:
     """
     Generate and print a new API key for the user NAME.
@@ -234,14 +237,20 @@ def rotate(name: str, now: bool, server: str) -> None:
     with report_failures("user rotate"):
         target = Target(server)
         if (file := _file_of(target, name)) is not None:
-            click.echo(file.rotate(name, now))
+            _print_key(name, file.rotate(name, now))
             is_signed_out = now and _remove_password(target, name)
         else:
             with target.client() as client:
-                click.echo(client.rotate_user(name, now=now).key)
+                _print_key(name, client.rotate_user(name, now=now).key)
             is_signed_out = now
         if is_signed_out:
             click.echo(f"Ended the sessions of {name}, and removed their password if they had one.", err=True)
+
+
+def _print_key(name: str, key: str | None) -> None:
+    record(user=name, key=key)
+    if not is_recording():
+        click.echo(key)
 
 
 def _remove_password(target: Target, name: str) -> bool:
@@ -291,6 +300,7 @@ def remove(name: str, server: str) -> None:
 )
 @quota_options
 @server_options
+@json_report()
 def set_command(
     name: str,
     admin: bool | None,
@@ -307,6 +317,7 @@ def set_command(
             raise UsageFailure("specify a setting, such as --quota 10GiB or --disable")
     with connected("user set", server) as client:
         account = client.set_user(name, admin=admin, restricted=restricted, disabled=disabled, quota=limits)
+        record(**asdict(account))
         _print_table([account])
         if account.warning is not None:
             click.echo(printable(f"Warning: {account.warning}."), err=True)

@@ -16,6 +16,7 @@ from callfs.cli.cluster.unused_store import is_unstarted_cluster, remove_unused
 from callfs.cli.exporting.command import data_dir_option, path_option
 from callfs.cli.exporting.from_backup import restore_path
 from callfs.cli.fsck.command import Options, check_all, list_unclaimed, select_storage
+from callfs.cli.json_report import json_report, record
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.running_daemon import running_pid
 from callfs.cli.store_job import TERMINAL, job_environment, run_with_store
@@ -74,6 +75,7 @@ _CHECK_ONLY = Options(deep=False, repair=False, remove_lost=False, adopt_root=Fa
     "'callfs cluster init --no-start'.",
 )
 @click.argument("folder", metavar="DIR", type=click.Path(exists=True, file_okay=False, path_type=Path))
+@json_report()
 def restore(
     folder: Path,
     deep: bool,
@@ -125,6 +127,7 @@ def restore(
         config: Config = loaded.config
         generation = select_backup(folder, config.instance_discovery.instance_id, wall_clock())
         manifest = read_manifest(generation)
+        record(backup=str(generation))
         for warning in (
             *future_date_warnings(folder, wall_clock()),
             *other_store_warnings(folder, manifest.store_id),

@@ -21,6 +21,7 @@ from callfs.cli.connect import FAILURE_STATUS, connect, run_or_exit, url_option
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.output import size_text
 from callfs.cli.redundancy.report import ROUTES as REDUNDANCY_ROUTES
+from callfs.cli.verbs import VerbGroup
 from callfs.client.daemon import DaemonClient, DaemonFailure
 from callfs.config.addresses import HostPort
 from callfs.config.schema import Config
@@ -29,7 +30,7 @@ CHANGE_TIMEOUT_SECONDS = 60.0
 STATUS_TIMEOUT_SECONDS = 5.0
 
 
-@click.group()
+@click.group(cls=VerbGroup)
 @config_option
 def cluster() -> None:
     """

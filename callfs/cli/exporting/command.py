@@ -18,6 +18,7 @@ from callfs.cli.exporting.services import running_services
 from callfs.cli.files.failures import Failures, UsageFailure, continuing, report_failures
 from callfs.cli.files.progress import ProgressMeter
 from callfs.cli.interrupt import cleanup_on_signal, exit_on_signals
+from callfs.cli.json_report import json_report, record
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.running_daemon import running_pid
 from callfs.config.schema import Config
@@ -63,6 +64,7 @@ data_dir_option = click.option(
 @path_option
 @data_dir_option
 @click.argument("directory", type=click.Path(file_okay=False, readable=False, path_type=Path))
+@json_report()
 def export(directory: Path, path: str | None, data_dirs: Sequence[Path]) -> None:
     """
     Write the files of a stopped node to DIRECTORY as ordinary files, with their times and private modes.
@@ -101,6 +103,7 @@ def write_tree(catalog: Catalog, reader: ContentReader, directory: Path, failure
     writer.write(directory)
     if writer.ignores_modes:
         failures.add(OSError(f"the file system of {directory} does not keep private files private"))
+    record(copied=writer.written.count, bytes=writer.written.size, unchanged=writer.unchanged.count)
     click.echo(f"Wrote and verified {writer.written} in {directory}.")
     if writer.unchanged.count:
         click.echo(f"It already had {writer.unchanged}.")

@@ -14,6 +14,7 @@ from callfs.cli.exporting.command import refuse_overlap, write_tree
 from callfs.cli.exporting.services import running_services
 from callfs.cli.files.failures import report_failures
 from callfs.cli.interrupt import exit_on_signals
+from callfs.cli.json_report import record
 from callfs.cli.options import config_path, load_configuration
 from callfs.config.schema import Config
 from callfs.offline.catalog import open_backup
@@ -50,6 +51,7 @@ def restore_path(backups: Path, path: str, to: Path | None, overwrite: bool, dat
             generation = _select(backups, config, to is None)
         except NoBackup as error:
             raise OSError(str(error)) from error
+        record(backup=str(generation))
         click.echo(f"Restoring {path} from {generation}.")
         try:
             catalog = stack.enter_context(open_backup(generation, path))

@@ -12,13 +12,21 @@ from callfs.cli.files.common import implied_option, jobs_option
 from callfs.cli.files.copiers import RemoteCopier
 from callfs.cli.files.failures import FORCE_HINT, STATUS_HELP, Failures, UsageFailure, hint, report_failures
 from callfs.cli.files.grants import parse_grant
-from callfs.cli.files.remote_paths import RemotePath, Servers, check_unique_names, parse, require_target
+from callfs.cli.files.remote_paths import RemotePath, Servers, check_unique_names, is_remote, parse, require_target
 from callfs.cli.files.remote_tree import RemoteTree
 from callfs.cli.files.sync import Synchronizer, SyncOptions
 from callfs.cli.files.transfer_pool import TransferPool
-from callfs.cli.files.undo import removal_hints
+from callfs.cli.files.undo import quoted, removal_hints
 from callfs.cli.interrupt import exit_on_signals
-from callfs.client import DirectoryNotEmpty, FileAlreadyExists, FileNotFound, Retention
+from callfs.client import (
+    DirectoryNotEmpty,
+    FileAlreadyExists,
+    FileNotFound,
+    InvalidPath,
+    NotADirectory,
+    PermissionDenied,
+    Retention,
+)
 
 
 @click.command(epilog=STATUS_HELP)
@@ -43,7 +51,7 @@ def cp(sources: tuple[str, ...], target: str | None, recursive: bool, force: boo
     exit_on_signals("cp")
     with report_failures("cp") as failures:
         servers = Servers()
-        pairs = _pairs(servers, sources, parse(require_target("cp", sources, target, "/archive/")), failures)
+        pairs = _pairs(servers, sources, require_target("cp", sources, target, "/archive/"), failures)
         with TransferPool(jobs, failures) as pool:
             for source, destination in pairs:
                 with pool.continuing(source.path):
@@ -89,7 +97,7 @@ def mv(sources: tuple[str, ...], target: str | None, force: bool) -> None:
     with report_failures("mv") as failures:
         servers = Servers()
         for source, destination in _pairs(
-            servers, sources, parse(require_target("mv", sources, target, "/archive/")), failures
+            servers, sources, require_target("mv", sources, target, "/archive/"), failures
         ):
             with failures.continuing(source.path):
                 if source.server != destination.server:
@@ -102,10 +110,42 @@ def mv(sources: tuple[str, ...], target: str | None, force: bool) -> None:
                     servers.client(source).move(source.path, destination.path, overwrite=force)
 
 
+def _check_not_local(servers: Servers, sources: tuple[str, ...], target: str, failures: Failures) -> None:
+    """
+    Warn if an argument that is read as a path on the server looks like a local one.
+
+    :raises UsageFailure: the arguments have the form of an upload with ``sync``, and would use the server's file.
+    """
+    for text in sources:
+        if is_remote(text) or not os.path.lexists(text) or not text.strip("/"):
+            continue
+        if text.startswith("/") and not is_remote(target):
+            continue
+        remote = parse(text)
+        try:
+            servers.client(remote).stat(remote.path)
+        except (FileNotFound, NotADirectory, PermissionDenied, InvalidPath):
+            continue  # the command itself reports it
+        if _is_dotted(text) and is_remote(target):
+            raise UsageFailure(
+                f"{text} is local, but this command would use {quoted(remote)} on the server; write that path if "
+                "you mean it, or upload with 'callfs put'"
+            )
+        failures.note(f"using {quoted(remote)} on the server, not the local {text}; 'callfs put' uploads")
+    if _is_dotted(target):
+        failures.note(f"the target is {quoted(parse(target))} on the server, not local; 'callfs get' downloads")
+
+
+def _is_dotted(text: str) -> bool:
+    return text.partition("/")[0] in (".", "..")
+
+
 def _pairs(
-    servers: Servers, sources: tuple[str, ...], target: RemotePath, failures: Failures
+    servers: Servers, sources: tuple[str, ...], last: str, failures: Failures
 ) -> list[tuple[RemotePath, RemotePath]]:
     """Pair each source with its destination path."""
+    target = parse(last)
+    _check_not_local(servers, sources, last, failures)
     matches = servers.glob_all(sources, failures)
     if servers.is_directory(target):
         check_unique_names(each.name for each in matches)

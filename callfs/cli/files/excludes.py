@@ -34,6 +34,11 @@ class Excludes:
         """Return whether the entry at a relative path is excluded."""
         return bool(self._expressions) and Item(path, Kind.DIRECTORY if is_directory else Kind.FILE) in self
 
+    def matches_name(self, name: str, is_directory: bool) -> bool:
+        """Return whether a pattern without a leading slash matches the name of a source itself."""
+        unanchored = [each for each in self._expressions if not each.pattern.startswith("^")]
+        return bool(name) and _matches(unanchored, Item(name, Kind.DIRECTORY if is_directory else Kind.FILE))
+
     def covers_in_any_case(self, item: Item) -> bool:
         """Return whether an entry or one of its ancestors matches if case is ignored."""
         while self._caseless and item.path:

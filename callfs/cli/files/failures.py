@@ -11,6 +11,7 @@ from contextlib import AbstractContextManager, contextmanager
 import click
 
 from callfs.cli.files.common import printable
+from callfs.cli.json_report import record_error
 from callfs.client import (
     ApiError,
     AuthenticationFailed,
@@ -165,6 +166,7 @@ class Failures:
         text = format_error(error)
         is_named = text.startswith((f"{label}:", f"{label} ")) or isinstance(error, UsageFailure)
         self.note(f"{label}: {text}" if label and not is_named else text)
+        record_error(text, label)
         self._statuses.add(exit_status_for(error))
 
     def continuing(self, label: str = "") -> AbstractContextManager[None]:

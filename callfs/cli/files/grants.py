@@ -15,7 +15,7 @@ from callfs.cli.files.undo import quoted
 from callfs.cli.output import table
 from callfs.client import Access, BadRequest, Client, FileNotFound, Grant, PermissionDenied, SharedDirectory
 
-_LEVELS = ("read", "append", "write", "manage")
+LEVELS = ("read", "append", "write", "manage")
 _ANYONE = "anyone"
 
 
@@ -45,7 +45,7 @@ def grant(path: str, subject: str, level: str) -> None:
         if subject == _ANYONE:
             click.echo(f"{client.url}/public{quote(result.path.rstrip('/'))}/")
         for each in _inherited(result, subject):
-            if _LEVELS.index(each.level) > _LEVELS.index(level):
+            if LEVELS.index(each.level) > LEVELS.index(level):
                 failures.note(f"warning: {subject} still has {each.level} through the grant on {each.directory}")
 
 
@@ -121,7 +121,7 @@ def parse_grant(text: str) -> tuple[str, str]:
 
 
 def _check_level(level: str) -> None:
-    if level not in _LEVELS:
+    if level not in LEVELS:
         raise UsageFailure(f"'{level}' is not a level; use read, append, write or manage")
 
 

@@ -20,6 +20,7 @@ from callfs.cli.files.remote_paths import RemotePath, Servers, parse
 from callfs.cli.files.undo import quoted
 from callfs.cli.output import count_text, size_text, table
 from callfs.cli.quantities import Time
+from callfs.cli.verbs import VerbGroup
 from callfs.client import (
     CallFSError,
     Client,
@@ -43,7 +44,7 @@ def _connected(command: str, path: str) -> Iterator[tuple[Client, RemotePath, Fa
         yield Servers().client(remote), remote, failures
 
 
-@click.group(epilog=STATUS_HELP)
+@click.group(cls=VerbGroup, epilog=STATUS_HELP)
 def trash() -> None:
     """
     List, restore and permanently delete the entries that were deleted on a server.

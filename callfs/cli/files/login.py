@@ -12,26 +12,27 @@ from callfs.cli.files import servers
 from callfs.cli.files.common import json_option, print_json, printable
 from callfs.cli.files.failures import STATUS_HELP, UsageFailure, hint, report_failures
 from callfs.cli.files.remote_paths import RemotePath, Servers
+from callfs.cli.options import selected_server, server_option
 from callfs.client import NotFound
 
 
 @click.command(epilog=STATUS_HELP)
 @click.argument("url", required=False)
-@click.option(
-    "-n", "--name", default=servers.DEFAULT_NAME, help="Name for the server, used in paths such as NAME:/docs."
-)
+@click.option("-n", "--name", help="Name for the server, used in paths such as NAME:/docs.")
+@server_option("The same as --name.")
 @click.option(
     "--ca-file", type=click.Path(exists=True, dir_okay=False), help="Additional CA certificates to trust for TLS."
 )
 @click.option("--forget", is_flag=True, help="Remove the named server and its key.")
 @json_option
-def login(url: str | None, name: str, ca_file: str | None, forget: bool, as_json: bool) -> None:
+def login(url: str | None, name: str | None, ca_file: str | None, forget: bool, as_json: bool) -> None:
     """
     Save a server's URL and API key. Without URL, list the saved servers.
 
     The key is prompted for, or read from standard input. It is stored in ~/.config/callfs/servers.json, which only
     you can read.
     """
+    name = (selected_server() or servers.DEFAULT_NAME) if name is None else name and selected_server(name)
     with report_failures("login"):
         path = servers.store_path(os.environ)
         known = servers.load(path)
@@ -44,7 +45,8 @@ def login(url: str | None, name: str, ca_file: str | None, forget: bool, as_json
                 raise UsageFailure(f"unknown server {name}; 'callfs login' lists the saved ones")
             servers.save(path, known)
         elif url is None:
-            for each, server in sorted(known.items()):
+            shown = {name: servers.find_server(name, os.environ)} if selected_server() else known
+            for each, server in sorted(shown.items()):
                 if as_json:
                     print_json(name=each, url=server.url)
                 else:
@@ -71,11 +73,12 @@ def login(url: str | None, name: str, ca_file: str | None, forget: bool, as_json
 
 @click.command(epilog=STATUS_HELP)
 @click.argument("name", default="", metavar="[NAME]")
+@server_option("The same as NAME.")
 @json_option
 def whoami(name: str, as_json: bool) -> None:
     """Show the user that your API key belongs to, on the default server or on the server NAME."""
     with report_failures("whoami"):
-        client = Servers().client(RemotePath(name.removesuffix(":"), "/"))
+        client = Servers().client(RemotePath(selected_server(name.removesuffix(":")), "/"))
         with hint(NotFound, "this command needs a newer version of the server"):
             user = client.whoami()
         if as_json:

@@ -16,6 +16,7 @@ import click
 from callfs.cli.files import servers
 from callfs.cli.files.failures import Failures, UsageFailure
 from callfs.cli.files.remote_tree import RemoteTree
+from callfs.cli.options import selected_server
 from callfs.client import Client, Entry, FileNotFound, InvalidPath, NotADirectory, NotFound, PermissionDenied
 
 
@@ -44,7 +45,7 @@ class RemotePath:
 
 def parse(text: str) -> RemotePath:
     """
-    Parse ``[NAME:]PATH``. Text that starts with a slash has no server name.
+    Parse ``[NAME:]PATH``. Text that starts with a slash has no server name. The default is ``--server``.
 
     :raises UsageFailure: the text is empty or a URL.
     """
@@ -57,7 +58,7 @@ def parse(text: str) -> RemotePath:
     name, colon, path = text.partition(":")
     if not colon or (name and servers.NAME.fullmatch(name) is None):
         name, path = "", text
-    return RemotePath(name, re.sub("/+", "/", f"/{path}"))
+    return RemotePath(name or selected_server(), re.sub("/+", "/", f"/{path}"))
 
 
 def is_remote(text: str) -> bool:
@@ -115,7 +116,7 @@ class Servers:
         :raises UsageFailure: the server is unknown.
         """
         if remote.server not in self._clients:
-            client = servers.find_server(remote.server, os.environ).client()
+            client = servers.find_server(remote.server or selected_server(), os.environ).client()
             self._clients[remote.server] = click.get_current_context().with_resource(client)
         return self._clients[remote.server]
 

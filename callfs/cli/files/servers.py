@@ -37,17 +37,20 @@ class Server:
     key: str
     ca_file: str | None = None
 
-    def client(self) -> Client:
+    def client(self, timeout_seconds: float | None = None) -> Client:
         """
         Create a client for this server.
 
+        :param timeout_seconds: if given, requests fail after this time and are not retried.
         :raises UsageFailure: the URL, the key or the CA file is invalid.
         """
         try:
             tls = None
             if self.ca_file is not None:
                 tls = trusting(self.ca_file)
-            return Client(self.url, self.key, tls=tls)
+            if timeout_seconds is None:
+                return Client(self.url, self.key, tls=tls)
+            return Client(self.url, self.key, timeout_seconds=timeout_seconds, patience_seconds=0, tls=tls)
         except (ValueError, OSError) as error:
             raise UsageFailure(str(error)) from error
 
@@ -157,6 +160,6 @@ def find_server(name: str, environ: Mapping[str, str]) -> Server:
         raise UsageFailure(
             f"unknown server {name}; saved servers: {known}"
             if name
-            else f"specify a server as NAME:PATH; saved servers: {known}"
+            else f"specify a server as NAME:PATH or with --server; saved servers: {known}"
         )
     return found

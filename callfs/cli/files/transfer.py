@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 import click
@@ -25,16 +27,29 @@ from callfs.cli.files.remote_paths import (
     require_target,
 )
 from callfs.cli.files.remote_tree import RemoteTree
-from callfs.cli.files.sync import Synchronizer, SyncOptions, SyncTotals
+from callfs.cli.files.sync import Report, Synchronizer, SyncOptions, SyncTotals
 from callfs.cli.files.transfer_pool import TransferPool
-from callfs.cli.files.trees import Item
+from callfs.cli.files.trees import Item, Tree
 from callfs.cli.files.undo import rollback_hint
 from callfs.cli.interrupt import exit_on_signals
+from callfs.cli.json_report import is_recording, json_report, record_item
 from callfs.cli.output import count_text, size_text
 
 STDIO = "-"
 
 _recursive_option = implied_option("-r", "-R", "--recursive", help="Copy directories recursively (always on).")
+
+
+_exclude_option = click.option(
+    "--exclude",
+    "excludes",
+    multiple=True,
+    metavar="PATTERN",
+    help="Skip the sources and their entries that match, such as '*.tmp' or 'cache/'. Can be repeated.",
+)
+_dry_run_option = click.option(
+    "-n", "--dry-run", is_flag=True, help="Show what would be copied, and change nothing."
+)
 
 
 def _default_modes_option(function: F) -> F:
@@ -45,10 +60,13 @@ def _default_modes_option(function: F) -> F:
 
 @click.command(epilog=STATUS_HELP)
 @click.argument("sources", nargs=-1, required=True, metavar="[NAME:]SOURCE... [TARGET]")
+@_exclude_option
+@_dry_run_option
 @_default_modes_option
 @_recursive_option
 @jobs_option
-def get(sources: tuple[str, ...], default_modes: bool, jobs: int) -> None:
+@json_report("changes")
+def get(sources: tuple[str, ...], excludes: tuple[str, ...], dry_run: bool, default_modes: bool, jobs: int) -> None:
     """
     Download files and directories from a server.
 
@@ -71,6 +89,8 @@ def get(sources: tuple[str, ...], default_modes: bool, jobs: int) -> None:
         servers = Servers()
         remotes = servers.glob_all(patterns, failures)
         if destination == STDIO:
+            if excludes or dry_run or is_recording():
+                raise UsageFailure("--exclude, --dry-run and --json cannot be combined with the TARGET '-'")
             write_to_stdout(servers, remotes, failures)
             return
         target_is_directory = destination.endswith("/") or Path(destination).is_dir()
@@ -82,7 +102,7 @@ def get(sources: tuple[str, ...], default_modes: bool, jobs: int) -> None:
         check_unique_names(remote.name for remote in remotes)
         if has_several:
             destination = _as_directory(destination)
-        options = SyncOptions(keep_private=not default_modes)
+        options = SyncOptions(keep_private=not default_modes, dry_run=dry_run, excludes=Excludes(excludes))
         similar: dict[str, list[str]] = {}
         with TransferPool(jobs, failures) as pool:
             for remote in remotes:
@@ -111,12 +131,39 @@ def _get(
 ) -> None:
     source = RemoteTree(servers.client(remote), remote.path)
     root = source.stat("")
+    if options.excludes.matches_name(remote.name, root.is_directory):
+        return
     into = target_is_directory and not (root.is_directory and _has_same_name(destination, remote.name))
+    directory = Path(destination) if into else Path(destination).parent
     with hint(FileExistsError, "it is not a directory, so choose another target"):
-        (Path(destination) if into else Path(destination).parent).mkdir(parents=True, exist_ok=True)
-    Synchronizer(Downloader(source, LocalTree(destination)), pool, options).run(
+        if not options.dry_run:
+            directory.mkdir(parents=True, exist_ok=True)
+        elif os.path.lexists(directory) and not directory.is_dir():
+            raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), str(directory))
+    synchronizer = Synchronizer(
+        Downloader(source, LocalTree(destination)), pool, options, _reporter(source, root, pool, options)
+    )
+    synchronizer.run(
         root, remote.name if into else "", hidden=servers.is_hidden(remote), merge=into and not remote.name
     )
+
+
+def _reporter(source: Tree, root: Item, pool: TransferPool, options: SyncOptions) -> Report | None:
+    """Return the callback that lists the changes of ``get`` or ``put``, if they are wanted."""
+    if not (options.dry_run or is_recording()):
+        return None
+
+    def report(action: str, item: Item) -> None:
+        # A copy is named by its source. Other actions have a path that is relative to the target.
+        path = source.locate(item.path) if action == "copy" else item.path
+        kind, size = ("directory", 0) if item.is_directory else ("file", item.size)
+        record_item("changes", action=action, path=path, type=kind, size=size)
+        if not is_recording():
+            click.echo(f"{action:6}  {printable(path)}{'/' * item.is_directory}")
+
+    if not root.is_directory:  # the synchronizer does not report the root
+        pool.meter.print_above(partial(report, "copy", root))
+    return report
 
 
 @click.command(epilog=STATUS_HELP)
@@ -125,11 +172,20 @@ def _get(
 @click.option(
     "-t", "--type", "content_type", help="Content type. By default it is guessed from the file extension."
 )
+@_exclude_option
+@_dry_run_option
 @_default_modes_option
 @_recursive_option
 @jobs_option
+@json_report("changes")
 def put(
-    sources: tuple[str, ...], target: str | None, content_type: str | None, default_modes: bool, jobs: int
+    sources: tuple[str, ...],
+    target: str | None,
+    content_type: str | None,
+    excludes: tuple[str, ...],
+    dry_run: bool,
+    default_modes: bool,
+    jobs: int,
 ) -> None:
     """
     Upload local files and directories to a server.
@@ -154,11 +210,19 @@ def put(
             )
         if STDIO in sources and target_is_directory:
             raise UsageFailure("an upload from standard input needs a file name; specify the full target path")
+        if STDIO in sources and (excludes or dry_run):
+            raise UsageFailure("--exclude and --dry-run cannot be combined with the SOURCE '-'")
         names = {_canonical_source(Path(source)): source for source in sources}
         check_unique_names(path.name for path in names)
         if len(names) > 1:
             remote = RemotePath(remote.server, _as_directory(remote.path))
-        options = SyncOptions(keep_private=not default_modes, keep_readers=True, may_be_download=True)
+        options = SyncOptions(
+            keep_private=not default_modes,
+            keep_readers=True,
+            may_be_download=True,
+            dry_run=dry_run,
+            excludes=Excludes(excludes),
+        )
         with TransferPool(jobs, failures) as pool:
             for path, source in names.items():
                 if source == STDIO:
@@ -170,18 +234,22 @@ def put(
                         if_private=if_private,
                         progress=pool.meter.add_bytes,
                     )
+                    record_item("changes", action="copy", path=STDIO, type="file", size=None)
                     continue
                 with pool.continuing(source):
                     tree = LocalTree(source, is_source=True)
                     with hint(FileNotFoundError if is_remote(source) else (), "SOURCE must be a local path"):
                         root = tree.stat("")
+                    if options.excludes.matches_name(path.name, root.is_directory):
+                        continue
                     into = target_is_directory and not (
                         root.is_directory and _has_same_name(remote.path, path.name)
                     )
                     destination = servers.target_tree(
                         RemotePath(remote.server, remote.join(path.name)) if into else remote
                     )
-                    Synchronizer(Uploader(tree, destination, pool.note, content_type), pool, options).run(root)
+                    uploader = Uploader(tree, destination, pool.note, content_type)
+                    Synchronizer(uploader, pool, options, _reporter(tree, root, pool, options)).run(root)
 
 
 def _check_not_empty(*paths: str) -> None:

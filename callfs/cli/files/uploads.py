@@ -7,17 +7,19 @@ import click
 from callfs.cli.files.common import F, json_option, local_time, print_json, utc_time
 from callfs.cli.files.failures import STATUS_HELP, hint, report_failures
 from callfs.cli.files.remote_paths import RemotePath, Servers
+from callfs.cli.options import selected_server, server_option
 from callfs.cli.output import size_text, table
+from callfs.cli.verbs import VerbGroup
 from callfs.client import Client, MethodNotAllowed, NotFound
 
 
-class _UploadGroup(click.Group):
+class _UploadGroup(VerbGroup):
     """A group that points to ``callfs put`` if it is given a file instead of a subcommand."""
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        if args[0] not in self.commands and not args[0].startswith("-") and not ctx.resilient_parsing:
+        if not self.get_command(ctx, args[0]) and not args[0].startswith("-") and not ctx.resilient_parsing:
             ctx.fail(f"No such command {args[0]!r}; use 'list' or 'delete'. To upload files, use 'callfs put'.")
         return super().resolve_command(ctx, args)
 
@@ -28,11 +30,12 @@ def upload() -> None:
 
 
 def _server_option(function: F) -> F:
-    return click.option("--name", default="", help="Name of the server. Defaults to the default server.")(function)
+    name = click.option("--name", default="", help="The same as --server.")
+    return server_option("Use this server from `callfs login`.")(name(function))
 
 
 def _client(name: str) -> Client:
-    return Servers().client(RemotePath(name, "/"))
+    return Servers().client(RemotePath(selected_server(name), "/"))
 
 
 @upload.command("list", epilog=STATUS_HELP)

@@ -8,7 +8,7 @@ import time
 from collections import Counter
 from collections.abc import Coroutine
 from contextlib import suppress
-from dataclasses import astuple, dataclass, field
+from dataclasses import asdict, astuple, dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -25,6 +25,7 @@ from callfs.backends.localfs.root import DataDirectory, RootUnusable
 from callfs.cli.connect import connect, run_or_exit
 from callfs.cli.fsck.adoption import adopt, adopt_at_first_start
 from callfs.cli.interrupt import exit_on_signals
+from callfs.cli.json_report import is_recording, json_report, record, record_error, record_item
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.output import count_text, os_error_text, size_text
 from callfs.config.schema import Config
@@ -270,6 +271,7 @@ class Findings:
     is_flag=True,
     help="Instead of a check, count the usage of all directories and users again. The daemon must be running.",
 )
+@json_report("findings")
 def fsck(
     deep: bool,
     repair: bool,
@@ -310,6 +312,8 @@ def fsck(
             "--salvage, --rebuild-metadata, --serve-disk, --adopt-unclaimed and --discard-unclaimed cannot be "
             "combined with each other or a check"
         )
+    if serve_disk and is_recording():
+        raise click.UsageError("--serve-disk has no result, and cannot be combined with --json")
     if recount and (modes or any(astuple(options))):
         raise click.UsageError("--recount cannot be combined with other options")
     config: Config = load_configuration(config_path()).config
@@ -341,9 +345,11 @@ async def _run_and_exit(run: Coroutine[Deferred[Any], Any, bool]) -> None:
         clean = await run
     except (StartupError, TooManyOrphans, CallFSError) as error:
         click.echo(f"callfs fsck: {error}", err=True)
+        record_error(str(error))
         clean = False
     except OSError as error:
         click.echo(f"callfs fsck: {os_error_text(error)}", err=True)
+        record_error(os_error_text(error))
         clean = False
     sys.exit(0 if clean else FAILURE_STATUS)
 
@@ -420,6 +426,7 @@ async def check_all(store: IMetadataStore, storage: Storage, config: Config, opt
     remaining = len(results.findings) - await _repair(store, storage, check(backends), results, options)
     remaining -= len(results.of(FindingKind.UNCLAIMED_BLOB))  # they are safe, and may be mere orphans
     found = len(results.findings)
+    record(unresolved=remaining)
     click.echo(f"{count_text(found, 'finding')}, {remaining} unresolved." if found else "Clean: no problems found.")
     return remaining == 0
 
@@ -531,6 +538,7 @@ def _print_findings(findings: list[Finding], storage: Storage) -> None:
             with suppress(OSError):
                 label = read_label(str(BlobTree(storage.disk.root.path / BLOBS).path(finding.blob_id)))
                 path = None if label is None else label.path
+        record_item("findings", **asdict(finding) | {"kind": finding.kind.value, "path": path})
         where = "" if path is None else f"{path}: "
         click.echo(f"{finding.kind.value}: {where}{finding.detail}")
     if any(finding.kind is FindingKind.UNCLAIMED_BLOB for finding in findings):
@@ -550,6 +558,7 @@ def recount_usage(config: Config) -> None:
         click.echo("Recounting. Quotas are inactive until this has finished.", err=True)
         while (usage := daemon.get("/v1/usage/"))["accuracy"] != "current":
             time.sleep(_POLL_SECONDS)
+        record(files=usage["files"], bytes=usage["bytes"])
         click.echo(f"Counted {count_text(usage['files'], 'file')}, {size_text(usage['bytes'])}.")
 
     run_or_exit("fsck", run)

@@ -17,6 +17,7 @@ from twisted.python.threadpool import ThreadPool
 from callfs.cli.cluster.setup import _write_first_log_entry
 from callfs.cli.fsck.remote_disk import RemoteDisk, serve_disk
 from callfs.cli.interrupt import exit_on_signals
+from callfs.cli.json_report import record
 from callfs.cli.output import count_text, size_text
 from callfs.cli.store_job import FAILURE_STATUS, job_environment, run_with_store
 from callfs.config.schema import Config
@@ -61,6 +62,7 @@ def salvage(config: Config, urls: Sequence[str], backups: Path | None, force: bo
             if not await operation.salvage(backups, force, _write_first_log_entry):
                 click.echo("The database is intact, so nothing was changed. 'callfs fsck' checks the content.")
                 return
+        record(files=operation.files, losses=operation.losses)
         click.echo(f"Salvaged {count_text(operation.files, 'file')}.")
         if operation.losses:
             losses = count_text(operation.losses, "loss", "losses")
@@ -86,6 +88,7 @@ def adopt_blobs(config: Config, urls: Sequence[str]) -> None:
             count, problems = await adopt_unclaimed(
                 store, environment, disks, partial(blockingCallFromThread, reactor)
             )
+        record(files=count)
         click.echo(f"Adopted {count_text(count, 'file')}. Each is private to the user who wrote it.")
         if problems:
             raise CommandFailed(
@@ -150,6 +153,7 @@ def _check_distinct(disks: Sequence[NodeDisk]) -> None:
 
 def _report(tree: RecoveredTree, count: int, inline_max_bytes: int) -> None:
     note = f" {tree.unknown} of them are in {RECOVERED} because their original paths are unknown or taken."
+    record(files=count)
     click.echo(f"Rebuilt the metadata of {count_text(count, 'file')}.{note if tree.unknown else ''}")
     click.echo(
         "Modes and grants were not recovered, so every file is now private to the user who wrote it, and "

@@ -20,6 +20,7 @@ from callfs.cli.importing.importer import import_tree
 from callfs.cli.importing.plan import ImportOptions
 from callfs.cli.importing.source import Source, is_local
 from callfs.cli.interrupt import exit_on_signals
+from callfs.cli.json_report import json_report
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.config.loader import LoadedConfig
 from callfs.config.references import configured_paths
@@ -45,6 +46,7 @@ from callfs.errors import InvalidPath
 @jobs_option
 @click.argument("source")
 @click.argument("destination")
+@json_report()
 def import_command(
     source: str, destination: str, exclude: tuple[str, ...], ca_file: str | None, **options: Any
 ) -> None:

@@ -29,6 +29,7 @@ from callfs.cli.importing.node import Node
 from callfs.cli.importing.plan import ImportOptions, is_private
 from callfs.cli.importing.run import ImportRun
 from callfs.cli.importing.source import Attributes, Source, SourceEntry
+from callfs.cli.json_report import record
 from callfs.cli.output import count_text, size_text
 from callfs.client import CallFSError, Client, ContentChanged, FileNotFound
 from callfs.config.schema import Config
@@ -41,6 +42,7 @@ _QUEUED_BATCHES_PER_JOB = 4
 _LINE_INTERVAL_SECONDS = 10.0
 """The time between progress lines if there is no terminal."""
 _MAX_LISTED_OWNERS = 10
+_TOTALS = ("copied", "bytes", "replaced", "updated", "unchanged", "removed")
 _READERS_TIMEOUT_SECONDS = 10.0
 
 
@@ -72,6 +74,7 @@ def import_tree(
                 _import(run, root)
             is_complete = True
         finally:
+            record(**{name: run.totals[name] for name in _TOTALS}, dry_run=options.dry_run, complete=is_complete)
             click.echo(_summary(run, is_complete))
             # The import may have stopped because the node has, so this client does not retry.
             with administrator_client(config, _READERS_TIMEOUT_SECONDS) as impatient:

@@ -9,17 +9,19 @@ import msgspec
 
 from callfs.cli.connect import FAILURE_STATUS, connect, run_or_exit, url_option
 from callfs.cli.files.common import json_option, print_json, printable
+from callfs.cli.json_report import json_report
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.quantities import Duration
 from callfs.cli.redundancy.each_node import post_to_nodes
 from callfs.cli.redundancy.report import OTHER_CONDITIONS, ROUTES, fetch_status, gaps, poll, render, with_alarms
+from callfs.cli.verbs import VerbGroup
 from callfs.config.schema import Config
 from callfs.jobs.health.redundancy import FILE_PROBLEMS
 
 PAGE_SIZE = 500
 
 
-@click.group()
+@click.group(cls=VerbGroup)
 @config_option
 def redundancy() -> None:
     """Check that files survive the loss of a node or zone."""
@@ -101,6 +103,7 @@ def list_command(url: str | None, conditions: tuple[str, ...], limit: int | None
 @redundancy.command("scrub")
 @config_option
 @url_option
+@json_report()
 def scrub_command(url: str | None) -> None:
     """
     Make every node check its disk now, instead of at the next scheduled time.

@@ -7,6 +7,7 @@ from collections.abc import Collection
 import click
 
 from callfs.cli.connect import connect
+from callfs.cli.json_report import record_item
 from callfs.client.daemon import DaemonClient, DaemonFailure
 from callfs.config.schema import Config
 
@@ -32,9 +33,11 @@ def post_to_nodes(config: Config, client: DaemonClient, route: str, done: str, o
             responder = (client if len(nodes) == 1 else connect(config, url, _TIMEOUT_SECONDS)).post(route, {})
             if responder["instance_id"] != name:
                 raise DaemonFailure(f"a different node, {responder['instance_id']}, responded at {url}")
+            record_item("requests", node=name, error=None)
             click.echo(f"{name}: {done}")
         except DaemonFailure as failure:
             click.echo(f"{name}: {failure}")
+            record_item("requests", node=name, error=str(failure))
             failed.append(name)
     if failed:
         raise DaemonFailure(f"not started on {', '.join(failed)}")

@@ -7,6 +7,7 @@ from typing import Any
 import click
 
 from callfs.cli.connect import connect, run_or_exit, url_option
+from callfs.cli.json_report import json_report, record
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.output import size_text, table
 from callfs.cli.redundancy.each_node import post_to_nodes
@@ -19,6 +20,7 @@ from callfs.config.schema import Config
 @config_option
 @url_option
 @click.option("--dry-run", is_flag=True, help="Only show how much would move.")
+@json_report()
 def rebalance(url: str | None, dry_run: bool) -> None:
     """
     Move content off disks that are more than ten percentage points fuller than the cluster.
@@ -33,6 +35,7 @@ def rebalance(url: str | None, dry_run: bool) -> None:
     def job() -> None:
         client = connect(config, url)
         nodes = client.get(f"{ROUTES}/balance")["nodes"]
+        record(nodes=nodes)
         headers = ("NODE", "STATE", "USED", "FREE", "TO MOVE")
         click.echo("\n".join(table(headers, [_row(node) for node in nodes], right=(2, 3, 4))))
         if down := [node["instance_id"] for node in nodes if node["state"] == "down"]:
