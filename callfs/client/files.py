@@ -49,16 +49,23 @@ class FileMethods(BaseClient):
         return from_headers(path_text(path), response.headers)
 
     def list(
-        self, path: ServerPath = "/", *, recursive: bool = False, max_depth: int | None = None
+        self,
+        path: ServerPath = "/",
+        *,
+        recursive: bool = False,
+        max_depth: int | None = None,
+        details: bool = False,
     ) -> Iterator[Entry]:
         """
         Yield the entries of a directory in bytewise path order, using constant memory.
 
         :param recursive: whether to include all descendants. A directory that the caller cannot read appears empty.
         :param max_depth: the maximum depth of a recursive listing. 0 lists only the directory's direct children.
+        :param details: whether readable files include all that :meth:`stat` returns. Servers up to 0.3.0 omit it.
         """
+        query = {"details": "true"} if details else {}
         if not recursive:
-            yield from self._list(path, {})
+            yield from self._list(path, query)
             return
         is_limited = max_depth is not None and max_depth <= MAX_DEPTH
         remaining = None if max_depth is None else max_depth - MAX_DEPTH - 1
@@ -66,16 +73,16 @@ class FileMethods(BaseClient):
         deepest: list[str] = []
         top = 0
         for entry in self._list(
-            path, {"recursive": "true", "max_depth": str(max_depth if is_limited else MAX_DEPTH)}
+            path, query | {"recursive": "true", "max_depth": str(max_depth if is_limited else MAX_DEPTH)}
         ):
             while deepest and deepest[-1] < entry.path:
-                yield from self.list(deepest.pop(), recursive=True, max_depth=remaining)
+                yield from self.list(deepest.pop(), recursive=True, max_depth=remaining, details=details)
             yield entry
             top = top or entry.path.count("/")
             if not is_limited and entry.is_directory and entry.path.count("/") - top == MAX_DEPTH:
                 deepest.append(f"{entry.path}/")
         while deepest:
-            yield from self.list(deepest.pop(), recursive=True, max_depth=remaining)
+            yield from self.list(deepest.pop(), recursive=True, max_depth=remaining, details=details)
 
     def _list(self, path: ServerPath, query: Mapping[str, str]) -> Iterator[Entry]:
         return map(from_listing, self._pages(path_target(path, route="/v1/directories"), query, "items"))

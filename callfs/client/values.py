@@ -16,6 +16,7 @@ NOT_CALLFS = "the server at this URL is not a CallFS server"
 OTHERS_MAY_READ = 0o004
 TAGS_HEADER = "X-CallFS-Tags"
 METADATA_PREFIX = "X-CallFS-Meta-"
+_STORED_HEADERS = frozenset(("cache-control", "content-disposition", "content-encoding", "content-language"))
 _SHA256 = "sha-256=:"
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND = timedelta(microseconds=1)
@@ -41,9 +42,10 @@ class Entry:
     :ivar etag: the entity tag of a file. It changes with every write of the content, but not on a rename or move.
     :ivar backend: the backend that stores a file's content.
     :ivar instance_id: the node that stores the content.
-    :ivar sha256: the digest of a file's content. It is not included in listings.
-    :ivar tags: a file's tags. Listings do not include them, but search results do.
+    :ivar sha256: the digest of a file's content. Listings include it only with ``details``.
+    :ivar tags: a file's tags. Listings include them only with ``details``, but search results always do.
     :ivar metadata: a file's user metadata, with lowercase keys. It is included where ``tags`` is.
+    :ivar headers: a file's stored headers, such as ``content-encoding``. They are included where ``sha256`` is.
     """
 
     path: str
@@ -59,6 +61,7 @@ class Entry:
     sha256: bytes | None = None
     tags: Mapping[str, str] = field(default_factory=dict, hash=False)
     metadata: Mapping[str, str] = field(default_factory=dict, hash=False)
+    headers: Mapping[str, str] = field(default_factory=dict, hash=False)
 
     @property
     def name(self) -> str:
@@ -179,6 +182,7 @@ def parse_own_link(item: Mapping[str, Any]) -> OwnLink:
 
 def from_listing(item: Mapping[str, Any]) -> Entry:
     """Parse an item of a directory listing."""
+    details = item.get("details", item)
     return Entry(
         path=item["path"],
         is_directory=item["type"] == "directory",
@@ -190,8 +194,10 @@ def from_listing(item: Mapping[str, Any]) -> Entry:
         content_type=item["content_type"],
         backend=item["backend"],
         instance_id=item["instance_id"],
-        tags=item.get("tags", {}),
-        metadata=item.get("metadata", {}),
+        sha256=bytes.fromhex(details["sha256"]) if "sha256" in details else None,
+        tags=details.get("tags", {}),
+        metadata=details.get("metadata", {}),
+        headers=_stored_headers(details["headers"]) if "headers" in details else {},
     )
 
 
@@ -226,7 +232,22 @@ def _from_headers(path: str, headers: Mapping[str, str]) -> Entry:
         metadata={
             name[len(prefix) :].lower(): value for name, value in headers.items() if name.lower().startswith(prefix)
         },
+        headers={} if is_directory else _stored_headers({name: _text(value) for name, value in headers.items()}),
     )
+
+
+def _stored_headers(headers: Mapping[str, str]) -> dict[str, str]:
+    """Select the stored headers, except the value that a file without one is served with."""
+    found = {name.lower(): value for name, value in headers.items() if name.lower() in _STORED_HEADERS}
+    return {name: value for name, value in found.items() if (name, value) != ("cache-control", "no-cache")}
+
+
+def _text(value: str) -> str:
+    """Return the text in a header's value, which is taken for Latin-1 if it is not UTF-8."""
+    try:
+        return value.encode("latin-1").decode()
+    except UnicodeError:
+        return value
 
 
 def _sha256(digests: str) -> bytes | None:

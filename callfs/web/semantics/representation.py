@@ -14,6 +14,7 @@ from msgspec import UNSET, Meta, UnsetType
 from callfs import paths
 from callfs.errors import BadRequest
 from callfs.fs.history_items import Item
+from callfs.metadata import user_attributes
 from callfs.metadata.storage.layout import BUCKET, Layout
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import (
@@ -26,6 +27,7 @@ from callfs.model import (
     Principal,
     S3Placement,
 )
+from callfs.permissions import may_read_entry
 from callfs.web.schemas import Count, DateTime, documented
 from callfs.web.semantics import user_headers
 from callfs.web.semantics.dates import http_date, rfc3339
@@ -57,6 +59,20 @@ Actions = Annotated[
 ]
 
 
+class EntryDetails(msgspec.Struct, frozen=True):
+    """
+    The attributes of a file that otherwise take a HEAD request.
+
+    :param sha256: the digest of the content, in hexadecimal.
+    :param headers: the stored headers, such as content-encoding.
+    """
+
+    sha256: str
+    tags: dict[str, str]
+    metadata: dict[str, str]
+    headers: dict[str, str]
+
+
 class Entry(msgspec.Struct, frozen=True, kw_only=True):
     """
     An entry in a directory listing. etag, content_type, backend and instance_id are null for a directory.
@@ -68,6 +84,7 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
     :param etag: the value of the ETag header, including its quotes.
     :param backend: the backend that stores the content.
     :param instance_id: the node that stores the content.
+    :param details: present only with details=true, for a file that the caller can read.
     """
 
     name: str
@@ -82,6 +99,7 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
     backend: str | None
     instance_id: str | None
     actions: Actions | UnsetType = UNSET
+    details: EntryDetails | UnsetType = UNSET
 
 
 def entry(inode: Inode, instance_id: str) -> Entry:
@@ -103,6 +121,19 @@ def entry(inode: Inode, instance_id: str) -> Entry:
         content_type=None if inode.is_directory else content_type_of(inode),
         backend=storage and storage[0],
         instance_id=storage and storage[1],
+    )
+
+
+def details(inode: Inode, principal: Principal) -> EntryDetails | UnsetType:
+    """Return the details of a listed entry, unless it is a directory or the principal cannot read it."""
+    if inode.blob is None or not may_read_entry(principal, inode):
+        return UNSET
+    stored = inode.headers or {}
+    return EntryDetails(
+        inode.blob.sha256.hex(),
+        user_attributes.tags_in(stored),
+        user_attributes.metadata_in(stored),
+        {name: header_text(stored[name]) for name in map(str.lower, STORED_HEADERS) if name in stored},
     )
 
 

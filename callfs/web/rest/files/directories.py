@@ -7,6 +7,7 @@ Entries are fetched from the file system in small pages, which keeps memory use 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
+from functools import partial
 from typing import Annotated, Literal, cast
 
 import msgspec
@@ -18,15 +19,26 @@ from callfs.errors import BadRequest
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.listing import Listing
 from callfs.fs.types import Page
+from callfs.model import Principal
 from callfs.web.messages import Request, Response
 from callfs.web.parameters import parse_integer_or_none
 from callfs.web.query import Parameter
 from callfs.web.rest.files.cursors import CURSOR, LIMIT, MAX_LIMIT, next_cursor, position
 from callfs.web.routing import Operation, route
 from callfs.web.schemas import Cursor, documented
-from callfs.web.semantics.representation import JSON, NDJSON, Actions, Entry, encode_entries, entry, prefers
+from callfs.web.semantics.representation import (
+    JSON,
+    NDJSON,
+    Actions,
+    Entry,
+    details,
+    encode_entries,
+    entry,
+    prefers,
+)
 
 FindActions = Callable[[Page], Awaitable[dict[str, list[str]]]]
+Encode = Callable[[Page, dict[str, list[str]] | None], list[bytes]]
 
 
 async def json_array(listing: Listing, instance_id: str) -> AsyncIterator[bytes]:
@@ -39,16 +51,25 @@ async def json_array(listing: Listing, instance_id: str) -> AsyncIterator[bytes]
     yield b"[]" if separator == b"[" else b"]"
 
 
-async def _json_lines(listing: Listing, instance_id: str, find_actions: FindActions | None) -> AsyncIterator[bytes]:
+async def _json_lines(listing: Listing, encode: Encode, find_actions: FindActions | None) -> AsyncIterator[bytes]:
     async for page in listing.pages():
         if page.entries:
-            yield b"\n".join(_encode(page, instance_id, find_actions and await find_actions(page))) + b"\n"
+            yield b"\n".join(encode(page, find_actions and await find_actions(page))) + b"\n"
 
 
-def _encode(page: Page, instance_id: str, actions: dict[str, list[str]] | None) -> list[bytes]:
-    if actions is None:
+def _encode(
+    instance_id: str, details_for: Principal | None, page: Page, actions: dict[str, list[str]] | None
+) -> list[bytes]:
+    if actions is None and details_for is None:
         return encode_entries(page.entries, instance_id)
-    entries = (replace(entry(inode, instance_id), actions=actions[inode.path]) for inode in page.entries)
+    entries = (
+        replace(
+            entry(inode, instance_id),
+            actions=UNSET if actions is None else actions[inode.path],
+            details=UNSET if details_for is None else details(inode, details_for),
+        )
+        for inode in page.entries
+    )
     return [msgspec.json.encode(each) for each in entries]
 
 
@@ -56,6 +77,7 @@ DEFAULT_DEPTH = 100
 MAX_DEPTH = 1000
 
 ACTIONS = Parameter("actions", "Add the actions that the caller is permitted to take.", bool, is_reserved=False)
+_DETAILS = Parameter("details", "Add the checksum, tags and other attributes of each file.", bool, False)
 _RECURSIVE = Parameter("recursive", "List all descendants instead of only the direct children.", bool)
 _MAX_DEPTH = Parameter(
     "max_depth",
@@ -101,7 +123,7 @@ class DirectoryResource:
         router,
         "/v1/directories/{path}",
         methods=("GET", "HEAD"),
-        parameters=(_RECURSIVE, _MAX_DEPTH, ACTIONS, LIMIT, CURSOR),
+        parameters=(_RECURSIVE, _MAX_DEPTH, ACTIONS, _DETAILS, LIMIT, CURSOR),
         hint="to create a directory, use POST /v1/files/<path>/ with a trailing slash; modify it at the same URL",
     )
     @Operation(
@@ -122,6 +144,7 @@ class DirectoryResource:
         max_depth = _max_depth(_MAX_DEPTH.of(request)) if recursive else None
         as_lines = prefers(request.header("accept"), NDJSON, JSON)
         find_actions = self._filesystem.session(request.principal).actions if ACTIONS.of(request) else None
+        encode = partial(_encode, self._instance_id, request.principal if _DETAILS.of(request) else None)
         listing = await self._filesystem.session(request.principal).listing(
             request.path,
             recursive,
@@ -135,11 +158,9 @@ class DirectoryResource:
             "Vary": "Accept",
         }
         if as_lines:
-            lines = b"" if request.method == "HEAD" else _json_lines(listing, self._instance_id, find_actions)
+            lines = b"" if request.method == "HEAD" else _json_lines(listing, encode, find_actions)
             return Response(headers=headers | {"Content-Type": NDJSON}, body=lines)
-        body, count = await _page_document(
-            listing, request.path, recursive, max_depth, self._instance_id, find_actions
-        )
+        body, count = await _page_document(listing, request.path, recursive, max_depth, encode, find_actions)
         return Response(
             headers=headers | {"Content-Type": JSON, "X-CallFS-Count": str(count)},
             body=b"" if request.method == "HEAD" else body,
@@ -162,7 +183,7 @@ async def _page_document(
     path: str,
     recursive: bool,
     max_depth: int | None,
-    instance_id: str,
+    encode: Encode,
     find_actions: FindActions | None,
 ) -> tuple[bytes, int]:
     """Build the JSON response for a limited listing, page by page. Return it with the number of entries."""
@@ -170,7 +191,7 @@ async def _page_document(
     after = actions = None
     async for page in listing.pages():
         actions = find_actions and await find_actions(page)
-        items += _encode(page, instance_id, actions)
+        items += encode(page, actions)
         after = page.after
     document = DirectoryPage(
         path=path,
