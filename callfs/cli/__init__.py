@@ -9,7 +9,7 @@ daemon's imports.
 - ``backups/``, ``fsck/``, ``metadata/``: back up, check and migrate the data
 - ``importing/``, ``exporting/``: bring ordinary files in and out
 - ``status``, ``doctor``, ``healthcheck``, ``where``: diagnose problems
-- ``files/``: ``callfs ls``, ``get``, ``put``, ``sync`` and the other file commands, for any server
+- ``files/``, ``syncing/``: ``callfs ls``, ``get``, ``put``, ``sync`` and the other file commands, for any server
 - ``certificates``: creates the keys and certificates of ``tls`` and ``cluster/``
 - ``completion``, ``completers``: shell completion
 - ``verbs``, ``quantities``, ``json_report``: the synonyms, units and JSON reports that all commands share

@@ -96,6 +96,7 @@ from callfs.client.grants import Access, AccessLink, Grant, Owner, PrivateEntry,
 from callfs.client.history import HistoryItem, Loss, Purged, Restored, Retention, Rollback, RollbackStep
 from callfs.client.policies import Policy, PolicyPreview
 from callfs.client.sign_in import Login
+from callfs.client.sync_state import SyncState
 from callfs.client.usage import HistoryUsage, Usage, UsageByUser
 from callfs.client.values import Entry, Link, OwnLink, Stored, UnfinishedUpload, User
 from callfs.client.webhooks import SkippedMessage, Webhook, WebhookTest
@@ -172,6 +173,7 @@ __all__ = [
     "SharedDirectory",
     "SkippedMessage",
     "Stored",
+    "SyncState",
     "Unavailable",
     "UnfinishedUpload",
     "UnsupportedMediaType",

@@ -24,6 +24,7 @@ class Body:
     :param size: the size in bytes, or ``None`` if it is not known in advance.
     :param repeatable: whether ``chunks`` can be called again.
     :param progress: called after each chunk is sent.
+    :param sha256: the digest of a repeatable body, if it is known.
     :ivar started: whether reading of the body has started.
     """
 
@@ -34,7 +35,9 @@ class Body:
         *,
         repeatable: bool = True,
         progress: Progress | None = None,
+        sha256: bytes | None = None,
     ) -> None:
+        self._sha256 = sha256
         self._chunks = chunks
         self._progress = progress
         self._sent_hash = hashlib.sha256()
@@ -52,6 +55,8 @@ class Body:
         """
         if not self.repeatable:
             return self._sent_hash.digest()
+        if self._sha256 is not None:
+            return self._sha256
         hasher = hashlib.sha256()
         for chunk in self._chunks():
             hasher.update(chunk)
@@ -73,6 +78,9 @@ class Body:
         if self._progress is not None and count:
             self._progress(count)
 
+
+Rest = Callable[[int, Progress | None], Body]
+"""A function that returns a repeatable body with the content of a file from an offset on."""
 
 EMPTY = Body(lambda: (), 0)
 

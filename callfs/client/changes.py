@@ -51,11 +51,13 @@ class ChangePage:
 
     :ivar cursor: the cursor for the next page. It can advance even if there are no changes.
     :ivar more: whether the feed continues after this page.
+    :ivar store_id: the ID of the server's metadata store, or ``None`` if the server is too old to report it.
     """
 
     changes: Sequence[Change]
     cursor: str
     more: bool
+    store_id: str | None = None
 
 
 def parse_page(page: Mapping[str, Any]) -> ChangePage:
@@ -74,7 +76,7 @@ def parse_page(page: Mapping[str, Any]) -> ChangePage:
         )
         for item in page["changes"]
     ]
-    return ChangePage(changes, page["cursor"], page["more"])
+    return ChangePage(changes, page["cursor"], page["more"], page.get("store_id"))
 
 
 class Watch:
@@ -131,6 +133,7 @@ class ChangeMethods(BaseClient):
         *,
         wait_seconds: float = 0,
         limit: int | None = None,
+        rescan_if_trimmed: bool = False,
     ) -> ChangePage:
         """
         Return the next changes at and below a path, which need not exist.
@@ -138,9 +141,11 @@ class ChangeMethods(BaseClient):
         :param cursor: the cursor of an earlier page or change. By default the page starts at the present.
         :param wait_seconds: how long to wait if there is no change yet, at most 300.
         :param limit: the maximum number of changes, at most 1,000.
+        :param rescan_if_trimmed: whether a cursor that is merely too old yields one ``rescan`` instead of an error.
+            Servers up to 0.3.0 raise the error anyway.
         :raises CursorExpired: the server no longer has all changes after the cursor.
         """
-        return parse_page(self._json(_changes_request(path, cursor, wait_seconds, limit)))
+        return parse_page(self._json(_changes_request(path, cursor, wait_seconds, limit, rescan_if_trimmed)))
 
     def watch(
         self,
@@ -167,9 +172,10 @@ class ChangeMethods(BaseClient):
 
 
 def _changes_request(
-    path: ServerPath, cursor: str | None, wait_seconds: float, limit: int | None = None
+    path: ServerPath, cursor: str | None, wait_seconds: float, limit: int | None = None, rescan: bool = False
 ) -> Request:
     given = {"cursor": cursor, "wait": f"{wait_seconds:.3f}" if wait_seconds else None, "limit": limit}
+    given["rescan_if_trimmed"] = "true" if rescan else None
     target = path_target(
         path, {name: str(value) for name, value in given.items() if value is not None}, "/v1/changes"
     )

@@ -4,18 +4,19 @@ from __future__ import annotations
 
 from callfs.client.accounts import AccountMethods
 from callfs.client.changes import ChangeMethods
+from callfs.client.copies import CopyMethods
 from callfs.client.history import HistoryMethods
 from callfs.client.links import LinkMethods
 from callfs.client.shares import ShareMethods
 from callfs.client.sign_in import SignInMethods
 from callfs.client.status import StatusMethods
+from callfs.client.sync_state import SyncMethods
 from callfs.client.usage import UsageMethods
 from callfs.client.webhooks import WebhookMethods
-from callfs.client.writes import WriteMethods
 
 
 class Client(
-    WriteMethods,
+    CopyMethods,
     ShareMethods,
     LinkMethods,
     ChangeMethods,
@@ -25,6 +26,7 @@ class Client(
     SignInMethods,
     UsageMethods,
     StatusMethods,
+    SyncMethods,
 ):
     """
     A client for one server and one API key. It can be shared between threads.

@@ -1,5 +1,5 @@
 """
-Uploads of large local files. They resume after a dropped connection, even if the program was restarted.
+Uploads of large files. They resume after a dropped connection, even if the program was restarted.
 
 The server reports how many bytes it has received (tus 1.0). The URL of each unfinished upload is stored in a small
 state file under ``~/.cache/callfs/uploads``.
@@ -16,10 +16,9 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from http import HTTPStatus
 from pathlib import Path
-from typing import BinaryIO
 from urllib.parse import unquote
 
-from callfs.client.bodies import Progress, part_of
+from callfs.client.bodies import Progress, Rest
 from callfs.client.connections import Request, Response
 from callfs.client.errors import ApiError, CallFSError, ChecksumMismatch, ConnectionFailed, NotFound
 from callfs.client.retries import GATEWAY_STATUSES, Retries
@@ -51,11 +50,18 @@ class Uploader:
         self._progress = progress or (lambda _: None)
 
     def send(
-        self, file: BinaryIO, size: int, target: str, metadata: Mapping[str, str], conditions: Mapping[str, str]
+        self,
+        source: str,
+        rest: Rest,
+        size: int,
+        target: str,
+        metadata: Mapping[str, str],
+        conditions: Mapping[str, str],
     ) -> Stored:
         """
         Upload a file, resuming an earlier upload if there is one.
 
+        :param source: the absolute path or the URL of the file.
         :param size: the number of bytes to upload. Data that is appended to the file later is ignored.
         :param target: the request target of the file.
         :param metadata: the upload metadata.
@@ -63,10 +69,9 @@ class Uploader:
         :raises callfs.client.errors.NotFound: the server does not support resumable uploads.
         """
         replaces = self._retries.run(lambda: etag_of(self._send_once, target), is_transient) is not None
-        source = os.path.abspath(os.fsdecode(file.name))
         # Identify the upload by digest. The content can change while the size and mtime stay the same, and the
         # server verifies the digest that it was given when the upload was created.
-        digest = b64encode(part_of(file, 0, size).digest()).decode()
+        digest = b64encode(rest(0, None).digest()).decode()
         headers = {
             **conditions,
             "Upload-Length": str(size),
@@ -77,7 +82,7 @@ class Uploader:
             f"{name}: {value}" for name, value in conditions.items() if not name.startswith(("If-", "X-CallFS-If-"))
         ]
         with _open_state((self._url, source, digest, *metadata.values(), *attributes)) as state:
-            upload = _Upload(self._send_once, self._retries, file, size, headers, state, self._progress)
+            upload = _Upload(self._send_once, self._retries, rest, size, headers, state, self._progress)
             try:
                 if state.url:
                     self._retries.run(lambda: self._discard_if_replaced(state, target), is_transient)
@@ -181,7 +186,7 @@ class _Upload:
         self,
         send_once: SendOnce,
         retries: Retries,
-        file: BinaryIO,
+        rest: Rest,
         size: int,
         headers: Mapping[str, str],
         state: _UploadState,
@@ -189,7 +194,7 @@ class _Upload:
     ) -> None:
         self._send_once = send_once
         self._retries = retries
-        self._file = file
+        self._rest = rest
         self._size = size
         self._headers = headers
         self._state = state
@@ -221,7 +226,7 @@ class _Upload:
         if self._offset == self._size and "ETag" in response.headers:
             return response
         headers = {"Content-Type": "application/offset+octet-stream", "Upload-Offset": str(self._offset)}
-        body = part_of(self._file, self._offset, self._size - self._offset, self._report)
+        body = self._rest(self._offset, self._report)
         response = self._execute(Request(method="PATCH", target=self._state.url, headers=headers, body=body))
         self.set_offset(self._size)
         return response

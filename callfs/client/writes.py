@@ -17,7 +17,7 @@ from urllib.parse import quote, urlencode
 from callfs.client import local_files, piped_uploads, resumed_uploads
 from callfs.client.arguments import ServerPath, mode_text, path_text
 from callfs.client.base import json_request, path_target
-from callfs.client.bodies import CHUNK_BYTES, Body, Content, Progress, body_of, content_type_of, part_of
+from callfs.client.bodies import CHUNK_BYTES, Body, Content, Progress, Rest, body_of, content_type_of, part_of
 from callfs.client.connections import Request
 from callfs.client.errors import (
     ApiError,
@@ -86,7 +86,7 @@ class WriteMethods(FileMethods, PolicyMethods):
         def send(path: str, conditions: Mapping[str, str]) -> Stored:
             return self._write(path, body, media_type, {**conditions, **headers})
 
-        conditions = _conditions(overwrite, if_match)
+        conditions = write_conditions(overwrite, if_match)
         return (
             self._write_private(path, conditions, send, os.urandom(8).hex(), if_private)
             if private
@@ -221,7 +221,7 @@ class WriteMethods(FileMethods, PolicyMethods):
         :raises ChecksumMismatch: the file was modified during the upload, and nothing was stored.
         """
         path = path_text(path)
-        media_type, conditions = content_type or content_type_of(path), _conditions(overwrite, None)
+        media_type, conditions = content_type or content_type_of(path), write_conditions(overwrite, None)
         headers = self._attribute_headers(tags, metadata) | private_headers(if_private)
         with Path(source).open("rb") as file:
 
@@ -241,19 +241,37 @@ class WriteMethods(FileMethods, PolicyMethods):
         # up to date.
         status = os.fstat(file.fileno())
         mtime = from_microseconds(status.st_mtime_ns // 1000)
-        if stat.S_ISREG(status.st_mode) and status.st_size >= resumed_uploads.MIN_RESUMABLE_BYTES:
+        # Pipes, devices and the files in /proc report no size although they have content.
+        if not (stat.S_ISREG(status.st_mode) and status.st_size):
+            body = body_of(iter(lambda: file.read(CHUNK_BYTES), b""), progress)
+            return self._write(path, body, media_type, conditions, mtime)
+
+        def rest(offset: int, progress: Progress | None) -> Body:
+            return part_of(file, offset, status.st_size - offset, progress)
+
+        source = os.path.abspath(os.fsdecode(file.name))
+        return self._send_file(source, rest, path, media_type, conditions, mtime, progress)
+
+    def _send_file(
+        self,
+        source: str,
+        rest: Rest,
+        path: str,
+        media_type: str,
+        conditions: Mapping[str, str],
+        mtime: datetime | None,
+        progress: Progress | None,
+    ) -> Stored:
+        """Send a file of a known size. See :meth:`callfs.client.resumed_uploads.Uploader.send`."""
+        body = rest(0, progress)
+        if (size := body.size or 0) >= resumed_uploads.MIN_RESUMABLE_BYTES:
             overwrite = "false" if "If-None-Match" in conditions else "true"
-            metadata = {"path": path, "overwrite": overwrite, "filetype": media_type, "mtime": mtime.isoformat()}
+            metadata = {"path": path, "overwrite": overwrite, "filetype": media_type}
+            metadata |= {"mtime": mtime.isoformat()} if mtime else {}
             uploader = resumed_uploads.Uploader(self.url, self._send_once, self._retries, progress)
             # Fall back to a single request if the server does not support resumable uploads.
             with suppress(NotFound):
-                return uploader.send(file, status.st_size, path_target(path), metadata, conditions)
-        # Pipes, devices and the files in /proc report no size although they have content.
-        body = (
-            part_of(file, 0, status.st_size, progress)
-            if stat.S_ISREG(status.st_mode) and status.st_size
-            else body_of(iter(lambda: file.read(CHUNK_BYTES), b""), progress)
-        )
+                return uploader.send(source, rest, size, path_target(path), metadata, conditions)
         return self._write(path, body, media_type, conditions, mtime)
 
     def _verify(self, path: str, stored: Stored, body: Body) -> Stored:
@@ -279,5 +297,6 @@ class WriteMethods(FileMethods, PolicyMethods):
         self._execute(Request(method="DELETE", target=f"{resumed_uploads.UPLOADS}/{quote(upload_id, safe='')}"))
 
 
-def _conditions(overwrite: bool, etag: str | None) -> dict[str, str]:
+def write_conditions(overwrite: bool, etag: str | None) -> dict[str, str]:
+    """Return the precondition headers of a write."""
     return match_headers(etag) if overwrite else {"If-None-Match": "*", **match_headers(etag)}

@@ -117,6 +117,7 @@ from callfs.web.rest.history import HistoryResource
 from callfs.web.rest.openapi import OpenAPIResource
 from callfs.web.rest.policy import PolicyResource
 from callfs.web.rest.status import StatusResource
+from callfs.web.rest.sync import SyncResource
 from callfs.web.rest.system import (
     EndpointResource,
     HealthResource,
@@ -617,6 +618,7 @@ def _resources(
         ChangeResource(filesystem, credentials.reauthenticate),
         *sign_in.resources,
         WebhookResource(filesystem),
+        SyncResource(filesystem),
         HistoryResource(filesystem, instance_id),
         PolicyResource(filesystem),
         GrantResource(filesystem),

@@ -83,6 +83,12 @@ async def read_after(metadata: IMetadataStore, cursor: Cursor, limit: int) -> li
     )
 
 
+async def is_trimmed(metadata: IMetadataStore, cursor: Cursor) -> bool:
+    """Return whether the feed starts after an expired cursor. Otherwise the cursor is from another feed."""
+    oldest = await CHANGES.read_page(metadata, limit=1)
+    return bool(oldest) and int(oldest[0].name) > max(cursor.position, 1)
+
+
 def _start(metadata: IMetadataStore) -> Cursor:
     return Cursor(0, _checksum(metadata.store_id.encode()))
 

@@ -19,6 +19,7 @@ from callfs.fs.links.tokens import LinkTokens
 from callfs.fs.policies import Policies
 from callfs.fs.publishing import Publishing
 from callfs.fs.session import Session
+from callfs.fs.sync_targets import SyncTargets
 from callfs.fs.thumbnails.service import Thumbnails
 from callfs.fs.types import OpenFile
 from callfs.fs.uploads.unfinished import UnfinishedUploads
@@ -49,6 +50,7 @@ class Filesystem:
     :ivar usage: the usage of directories and users.
     :ivar policies: the storage policies, history policies and quotas of directories.
     :ivar changes: the change feed.
+    :ivar sync_targets: the progress of the directories that ``callfs sync`` keeps up to date.
     :ivar webhooks: the registry of webhooks. The daemon sets it, because it depends on the delivery job.
     :ivar thumbnails: the thumbnails of images. The daemon sets it if they are enabled.
     """
@@ -77,6 +79,7 @@ class Filesystem:
         self.usage = UsageReports(context, self.history)
         self.policies = Policies(context)
         self.changes = ChangeFeed(context.metadata, context.clock)
+        self.sync_targets = SyncTargets(context)
         self.accounts = Accounts(context, self.links.revoke_of, self.uploads.remove_expired_soon)
 
     def session(self, principal: Principal, recheck: Recheck | None = None) -> Session:

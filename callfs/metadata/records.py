@@ -22,6 +22,7 @@ Key                              Exported  Value
 ``recovery/hold``                yes       The hold on the blobs that predate a restore or a salvage
 ``session/<ID>``                 no        A session
 ``shared/<subject>``             rebuilt   The index of grants
+``sync/<inode ID>``              yes       The progress of ``callfs sync`` into a directory
 ``takeover/<ID>``                yes       A moved tree whose files are yet to be charged to its mover
 ``trace/``, ``trace-end/``       yes       An entry that was moved away or destroyed, by path and by expiry
 ``upload/<bucket ID>/<key>``     rebuilt   The index of multipart uploads

@@ -243,6 +243,10 @@ class Metrics(MetricRegistry):
             "callfs_last_backup_timestamp_seconds",
             "Unix time of the last verified backup of the whole store, or 0.",
         )
+        self._sync_lag = self._gauge(
+            "callfs_sync_lag_seconds",
+            "Longest time since a target of callfs sync --watch had all changes of its source, or 0.",
+        )
         self._ready = self._gauge("callfs_ready", "1 while the node is ready.")
         self._info = Gauge(
             "callfs_build_info", "Build information; always 1.", ["version", "instance_id"], registry=self.registry
@@ -490,6 +494,10 @@ class Metrics(MetricRegistry):
             self._verdict[verdict,].set(applies)
         self._needs_action.set(needs_action)
         self._last_backup.set(backup_seconds)
+
+    def sync_lag(self, seconds: float) -> None:
+        """Set the largest lag of a sync target."""
+        self._sync_lag.set(seconds)
 
     def alarms(self, active: Collection[tuple[str, str]]) -> None:
         """Set the name and severity of each active alarm, and clear all others."""

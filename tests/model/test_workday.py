@@ -51,8 +51,8 @@ def daemons():
 @pytest.fixture(autouse=True)
 def commands_in_this_process(monkeypatch):
     """Keep commands from taking over this process's signals, and from finding this machine's configuration."""
-    for module in ("change", "transfer"):
-        monkeypatch.setattr(f"callfs.cli.files.{module}.exit_on_signals", lambda _: None)
+    for module in ("files.change", "files.transfer", "syncing.command"):
+        monkeypatch.setattr(f"callfs.cli.{module}.exit_on_signals", lambda _: None)
     monkeypatch.setattr("callfs.cli.accounts.target.find_file", lambda *_: None)
 
 

@@ -17,7 +17,7 @@ They use :mod:`callfs.client` and import no server code, so that they start quic
 ``share.py``           ``callfs share``
 ``uploads.py``         ``callfs upload list`` and ``delete``
 ``watch.py``           ``callfs watch``
-``transfer.py``        ``callfs get``, ``put`` and ``sync``
+``transfer.py``        ``callfs get`` and ``put``
 ``servers.py``         Stores server URLs and API keys by name
 ``remote_paths.py``    Parses ``NAME:PATH`` and expands ``*`` and ``?``
 ``trees.py``           The interface of directory trees, and the walk that all commands use
@@ -25,6 +25,7 @@ They use :mod:`callfs.client` and import no server code, so that they start quic
 ``remote_tree.py``     A tree on a server
 ``pairing.py``         Matches the entries of two directories by name
 ``excludes.py``        The patterns of ``sync --exclude``
+``selection.py``       The paths to which ``sync --watch`` limits a run
 ``copiers.py``         Copies single files between trees
 ``sync.py``            Copies one tree to another, and deletes extraneous entries
 ``private_copies.py``  Reports the copies that other users cannot read
@@ -49,7 +50,7 @@ COMMANDS = {
     "cat": (f"{_PACKAGE}.browse", "cat", "Write files to standard output."),
     "get": (f"{_PACKAGE}.transfer", "get", "Download files and directories."),
     "put": (f"{_PACKAGE}.transfer", "put", "Upload files and directories."),
-    "sync": (f"{_PACKAGE}.transfer", "sync", "Synchronize a local and a remote directory."),
+    "sync": ("callfs.cli.syncing.command", "sync", "Make a directory match another, once or continuously."),
     "cp": (f"{_PACKAGE}.change", "cp", "Copy remote files and directories."),
     "mv": (f"{_PACKAGE}.change", "mv", "Move or rename files and directories."),
     "rm": (f"{_PACKAGE}.change", "rm", "Delete files and directories."),

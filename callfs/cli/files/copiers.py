@@ -126,34 +126,34 @@ class RemoteCopier:
 
     :param overwrite: whether to replace existing files.
     :param share: whether a file that is not private itself gets the readers of its new directory.
+    :param keep_mtime: whether a copy gets the modification time of its source. It then passes through this machine.
     """
 
     source: RemoteTree
     target: RemoteTree
     overwrite: bool
     share: bool = False
+    keep_mtime: bool = False
 
     def copy(self, item: Item, path: str, progress: Progress, *, private: bool | None, is_new: bool) -> bool:
         """See :meth:`Copier.copy`."""
         client, source, target = self.target.client, self.source.locate(item.path), self.target.locate(path)
-        is_same_server, if_private = client is self.source.client, self.target.private_above(path)
+        is_same_server = client is self.source.client and not self.keep_mtime
+        if_private = self.target.private_above(path)
         exists = FileAlreadyExists if is_same_server else (FileAlreadyExists, PreconditionFailed)
         with hint(() if self.overwrite else exists, FORCE_HINT):
             if not is_same_server:
-                with self.source.client.open(source) as file:
-                    private = file.entry.is_private if private is None else private
-                    client.write(
-                        target,
-                        file,
-                        content_type=file.entry.content_type,
-                        overwrite=self.overwrite,
-                        private=private,
-                        if_private=if_private,
-                        tags=file.entry.tags,
-                        metadata=file.entry.metadata,
-                        progress=progress,
-                    )
-                return private
+                entry = client.copy_from(
+                    self.source.client,
+                    source,
+                    target,
+                    overwrite=self.overwrite,
+                    private=private,
+                    if_private=if_private,
+                    keep_mtime=self.keep_mtime,
+                    progress=progress,
+                )
+                return entry.is_private if private is None else private
             # The server gives a new copy the mode of its source, but a replaced file keeps its own.
             if private is None:
                 private = self.overwrite and self.source.stat(item.path).private

@@ -7,7 +7,7 @@ import unicodedata
 from collections.abc import Iterable
 
 from callfs.cli.files.failures import UsageFailure
-from callfs.cli.files.trees import Item, Kind, parent
+from callfs.cli.files.trees import Item, Kind, lineage, parent
 
 _TOKEN = re.compile(r"\*\*/|\*\*|\[[!^]?[^\]/]+\]|.", re.DOTALL)
 _WILDCARDS = {"**/": "(?:.*/)?", "**": ".*", "*": "[^/]*", "?": "[^/]"}
@@ -24,7 +24,8 @@ class Excludes:
     """
 
     def __init__(self, patterns: Iterable[str] = ()) -> None:
-        self._expressions = [_compile(pattern) for pattern in patterns]
+        self.patterns = tuple(patterns)
+        self._expressions = [_compile(pattern) for pattern in self.patterns]
         self._caseless = [re.compile(each.pattern, each.flags | re.IGNORECASE) for each in self._expressions]
 
     def __contains__(self, item: Item) -> bool:
@@ -38,6 +39,10 @@ class Excludes:
         """Return whether a pattern without a leading slash matches the name of a source itself."""
         unanchored = [each for each in self._expressions if not each.pattern.startswith("^")]
         return bool(name) and _matches(unanchored, Item(name, Kind.DIRECTORY if is_directory else Kind.FILE))
+
+    def covers(self, path: str, is_directory: bool) -> bool:
+        """Return whether the entry at a relative path or one of its ancestors is excluded."""
+        return any(each and self.matches(each, is_directory or each != path) for each in lineage(path))
 
     def covers_in_any_case(self, item: Item) -> bool:
         """Return whether an entry or one of its ancestors matches if case is ignored."""

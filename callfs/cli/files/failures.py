@@ -130,6 +130,13 @@ def format_error(error: Exception) -> str:
     return "; ".join([_message(error), *getattr(error, "__notes__", ())])
 
 
+def error_line(error: Exception, label: str) -> str:
+    """Format an error with the path that it concerns, unless the message already names it."""
+    text = format_error(error)
+    is_named = text.startswith((f"{label}:", f"{label} ")) or isinstance(error, UsageFailure)
+    return f"{label}: {text}" if label and not is_named else text
+
+
 def _message(error: Exception) -> str:
     if isinstance(error, AuthenticationFailed):
         return f"{error}; enter the key again with 'callfs login URL'"
@@ -163,10 +170,8 @@ class Failures:
 
         :param label: the path that the error concerns. It is printed unless the message already names it.
         """
-        text = format_error(error)
-        is_named = text.startswith((f"{label}:", f"{label} ")) or isinstance(error, UsageFailure)
-        self.note(f"{label}: {text}" if label and not is_named else text)
-        record_error(text, label)
+        self.note(error_line(error, label))
+        record_error(format_error(error), label)
         self._statuses.add(exit_status_for(error))
 
     def continuing(self, label: str = "") -> AbstractContextManager[None]:

@@ -8,7 +8,7 @@ import os
 import re
 import stat
 import unicodedata
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -101,12 +101,18 @@ class LocalTree(Tree):
         return _item(path, Kind.FILE if stat.S_ISREG(status.st_mode) or not path else Kind.SPECIAL, status)
 
     def children(self, directory: Item) -> Sequence[Item]:
-        if not directory.is_directory:
-            return []
+        return self._list(directory.path, None) if directory.is_directory else []
+
+    def lookup(self, directory: str, names: Collection[str]) -> Sequence[Item]:
+        # Only a listing shows how a name is spelled on a file system that ignores case.
+        folded = set(map(fold, names))
+        return self._list(directory, lambda name: fold(name) in folded) if names else []
+
+    def _list(self, directory: str, is_wanted: Callable[[str], bool] | None) -> list[Item]:
         items, missing = [], set()
-        with self._open(directory.path, os.O_DIRECTORY) as descriptor:
-            for name in sorted(os.listdir(descriptor)):
-                path = join(directory.path, name)
+        with self._open(directory, os.O_DIRECTORY) as descriptor:
+            for name in sorted(filter(is_wanted, os.listdir(descriptor))):
+                path = join(directory, name)
                 try:
                     items.append(self._item(path, name, descriptor))
                 except OSError as error:
@@ -114,7 +120,7 @@ class LocalTree(Tree):
                     if isinstance(error, FileNotFoundError):
                         missing.add(name)
         # A name that is still listed has not been deleted. Some mounts list names that they cannot look up.
-        deleted = missing.difference(self._names(directory.path) if missing else ())
+        deleted = missing.difference(self._names(directory) if missing else ())
         return [item for item in items if item.name not in deleted]
 
     def aliases(self, directory: str, names: Iterable[str], children: Sequence[Item]) -> Mapping[str, Item | None]:
@@ -175,7 +181,8 @@ class LocalTree(Tree):
                 return True
         return False
 
-    def set_mtime(self, item: Item, mtime: int) -> None:
+    def set_attributes(self, item: Item, source: Item) -> None:
+        mtime = source.mtime
         with self.open_parent(item.path) as (directory, name):
             self._check_unchanged(item, name, directory)
             os.utime(name, ns=(mtime * 1000, mtime * 1000), dir_fd=directory, follow_symlinks=False)
@@ -196,6 +203,14 @@ class LocalTree(Tree):
                 except BaseException:
                     roll_back()
                     raise
+
+    def move(self, item: Item, path: str, replaced: Item | None = None) -> None:
+        with self.open_parent(item.path) as (old_directory, old_name), self.open_parent(path) as (directory, name):
+            if replaced is not None:
+                self._check_unchanged(replaced, name, directory)
+            elif _exists(name, directory):
+                raise NameCollision
+            os.rename(old_name, name, src_dir_fd=old_directory, dst_dir_fd=directory)
 
     def _names(self, directory: str) -> list[str]:
         with self._open(directory, os.O_DIRECTORY) as descriptor:

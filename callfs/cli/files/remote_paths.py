@@ -140,9 +140,13 @@ class Servers:
                 return client.access(source.path, links=False, copy_to=target.path).copy_is_private is not False
         return self.is_hidden(source)
 
-    def target_tree(self, remote: RemotePath) -> RemoteTree:
+    def forget_modes(self) -> None:
+        """Make later calls look up again which ancestors are private."""
+        self._is_private.clear()
+
+    def target_tree(self, remote: RemotePath, *, details: bool = False) -> RemoteTree:
         """Return a tree to copy into. It need not exist yet."""
-        tree = RemoteTree(self.client(remote), remote.path, remote.server)
+        tree = RemoteTree(self.client(remote), remote.path, remote.server, details=details)
         # A write creates the missing ancestors, or reports the error itself.
         with suppress(FileNotFound, NotADirectory, PermissionDenied, InvalidPath):
             for path in self._private_ancestors(remote):

@@ -3,13 +3,25 @@
 from __future__ import annotations
 
 import posixpath
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
+from concurrent.futures import Executor
 from contextlib import suppress
 from itertools import islice
+from typing import Any
 
-from callfs.cli.files.failures import ChangedSinceListing
+from callfs.cli.files.failures import ChangedSinceListing, is_fatal
 from callfs.cli.files.trees import Item, Kind, Tree, join, parent
-from callfs.client import Client, Entry, NotFound, PermissionDenied, PreconditionFailed, Retention
+from callfs.client import (
+    ApiError,
+    Client,
+    Entry,
+    FileNotFound,
+    NotADirectory,
+    NotFound,
+    PermissionDenied,
+    PreconditionFailed,
+    Retention,
+)
 from callfs.client.base import PAGE_ENTRIES
 from callfs.client.files import MAX_DEPTH
 from callfs.client.values import from_microseconds, to_microseconds
@@ -25,12 +37,13 @@ class RemoteTree(Tree):
     subdirectories that are complete in that part are cached until they are visited.
 
     :param root: the absolute path of the root. A trailing slash requires it to be a directory.
+    :param details: whether listed files have their checksums, tags and other attributes.
     :ivar retained: the deletions that can be undone.
     :ivar private_directories: the absolute paths of the directories that were found or made private.
     :ivar new_private_directories: those of them that this tree created.
     """
 
-    def __init__(self, client: Client, root: str, server: str = "") -> None:
+    def __init__(self, client: Client, root: str, server: str = "", *, details: bool = False) -> None:
         self.client = client
         self.server = server
         self.retained: list[Retention] = []
@@ -39,6 +52,8 @@ class RemoteTree(Tree):
         self._made_private: set[str] = set()
         self._readers: dict[str, list[str]] = {}
         self._root = root
+        self._details = details
+        self._looked_up: dict[str, Item | None] = {}
         # A leading ".." is kept, so that the server rejects it.
         normalized = posixpath.normpath(root.lstrip("/"))
         self._prefix = "/" if normalized == "." else f"/{normalized}/"
@@ -113,10 +128,29 @@ class RemoteTree(Tree):
             self._prefetch(path)
         if path in self._cached:
             return self._cached.pop(path)
-        return self._items(path, self.client.list(self.locate(path)))
+        return self._items(path, self.client.list(self.locate(path), details=self._details))
+
+    def lookup(self, directory: str, names: Collection[str]) -> Sequence[Item]:
+        paths = [join(directory, name) for name in sorted(names)]
+        found = (self._looked_up.pop(path) if path in self._looked_up else self._look_up(path) for path in paths)
+        return [item for item in found if item is not None]
+
+    def look_up_ahead(self, paths: Sequence[str], executor: Executor) -> None:
+        """Make the requests of the coming calls of :meth:`lookup` concurrently."""
+        self._looked_up = dict(zip(paths, executor.map(self._look_up, paths), strict=True))
+
+    def _look_up(self, path: str) -> Item | None:
+        try:
+            return self.stat(path)
+        except (FileNotFound, NotADirectory):
+            return None
+        except ApiError as error:
+            if is_fatal(error):
+                raise
+            return Item(path, Kind.UNKNOWN, private=isinstance(error, PermissionDenied))
 
     def _prefetch(self, path: str) -> None:
-        entries = self.client.list(self.locate(path), recursive=True, max_depth=MAX_DEPTH)
+        entries = self.client.list(self.locate(path), recursive=True, max_depth=MAX_DEPTH, details=self._details)
         items: list[Item] = []
         top_depth, depth, is_complete = join(path, "").count("/"), 0, False
         # Each incomplete directory costs a request. In a deep tree, further pages are cheaper.
@@ -143,11 +177,14 @@ class RemoteTree(Tree):
         for entry in entries:
             if not entry.path.startswith(prefix) or {"", ".", ".."} & set(entry.path[len(prefix) :].split("/")):
                 raise ValueError(f"the server listed {entry.path}, which is outside {prefix}")
-            items.append(self._item(entry.path[len(self._prefix) :], entry))
+            item = self._item(entry.path[len(self._prefix) :], entry)
+            if self._details and not entry.is_directory and entry.sha256 is None:  # an older server, or no access
+                item = self._look_up(item.path) or item
+            items.append(item)
         return items
 
     def sha256(self, item: Item) -> bytes | None:
-        return self.client.stat(self.locate(item.path)).sha256
+        return (item.entry and item.entry.sha256) or self.client.stat(self.locate(item.path)).sha256
 
     def mkdir(self, path: str, private: bool) -> None:
         is_created = self.client.mkdir(self.locate(path), private=private, if_private=self.private_above(path))
@@ -166,14 +203,26 @@ class RemoteTree(Tree):
             self.private_directories.add(self._absolute(item.path))
         return True
 
-    def set_mtime(self, item: Item, mtime: int) -> None:
+    def set_attributes(self, item: Item, source: Item) -> None:
+        changes: dict[str, Any] = {}
+        if (old := item.entry) is not None and (new := source.entry) is not None:
+            changes = {
+                "content_type": new.content_type,
+                "tags": dict.fromkeys(old.tags) | dict(new.tags),
+                "metadata": dict.fromkeys(old.metadata) | dict(new.metadata),
+                "headers": dict.fromkeys(old.headers, "") | dict(new.headers) or None,
+            }
+        mtime = from_microseconds(source.mtime)
         try:
-            self.client.change(self.locate(item.path), mtime=from_microseconds(mtime), if_match=_etag(item))
+            self.client.change(self.locate(item.path), mtime=mtime, if_match=_etag(item), **changes)
         except PreconditionFailed as error:
             raise ChangedSinceListing from error
 
     def rename(self, item: Item, path: str) -> None:
-        self.client.move(self.locate(item.path), self.locate(path))
+        self.move(item, path)
+
+    def move(self, item: Item, path: str, replaced: Item | None = None) -> None:
+        self.client.move(self.locate(item.path), self.locate(path), overwrite=replaced is not None)
 
     def remove(self, item: Item) -> None:
         try:

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import threading
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Sequence, Set
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
+from operator import attrgetter
 from typing import NoReturn
 
 from callfs.cli.files.copiers import Copier
@@ -16,16 +17,18 @@ from callfs.cli.files.failures import ChangedSinceListing, NameCollision, Skippe
 from callfs.cli.files.local_tree import RENAME_NAME
 from callfs.cli.files.pairing import Pair, pair_entries
 from callfs.cli.files.private_copies import PrivateCopies
+from callfs.cli.files.selection import MAX_PATHS, Selection
 from callfs.cli.files.transfer_pool import TransferPool
-from callfs.cli.files.trees import Item, Kind, Tree, parent, walk
+from callfs.cli.files.trees import Item, Kind, Tree, lineage, parent, walk
 from callfs.client import ApiError, FileNotFound
 from callfs.client.bodies import Progress
 from callfs.client.local_files import PARTIAL_NAME
 
 Report = Callable[[str, Item], object]
-"""A callback for each change: ``copy``, ``delete``, ``rename`` or ``chmod``, and the item."""
+"""A callback for each change: ``copy``, ``delete``, ``rename``, ``update`` or ``chmod``, and the item."""
 PUBLISHED_NOTE = "{readers} can read the new entries in {directory}, although they come from a private directory"
 WITHHELD_NOTE = "{directory} stays readable by {readers}, but its new entries are private"
+_ATTRIBUTES = attrgetter("mtime", "content_type", "tags", "metadata", "headers")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -44,6 +47,9 @@ class SyncOptions:
     :param may_be_download: whether the source may be a download of the target, which is private whoever can read
         the original. The new entries of such an existing directory then get its readers.
     :param share: whether the user expects the readers of the target to be able to read every copy.
+    :param mirror: whether the target stands in for the source. The counterpart of a private entry is then always
+        made private, even in a share, and even if the source can no longer be read.
+    :param selection: the entries to compare, or ``None`` for all. The checksums of those that it names count.
     :param excludes: the entries that are neither copied nor deleted.
     :param conflict_hint: the advice for a path that is a file in one tree and a directory in the other.
     """
@@ -56,6 +62,8 @@ class SyncOptions:
     keep_readers: bool = False
     may_be_download: bool = False
     share: bool = False
+    mirror: bool = False
+    selection: Selection | None = None
     excludes: Excludes = field(default_factory=Excludes)
     conflict_hint: str = "remove or rename it first"
 
@@ -80,7 +88,8 @@ class Synchronizer:
     One run that makes a target tree match a source tree.
 
     Files with the same size and modification time are assumed to be identical. If only the time differs, their
-    checksums are compared, and the time is corrected if they match. Modes are only ever made more restrictive.
+    checksums are compared, and the time is corrected if they match. Between servers, checksums and attributes are
+    always compared. Modes are only ever made more restrictive.
 
     Entries are deleted last, one by one, and only as they were listed. An error prevents all deletions, because the
     entry that was not copied may be the new location of one that would be deleted. A skipped entry does not. Only
@@ -114,6 +123,10 @@ class Synchronizer:
         self._has_noted_merge = False
         self._protected: set[str] = set()
         """The existing target directories that keep other users from the entries of a private source directory."""
+        self.is_exposed: dict[str, bool] = {}
+        """For each target directory on the way to a selected path, whether each entry must be private itself."""
+        self.error_paths: dict[Exception, str] = {}
+        """With a selection, the entries that the errors of the comparison and of the transfers concern."""
         self.totals = SyncTotals()
 
     def run(self, source: Item, destination: str = "", *, hidden: bool = False, merge: bool = False) -> None:
@@ -139,10 +152,23 @@ class Synchronizer:
         top = Pair(source, target, destination, must_be_private=hidden)
         self._walk(top, lambda pair: self._visit(pair, keeps_mode=merge and pair is top))
 
-    def delete(self) -> None:
+    def deletions(self) -> list[str]:
+        """Return the paths that :meth:`delete` would delete or replace, without their descendants."""
+        planned = self._removals.keys() | self._replaced.keys()
+        return sorted(path for path in planned if parent(path) not in planned)
+
+    def spare(self, paths: Set[str]) -> None:
+        """Cancel some of the :meth:`deletions`."""
+        for planned in (self._removals, self._replaced) if paths else ():
+            for path in [path for path in planned if not paths.isdisjoint(lineage(path))]:
+                del planned[path]
+        self._type_conflicts = [pair for pair in self._type_conflicts if pair.destination not in paths]
+
+    def delete(self, source_has_files: bool | None = None) -> None:
         """
         Wait for the transfers, replace conflicting entries, and delete those that exist only in the target.
 
+        :param source_has_files: whether the source contains a file, if the run has not seen all of it.
         :raises UsageFailure: it is not safe to delete the remaining entries.
         """
         self._pool.drain()
@@ -150,7 +176,7 @@ class Synchronizer:
             return
         if self._pool.has_errors:
             raise UsageFailure("nothing was deleted because of earlier errors; fix them or use --exclude")
-        if not self._has_files and not self._options.allow_empty:
+        if not (self._options.allow_empty or (self._has_files if source_has_files is None else source_has_files)):
             # A source without files is more likely an unmounted disk than a request to delete everything.
             raise UsageFailure(
                 "nothing was deleted because the source is empty or has only directories; check that it is "
@@ -171,11 +197,19 @@ class Synchronizer:
         def on_error(error: Exception, pair: Pair) -> None:
             if pair.target is not None and pair.target.is_directory and not isinstance(error, Skipped):
                 self._is_incomplete = True
-            self._pool.report_error(error, self._source.locate(pair.path))
+            self._pool.report_error(self._about(pair.path, error), self._source.locate(pair.path))
+            if self._options.mirror and self._is_source_private(pair) and not isinstance(error, Skipped):
+                self._hide(pair)
 
         for _ in walk(top, visit, on_error):
             if self._pool.is_aborted:
                 return
+
+    def _hide(self, pair: Pair) -> None:
+        """Make the counterpart of a private entry private, although the entry could not be read."""
+        target = pair.target
+        if target is not None and target.is_copyable and target.restrictable and self._restrict(target):
+            self._report_chmod(target)
 
     def _visit(self, pair: Pair, keeps_mode: bool = False) -> Sequence[Pair]:
         """Synchronize one entry, and return its children."""
@@ -206,7 +240,7 @@ class Synchronizer:
             return self._visit_directory(pair, keeps_mode)
         elif pair.target is None or pair.target.size != source.size or not self._options.skip_unchanged:
             self._copy(pair, is_new=target is None)
-        elif pair.target.mtime != source.mtime or (self._is_private(pair) and not pair.target.private):
+        elif self._may_differ(source, pair.target) or (self._is_private(pair) and not pair.target.private):
             self._submit(source, partial(self._reconcile, pair, pair.target))
         else:
             self.totals.add("same")
@@ -214,7 +248,7 @@ class Synchronizer:
 
     def _visit_directory(self, pair: Pair, keeps_mode: bool) -> Sequence[Pair]:
         # List the source first, so that an unreadable directory does not get an empty copy.
-        sources = self._list_source(pair.source)
+        sources, selected = self._list_selected(pair)
         is_wanted, is_shared = self._is_source_private(pair), self._is_shared(pair)
         private = is_wanted and not (is_shared and self._options.may_be_download)
         if pair.target is None:
@@ -231,7 +265,10 @@ class Synchronizer:
             self._warn_if_unshared(pair.destination)  # a directory with grants is a share, and must stay private
         admitted = self._check_protection(pair, is_restricted)
         is_exposed = (private and not is_restricted) or bool(admitted)
-        targets = [] if pair.target is None else self._target.children(pair.target)
+        if selected is not None:
+            targets, self.is_exposed[pair.destination] = selected, is_exposed
+        else:
+            targets = [] if pair.target is None else self._target.children(pair.target)
         pairs, extraneous = pair_entries(sources, targets, self._target, pair.destination)
         for item in extraneous if self._options.delete else ():
             if self._may_delete(item):
@@ -267,9 +304,18 @@ class Synchronizer:
             self._has_noted_merge, directory = True, self._target.locate(parent(new.destination))
             self._pool.note(template.format(directory=directory, readers=", ".join(readers)))
 
-    def _list_source(self, directory: Item) -> list[Item]:
+    def _list_selected(self, pair: Pair) -> tuple[list[Item], Sequence[Item] | None]:
+        """Return the selected entries of a source directory, and their counterparts unless all are selected."""
+        names = None if self._options.selection is None else self._options.selection.names_in(pair.path)
+        if names is None:
+            return self._list_source(pair.source), None
+        targets = () if pair.target is None else self._target.lookup(pair.destination, names)
+        # An entry with a similar name may be the counterpart of another source entry, and must stay with it.
+        return self._list_source(pair.source, names | {item.name for item in targets}), targets
+
+    def _list_source(self, directory: Item, names: Set[str] | None = None) -> list[Item]:
         """Return the entries of a source directory, without the temporary files of unfinished transfers."""
-        items = self._source.children(directory)
+        items = self._source.children(directory) if names is None else self._source.lookup(directory.path, names)
         return [item for item in items if item.is_directory or not PARTIAL_NAME.fullmatch(item.name)]
 
     def _rename(self, pair: Pair, target: Item) -> Pair:
@@ -306,7 +352,20 @@ class Synchronizer:
         self._submit(pair.source, partial(self._transfer, pair, is_new))
 
     def _submit(self, source: Item, job: Callable[[Progress], object]) -> None:
-        self._pool.submit(self._source.locate(source.path), source.size, job)
+        self._pool.submit(self._source.locate(source.path), source.size, partial(self._run_job, source.path, job))
+
+    def _run_job(self, path: str, job: Callable[[Progress], object], progress: Progress) -> None:
+        try:
+            job(progress)
+        except Exception as error:
+            self._about(path, error)
+            raise
+
+    def _about(self, path: str, error: Exception) -> Exception:
+        """Record which entry an error concerns, and return the error."""
+        if self._options.selection is not None and len(self.error_paths) < MAX_PATHS:
+            self.error_paths[error] = path
+        return error
 
     def _transfer(self, pair: Pair, is_new: bool, progress: Progress) -> None:
         private = self._is_private(pair)
@@ -332,16 +391,25 @@ class Synchronizer:
                 return self._target.stat(pair.destination).private
         return False
 
+    def _may_differ(self, source: Item, target: Item) -> bool:
+        """Return whether two files of the same size need a closer look."""
+        if source.entry is not None and target.entry is not None and source.entry.sha256 != target.entry.sha256:
+            return True
+        return _attributes_differ(source, target) or source.path in (self._options.selection or ())
+
     def _reconcile(self, pair: Pair, target: Item, progress: Progress) -> None:
-        """Synchronize a file whose counterpart has the same size but another modification time or mode."""
+        """Synchronize a file whose counterpart has the same size but may have other content, attributes or mode."""
         source = pair.source
-        if source.mtime != target.mtime:
+        if self._may_differ(source, target):
             if self._source.sha256(source) != self._target.sha256(target):
                 self._report("copy", source)
                 self._transfer(pair, False, progress)
                 return
-            if not self._options.dry_run:
-                self._target.set_mtime(target, source.mtime)
+            if _attributes_differ(source, target) and source.entry is not None and target.entry is not None:
+                self.totals.add("updated")
+                self._report("update", source)
+            if _attributes_differ(source, target) and not self._options.dry_run:
+                self._target.set_attributes(target, source)
         if self._is_private(pair) and not target.private and self._restrict(target):
             self._report_chmod(target)
         progress(source.size)
@@ -355,7 +423,9 @@ class Synchronizer:
 
     def _is_shared(self, pair: Pair) -> bool:
         """Return whether the target exists, and has the readers of a home or share."""
-        return pair.target is not None and not pair.target.private and self._target.is_in_private(pair.destination)
+        if self._options.mirror or pair.target is None:
+            return False
+        return not pair.target.private and self._target.is_in_private(pair.destination)
 
     def _keeps_readers(self, pair: Pair) -> bool:
         return self._options.keep_readers and self._is_shared(pair)
@@ -372,7 +442,9 @@ class Synchronizer:
         except (ApiError, OSError) as error:
             if is_fatal(error):
                 raise
-            self._pool.report_skipped(error, f"cannot make {self._target.locate(item.path)} private")
+            self._pool.report_skipped(
+                self._about(item.path, error), f"cannot make {self._target.locate(item.path)} private"
+            )
             return False
 
     def _report_chmod(self, item: Item) -> None:
@@ -408,7 +480,9 @@ class Synchronizer:
         for item in walk(
             pair.source,
             children,
-            lambda error, item: self._pool.report_error(error, self._source.locate(item.path)),
+            lambda error, item: self._pool.report_error(
+                self._about(item.path, error), self._source.locate(item.path)
+            ),
         ):
             self._has_files |= item.kind is Kind.FILE
         self._replaced |= removable
@@ -440,7 +514,9 @@ class Synchronizer:
 
         def on_error(error: Exception, item: Item) -> None:
             _add_with_ancestors(kept, item.path)
-            self._pool.report_skipped(error, f"cannot delete {self._target.locate(item.path)}")
+            self._pool.report_skipped(
+                self._about(item.path, error), f"cannot delete {self._target.locate(item.path)}"
+            )
 
         items = list(walk(top, children, on_error))
         return {item.path: item for item in items if item.path not in kept}
@@ -473,6 +549,13 @@ class Synchronizer:
                 _add_with_ancestors(remaining, item.path)
         self.totals.counts["deleted"] += sum(item.path in removed for item in tops)
         return remaining
+
+
+def _attributes_differ(source: Item, target: Item) -> bool:
+    """Return whether two files differ in the attributes that both of their trees store."""
+    if source.entry is None or target.entry is None:
+        return source.mtime != target.mtime
+    return _ATTRIBUTES(source.entry) != _ATTRIBUTES(target.entry)
 
 
 def _raise_lookup_error(tree: Tree, item: Item) -> NoReturn:

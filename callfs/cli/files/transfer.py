@@ -1,22 +1,20 @@
-"""``callfs get``, ``callfs put`` and ``callfs sync``: transfer files between this machine and a server."""
+"""``callfs get`` and ``callfs put``: transfer files between this machine and a server."""
 
 from __future__ import annotations
 
 import errno
 import os
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
 import click
 
 from callfs.cli.files.browse import write_to_stdout
-from callfs.cli.files.common import F, implied_option, jobs_option, json_option, print_json, printable
-from callfs.cli.files.copiers import Copier, Downloader, Uploader
+from callfs.cli.files.common import F, implied_option, jobs_option, printable
+from callfs.cli.files.copiers import Downloader, Uploader
 from callfs.cli.files.excludes import Excludes
-from callfs.cli.files.failures import STATUS_HELP, Failures, NameCollision, UsageFailure, hint, report_failures
+from callfs.cli.files.failures import STATUS_HELP, NameCollision, UsageFailure, hint, report_failures
 from callfs.cli.files.local_tree import LocalTree, fold
 from callfs.cli.files.remote_paths import (
     RemotePath,
@@ -27,13 +25,11 @@ from callfs.cli.files.remote_paths import (
     require_target,
 )
 from callfs.cli.files.remote_tree import RemoteTree
-from callfs.cli.files.sync import Report, Synchronizer, SyncOptions, SyncTotals
+from callfs.cli.files.sync import Report, Synchronizer, SyncOptions
 from callfs.cli.files.transfer_pool import TransferPool
 from callfs.cli.files.trees import Item, Tree
-from callfs.cli.files.undo import rollback_hint
 from callfs.cli.interrupt import exit_on_signals
 from callfs.cli.json_report import is_recording, json_report, record_item
-from callfs.cli.output import count_text, size_text
 
 STDIO = "-"
 
@@ -52,7 +48,8 @@ _dry_run_option = click.option(
 )
 
 
-def _default_modes_option(function: F) -> F:
+def default_modes_option(function: F) -> F:
+    """Add the ``--default-modes`` option to a command."""
     return click.option(
         "--default-modes", is_flag=True, help="Do not make the copies of private files and directories private."
     )(function)
@@ -62,7 +59,7 @@ def _default_modes_option(function: F) -> F:
 @click.argument("sources", nargs=-1, required=True, metavar="[NAME:]SOURCE... [TARGET]")
 @_exclude_option
 @_dry_run_option
-@_default_modes_option
+@default_modes_option
 @_recursive_option
 @jobs_option
 @json_report("changes")
@@ -80,7 +77,7 @@ def get(sources: tuple[str, ...], excludes: tuple[str, ...], dry_run: bool, defa
     exit_on_signals("get")
     with report_failures("get") as failures:
         *patterns, destination = sources if len(sources) > 1 else (*sources, ".")
-        _check_not_empty(destination)
+        check_not_empty(destination)
         if is_remote(destination) and ":/" in destination and not os.path.lexists(destination.partition("/")[0]):
             raise UsageFailure(
                 f"the last argument is the local TARGET, but {destination} is a path on a server; add a local "
@@ -174,7 +171,7 @@ def _reporter(source: Tree, root: Item, pool: TransferPool, options: SyncOptions
 )
 @_exclude_option
 @_dry_run_option
-@_default_modes_option
+@default_modes_option
 @_recursive_option
 @jobs_option
 @json_report("changes")
@@ -199,7 +196,7 @@ def put(
     exit_on_signals("put")
     with report_failures("put") as failures:
         target = require_target("put", sources, target, "/NAME" if target == STDIO else "/")
-        _check_not_empty(*sources)
+        check_not_empty(*sources)
         remote = parse(target)
         servers = Servers()
         client = servers.client(remote)
@@ -252,7 +249,7 @@ def put(
                     Synchronizer(uploader, pool, options, _reporter(tree, root, pool, options)).run(root)
 
 
-def _check_not_empty(*paths: str) -> None:
+def check_not_empty(*paths: str) -> None:
     """Reject an empty argument, which usually comes from an unset shell variable."""
     if "" in paths:
         raise UsageFailure("a local path is empty; use '.' for the current directory")
@@ -277,111 +274,3 @@ def _canonical_source(source: Path) -> Path:
     if source.name in ("", ".."):
         return Path(os.path.realpath(source))
     return Path(os.path.realpath(source.parent), source.name)
-
-
-@click.command(epilog=STATUS_HELP)
-@click.argument("source")
-@click.argument("target")
-@click.option("--delete", is_flag=True, help="Delete entries in TARGET that are not in SOURCE.")
-@click.option("--allow-empty", is_flag=True, help="With --delete: delete even if SOURCE contains no files.")
-@click.option(
-    "--exclude",
-    "excludes",
-    multiple=True,
-    metavar="PATTERN",
-    help="Neither copy nor delete matching entries, such as '*.tmp', 'cache/' or '/top/name'. Can be repeated.",
-)
-@_default_modes_option
-@click.option("-n", "--dry-run", is_flag=True, help="Show what would be done without changing anything.")
-@click.option("-v", "--verbose", is_flag=True, help="Show each change.")
-@json_option
-@jobs_option
-def sync(
-    source: str,
-    target: str,
-    delete: bool,
-    allow_empty: bool,
-    excludes: tuple[str, ...],
-    default_modes: bool,
-    dry_run: bool,
-    verbose: bool,
-    as_json: bool,
-    jobs: int,
-) -> None:
-    """
-    Synchronize the directory TARGET with SOURCE.
-
-    Exactly one of them must be on a server: NAME:PATH, or :PATH for the default server.
-
-    Files with the same size and modification time are assumed to be identical. If only the time differs, checksums
-    are compared. Deletions happen last, and only if there were no errors.
-    """
-    exit_on_signals("sync")
-    with report_failures("sync") as failures:
-        _check_not_empty(source, target)
-        if is_remote(source) == is_remote(target):
-            raise UsageFailure(
-                "exactly one of SOURCE and TARGET must be on a server, written as NAME:PATH or :PATH"
-            )
-        if allow_empty and not delete:
-            raise UsageFailure("--allow-empty requires --delete")
-        options = SyncOptions(
-            delete=delete,
-            allow_empty=allow_empty,
-            dry_run=dry_run,
-            keep_private=not default_modes,
-            keep_readers=not is_remote(source),
-            may_be_download=not is_remote(source),
-            excludes=Excludes(excludes),
-            conflict_hint="use --delete to replace it",
-        )
-        report = (_report_json if as_json else _report) if verbose or dry_run or as_json else None
-        servers, remote = Servers(), parse(source if is_remote(source) else target)
-        tree = RemoteTree(servers.client(remote), remote.path) if is_remote(source) else servers.target_tree(remote)
-        with _undo_hint(remote, tree), TransferPool(jobs, failures) as pool:
-            copier: Copier = (
-                Downloader(tree, LocalTree(target))
-                if is_remote(source)
-                else Uploader(LocalTree(source, is_source=True), tree, pool.note)
-            )
-            root = copier.source.stat("")
-            if not root.is_directory:
-                command = "get" if is_remote(source) else "put"
-                raise UsageFailure(f"{source} is not a directory; use 'callfs {command}' to copy a file")
-            synchronizer = Synchronizer(copier, pool, options, report)
-            synchronizer.run(root, hidden=is_remote(source) and servers.is_hidden(remote))
-            synchronizer.delete()
-        if not as_json:
-            click.echo(_summary(synchronizer.totals, failures, dry_run))
-
-
-@contextmanager
-def _undo_hint(remote: RemotePath, tree: RemoteTree) -> Iterator[None]:
-    """Print how to undo the deletions of the block, even if it is aborted."""
-    try:
-        yield
-    finally:
-        if tree.retained:
-            click.echo(rollback_hint(remote, tree.retained), err=True)
-
-
-def _report(action: str, item: Item) -> None:
-    click.echo(f"{action:6}  {printable(item.path)}{'/' if item.is_directory else ''}")
-
-
-def _report_json(action: str, item: Item) -> None:
-    kind, size = ("directory", 0) if item.is_directory else ("file", item.size)
-    print_json(action=action, path=item.path, type=kind, size=size)
-
-
-def _summary(totals: SyncTotals, failures: Failures, dry_run: bool) -> str:
-    counts = totals.counts
-    text = (
-        f"{count_text(counts['copied'], 'file')} copied ({size_text(totals.bytes_copied)}), "
-        f"{counts['deleted']} deleted, {counts['same']} unchanged"
-    )
-    if counts["restricted"]:
-        text += f", {counts['restricted']} made private"
-    if failures:
-        text += "; some entries were skipped or failed"
-    return f"Dry run, nothing was changed. The result would be: {text}." if dry_run else f"{text}."

@@ -5,7 +5,7 @@ from __future__ import annotations
 import heapq
 import itertools
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum
 from typing import Any, Protocol, TypeVar
@@ -74,6 +74,18 @@ def parent(path: str) -> str:
     return path.rpartition("/")[0]
 
 
+def is_relative(path: str) -> bool:
+    """Return whether a path from elsewhere is a relative path that stays inside its tree."""
+    return not path or not {"", ".", ".."} & set(path.split("/"))
+
+
+def lineage(path: str) -> Iterator[str]:
+    """Yield a relative path and its ancestors, the root last."""
+    yield path
+    while path:
+        yield (path := parent(path))
+
+
 class Node(Protocol):
     """A value that a walk visits."""
 
@@ -139,6 +151,10 @@ class Tree(ABC):
     def children(self, directory: Item) -> Sequence[Item]:
         """Return all entries of a directory, or none for any other type of entry."""
 
+    @abstractmethod
+    def lookup(self, directory: str, names: Collection[str]) -> Sequence[Item]:
+        """Return the part of a directory's listing that has these names, or names that may be aliases of them."""
+
     def aliases(self, directory: str, names: Iterable[str], children: Sequence[Item]) -> Mapping[str, Item | None]:
         """
         Find the names that are not in a directory's listing but resolve to one of its entries.
@@ -180,12 +196,16 @@ class Tree(ABC):
         """Make an entry private. Return false for a directory that exists to be shared by all users."""
 
     @abstractmethod
-    def set_mtime(self, item: Item, mtime: int) -> None:
-        """Set a file's modification time, unless the file has changed since it was listed."""
+    def set_attributes(self, item: Item, source: Item) -> None:
+        """Copy the attributes that both trees store to a file, unless it has changed since it was listed."""
 
     @abstractmethod
     def rename(self, item: Item, path: str) -> None:
         """Rename an entry within its directory, without replacing another entry."""
+
+    @abstractmethod
+    def move(self, item: Item, path: str, replaced: Item | None = None) -> None:
+        """Move an entry into an existing directory. It replaces only the file ``replaced``."""
 
     @abstractmethod
     def remove(self, item: Item) -> None:

@@ -13,7 +13,7 @@ from callfs.fs.access import is_waypoint
 from callfs.fs.changes.grant_log import GrantLogs
 from callfs.fs.changes.tail import Tail
 from callfs.fs.changes.view import Event, View
-from callfs.fs.feed_entries import BATCH_ENTRIES, Cursor, cursor_of, latest_cursor, read_after
+from callfs.fs.feed_entries import BATCH_ENTRIES, Cursor, cursor_of, is_trimmed, latest_cursor, read_after
 from callfs.metadata.features import Feature, require
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import Principal
@@ -61,6 +61,15 @@ class ChangeFeed:
         if not may_list and not await is_waypoint(self._metadata, principal, path):
             raise PermissionDenied(f"you do not have permission to list {path}")
         return cursor
+
+    async def is_trimmed(self, cursor: Cursor) -> bool:
+        """Return whether a cursor has expired because of its age, as opposed to a restore of the store."""
+        return await is_trimmed(self._metadata, cursor)
+
+    @property
+    def store_id(self) -> str:
+        """The ID of the store that the feed belongs to."""
+        return self._metadata.store_id
 
     def _view(self, principal: Principal, path: str, cursor: Cursor) -> View:
         return View(self._metadata, principal, path, partial(self._grant_logs.since, cursor))

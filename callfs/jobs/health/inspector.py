@@ -26,6 +26,7 @@ from callfs.jobs.health.store import (
     node_subject,
     unreachable,
 )
+from callfs.jobs.health.sync_targets import check_sync_targets
 from callfs.jobs.redundancy.description import describe, describe_nodes
 from callfs.jobs.redundancy.status import Status, Survey, read_status
 from callfs.jobs.services import new_job
@@ -221,6 +222,7 @@ class Inspector:
         context = self._context
         found = await self._retention.check() + await read_alarm(context, CORRUPTION, CORRUPTION_SECONDS)
         found += await check_early_purges(context.metadata, context.now())
+        found += await check_sync_targets(context)
         if not seen.in_background:  # this cannot find a problem
             found += await describe_history(context.metadata, context.clock, context.now())
         return found

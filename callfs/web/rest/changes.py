@@ -9,7 +9,7 @@ from typing import Annotated, Literal
 from klein import Klein
 from msgspec import UNSET, Meta, Struct, UnsetType
 
-from callfs.errors import BadRequest
+from callfs.errors import BadRequest, CursorExpired
 from callfs.fs.changes.feed import MAX_CHANGES
 from callfs.fs.feed_entries import Cursor
 from callfs.fs.filesystem import Filesystem
@@ -31,6 +31,11 @@ _WAIT = Parameter(
 )
 _LIMIT = Parameter(
     "limit", "The maximum number of changes.", Annotated[int, Meta(ge=1, le=MAX_CHANGES)], default=MAX_CHANGES
+)
+_RESCAN = Parameter(
+    "rescan_if_trimmed",
+    "If the cursor is too old, return one rescan. 410 then means that the store was restored or replaced.",
+    bool,
 )
 _SECONDS = re.compile(r"[0-9]{1,3}(\.[0-9]{1,20})?")
 
@@ -60,11 +65,13 @@ class FeedPage(Struct):
 
     :param cursor: the cursor for the next request. It can advance even if there are no changes.
     :param more: whether the feed continues after this page.
+    :param store_id: the ID of the metadata store, which is the same on all nodes and after a restore.
     """
 
     changes: list[FeedChange]
     cursor: str
     more: bool
+    store_id: str
 
 
 class ChangeResource:
@@ -80,9 +87,10 @@ class ChangeResource:
 
     def __init__(self, filesystem: Filesystem, authenticate: Callable[[str | None], Awaitable[Principal]]) -> None:
         self._feed = filesystem.changes
+        self._now = filesystem.context.now
         self._authenticate = authenticate
 
-    @route(router, "/v1/changes/{path}", parameters=(_CURSOR, _WAIT, _LIMIT), long_poll=True)
+    @route(router, "/v1/changes/{path}", parameters=(_CURSOR, _WAIT, _LIMIT, _RESCAN), long_poll=True)
     @Operation("listChanges", "changes", errors=(400, 403, 410))
     async def read(self, request: Request) -> FeedPage:
         """
@@ -93,11 +101,21 @@ class ChangeResource:
         seconds = _parse_wait(request.parameters.get(_WAIT.name, "0"))
         limit, given = _LIMIT.of(request), _CURSOR.of(request)
         cursor = await self._feed.present(request.principal, request.path) if given is None else Cursor.parse(given)
-        authorization = request.header("authorization")
-        page = await self._feed.poll(
-            lambda: self._authenticate(authorization), request.path, cursor, seconds, limit
-        )
-        return FeedPage([FeedChange(**each.fields(rfc3339)) for each in page.events], str(page.cursor), page.more)
+        authorization, may_rescan = request.header("authorization"), _RESCAN.of(request)
+        try:
+            page = await self._feed.poll(
+                lambda: self._authenticate(authorization), request.path, cursor, seconds, limit
+            )
+        except CursorExpired:
+            if not (may_rescan and await self._feed.is_trimmed(cursor)):
+                raise
+            present, now = str(await self._feed.present(request.principal, request.path)), rfc3339(self._now())
+            rescan = FeedChange(
+                kind="rescan", path=request.path, type="directory", time=now, user="", cursor=present
+            )
+            return FeedPage([rescan], present, False, self._feed.store_id)
+        changes = [FeedChange(**each.fields(rfc3339)) for each in page.events]
+        return FeedPage(changes, str(page.cursor), page.more, self._feed.store_id)
 
 
 def _parse_wait(given: str) -> float:

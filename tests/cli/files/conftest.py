@@ -30,8 +30,8 @@ def run(daemon: Daemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
     }
     (tmp_path / "work").mkdir()
     monkeypatch.chdir(tmp_path / "work")
-    for module in ("change", "transfer"):
-        monkeypatch.setattr(f"callfs.cli.files.{module}.exit_on_signals", lambda _: None)
+    for module in ("files.change", "files.transfer", "syncing.command"):
+        monkeypatch.setattr(f"callfs.cli.{module}.exit_on_signals", lambda _: None)
 
     def command(*arguments: str, status: int | None = 0, user: str = "alice") -> subprocess.CompletedProcess[str]:
         variables = environment | {"CALLFS_CLIENT_KEY": daemon.keys[user]}

@@ -1,0 +1,184 @@
+"""``callfs sync``: makes a directory match another, once or continuously."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import click
+
+from callfs.cli.files.common import jobs_option, json_option, print_json, printable
+from callfs.cli.files.copiers import Uploader
+from callfs.cli.files.excludes import Excludes
+from callfs.cli.files.failures import STATUS_HELP, Failures, UsageFailure, report_failures
+from callfs.cli.files.local_tree import LocalTree
+from callfs.cli.files.remote_paths import RemotePath, Servers, is_remote, parse
+from callfs.cli.files.remote_tree import RemoteTree
+from callfs.cli.files.sync import Report, Synchronizer, SyncOptions, SyncTotals
+from callfs.cli.files.transfer import check_not_empty, default_modes_option
+from callfs.cli.files.transfer_pool import TransferPool
+from callfs.cli.files.trees import Item, Tree
+from callfs.cli.files.undo import rollback_hint
+from callfs.cli.interrupt import exit_on_signals
+from callfs.cli.output import count_text, size_text
+from callfs.cli.syncing.start import SourceCheck, start_watching
+from callfs.cli.syncing.state import store_of
+from callfs.cli.syncing.task import Task
+
+
+@click.command(epilog=STATUS_HELP)
+@click.argument("source")
+@click.argument("target")
+@click.option("--delete", is_flag=True, help="Delete entries in TARGET that are not in SOURCE.")
+@click.option("--allow-empty", is_flag=True, help="With --delete: delete even if SOURCE contains no files.")
+@click.option("--watch", is_flag=True, help="Keep running, and apply the changes of SOURCE as they happen.")
+@click.option(
+    "--forget",
+    is_flag=True,
+    help="Only make TARGET forget its source and position, to end a --watch for good or to accept another source.",
+)
+@click.option(
+    "--exclude",
+    "excludes",
+    multiple=True,
+    metavar="PATTERN",
+    help="Neither copy nor delete matching entries, such as '*.tmp', 'cache/' or '/top/name'. Can be repeated.",
+)
+@default_modes_option
+@click.option("-n", "--dry-run", is_flag=True, help="Show what would be done without changing anything.")
+@click.option("-v", "--verbose", is_flag=True, help="Show each change.")
+@json_option
+@jobs_option
+def sync(
+    source: str,
+    target: str,
+    delete: bool,
+    allow_empty: bool,
+    watch: bool,
+    forget: bool,
+    excludes: tuple[str, ...],
+    default_modes: bool,
+    dry_run: bool,
+    verbose: bool,
+    as_json: bool,
+    jobs: int,
+) -> None:
+    """
+    Synchronize the directory TARGET with SOURCE.
+
+    One or both must be on a server: NAME:PATH, or :PATH for the default server.
+
+    Files with the same size and modification time are assumed to be identical. If only the time differs, checksums
+    are compared. Between servers, checksums are always compared, and types, tags and metadata are copied too.
+    Deletions happen last, and only if there were no errors.
+
+    With --watch, SOURCE must be on a server. The command waits out outages, and a restart continues where it
+    stopped. With --delete, it also repeats moves instead of copying their content again.
+    """
+    exit_on_signals("sync")
+    with report_failures("sync") as failures:
+        check_not_empty(source, target)
+        if not (is_remote(source) or is_remote(target)):
+            raise UsageFailure(
+                "at least one of SOURCE and TARGET must be on a server, written as NAME:PATH or :PATH"
+            )
+        if allow_empty and not delete:
+            raise UsageFailure("--allow-empty requires --delete")
+        if (watch or forget) and not is_remote(source):
+            raise UsageFailure(
+                f"{'--forget' if forget else '--watch'} requires a SOURCE on a server, written as NAME:PATH"
+            )
+        if (watch or forget) and dry_run:
+            raise UsageFailure(f"--dry-run cannot be combined with {'--forget' if forget else '--watch'}")
+        options = SyncOptions(
+            delete=delete,
+            allow_empty=allow_empty,
+            dry_run=dry_run,
+            keep_private=not default_modes,
+            keep_readers=not is_remote(source),
+            may_be_download=not is_remote(source),
+            mirror=watch or (is_remote(source) and is_remote(target)),
+            excludes=Excludes(excludes),
+            conflict_hint="use --delete to replace it",
+        )
+        report = (_report_json if as_json else _report) if verbose or dry_run or as_json else None
+        if not is_remote(source):
+            totals = _upload(source, parse(target), options, jobs, report, failures)
+        else:
+            task = Task(
+                Servers(), parse(source), parse(target) if is_remote(target) else target, options, jobs, report
+            )
+            if forget:
+                _forget(task, target, failures)
+                return
+            if watch:
+                start_watching(task, failures).run()
+            totals = _run_once(task, failures)
+        if not as_json:
+            click.echo(_summary(totals, failures, dry_run))
+
+
+def _upload(
+    source: str, remote: RemotePath, options: SyncOptions, jobs: int, report: Report | None, failures: Failures
+) -> SyncTotals:
+    tree = Servers().target_tree(remote)
+    with _undo_hint(remote, tree), TransferPool(jobs, failures) as pool:
+        copier = Uploader(LocalTree(source, is_source=True), tree, pool.note)
+        root = copier.source.stat("")
+        if not root.is_directory:
+            raise UsageFailure(f"{source} is not a directory; use 'callfs put' to copy a file")
+        synchronizer = Synchronizer(copier, pool, options, report)
+        synchronizer.run(root)
+        synchronizer.delete()
+    return synchronizer.totals
+
+
+def _run_once(task: Task, failures: Failures) -> SyncTotals:
+    check, tree = SourceCheck(task), task.target_tree()
+    with _undo_hint(task.target, tree), TransferPool(task.jobs, failures) as pool:
+        synchronizer = task.start(tree, pool)
+        pool.drain()
+        if not pool.is_aborted:
+            check.confirm()
+        synchronizer.delete()
+    return synchronizer.totals
+
+
+def _forget(task: Task, target: str, failures: Failures) -> None:
+    if not store_of(task).forget():
+        raise FileNotFoundError(f"{target} has no sync to forget")
+    failures.note(f"{target} has forgotten its source; its files are unchanged")
+
+
+@contextmanager
+def _undo_hint(target: RemotePath | str, tree: Tree) -> Iterator[None]:
+    """Print how to undo the deletions of the block, even if it is aborted."""
+    try:
+        yield
+    finally:
+        if isinstance(target, RemotePath) and isinstance(tree, RemoteTree) and tree.retained:
+            click.echo(rollback_hint(target, tree.retained), err=True)
+
+
+def _report(action: str, item: Item) -> None:
+    click.echo(f"{action:6}  {printable(item.path)}{'/' if item.is_directory else ''}")
+
+
+def _report_json(action: str, item: Item) -> None:
+    kind, size = ("directory", 0) if item.is_directory else ("file", item.size)
+    print_json(action=action, path=item.path, type=kind, size=size)
+
+
+def _summary(totals: SyncTotals, failures: Failures, dry_run: bool) -> str:
+    counts = totals.counts
+    text = (
+        f"{count_text(counts['copied'], 'file')} copied ({size_text(totals.bytes_copied)}), "
+        f"{counts['deleted']} deleted, {counts['same']} unchanged"
+    )
+    if counts["updated"]:
+        text += f", {counts['updated']} with new attributes"
+    if counts["restricted"]:
+        text += f", {counts['restricted']} made private"
+    if failures:
+        text += "; some entries were skipped or failed"
+    return f"Dry run, nothing was changed. The result would be: {text}." if dry_run else f"{text}."

@@ -1,0 +1,126 @@
+"""The checks before a sync from a server changes anything, and the start of ``--watch``."""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from dataclasses import replace
+
+from callfs.cli.files.failures import Failures, UsageFailure, hint
+from callfs.cli.files.remote_paths import RemotePath
+from callfs.cli.files.selection import Selection
+from callfs.cli.files.transfer_pool import TransferPool
+from callfs.cli.syncing.feed import Feed, canonical
+from callfs.cli.syncing.follower import Follower
+from callfs.cli.syncing.state import Session, store_of
+from callfs.cli.syncing.task import Task
+from callfs.client import ChangePage, NotFound, PermissionDenied, SyncState
+
+_MAX_NAME = 1000
+
+
+class SourceCheck:
+    """
+    The check of a single run that its source is the store from which the target was filled, and was not restored.
+
+    A target on a server remembers the source of a run with ``--delete``. A local one needs ``--watch``.
+
+    :raises callfs.cli.syncing.feed.SourceReplaced: the check has failed.
+    """
+
+    def __init__(self, task: Task) -> None:
+        self._task, self._feed, self._store = task, _feed_of(task), store_of(task)
+        self._saved: SyncState | None = None
+        self._start: SyncState | None = None
+        with suppress(NotFound, PermissionDenied, PermissionError):  # an older server, or a key that only appends
+            self._saved = self._store.load()
+        if self._saved is not None and (task.options.delete or self._saved.source == self._feed.name[:_MAX_NAME]):
+            self._feed.read(self._saved, limit=1)
+            self._start = self._saved
+        if isinstance(task.target, RemotePath):
+            present = None
+            with suppress(NotFound, PermissionDenied):  # the run itself reports a source that cannot be read
+                present = self._feed.present()
+            _check_overlap(task, task.target, present)
+            self._start = None if present is None else _new_state(self._feed, present)
+
+    def confirm(self) -> None:
+        """Before the deletions, check that the source has not been replaced during the run, and remember it."""
+        options = self._task.options
+        if self._start is None or not options.delete or options.dry_run:
+            return
+        self._feed.read(self._start, limit=1)
+        if isinstance(self._task.target, RemotePath) and not (self._saved and self._saved.is_watching):
+            with suppress(NotFound, PermissionDenied):
+                self._store.save(self._start, take_over=True)
+
+
+def start_watching(task: Task, failures: Failures) -> Follower:
+    """Take the target over. A sync with a saved state starts even if its source is down."""
+    feed, store = _feed_of(task), store_of(task)
+    with hint(NotFound, "--watch needs a newer version of the target server"):
+        saved = store.load()
+    if saved is not None and saved.is_watching and saved.source == feed.name[:_MAX_NAME]:
+        state = replace(saved, session=os.urandom(8).hex(), lag_seconds=None)
+    else:
+        with hint(NotFound, "--watch needs a newer version of the source server"):
+            present = feed.present()
+        if saved is not None:
+            feed.read(saved, limit=1)
+        state = replace(_new_state(feed, present), is_watching=True)
+        if isinstance(task.target, RemotePath):
+            _check_overlap(task, task.target, present)
+        with TransferPool(1, failures) as pool:  # this creates the target, as private as the source
+            task.start(task.target_tree(), pool, Selection({"": False}))
+        if pool.has_errors:
+            raise SystemExit(failures.status)
+    store.save(state, take_over=True)
+    if task.options.delete and (warning := _protection_warning(task)):
+        failures.note(f"warning: {warning}")
+    return Follower(task, feed, Session(store, state), failures)
+
+
+def _feed_of(task: Task) -> Feed:
+    return Feed(task.servers.client(task.source), task.source.path)
+
+
+def _new_state(feed: Feed, present: ChangePage) -> SyncState:
+    return SyncState(
+        session=os.urandom(8).hex(), source=feed.name[:_MAX_NAME], store_id=present.store_id, cursor=present.cursor
+    )
+
+
+def _check_overlap(task: Task, target: RemotePath, present: ChangePage | None) -> None:
+    """Refuse a target that is the source, contains it or is inside it, under any URL of the same store."""
+    paths = sorted(f"{canonical(each.path)}/" for each in (task.source, target))
+    if not paths[1].startswith(paths[0]):
+        return
+    client = task.servers.client(target)
+    is_same = client.url == task.servers.client(task.source).url
+    if not is_same and present is not None and present.store_id is not None:
+        with suppress(NotFound, PermissionDenied):
+            is_same = client.changes(target.path).store_id == present.store_id
+    if is_same:
+        raise UsageFailure("SOURCE and TARGET overlap in the same store; check the servers with 'callfs login'")
+
+
+def _protection_warning(task: Task) -> str | None:
+    """Return what the target lacks to survive a source that deletes or overwrites everything."""
+    risk = "so whoever controls the source can"
+    if not isinstance(task.target, RemotePath):
+        return f"{task.target} keeps no history, {risk} erase this copy; take snapshots of it, or sync to a server"
+    client, path = task.servers.client(task.target), canonical(task.target.path) or "/"
+    policy, top = client.policy(path), "/" + path.split("/")[1]
+    problems = []
+    if not policy.effective_history["firm"]:
+        problems.append(
+            f"{path} has no firm retention, {risk} erase this copy; run 'callfs policy set {top} --keep 30d "
+            "--firm' on the target"
+        )
+    user = client.me()
+    if "bytes" not in user.quota and all(each.get("bytes") is None for each in policy.effective_quotas.values()):
+        problems.append(
+            f"{user.user} has no quota on the target, {risk} fill its disk; run 'callfs user set {user.user} "
+            "--quota SIZE' there"
+        )
+    return "; also, ".join(problems) or None

@@ -1,0 +1,71 @@
+"""The two trees of a sync, and one run of the synchronizer on them."""
+
+from __future__ import annotations
+
+from concurrent.futures import Executor
+from dataclasses import dataclass, replace
+
+from callfs.cli.files.copiers import Copier, Downloader, RemoteCopier
+from callfs.cli.files.failures import UsageFailure
+from callfs.cli.files.local_tree import LocalTree
+from callfs.cli.files.remote_paths import RemotePath, Servers
+from callfs.cli.files.remote_tree import RemoteTree
+from callfs.cli.files.selection import Selection
+from callfs.cli.files.sync import Report, Synchronizer, SyncOptions
+from callfs.cli.files.transfer_pool import TransferPool
+
+
+@dataclass(frozen=True)
+class Task:
+    """
+    A sync from a server.
+
+    :param target: a path on a server, or a local directory.
+    :param jobs: the number of concurrent transfers.
+    """
+
+    servers: Servers
+    source: RemotePath
+    target: RemotePath | str
+    options: SyncOptions
+    jobs: int
+    report: Report | None
+
+    def target_tree(self) -> RemoteTree | LocalTree:
+        """Return the target as it is now. A tree remembers what it has seen, so it serves only one run."""
+        self.servers.forget_modes()
+        if isinstance(self.target, str):
+            return LocalTree(self.target)
+        return self.servers.target_tree(self.target, details=True)
+
+    def start(
+        self,
+        target: RemoteTree | LocalTree,
+        pool: TransferPool,
+        selection: Selection | None = None,
+        lookups: Executor | None = None,
+    ) -> Synchronizer:
+        """
+        Compare the trees and start the transfers. The caller finishes with :meth:`Synchronizer.delete`.
+
+        :param lookups: the threads that look up the selected paths in the source, which may be far away.
+        """
+        source = RemoteTree(
+            self.servers.client(self.source), self.source.path, details=isinstance(target, RemoteTree)
+        )
+        root = source.stat("")
+        if not root.is_directory:
+            command = "get" if isinstance(target, LocalTree) else "cp"
+            raise UsageFailure(
+                f"{self.source.server}:{self.source.path} is not a directory; use 'callfs {command}' to copy a file"
+            )
+        if selection is not None and lookups is not None:
+            source.look_up_ahead(selection.lookups(), lookups)
+        copier: Copier = (
+            Downloader(source, target)
+            if isinstance(target, LocalTree)
+            else RemoteCopier(source, target, overwrite=True, keep_mtime=True)
+        )
+        synchronizer = Synchronizer(copier, pool, replace(self.options, selection=selection), self.report)
+        synchronizer.run(root, hidden=self.servers.is_hidden(self.source))
+        return synchronizer
