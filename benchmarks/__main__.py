@@ -33,6 +33,7 @@ from benchmarks import (
     s3_api,
     s3_objects,
     search,
+    second_site,
     small,
     thumbnails,
     tls,
@@ -90,6 +91,7 @@ _BENCHMARKS: Mapping[str, Callable[[Path, Scale], Iterator[Figure]]] = {
     "webdav": webdav.measure,
     "workers": workers.measure,
     "feed-latency": changes.measure_latency,
+    "second-site": second_site.measure,
     "released": released.measure,
     "released-stores": released.measure_stores,
 }

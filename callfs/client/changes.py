@@ -133,7 +133,7 @@ class ChangeMethods(BaseClient):
         *,
         wait_seconds: float = 0,
         limit: int | None = None,
-        rescan_if_trimmed: bool = False,
+        rescan: bool = False,
     ) -> ChangePage:
         """
         Return the next changes at and below a path, which need not exist.
@@ -141,11 +141,11 @@ class ChangeMethods(BaseClient):
         :param cursor: the cursor of an earlier page or change. By default the page starts at the present.
         :param wait_seconds: how long to wait if there is no change yet, at most 300.
         :param limit: the maximum number of changes, at most 1,000.
-        :param rescan_if_trimmed: whether a cursor that is merely too old yields one ``rescan`` instead of an error.
-            Servers up to 0.3.0 raise the error anyway.
+        :param rescan: whether to get one ``rescan`` if the cursor is too old, or your role or groups have changed.
+            Pass it in every call, including the first. Servers up to 0.3.0 ignore it.
         :raises CursorExpired: the server no longer has all changes after the cursor.
         """
-        return parse_page(self._json(_changes_request(path, cursor, wait_seconds, limit, rescan_if_trimmed)))
+        return parse_page(self._json(_changes_request(path, cursor, wait_seconds, limit, rescan)))
 
     def watch(
         self,
@@ -175,7 +175,7 @@ def _changes_request(
     path: ServerPath, cursor: str | None, wait_seconds: float, limit: int | None = None, rescan: bool = False
 ) -> Request:
     given = {"cursor": cursor, "wait": f"{wait_seconds:.3f}" if wait_seconds else None, "limit": limit}
-    given["rescan_if_trimmed"] = "true" if rescan else None
+    given["rescan"] = "true" if rescan else None
     target = path_target(
         path, {name: str(value) for name, value in given.items() if value is not None}, "/v1/changes"
     )

@@ -29,6 +29,10 @@ MAX_RECONNECTS = 10
 """The maximum number of consecutive connections that may fail without delivering a byte."""
 
 
+class DownloadStalled(ConnectionFailed):
+    """The server responds but does not send the rest of one file, as when that part is damaged."""
+
+
 class Download(io.RawIOBase):
     """
     The content of a file as a non-seekable binary stream.
@@ -111,7 +115,7 @@ class Download(io.RawIOBase):
                 break
             self._resume()
         else:
-            raise ConnectionFailed(f"cannot download {self.entry.path}: the connection keeps dropping", sent=True)
+            raise DownloadStalled(f"cannot download {self.entry.path}: the connection keeps dropping", sent=True)
         self._position += count
         self._hash.update(view[:count])
         if self._position == self._end:

@@ -15,12 +15,13 @@ from dataclasses import dataclass
 from callfs.errors import BadRequest, CursorExpired
 from callfs.metadata.feed import CHANGES, Change, name_of
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.metadata.records import Stored
+from callfs.metadata.records import DropRecords, RecordKind, SetRecord, Stored
 
 BATCH_ENTRIES = 500
 
 Entry = Stored[Change]
 
+_ORIGIN = RecordKind("job/feed-id", str)
 _CURSOR = re.compile(r"(0|[1-9][0-9]{0,15})-([0-9a-f]{16})")
 
 
@@ -84,9 +85,23 @@ async def read_after(metadata: IMetadataStore, cursor: Cursor, limit: int) -> li
 
 
 async def is_trimmed(metadata: IMetadataStore, cursor: Cursor) -> bool:
-    """Return whether the feed starts after an expired cursor. Otherwise the cursor is from another feed."""
+    """Return whether the feed starts after an expired cursor. Otherwise it was rewritten."""
     oldest = await CHANGES.read_page(metadata, limit=1)
     return bool(oldest) and int(oldest[0].name) > max(cursor.position, 1)
+
+
+async def feed_id(metadata: IMetadataStore) -> str:
+    """Return a checksum of the store's ID and the feed's first entry. A restore or migration starts a new feed."""
+    first = await CHANGES.read(metadata, name_of(1))
+    if first is not None:
+        return _checksum(metadata.store_id.encode() + first.data)
+    trimmed = await _ORIGIN.read(metadata, "")
+    return _checksum(metadata.store_id.encode()) if trimmed is None else trimmed.value
+
+
+def keep_feed_id(metadata: IMetadataStore, oldest: Entry) -> tuple[SetRecord | DropRecords, ...]:
+    """Return the writes that must accompany the trimming of an entry, so that :func:`feed_id` stays the same."""
+    return _ORIGIN.put("", _checksum(metadata.store_id.encode() + oldest.data)) if int(oldest.name) == 1 else ()
 
 
 def _start(metadata: IMetadataStore) -> Cursor:

@@ -77,6 +77,8 @@ class SyncTargets:
             raise PreconditionFailed(f"another sync has taken over {path}, or its state was deleted")
         if old is None or old.user != principal.user:
             await self._make_room(principal.user)
+        if old is not None and not (old.is_watching and old.source == report.source):
+            old = None  # its times say nothing about this sync
         current_at = None if old is None else old.current_at
         is_admin = principal.is_admin or principal.is_limited_admin
         target = SyncTarget(

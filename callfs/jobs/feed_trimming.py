@@ -9,10 +9,11 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
 from callfs.errors import MetadataUnavailable, OutcomeUnknown
+from callfs.fs.feed_entries import keep_feed_id
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.feed import CHANGES, name_of
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.metadata.records import DropRecords
+from callfs.metadata.records import DropRecords, SetRecord
 from callfs.runtime.failure_log import log_failed
 from callfs.runtime.periodic_job import PeriodicJob, PeriodicService
 from callfs.telemetry.metrics import Metrics
@@ -79,13 +80,13 @@ class FeedTrimmer(PeriodicService):
 
         :param needed_position: the position of an entry to keep, with all later ones, unless it is too old.
         """
-        async for drop in self._excess(self._metadata, max_entries, needed_position):
-            await self._metadata.apply(WriteRecords(at=self._now(), lock="feed", writes=(drop,)))
+        async for writes in self._excess(self._metadata, max_entries, needed_position):
+            await self._metadata.apply(WriteRecords(at=self._now(), lock="feed", writes=writes))
 
     async def _excess(
         self, metadata: IMetadataStore, max_entries: int, needed_position: int | None = None
-    ) -> AsyncIterator[DropRecords]:
-        """Yield the ranges to delete. Each must be deleted before the next is requested."""
+    ) -> AsyncIterator[tuple[SetRecord | DropRecords, ...]]:
+        """Yield the writes that delete a range. Each must be applied before the next is requested."""
         if (newest := await CHANGES.read_last(metadata)) is None:
             return
         first_position = await self._first_position(metadata, int(newest.name), max_entries)
@@ -101,7 +102,7 @@ class FeedTrimmer(PeriodicService):
             ):
                 keep += 1
             if keep:
-                yield DropRecords(entries[0].key, entries[keep].key)
+                yield (DropRecords(entries[0].key, entries[keep].key), *keep_feed_id(metadata, entries[0]))
             if keep + 1 < limit:
                 return
             limit = _BATCH_ENTRIES

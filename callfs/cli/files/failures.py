@@ -28,6 +28,7 @@ from callfs.client import (
     ServiceUnavailable,
     Unavailable,
 )
+from callfs.client.downloads import DownloadStalled
 from callfs.client.retries import GATEWAY_STATUSES
 
 FAILURE_STATUS = 1
@@ -91,7 +92,7 @@ def is_fatal(error: Exception) -> bool:
         return error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EPIPE)
     if isinstance(error, ApiError) and not error.code and error.status in GATEWAY_STATUSES:
         return True
-    return isinstance(
+    return not isinstance(error, DownloadStalled) and isinstance(
         error,
         ConnectionFailed | AuthenticationFailed | InsufficientStorage | MetadataUnavailable | ServiceUnavailable,
     )

@@ -8,7 +8,7 @@ import os
 import re
 import stat
 import unicodedata
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -104,14 +104,18 @@ class LocalTree(Tree):
         return self._list(directory.path, None) if directory.is_directory else []
 
     def lookup(self, directory: str, names: Collection[str]) -> Sequence[Item]:
-        # Only a listing shows how a name is spelled on a file system that ignores case.
-        folded = set(map(fold, names))
-        return self._list(directory, lambda name: fold(name) in folded) if names else []
+        with self._open(directory, os.O_DIRECTORY) as descriptor:
+            found = [name for name in names if _exists(name, descriptor)]
+            if any(_exists(other, descriptor) for name in found for other in _other_spellings(name)):
+                # Only a listing shows how a name is spelled on a file system that ignores such differences.
+                folded = {fold(name.rstrip(". ")) for name in found}
+                found = [name for name in os.listdir(descriptor) if fold(name.rstrip(". ")) in folded]
+        return self._list(directory, found)
 
-    def _list(self, directory: str, is_wanted: Callable[[str], bool] | None) -> list[Item]:
+    def _list(self, directory: str, names: Iterable[str] | None) -> list[Item]:
         items, missing = [], set()
         with self._open(directory, os.O_DIRECTORY) as descriptor:
-            for name in sorted(filter(is_wanted, os.listdir(descriptor))):
+            for name in sorted(os.listdir(descriptor) if names is None else names):
                 path = join(directory, name)
                 try:
                     items.append(self._item(path, name, descriptor))
@@ -233,6 +237,13 @@ class LocalTree(Tree):
 def fold(name: str) -> str:
     """Return a key that is equal for names that differ only in case or Unicode normalization."""
     return unicodedata.normalize("NFD", name).upper().casefold()
+
+
+def _other_spellings(name: str) -> set[str]:
+    """Return names of which at least one resolves to the same entry, if the file system has aliases for it."""
+    swapped = "".join(each.swapcase() if len(each.swapcase()) == 1 else each for each in name)
+    forms = (unicodedata.normalize(form, name) for form in ("NFC", "NFD"))
+    return {swapped, os.fsdecode(os.fsencode(name).swapcase()), name.rstrip(". "), *forms} - {name, ""}
 
 
 def _open(name: str, flags: int, directory: int | None) -> int:

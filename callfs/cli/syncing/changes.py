@@ -59,6 +59,8 @@ class Changes:
     :ivar unconfirmed: the paths that were compared since the end of the feed was last reached.
     :ivar failed: the paths that wait for a retry.
     :ivar touched: the paths that have changed in the source since the last batch started.
+    :ivar interrupted: the paths of the last batch that such changes have kept it from finishing.
+    :ivar repeated: the paths at which the next batch makes up for those.
     """
 
     def __init__(
@@ -70,7 +72,20 @@ class Changes:
         self._postponed: list[_Move] = []
         """The moves whose new directory is not known to be as private as its source yet."""
         self._prepared: dict[str, bool | None] = {}
-        self.due, self.unconfirmed, self.failed, self.touched = Selection(), Selection(), Selection(), Selection()
+        self._vacated = Selection()
+        """The old paths of the moves that the saved cursor has not passed."""
+        self.due, self.unconfirmed, self.failed = Selection(), Selection(), Selection()
+        self.touched, self.interrupted, self.repeated = Selection(), Selection(), Selection()
+
+    def has_changed(self, path: str) -> bool:
+        """Return whether an entry or one of its ancestors has changed since the last batch started."""
+        return path in self.touched or self.touched.covers(path)
+
+    def compare_again(self, path: str, paths: Mapping[str, bool]) -> None:
+        """Record that a batch could not finish an entry, which is now at ``paths``."""
+        self.interrupted.add(path, True)
+        self.repeated.update(paths)
+        self.due.update(paths)
 
     def pending(self) -> Selection:
         """Return the paths that a restart has to compare."""
@@ -114,17 +129,22 @@ class Changes:
             self.touched.update({old: True, new: True})
             self.due.discard(old)
             self.due.update(carried)
+            if unconfirmed := self.unconfirmed.moved(old, new):
+                self.compare_again(old, unconfirmed)
             # Patterns can match other descendants at the new path.
             self.due.update({old: True, new: not is_done or (is_directory and bool(options.excludes.patterns))})
 
     def finish(self) -> None:
         """Repeat the postponed moves, now that the end of the feed is reached and the source shows their places."""
         self._prepared.clear()
+        # A restart must not repeat a move after something else has taken its old path.
+        if self._vacated or self._postponed:
+            self._save({})
         while self._postponed:
             self._repeat(self._postponed[0], may_replace=False)
             del self._postponed[0]
         self._prepared.clear()
-        self.unconfirmed = Selection()
+        self._vacated, self.unconfirmed = Selection(), Selection()
 
     def _repeat(self, move: _Move, may_replace: bool = True) -> bool:
         """Move an entry in the target. Return whether that was possible."""
@@ -133,6 +153,8 @@ class Changes:
             if (item := _find(target, move.old)) is None or not item.is_copyable:
                 return False
             if parent(move.old) != parent(move.new) and not self._make_safe(target, item, move):
+                return False
+            if self._would_unprotect(target, item, move):
                 return False
             existing = _find(target, move.new)
             # A batch that was ahead of the feed may already have put the right entry there.
@@ -146,6 +168,17 @@ class Changes:
         if self._task.report is not None:
             self._task.report("rename", replace(item, path=move.new))
         return True
+
+    def _would_unprotect(self, target: Tree, item: Item, move: _Move) -> bool:
+        """Return whether a move would take an excluded entry to a path at which it is deleted."""
+        excludes = self._task.options.excludes
+        if not (item.is_directory and any("/" in each.rstrip("/") or "**" in each for each in excludes.patterns)):
+            return False
+        errors: list[Exception] = []
+        return any(
+            each in excludes and not excludes.covers(move.new + each.path[len(move.old) :], each.is_directory)
+            for each in target.walk(item, lambda error, _: errors.append(error))
+        ) or bool(errors)
 
     def _make_safe(self, target: Tree, item: Item, move: _Move) -> bool:
         """Prepare a move to another directory. Return false if it could make something more readable."""
@@ -165,10 +198,12 @@ class Changes:
             self.due.add(new, True)
             if existing.is_directory or item.is_directory:
                 # A batch deletes it, with all the safeguards of a deletion.
-                aside = join(parent(new), f".{os.urandom(8).hex()}.callfs-replaced")
+                aside = join(parent(new), f"callfs-replaced-{os.urandom(8).hex()}")
                 self.due.add(aside, True)
-        # A move is the only step that must not happen twice, so the saved cursor passes it first.
-        self._save({item.path: True, new: True})
+        if existing is not None or self._vacated.overlaps(new):  # see finish
+            self._save({item.path: True, new: True})
+            self._vacated = Selection()
+        self._vacated.add(item.path, True)
         if existing is not None and aside is not None:
             target.move(existing, aside)
         target.move(item, new, None if aside else existing)

@@ -18,6 +18,11 @@ from callfs.client import (
     SyncState,
 )
 
+REFUSED = "refused"
+"""The saved cursor after :class:`SourceRestored`. The real one could later pass for one that is merely too old."""
+_MAX_PATH = 16_384
+"""Far beyond any usable path. The memory that a selection needs grows with the square of a path's depth."""
+
 
 class SourceReplaced(ContentChanged):
     """The source may lack changes that the target has, so a sync could destroy the only copy of them."""
@@ -27,6 +32,10 @@ class SourceReplaced(ContentChanged):
             f"{reason}, so the target may have the only copy of some files and was left alone; copy back what you "
             "need, then run this command once with --forget to accept the source as it is"
         )
+
+
+class SourceRestored(SourceReplaced):
+    """The source is the same store, but has gone back in time."""
 
 
 class Feed:
@@ -46,7 +55,7 @@ class Feed:
 
     def present(self) -> ChangePage:
         """Return the empty page at the end of the feed."""
-        return self._client.changes(self._path)
+        return self._client.changes(self._path, rescan=True)
 
     def read(self, state: SyncState, wait_seconds: float = 0, limit: int | None = None) -> ChangePage:
         """
@@ -54,27 +63,20 @@ class Feed:
 
         :raises SourceReplaced: the cursor is not from this store's history.
         """
+        url = self._client.url
         try:
-            page = self._client.changes(
-                self._path, state.cursor, wait_seconds=wait_seconds, limit=limit, rescan_if_trimmed=True
-            )
-        except CursorExpired as error:
-            page = self.present()
-            if page.store_id is None:
-                raise SourceReplaced(
-                    f"{self._client.url} is too old to prove that it is the same server"
-                ) from error
-            if page.store_id == state.store_id:
-                raise SourceReplaced(f"{self._client.url} was restored or migrated since the last sync") from error
-            raise self._other_store(state) from error
-        # A source that was upgraded has gained its ID. Only a cursor that it still knows links the two.
-        is_upgraded = state.store_id is None and not (page.changes and page.changes[0].user == "")
-        if page.store_id not in (state.store_id, None) and not is_upgraded:
-            raise self._other_store(state)
-        return page
-
-    def _other_store(self, state: SyncState) -> SourceReplaced:
-        return SourceReplaced(f"{self._client.url} is not the store that {state.source} was at the last sync")
+            if state.cursor != REFUSED:
+                return self._client.changes(
+                    self._path, state.cursor, wait_seconds=wait_seconds, limit=limit, rescan=True
+                )
+        except CursorExpired:
+            pass
+        store_id = self.present().store_id
+        if store_id is None or state.store_id is None:
+            raise SourceReplaced(f"the cursor has expired, and {url} cannot prove that it is the same server")
+        if store_id != state.store_id:
+            raise SourceReplaced(f"{url} is not the store that {state.source} was at the last sync")
+        raise SourceRestored(f"{url} was restored or migrated since the last sync")
 
     def relative(self, path: str) -> str:
         """
@@ -82,6 +84,8 @@ class Feed:
 
         :raises ValueError: the path is outside the source.
         """
+        if len(path) > _MAX_PATH:
+            raise ValueError(f"the server reported a change to a path of more than {_MAX_PATH} characters")
         if path.rstrip("/") == self.root:
             return ""
         relative = path.removeprefix(f"{self.root}/")

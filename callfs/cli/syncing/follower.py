@@ -17,7 +17,7 @@ from callfs.cli.files.sync import Synchronizer
 from callfs.cli.files.transfer_pool import TransferPool
 from callfs.cli.files.trees import is_relative
 from callfs.cli.syncing.changes import Changes
-from callfs.cli.syncing.feed import Feed, SourceReplaced
+from callfs.cli.syncing.feed import REFUSED, Feed, SourceReplaced, SourceRestored
 from callfs.cli.syncing.state import Session, TakenOver
 from callfs.cli.syncing.task import Task
 from callfs.client import (
@@ -30,6 +30,7 @@ from callfs.client import (
     NotADirectory,
     NotAFile,
     OutcomeUnknown,
+    PermissionDenied,
     PreconditionFailed,
     Unavailable,
 )
@@ -100,6 +101,8 @@ class Follower:
         self._retry_delay = 0.0
         self._retry_seconds = 0.0
         self._is_current = False
+        self._owed: tuple[Selection, float | None] = (Selection(), None)
+        """The paths that the last batch has left to the next one, and its start unless it has failed."""
         self._changes.due.update(self._saved_paths())
 
     def run(self) -> NoReturn:
@@ -112,8 +115,11 @@ class Follower:
                     delay = 0.0
                 except EXPECTED_ERRORS as error:
                     self._is_current, text = False, format_error(error)
+                    cursor = REFUSED if isinstance(error, SourceRestored) else self._session.state.cursor
                     with suppress(*EXPECTED_ERRORS):
-                        self._session.save(problem=text[:_MAX_TEXT], needs_action=not _is_outage(error))
+                        self._session.save(
+                            cursor=cursor, problem=text[:_MAX_TEXT], needs_action=not _is_outage(error)
+                        )
                     if not _is_outage(error):
                         raise
                     self.note_once(f"{text}; retrying")
@@ -160,10 +166,17 @@ class Follower:
             self._failures.note(text)
 
     def _note_result(self, started: float) -> None:
-        if self._changes.failed:
+        """Advance the time up to which the target has all changes, if a step that started then permits it."""
+        changes, (owed, earlier) = self._changes, self._owed
+        is_late = any(owed.overlaps(path) or path in owed for path in changes.interrupted)
+        current = earlier if changes.interrupted else started
+        self._owed = changes.repeated, None if changes.failed else started
+        changes.interrupted, changes.repeated = Selection(), Selection()
+        if changes.failed:
             self._is_current = False
+        if changes.failed or is_late or current is None:
             return
-        self._session.current_seconds, self._retry_delay = started, 0.0
+        self._session.current_seconds, self._retry_delay = current, 0.0
         if not self._is_current:
             self._is_current = True
             self._notes.clear()
@@ -182,7 +195,7 @@ class Follower:
                 self._position = replace(self._position, cursor=change.cursor)
                 if change.kind == "rescan" and not change.user:
                     self._failures.note(
-                        "the source no longer has all changes since the last sync; comparing everything"
+                        "the source cannot list all changes since the last sync; comparing everything"
                     )
                 if old is None:
                     self._changes.add(change.kind, path, change.is_directory)
@@ -211,13 +224,22 @@ class Follower:
                 raise
             self._fail(format_error(error), selection)
             self._has_errors = True
+            if isinstance(error, PermissionDenied) and self._task.options.keep_private:
+                self._hide_target()
+
+    def _hide_target(self) -> None:
+        """Make the target private, like any other copy whose source is closed to the sync."""
+        with suppress(*EXPECTED_ERRORS):
+            target = self._task.target_tree()
+            target.restrict(target.stat(""))
 
     def _delete(self, synchronizer: Synchronizer, collected: _Collected) -> None:
         """Carry out the deletions of a batch. Those of paths that have changed again are left to the next batch."""
         changes, options = self._changes, self._task.options
-        spared = {path for path in synchronizer.deletions() if changes.touched.overlaps(path)}
+        spared = {path for path in synchronizer.deletions() if changes.has_changed(path)}
         synchronizer.spare(spared)
-        changes.due.update(dict.fromkeys(spared, True))
+        for path in spared:
+            changes.compare_again(path, {path: True})
         if paths := dict.fromkeys(synchronizer.deletions(), True):
             changes.unconfirmed.update(paths)  # replacing an entry of another type reads the source again
             self._save()  # this fails if another process has the target
@@ -230,11 +252,11 @@ class Follower:
 
     def _settle(self, collected: _Collected, synchronizer: Synchronizer, selection: Mapping[str, bool]) -> bool:
         """Report and retry the errors that no later change explains. Return whether there are any."""
-        touched, has_failed = self._changes.touched, collected.has_overflowed
+        has_failed = collected.has_overflowed
         for error, label in collected.errors:
             path = synchronizer.error_paths.get(error)
-            if path is not None and isinstance(error, _RACES) and (path in touched or touched.covers(path)):
-                self._changes.due.add(path, True)
+            if path is not None and isinstance(error, _RACES) and self._changes.has_changed(path):
+                self._changes.compare_again(path, {path: True})
             else:
                 self._fail(error_line(error, label), selection if path is None else {path: True})
                 has_failed = True

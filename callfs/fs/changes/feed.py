@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -13,7 +14,8 @@ from callfs.fs.access import is_waypoint
 from callfs.fs.changes.grant_log import GrantLogs
 from callfs.fs.changes.tail import Tail
 from callfs.fs.changes.view import Event, View
-from callfs.fs.feed_entries import BATCH_ENTRIES, Cursor, cursor_of, is_trimmed, latest_cursor, read_after
+from callfs.fs.feed_entries import BATCH_ENTRIES, Cursor, cursor_of, feed_id, is_trimmed, latest_cursor, read_after
+from callfs.metadata.accounts import USERS
 from callfs.metadata.features import Feature, require
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import Principal
@@ -63,8 +65,16 @@ class ChangeFeed:
         return cursor
 
     async def is_trimmed(self, cursor: Cursor) -> bool:
-        """Return whether a cursor has expired because of its age, as opposed to a restore of the store."""
+        """Return whether a cursor is from before the oldest entry."""
         return await is_trimmed(self._metadata, cursor)
+
+    async def identify(self, principal: Principal) -> tuple[str, str]:
+        """Return the ID of the feed, and a digest of all that decides what a reader sees but leaves no entry."""
+        stored = await USERS.read(self._metadata, principal.user) if principal.groups else None
+        role = (principal.is_admin or principal.is_limited_admin, principal.is_restricted, principal.scope)
+        joined = () if stored is None else sorted(stored.value.joined_at.items())
+        view = repr((principal.user, role, sorted(principal.groups), joined))
+        return await feed_id(self._metadata), hashlib.blake2b(view.encode(), digest_size=8).hexdigest()
 
     @property
     def store_id(self) -> str:

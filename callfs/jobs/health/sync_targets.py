@@ -13,14 +13,14 @@ _SILENT_SECONDS = 120
 
 
 async def check_sync_targets(context: StorageContext) -> list[Finding]:
-    """Return a finding for each target, and export the largest lag."""
-    found, lags = [], [0.0]
+    """Return a finding for each target, and export the largest lag. That of a monitored target takes precedence."""
+    found, lags = [], [(False, 0.0)]
     async for stored in SYNC_TARGETS.read_all(context.metadata):
         directory = await context.metadata.get_by_id(stored.name) if stored.value.is_watching else None
         if directory is not None and is_addressable(directory.path):
             found.append(describe(directory.path, stored.value, context.now()))
-            lags.append(_lag_seconds(stored.value, context.now()))
-    context.metrics.sync_lag(max(lags))
+            lags.append((stored.value.is_monitored, _lag_seconds(stored.value, context.now())))
+    context.metrics.sync_lag(max(lags)[1])
     return found
 
 

@@ -33,9 +33,11 @@ _LIMIT = Parameter(
     "limit", "The maximum number of changes.", Annotated[int, Meta(ge=1, le=MAX_CHANGES)], default=MAX_CHANGES
 )
 _RESCAN = Parameter(
-    "rescan_if_trimmed",
-    "If the cursor is too old, return one rescan. 410 then means that the store was restored or replaced.",
+    "rescan",
+    "Return one rescan if the cursor is too old, or if the caller's role or groups have changed. 410 then means "
+    "that the store was restored or replaced. Send it with every request, because it extends the cursors.",
     bool,
+    is_reserved=False,
 )
 _SECONDS = re.compile(r"[0-9]{1,3}(\.[0-9]{1,20})?")
 
@@ -99,23 +101,33 @@ class ChangeResource:
         The path need not exist. The caller sees only changes in directories that they may list.
         """
         seconds = _parse_wait(request.parameters.get(_WAIT.name, "0"))
-        limit, given = _LIMIT.of(request), _CURSOR.of(request)
-        cursor = await self._feed.present(request.principal, request.path) if given is None else Cursor.parse(given)
-        authorization, may_rescan = request.header("authorization"), _RESCAN.of(request)
+        limit, given, feed = _LIMIT.of(request), _CURSOR.of(request), self._feed
+        # An extended cursor also names the feed and the reader's view of it.
+        identity = await feed.identify(request.principal) if _RESCAN.of(request) else ()
+        position, *earlier = given.split(".", 2) if given is not None and identity else (given,)
+        suffix = "".join(f".{part}" for part in identity)
+        cursor = await feed.present(request.principal, request.path) if position is None else Cursor.parse(position)
+        is_same_feed, is_same_view = earlier[:1] == [*identity[:1]], not earlier or earlier[1:] == [*identity[1:]]
+        authorization = request.header("authorization")
         try:
-            page = await self._feed.poll(
-                lambda: self._authenticate(authorization), request.path, cursor, seconds, limit
+            page = await feed.poll(
+                lambda: self._authenticate(authorization), request.path, cursor, seconds * is_same_view, limit
             )
         except CursorExpired:
-            if not (may_rescan and await self._feed.is_trimmed(cursor)):
+            if not (earlier and is_same_feed and await feed.is_trimmed(cursor)):
                 raise
-            present, now = str(await self._feed.present(request.principal, request.path)), rfc3339(self._now())
-            rescan = FeedChange(
-                kind="rescan", path=request.path, type="directory", time=now, user="", cursor=present
-            )
-            return FeedPage([rescan], present, False, self._feed.store_id)
-        changes = [FeedChange(**each.fields(rfc3339)) for each in page.events]
-        return FeedPage(changes, str(page.cursor), page.more, self._feed.store_id)
+            return await self._rescan(request, suffix)
+        if not is_same_view:
+            return await self._rescan(request, suffix)
+        changes = [
+            FeedChange(**each.fields(rfc3339) | {"cursor": f"{each.cursor}{suffix}"}) for each in page.events
+        ]
+        return FeedPage(changes, f"{page.cursor}{suffix}", page.more, feed.store_id)
+
+    async def _rescan(self, request: Request, suffix: str) -> FeedPage:
+        cursor, now = f"{await self._feed.present(request.principal, request.path)}{suffix}", rfc3339(self._now())
+        change = FeedChange(kind="rescan", path=request.path, type="directory", time=now, user="", cursor=cursor)
+        return FeedPage([change], cursor, False, self._feed.store_id)
 
 
 def _parse_wait(given: str) -> float:

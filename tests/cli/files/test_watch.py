@@ -1,0 +1,467 @@
+"""``callfs sync`` between servers, and ``--watch`` step by step. ``test_second_site.py`` runs it as a process."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import replace
+from datetime import UTC, datetime
+from types import SimpleNamespace
+
+import pytest
+
+from callfs.cli.files import selection
+from callfs.cli.files.selection import Selection
+from callfs.cli.syncing.state import TakenOver
+from callfs.client import Client, resumed_uploads
+from callfs.client.connections import ConnectionPool
+from callfs.client.errors import CallFSError, ChecksumMismatch
+from tests.support.following import Following, local_snapshot, log_in, remote_snapshot, without_attributes
+
+THEN = datetime(2020, 1, 2, 3, 4, 5, 6, UTC)
+
+
+@pytest.fixture
+def site(daemon, files, home, run, tmp_path, monkeypatch):
+    """Two directories of alice, under two server names. ``follow`` starts a sync that has caught up."""
+    for name in ("config", "state", "cache"):
+        monkeypatch.setenv(f"XDG_{name.upper()}_HOME", str(tmp_path / name))
+    logins = {"main": "alice", "offsite": "alice", "bob": "bob"}
+    log_in(os.environ, **{name: (daemon.origin, daemon.keys[user]) for name, user in logins.items()})
+    main, copy, started = f"{home}/main", f"{home}/copy", []
+
+    def write(*paths):
+        for path in paths:
+            files.write(f"{main}/{path}", path.encode())
+
+    def follow(target=f"offsite:{copy}", server="main", **options):
+        started.append(Following(f"{server}:{main}", str(target), **options))
+        started[-1].catch_up()
+        return started[-1]
+
+    def assert_equal():
+        assert remote_snapshot(files, copy) == remote_snapshot(files, main)
+
+    def move(old, new, **options):
+        files.move(f"{main}/{old}", f"{main}/{new}", **options)
+
+    write("keep")
+    yield SimpleNamespace(
+        main=main,
+        copy=copy,
+        pair=(f"main:{main}", f"offsite:{copy}"),
+        write=write,
+        move=move,
+        follow=follow,
+        assert_equal=assert_equal,
+    )
+    for following in reversed(started):
+        following.close()
+
+
+def after_request(monkeypatch, condition, action):
+    """Call ``action`` once, when the response to the first request that meets a condition has arrived."""
+    send, pending = ConnectionPool.send, [action]
+
+    def send_and_act(pool, request):
+        response = send(pool, request)
+        if condition(request) and pending:
+            pending.pop()()
+        return response
+
+    monkeypatch.setattr(ConnectionPool, "send", send_and_act)
+
+
+# One run between servers
+
+
+def test_a_run_keeps_times_types_tags_metadata_and_headers(run, files, site):
+    path = f"{site.main}/d/report"
+    files.write(path, b"text", content_type="text/x-report", tags={"Ort": "Köln"}, metadata={"by": "ann"})
+    files.change(path, mtime=THEN, headers={"Content-Encoding": "gzip", "Content-Disposition": "inline; name=é"})
+    files.write(f"{site.main}/empty", b"")
+    assert run("sync", *site.pair).stdout.startswith("3 files copied")
+    copy = files.stat(f"{site.copy}/d/report")
+    assert (copy.mtime, copy.content_type, copy.tags, copy.metadata) == (
+        THEN,
+        "text/x-report",
+        {"Ort": "Köln"},
+        {"by": "ann"},
+    )
+    assert copy.headers == {"content-encoding": "gzip", "content-disposition": "inline; name=é"}
+    site.assert_equal()
+    assert run("sync", *site.pair).stdout == "0 files copied (0 B), 0 deleted, 3 unchanged.\n"
+
+    files.change(path, tags={"Ort": None, "new": ""}, metadata={"by": None}, headers={"Content-Encoding": ""})
+    assert run("sync", "-n", *site.pair).stdout.startswith("update  d/report\n")
+    assert files.stat(copy.path) == copy
+    assert "0 files copied (0 B), 0 deleted, 3 unchanged, 1 with new attributes" in run("sync", *site.pair).stdout
+    site.assert_equal()
+
+
+def test_a_run_finds_other_content_of_the_same_size_and_time(run, files, site):
+    for root, content in ((site.main, b"new"), (site.copy, b"old")):
+        files.write(f"{root}/file", content)
+        files.change(f"{root}/file", mtime=THEN)
+    run("sync", *site.pair)
+    assert files.read(f"{site.copy}/file") == b"new"
+
+
+@pytest.mark.parametrize("options", [(), ("--watch",)])
+@pytest.mark.parametrize(("source", "target"), [("", ""), ("", "/inside"), ("/d", "")])
+def test_overlapping_trees_are_refused_under_any_url(run, daemon, site, options, source, target):
+    site.write("d/file")
+    log_in(os.environ, alias=(daemon.origin.replace("127.0.0.1", "localhost"), daemon.keys["alice"]))
+    ran = run("sync", *options, "--delete", f"main:{site.main}{source}", f"alias:{site.main}{target}", status=2)
+    assert "overlap" in ran.stderr
+
+
+@pytest.mark.parametrize(
+    ("arguments", "status", "message"),
+    [
+        (["--watch", ".", "offsite:/x"], 2, "--watch requires a SOURCE on a server"),
+        (["--watch", "-n", "main:/x", "."], 2, "--dry-run cannot be combined with --watch"),
+        (["--watch", "main:/missing", "copy"], 3, "/missing"),
+        (["--forget", "main:/x", "copy"], 3, "copy has no sync to forget"),
+    ],
+)
+def test_wrong_arguments(run, site, folder, arguments, status, message):
+    assert message in run("sync", *arguments, status=status).stderr
+    assert not list(folder.iterdir())
+
+
+def test_a_large_copy_resumes_and_is_verified(files, site, monkeypatch):
+    monkeypatch.setattr(resumed_uploads, "MIN_RESUMABLE_BYTES", 1000)
+    source, target, content = f"{site.main}/large", f"{site.copy}/large", os.urandom(3_000_000)
+    files.write(source, content, tags={"a": "b"})
+    sent = []
+
+    def interrupt(count):
+        sent.append(count)
+        if sum(sent) > 2_000_000:
+            raise KeyboardInterrupt
+
+    with pytest.raises(KeyboardInterrupt):
+        files.copy_from(files, source, target, progress=interrupt)
+    sent.clear()
+    files.copy_from(files, source, target, progress=sent.append)
+    assert sent[0] > 1_000_000, "the first count is the offset at which it has resumed"
+    assert remote_snapshot(files, site.copy)["large"] == remote_snapshot(files, site.main)["large"]
+    assert not [upload for upload in files.uploads() if upload.path == target]
+
+
+@pytest.mark.parametrize("resumable_bytes", [1, 1000])
+def test_the_target_verifies_the_checksum_of_the_source(files, site, monkeypatch, resumable_bytes):
+    monkeypatch.setattr(resumed_uploads, "MIN_RESUMABLE_BYTES", resumable_bytes)
+    monkeypatch.setattr("callfs.client.downloads.Download.read", lambda file, _: file.readall().upper())
+    files.write(f"{site.copy}/keep", b"old")
+    with pytest.raises(ChecksumMismatch):
+        files.copy_from(files, f"{site.main}/keep", f"{site.copy}/keep")
+    assert files.read(f"{site.copy}/keep") == b"old"
+
+
+# Moves
+
+
+@pytest.mark.parametrize("is_local", [False, True])
+@pytest.mark.parametrize(
+    "moves",
+    [
+        "a>z",
+        "a/1>a/9",
+        "a>b/a",
+        "a>new/deep/a",
+        "a>t b>a t>b",
+        "a>new/a new>named",
+        "a/1>new/1 a/2>new/2 new>b/named",
+        "-b a>b",
+        "a/1>b/1",
+    ],
+)
+def test_a_move_copies_nothing(files, site, folder, moves, is_local):
+    site.write("a/1", "a/2", "a/sub/3", "b/1")
+    following = site.follow(folder / "copy") if is_local else site.follow()
+    for move in moves.split():
+        if move.startswith("-"):
+            files.remove(f"{site.main}/{move[1:]}", recursive=True)
+        else:
+            site.move(*move.split(">"), overwrite=True)
+    copied = [action.split()[1] for action in following.catch_up() if action.startswith("copy")]
+    assert not [path for path in copied if path[-1].isdigit()]
+    if is_local:
+        assert local_snapshot(folder / "copy") == without_attributes(remote_snapshot(files, site.main))
+    else:
+        site.assert_equal()
+
+
+def test_a_move_during_a_batch_is_not_taken_for_a_deletion(files, site, monkeypatch):
+    site.write("a/1", "a/2")
+    following = site.follow()
+    files.write(f"{site.main}/a/1", b"changed")
+    after_request(monkeypatch, lambda request: "/v1/changes" in request.target, lambda: site.move("a", "b"))
+    assert following.catch_up() == ["copy b/1", "rename b"]
+    site.assert_equal()
+    assert len(following.notes) == 2, "only the warning and the start"
+
+
+def test_moves_while_stopped_are_repeated_once(files, site):
+    site.write("a/1", "b/2")
+    site.follow().close()
+    for move in ("at", "ba", "tb"):
+        site.move(*move)
+    following = site.follow()
+    assert following.actions == ["rename t", "rename a", "rename b"]
+    following.close()
+    assert site.follow().actions == []
+    site.assert_equal()
+
+
+def test_without_delete_nothing_leaves_the_target(files, site):
+    site.write("a/1", "gone")
+    following = site.follow(delete=False)
+    site.move("a", "b")
+    files.remove(f"{site.main}/gone")
+    assert following.catch_up() == ["copy b", "copy b/1"]
+    following.close()
+    assert site.follow().actions == ["delete a", "delete gone"], "another option compares everything"
+
+
+def test_excluded_entries_are_left_alone_on_both_sides(files, site):
+    site.write("a/1", "a/skip/2", "x.tmp")
+    files.write(f"{site.copy}/own.tmp", b"")
+    following = site.follow(excludes=["*.tmp", "/a/skip/"])
+    site.move("keep", "own.tmp")
+    site.move("x.tmp", "x")
+    site.move("a", "b")
+    following.catch_up()
+    assert files.read(f"{site.copy}/own.tmp") == b""
+    assert set(remote_snapshot(files, site.copy)) == {"own.tmp", "x", "b", "b/1", "b/skip", "b/skip/2"}
+
+
+def test_a_move_leaves_excluded_entries_of_the_target_in_place(files, site):
+    site.write("a/1")
+    files.write(f"{site.copy}/a/cache/own", b"")
+    following = site.follow(excludes=["/a/cache"])
+    site.move("a", "b")
+    following.catch_up()
+    assert set(remote_snapshot(files, site.copy)) == {"keep", "a", "a/cache", "a/cache/own", "b", "b/1"}
+
+
+def test_a_busy_directory_replaces_a_file(files, site, monkeypatch):
+    site.write("x")
+    following = site.follow()
+    files.remove(f"{site.main}/x")
+    site.write("x/1")
+    after_request(monkeypatch, lambda request: request.target.endswith("/main/x"), lambda: site.write("x/2"))
+    following.step()
+    assert files.read(f"{site.copy}/x/1")
+
+
+def test_the_target_is_not_up_to_date_while_a_move_has_interrupted_its_copy(files, site, monkeypatch):
+    site.write("a/1")
+    after_request(monkeypatch, lambda request: "/v1/directories" in request.target, lambda: site.move("a", "b"))
+    following = Following(*site.pair)
+    following.step()
+    assert files.sync_state(site.copy).lag_seconds is None
+    following.step()
+    assert files.sync_state(site.copy).lag_seconds is not None
+    site.assert_equal()
+    following.close()
+
+
+def test_a_disk_that_ignores_case_never_mixes_two_files(files, site, exfat):
+    site.write("name", "dir/1")
+    following = site.follow(exfat / "copy")
+    site.move("dir", "DIR")
+    site.write("NAME")
+    following.step()
+    assert (exfat / "copy/name").read_text() == "name"
+    assert "rename one of them" in following.notes[-1]
+    files.remove(f"{site.main}/NAME")
+    following.catch_up()
+    assert local_snapshot(exfat / "copy").keys() == {"keep", "name", "DIR", "DIR/1"}
+
+
+def test_a_local_copy_gets_other_content_of_the_same_size_and_time(files, site, folder):
+    files.change(f"{site.main}/keep", mtime=THEN)
+    following = site.follow(folder)
+    files.write(f"{site.main}/keep", b"KEEP")
+    files.change(f"{site.main}/keep", mtime=THEN)
+    following.catch_up()
+    assert (folder / "keep").read_text() == "KEEP"
+
+
+# Privacy
+
+
+def test_the_copy_of_a_directory_in_a_private_one_is_private(files, site, folder):
+    following = site.follow(folder / "copy")
+    assert (folder / "copy").stat().st_mode & 0o004
+    files.change(site.main.rpartition("/")[0], mode=0o700)
+    following.catch_up()
+    assert not (folder / "copy").stat().st_mode & 0o077
+
+
+def test_a_directory_that_becomes_private_does_so_inside_a_private_target(files, site):
+    site.write("a/1")
+    files.change(site.main, mode=0o700)
+    following = site.follow()
+    files.change(f"{site.main}/a", mode=0o700)
+    assert following.catch_up() == ["chmod a"]
+
+
+def test_a_copy_becomes_private_when_its_source_can_no_longer_be_read(files, site):
+    site.write("file", "a/1")
+    following = site.follow(server="bob")
+    for name in ("file", "a"):
+        files.change(f"{site.main}/{name}", mode=0o700)
+    following.step()
+    assert all(files.stat(f"{site.copy}/{name}").is_private for name in ("file", "a"))
+    assert files.sync_state(site.copy).needs_action
+    assert not files.stat(site.copy).is_private
+    files.change(site.main, mode=0o700)
+    following.step()
+    assert files.stat(site.copy).is_private
+
+
+def test_a_moved_entry_is_private_before_other_readers_of_the_target_can_reach_it(files, site, monkeypatch):
+    site.write("a/secret")
+    files.change(site.main, mode=0o700)
+    files.create_share(site.copy, {"user:bob": "read"})
+    following, seen = site.follow(), []
+    assert not files.stat(f"{site.copy}/a/secret").is_private
+    site.move("a/secret", "secret")
+
+    def is_move(request):
+        return request.method == "PATCH" and b"destination" in b"".join(request.body)
+
+    after_request(monkeypatch, is_move, lambda: seen.append(files.stat(f"{site.copy}/secret").is_private))
+    assert "rename secret" in following.catch_up()
+    assert seen == [True]
+
+
+def test_content_that_was_removed_before_it_was_published_stays_private(files, site):
+    site.write("private/report/names", "private/report/summary")
+    files.change(f"{site.main}/private", mode=0o700)
+    following = site.follow()
+    files.remove(f"{site.main}/private/report/names")
+    site.move("private/report", "report")
+    assert following.catch_up() == ["copy report", "copy report/summary", "delete private/report"]
+
+
+# Safeguards
+
+
+def test_an_emptied_or_missing_source_deletes_nothing(files, site):
+    site.write("a/1")
+    following, before = site.follow(), remote_snapshot(files, site.main)
+    files.remove(f"{site.main}/a/1")
+    files.remove(f"{site.main}/keep")
+    following.step()
+    assert "nothing was deleted because the source is empty" in files.sync_state(site.copy).problem
+    files.remove(site.main, recursive=True)
+    following.step()
+    assert site.main in files.sync_state(site.copy).problem
+    assert remote_snapshot(files, site.copy) == before
+
+    site.write("new")
+    following.catch_up()
+    site.assert_equal()
+    assert not files.sync_state(site.copy).needs_action
+
+
+def test_allow_empty(files, site):
+    following = site.follow(allow_empty=True)
+    files.remove(f"{site.main}/keep")
+    assert following.catch_up() == ["delete keep"]
+
+
+def test_a_file_that_cannot_be_copied_costs_that_file_and_holds_deletions_back(files, site):
+    site.write("old")
+    following = site.follow(server="bob")
+    files.write(f"{site.main}/secret", b"", private=True)
+    following.step()
+    files.remove(f"{site.main}/old")
+    site.write("new")
+    following.step()
+    following.close()
+    assert set(remote_snapshot(files, site.copy)) == {"keep", "old", "new"}
+    assert "secret" in files.sync_state(site.copy).problem
+
+    files.change(f"{site.main}/secret", mode=0o644)
+    assert sorted(site.follow(server="bob").actions) == ["copy secret", "delete old"], "a restart retries both"
+
+
+def test_a_full_quota_is_reported_and_retried(daemon, files, site):
+    following = site.follow()
+    with Client(daemon.origin, daemon.keys["carol"]) as admin:
+        admin.set_policy(site.copy, quota={"bytes": 1})
+        site.write("new")
+        following.step()
+        assert "quota" in files.sync_state(site.copy).problem
+        admin.set_policy(site.copy, quota={"bytes": None})
+    assert following.catch_up() == ["copy new"]
+
+
+def test_only_one_process_follows_into_a_target(files, site, folder):
+    site.write("old")
+    first = site.follow()
+    site.follow()
+    files.remove(f"{site.main}/old")
+    with pytest.raises(TakenOver):
+        first.step()
+    assert files.read(f"{site.copy}/old")
+    site.follow(folder)
+    with pytest.raises(TakenOver, match="is running"):
+        site.follow(folder)
+
+
+def test_a_replaced_target_ends_the_sync_instead_of_getting_a_part(files, site, folder):
+    remote, local = site.follow(), site.follow(folder / "copy")
+    files.remove(site.copy, recursive=True)
+    (folder / "copy").rename(folder / "unmounted")
+    site.write("new")
+    for following in (remote, local):
+        with pytest.raises(TakenOver):
+            following.step()
+    site.follow()
+    site.assert_equal()
+
+
+@pytest.mark.parametrize("path", ["/elsewhere", "{}/../x", "{}//x", "{}x"])
+def test_a_change_outside_the_source_is_refused(files, site, folder, monkeypatch, path):
+    following, changes = site.follow(folder), Client.changes
+    site.write("new")
+
+    def forged(*arguments, **options):
+        page = changes(*arguments, **options)
+        return replace(page, changes=[replace(each, path=path.format(site.main)) for each in page.changes])
+
+    monkeypatch.setattr(Client, "changes", forged)
+    with pytest.raises(ValueError, match="outside"):
+        following.step()
+
+
+def test_a_backlog_is_kept_in_bounded_space(files, site, monkeypatch):
+    monkeypatch.setattr(selection, "MAX_PATHS", 8)
+    following = site.follow()
+    site.write(*(f"{directory}/{number}" for directory in "abc" for number in range(5)))
+    following.catch_up()
+    site.assert_equal()
+
+
+def test_a_selection_covers_all_that_was_added():
+    paths = [f"top/{directory}/{number}" for directory in "ab" for number in range(selection.MAX_PATHS)]
+    selected = Selection(dict.fromkeys([*paths, "other"], False))
+    assert len(selected) <= selection.MAX_PATHS
+    assert all(path in selected or selected.covers(path) for path in paths)
+    assert selected.summary(3) == {"top/a": True, "top/b": True, "other": False}
+    assert selected.summary(2) == {"top": True, "other": False}
+    assert selected.summary(0) == {"": True}
+
+
+def test_a_source_that_changes_during_a_resumed_copy_is_reported(files, site, monkeypatch):
+    monkeypatch.setattr(resumed_uploads, "MIN_RESUMABLE_BYTES", 1)
+    monkeypatch.setattr(resumed_uploads._Upload, "set_offset", lambda upload, _: setattr(upload, "_offset", 1))
+    after_request(monkeypatch, lambda request: request.method == "POST", lambda: site.write("keep"))
+    with pytest.raises(CallFSError, match="was replaced or deleted while it was being copied"):
+        files.copy_from(files, f"{site.main}/keep", f"{site.copy}/keep")
