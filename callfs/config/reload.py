@@ -36,10 +36,9 @@ def reloadable_changes(old: Config, new: Config) -> Changes:
     """Compare two configurations, and split the changed keys by whether they can be reloaded."""
     before = dict(old.items())
     changed = [key for key, value in new.items() if value != before[key]]
-    # A listening port cannot switch between HTTP and HTTPS.
     reloadable = (
         RELOADABLE_KEYS
-        if old.tls == new.tls
+        if _can_reload_certificate(old, new)
         else tuple(name for name in RELOADABLE_KEYS if name not in CERTIFICATE_KEYS)
     )
     return Changes(
@@ -48,10 +47,15 @@ def reloadable_changes(old: Config, new: Config) -> Changes:
     )
 
 
+def _can_reload_certificate(old: Config, new: Config) -> bool:
+    """Return false if the port would switch between HTTP, certificate files and ACME, which needs a restart."""
+    return old.tls == new.tls and not old.server.acme_domains and not new.server.acme_domains
+
+
 def apply_reload(old: Config, new: Config) -> Config:
     """Return the effective configuration after a reload. Keys that require a restart keep their old values."""
     server = old.server
-    if new.tls == old.tls:
+    if _can_reload_certificate(old, new):
         server = replace(server, cert_file=new.server.cert_file, key_file=new.server.key_file)
     log = replace(new.log, audit_path=old.log.audit_path)
     return replace(old, server=server, auth=new.auth, log=log, limits=new.limits, webhooks=new.webhooks)

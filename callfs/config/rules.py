@@ -14,7 +14,7 @@ from callfs.config.secret import MIN_SECRET_LENGTH, Secret
 from callfs.config.sources import Problem
 from callfs.model import INTERNAL_USER, MAX_INLINE_BYTES, MAX_LINK_SECONDS, MAX_SHARDS, ROOT_USER
 
-_LISTEN_KEYS = ("server.listen_addr", "metrics.listen_addr", "s3.listen_addr")
+_LISTEN_KEYS = ("server.listen_addr", "metrics.listen_addr", "s3.listen_addr", "server.acme_listen_addr")
 EXAMPLE_API_KEYS = frozenset(("default-api-key",))
 EXAMPLE_INTERNAL_SECRETS = frozenset(("change-me-internal-secret",))
 EXAMPLE_LINK_SECRETS = frozenset(("change-me-link-secret",))
@@ -25,6 +25,7 @@ RESERVED_USERS = frozenset((ROOT_USER, INTERNAL_USER))
 _LEGACY_USER = re.compile(r"api-user-[0-9]+")
 _USED_WHEN: Mapping[str, tuple[str, Callable[[Config], bool]]] = {
     "server.quic_listen_addr": ("server.enable_quic is true", lambda config: config.server.enable_quic),
+    "server.acme_": ("server.acme_domains is set", lambda config: bool(config.server.acme_domains)),
     "auth.oidc.": ("auth.oidc.issuer is set", lambda config: config.auth.oidc.issuer is not None),
     "backend.s3_": ("backend.s3_bucket_name is set", lambda config: config.backend.s3_bucket_name is not None),
     "metadata_store.dsn": (
@@ -248,7 +249,10 @@ def _certificates(config: Config) -> Iterator[Problem]:
         ("server.cert_file", server.cert_file, server.key_file),
         ("server.key_file", server.key_file, server.cert_file),
     ):
-        if own is None and (needed or other is not None):
+        if server.acme_domains:
+            if own is not None:
+                yield Problem(key, "cannot be used with server.acme_domains: remove one of them")
+        elif own is None and (needed or other is not None):
             yield Problem(
                 key, f"missing: needed {reason if needed else 'because certificate and key must be set together'}"
             )
@@ -256,6 +260,20 @@ def _certificates(config: Config) -> Iterator[Problem]:
         yield Problem(
             "server.enable_quic", "HTTP/3 is advertised over HTTPS, so it cannot be used with server.protocol: http"
         )
+
+
+def _acme(config: Config) -> Iterator[Problem]:
+    server, key = config.server, "server.acme_domains"
+    if not server.acme_domains:
+        return
+    if _has_peers(config):
+        yield Problem(key, "works only on a single node: in a cluster, use server.cert_file or a reverse proxy")
+    elif config.acme_path is None:
+        yield Problem(key, "needs a directory for the certificate: set backend.localfs_root_path")
+    if server.protocol == "http":
+        yield Problem(key, "cannot be used with server.protocol: http: remove one of them")
+    elif not config.external_url.startswith("https://"):
+        yield Problem("server.external_url", "must start with https:// if server.acme_domains is set")
 
 
 def _raft_certificates(config: Config) -> Iterator[Problem]:
@@ -271,10 +289,12 @@ def _raft_certificates(config: Config) -> Iterator[Problem]:
 
 def _listen_addresses(config: Config) -> Iterator[Problem]:
     """Check that no two listeners conflict."""
-    addresses = [(key, address) for key in _LISTEN_KEYS if (address := attrgetter(key)(config))]
+    keys = [key for key in _LISTEN_KEYS if key != "server.acme_listen_addr" or config.server.acme_domains]
+    addresses = [(key, address) for key in keys if (address := attrgetter(key)(config))]
     for (first_key, first), (key, address) in combinations(addresses, 2):
         if addresses_conflict(first, address):
-            yield Problem(key, f"conflicts with {first_key}: choose another port, or leave it empty")
+            advice = "" if key == "server.acme_listen_addr" else ", or leave it empty"
+            yield Problem(key, f"conflicts with {first_key}: choose another port{advice}")
 
 
 def _backends(config: Config) -> Iterator[Problem]:
@@ -383,6 +403,7 @@ _RULES: tuple[Callable[[Config], Iterator[Problem]], ...] = (
     _oidc,
     _link_expiry,
     _certificates,
+    _acme,
     _raft_certificates,
     _listen_addresses,
     _backends,

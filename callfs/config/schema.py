@@ -58,6 +58,16 @@ ORIGIN = Matching(r"\*|https?://[a-z0-9.\-\[\]:]+", "an origin like https://app.
 
 DOMAIN = Matching(r"[a-z0-9-]+(\.[a-z0-9-]+)*", "a domain like s3.example.org, in lower case and without a port")
 
+ACME_DOMAIN = Matching(
+    r"(?=.{1,253}\Z)([a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?\.)+[a-z]([a-z0-9-]{0,61}[a-z0-9])?",
+    "a full host name like files.example.org, in lower-case ASCII; not a wildcard, an IP address or a URL",
+)
+EMAIL = Matching(r"[A-Za-z0-9._+'=-]+@[A-Za-z0-9-]+(\.[A-Za-z0-9-]+)+", "an address like admin@example.org")
+ACME_DIRECTORY_URL = Text(
+    "an https:// URL without a user name or query",
+    lambda text: text.startswith("https://") and addresses.base_url(text, "https") is not None,
+)
+
 PUBLIC_SUFFIX = ":public"
 BUCKET = Text(
     f"NAME or NAME{PUBLIC_SUFFIX}, where NAME has {NEW_BUCKET_RULE}",
@@ -83,6 +93,11 @@ class ServerConfig:
     external_url: Annotated[str | None, Optional(BaseUrl(scheme_needed=False))] = None
     cert_file: ReadableFile = None
     key_file: ReadableFile = None
+    acme_domains: Annotated[tuple[str, ...], ListOf(ACME_DOMAIN)] = ()
+    acme_email: Annotated[str | None, Optional(EMAIL)] = None
+    acme_directory_url: Annotated[str, ACME_DIRECTORY_URL] = "https://acme-v02.api.letsencrypt.org/directory"
+    acme_ca_file: ReadableFile = None
+    acme_listen_addr: Annotated[str, ListenAddress()] = ":80"
     hsts: Annotated[str, TRANSPORT_SECURITY] = "max-age=31536000"
     cors_origins: Annotated[tuple[str, ...], ListOf(ORIGIN)] = ()
     enable_quic: Flag = False
@@ -372,10 +387,21 @@ class Config:
 
     @property
     def tls(self) -> bool:
-        """Whether the server uses TLS: the protocol is ``https``, or is ``auto`` with a certificate and key."""
+        """Whether the server uses TLS: the protocol is ``https``, or is ``auto`` with a certificate or ACME."""
         server = self.server
         has_both = server.cert_file is not None and server.key_file is not None
-        return server.protocol == "https" or (server.protocol == "auto" and has_both)
+        return server.protocol == "https" or (server.protocol == "auto" and (has_both or bool(server.acme_domains)))
+
+    @property
+    def acme_path(self) -> Path | None:
+        """The private directory of the ACME account and certificate, or ``None`` without ACME or a local disk."""
+        directory = self.backend.localfs_root_path or (self.metadata_path and self.metadata_path.parent)
+        return directory / ".acme" if directory and self.server.acme_domains else None
+
+    @property
+    def served_cert_file(self) -> Path | None:
+        """The file with the certificate that the node presents. With ACME, it also holds the key."""
+        return self.server.cert_file if self.acme_path is None else self.acme_path / "server.pem"
 
     def child_process_count(self, workers: int) -> int:
         """Return the number of processes besides the main one: the workers, plus one for HTTP/3 if enabled."""
@@ -386,6 +412,10 @@ class Config:
         """The base URL for links and manifests, with a scheme and without a trailing slash."""
         scheme = "https" if self.tls else "http"
         given = addresses.base_url(self.server.external_url, scheme) if self.server.external_url else None
+        if given is None and self.server.acme_domains:
+            address = addresses.tcp_address(self.server.listen_addr)
+            port = "" if address is None or address.port == 443 else f":{address.port}"
+            return f"https://{self.server.acme_domains[0]}{port}"
         return given or addresses.default_base_url(self.server.listen_addr, scheme)
 
     @property
@@ -399,7 +429,7 @@ class Config:
         """Whether :attr:`advertise_url` fell back to ``localhost`` because no URL is configured."""
         guessed = addresses.default_base_url(self.server.listen_addr, "http")
         given = self.instance_discovery.advertise_url or self.server.external_url
-        return given is None and addresses.is_localhost(guessed)
+        return given is None and not self.server.acme_domains and addresses.is_localhost(guessed)
 
     @property
     def raft_metadata(self) -> bool:

@@ -13,13 +13,23 @@
 server:
   # host:port, :port (all addresses), [v6]:port, or a Twisted endpoint such as unix:/run/callfs/http.sock
   #listen_addr: ":8443"
-  # http, https or auto (https if a certificate and key are set)
+  # http, https or auto (https if a certificate and key, or acme_domains, are set)
   #protocol: auto
   # Base URL of share links, with or without a scheme; derived from listen_addr by default
   #external_url: null
   # PEM files: the certificate with its chain, and the unencrypted private key; reloaded on SIGHUP
   #cert_file: null
   #key_file: null
+  # Host names for which to get and renew a certificate automatically, instead of cert_file and key_file. Setting
+  # this accepts the terms of service of the certificate authority (CA).
+  #acme_domains: []
+  # Contact address for the account at the CA
+  #acme_email: null
+  #acme_directory_url: https://acme-v02.api.letsencrypt.org/directory
+  # Additional CA certificates to trust for acme_directory_url
+  #acme_ca_file: null
+  # Answers the CA's challenges, which arrive on port 80, and redirects other requests to HTTPS
+  #acme_listen_addr: ":80"
   # Strict-Transport-Security header sent over TLS; empty to disable
   #hsts: max-age=31536000
   # Origins allowed to call the API from a browser (CORS)

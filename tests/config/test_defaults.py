@@ -12,7 +12,9 @@ server: {listen_addr: ":8443", protocol: auto, hsts: max-age=31536000, enable_qu
   quic_listen_addr: ":8443", read_timeout: 30s, write_timeout: 30s, file_op_timeout: 10s, metadata_op_timeout: 5s,
   shutdown_timeout: 30s,
   min_free_bytes: 1GiB, max_upload_bytes: 10GiB, max_websocket_upload_bytes: 100MiB, page: true,
-  upload_expiry: 168h, basic_over_http: false, workers: auto, trusted_proxies: [], cors_origins: []}
+  upload_expiry: 168h, basic_over_http: false, workers: auto, trusted_proxies: [], cors_origins: [],
+  acme_domains: [], acme_email: null, acme_ca_file: null, acme_listen_addr: ":80",
+  acme_directory_url: "https://acme-v02.api.letsencrypt.org/directory"}
 auth: {admins: [], root_user: null, root_password: null,
   api_keys: [], stored_users: false, restrict_new_users: false}
 log: {level: info, format: json}
