@@ -19,6 +19,9 @@ import sys
 
 from callfs import __version__
 
+LOCAL_SERVER_NAME = "local.callfs.invalid"
+"""The TLS server name for which a node with automatic HTTPS presents ``Config.local_cert_file``."""
+
 _TIMEOUT_SECONDS = 0.5
 """A slower node is left to the full check, whose timeout this delays."""
 _MAX_BYTES = 64 * 1024
@@ -95,7 +98,7 @@ def _request(host: str, port: int, cert_file: str) -> bytes:
         context.check_hostname = False
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
         context.load_verify_locations(cert_file)
-        connection = context.wrap_socket(connection, server_hostname=host.encode())
+        connection = context.wrap_socket(connection, server_hostname=LOCAL_SERVER_NAME.encode())
     authority = f"[{host.partition('%')[0]}]:{port}" if ":" in host else f"{host}:{port}"
     with connection, connection.makefile("rb") as response:
         connection.sendall(f"GET /health/ready HTTP/1.1\r\nHost: {authority}\r\nConnection: close\r\n\r\n".encode())

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ssl
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -15,6 +16,7 @@ from callfs.client.connections import ConnectionPool
 from callfs.client.daemon import DaemonClient, DaemonFailure
 from callfs.config.addresses import base_url, default_base_url
 from callfs.config.schema import Config
+from callfs.quick_healthcheck import LOCAL_SERVER_NAME
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -83,8 +85,8 @@ def administrator_connections(config: Config) -> ConnectionPool:
 
 def _tls_context(config: Config, is_local: bool, own_certificate: bool) -> ssl.SSLContext:
     """Return the TLS context that verifies the daemon's certificate."""
-    if is_local and config.server.cert_file is not None:
-        return pinned_context(config.server.cert_file)
+    if is_local and (local := local_context(config)) is not None:
+        return local
     backend = config.backend
     context = ssl.create_default_context(
         cafile=None if backend.internal_proxy_ca_file is None else str(backend.internal_proxy_ca_file)
@@ -94,6 +96,35 @@ def _tls_context(config: Config, is_local: bool, own_certificate: bool) -> ssl.S
         context.verify_mode = ssl.CERT_NONE
     if own_certificate and config.server.cert_file is not None:
         _add_certificate(context, config.server.cert_file)
+    elif own_certificate and config.acme_path is not None:
+        for path in config.acme_path.glob("*.pem"):
+            with suppress(DaemonFailure):  # the daemon ignores a damaged file too
+                _add_certificate(context, path)
+    return context
+
+
+class _AcmeContext(ssl.SSLContext):
+    """A context that asks a node with automatic HTTPS for its self-signed certificate, and trusts only that."""
+
+    cert_file: Path
+
+    def wrap_socket(self, sock: Any, *args: Any, **kwargs: Any) -> ssl.SSLSocket:
+        # The file is read only now, because the daemon creates it at its first start.
+        try:
+            self.load_verify_locations(self.cert_file)
+        except OSError as error:
+            raise OSError(f"cannot use the node's certificate in {self.cert_file}: {error}") from None
+        return super().wrap_socket(sock, *args, **kwargs | {"server_hostname": LOCAL_SERVER_NAME})
+
+
+def local_context(config: Config) -> ssl.SSLContext | None:
+    """Return a TLS context for the daemon of this configuration, or ``None`` if it has no certificate."""
+    if (cert_file := config.local_cert_file) is None:
+        return None
+    if config.acme_path is None:
+        return pinned_context(cert_file)
+    context = _AcmeContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.cert_file = False, cert_file
     return context
 
 

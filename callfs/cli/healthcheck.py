@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 import click
 import msgspec
 
-from callfs.cli.connect import pinned_context, run_or_exit
+from callfs.cli.connect import local_context, run_or_exit
 from callfs.cli.options import config_option, config_path
 from callfs.client.connections import ConnectionPool, Request
 from callfs.client.daemon import DaemonFailure
@@ -47,7 +47,7 @@ def healthcheck(timeout: int) -> None:
     Check that the node of this configuration is ready to serve requests.
 
     The command requests /health/ready at server.listen_addr and sends no key. With TLS, it trusts the certificate
-    in server.cert_file.
+    in server.cert_file, or the node's own with server.acme_domains.
 
     Exit status: 0 if the node is ready. Otherwise the reason is printed and the status is 1, even for a
     configuration error.
@@ -77,7 +77,7 @@ def _prepare_shortcut(loaded: LoadedConfig) -> None:
     """Let the next check skip the configuration; see :mod:`callfs.quick_healthcheck`."""
     config, files = loaded.config, list(map(str, loaded.inputs))
     digest, url = digest_of(files), urlsplit(default_base_url(config.server.listen_addr, "http"))
-    cert_file = str(config.server.cert_file or "") if config.tls else ""
+    cert_file = str(config.local_cert_file or "") if config.tls else ""
     # A file may have changed before its digest was taken.
     if url.hostname and url.port and config.tls == bool(cert_file) and _load() == loaded:
         leave_note(digest, url.hostname, url.port, cert_file, files)
@@ -88,7 +88,7 @@ def _fetch(config: Config, timeout_seconds: int) -> _Readiness:
     if tcp_address(address) is None:
         raise DaemonFailure(f"server.listen_addr ({address}) has no TCP port; request /health/ready with curl")
     url = default_base_url(address, "https" if config.tls else "http")
-    tls = pinned_context(config.server.cert_file) if config.tls and config.server.cert_file else None
+    tls = local_context(config) if config.tls else None
     pool = ConnectionPool(url, {}, timeout_seconds, tls)
     body, buffer = b"", memoryview(bytearray(_MAX_RESPONSE_BYTES))
     try:

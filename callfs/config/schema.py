@@ -399,9 +399,9 @@ class Config:
         return directory / ".acme" if directory and self.server.acme_domains else None
 
     @property
-    def served_cert_file(self) -> Path | None:
-        """The file with the certificate that the node presents. With ACME, it also holds the key."""
-        return self.server.cert_file if self.acme_path is None else self.acme_path / "server.pem"
+    def local_cert_file(self) -> Path | None:
+        """The certificate that the node presents to local commands. With ACME, the file also holds its key."""
+        return self.server.cert_file if self.acme_path is None else self.acme_path / "local.pem"
 
     def child_process_count(self, workers: int) -> int:
         """Return the number of processes besides the main one: the workers, plus one for HTTP/3 if enabled."""

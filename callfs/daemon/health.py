@@ -19,6 +19,7 @@ from callfs.config.schema import Config
 from callfs.daemon.foreign_files import bucket_notice, data_directory_notice
 from callfs.daemon.storage import LocalDisk, SharedBucket
 from callfs.errors import CallFSError, PeerUnavailable
+from callfs.jobs.health.acme import AcmeState
 from callfs.jobs.health.inspector import LOCAL_SECONDS, Check, SelfReport, run_checks
 from callfs.jobs.health.last_backup import LastBackup, read_backups, record_directory
 from callfs.jobs.health.machine import check_machine, machine_id
@@ -45,6 +46,7 @@ class NodeReports:
 
     :param jobs: threads that stay available while the disk is busy.
     :param readiness: the check behind ``/health/ready``.
+    :param acme: returns the state of automatic HTTPS, if that is enabled.
     :ivar loaded: the configuration in effect. The service sets it at startup and after each reload.
     """
 
@@ -57,7 +59,9 @@ class NodeReports:
         client: PeerClient,
         jobs: ThreadRunner,
         readiness: Callable[[], Awaitable[Parts]],
+        acme: Callable[[], AcmeState | None] = lambda: None,
     ) -> None:
+        self._acme = acme
         self.loaded = LoadedConfig(config, {})
         self._context = context
         self._disk = disk
@@ -110,7 +114,7 @@ class NodeReports:
         census = partial(check_checksums, config, self._context.metadata)
         yield (
             "directories and certificates",
-            partial(self._run_blocking, _check_machine, self.loaded),
+            partial(self._run_blocking, _check_machine, self.loaded, self._acme()),
             _PROBE_SECONDS,
         )
         yield "metadata store and backends", self._check_components, _PROBE_SECONDS
@@ -175,11 +179,11 @@ class NodeReports:
             raise PeerUnavailable(f"its response is unusable: {error}") from error
 
 
-def _check_machine(loaded: LoadedConfig) -> list[Finding]:
+def _check_machine(loaded: LoadedConfig, acme: AcmeState | None) -> list[Finding]:
     step = "correct the configuration, and restart the node"
     return [
         *([warning("configuration", text, step) for text in loaded.warnings] or [Finding("configuration")]),
-        *check_machine(loaded.config, os.getpid()),
+        *check_machine(loaded.config, os.getpid(), acme),
         *_foreign_files(data_directory_notice(loaded)),
     ]
 

@@ -71,7 +71,7 @@ def _advice(error: CannotListenError) -> str:
     """Return advice on the error. The caller completes the sentence with "in" and the name of the setting."""
     match getattr(error.socketError, "errno", None):
         case errno.EACCES:
-            return "Ports below 1024 require root or systemd's callfs.socket: choose another port"
+            return "Ports below 1024 require the capability CAP_NET_BIND_SERVICE: grant it, or choose another port"
         case errno.EADDRNOTAVAIL:
             return "The address is not assigned to this machine: choose a local address"
     return "Stop the process that is using it, or choose another address"

@@ -10,6 +10,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
+from twisted.internet.protocol import Factory
 from twisted.python.threadpool import ThreadPool
 
 from callfs import __version__
@@ -43,6 +44,7 @@ from callfs.daemon.storage import (
     build_peer_clients,
     build_shared_bucket,
 )
+from callfs.daemon.tls.acme_challenges import ChallengeFrontEnd
 from callfs.daemon.tls.certificates import Certificates
 from callfs.daemon.tls.server_tls import ServerTLS
 from callfs.fs.accounts.lookups import KeyLookups
@@ -237,6 +239,7 @@ class Node:
     :param raw_store: ``store`` without metrics instrumentation.
     :param jobs: all background jobs. Only the main process starts them.
     :param s3_api: ``None`` unless ``s3.listen_addr`` is set.
+    :param challenge_listener: ``None`` unless ``server.acme_domains`` is set.
     """
 
     instance_id: str
@@ -270,6 +273,7 @@ class Node:
     site: CallFSSite
     metrics_site: CallFSSite
     s3_api: S3Api | None
+    challenge_listener: Factory | None
 
 
 def build(
@@ -417,7 +421,7 @@ def build(
         metrics=metrics,
         # WebSockets can stay open indefinitely, so half of the connections are reserved for ordinary requests.
         max_transfers=lambda: processes.share_of_limit((api.settings.max_connections + 1) // 2),
-        transport_security=config.server.hsts,
+        transport_security=certificates.transport_security(config),
         cross_origin=CorsPolicy(config.server.cors_origins),
     )
     authenticator = Authenticator(
@@ -458,7 +462,17 @@ def build(
     sign_in = SignIn(config, reactor, filesystem, storage, root_password)
     filesystem.policies.max_keep = int(config.limits.max_retention)
     filesystem.users.managers_may_publish = config.s3.managers_may_publish
-    reports = NodeReports(config, storage, disk, bucket, peer_clients.client, queries, readiness)
+    renewal = certificates.renewal
+    reports = NodeReports(
+        config,
+        storage,
+        disk,
+        bucket,
+        peer_clients.client,
+        queries,
+        readiness,
+        lambda: renewal.state if renewal else None,
+    )
     inspector = Inspector(
         storage, reports, monitor.raft_status, config.metadata_store.type, config.integrity.max_backup_age
     )
@@ -516,7 +530,7 @@ def build(
     def site(served: list[object], front_ends: list[FrontEnd], tls: ServerTLS | None = None) -> CallFSSite:
         return CallFSSite(
             served,
-            settings=site_settings(config),
+            settings=site_settings(config, certificates),
             authenticate=credentials.authenticate,
             metrics=metrics,
             reactor=reactor,
@@ -540,6 +554,10 @@ def build(
 
         check = in_main_process(readiness, processes)
         s3_api = S3Api(config, reactor, filesystem, storage.jobs, authenticator, api, certificates.server, check)
+    challenge_listener = None
+    if renewal is not None:
+        answer = processes.procedure("acme_challenge", renewal.answer)
+        challenge_listener = api.add_listener(ChallengeFrontEnd(answer, config.external_url), None)
     return Node(
         instance_id=instance_id,
         metrics=metrics,
@@ -572,6 +590,7 @@ def build(
         site=api,
         metrics_site=site([PublicMetricsResource(render)], []),
         s3_api=s3_api,
+        challenge_listener=challenge_listener,
     )
 
 
@@ -647,7 +666,7 @@ def _resources(
     return [*resources, OpenAPIResource(route_table(resources), config.external_url), web_ui, *webdav]
 
 
-def site_settings(config: Config) -> SiteSettings:
+def site_settings(config: Config, certificates: Certificates) -> SiteSettings:
     """Return the timeouts and limits of a site."""
     server = config.server
     return SiteSettings(
@@ -655,7 +674,7 @@ def site_settings(config: Config) -> SiteSettings:
         write_timeout_seconds=server.write_timeout,
         max_connections=config.limits.max_connections,
         cross_origin=CorsPolicy(server.cors_origins),
-        transport_security=server.hsts,
+        transport_security=certificates.transport_security(config),
         alternative_service=alternative_service(config),
         slow_request_seconds=config.log.slow_request,
         trusted_proxies=TrustedProxies(str(network) for network in server.trusted_proxies),

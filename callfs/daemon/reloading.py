@@ -32,5 +32,11 @@ def apply_config(node: Node, config: Config) -> None:
     node.limits.download.replace(limits.download_rate, limits.download_burst)
     node.limits.embedded.replace(*embedded_limit(limits.download_rate, limits.download_burst))
     node.limits.auth_failures.replace(limits.auth_failures / 60, limits.auth_failures)
+    apply_site_settings(node, config)
+
+
+def apply_site_settings(node: Node, config: Config) -> None:
+    """Apply the settings of the listeners, which also depend on the current certificate."""
     for site in (node.site, node.metrics_site):
-        site.settings = site_settings(config)
+        site.settings = site_settings(config, node.certificates)
+    node.transfers.transport_security = node.site.settings.transport_security

@@ -35,7 +35,7 @@ from callfs.daemon.process import (
     raise_file_limit,
 )
 from callfs.daemon.readiness import ReadinessChecks
-from callfs.daemon.reloading import apply_config
+from callfs.daemon.reloading import apply_config, apply_site_settings
 from callfs.daemon.root_user import check_root_user
 from callfs.daemon.shutdown import Shutdown
 from callfs.daemon.startup_checks import IdentityChecks
@@ -175,6 +175,8 @@ class NodeService(Service):
         if self._node.disk is not None:
             refuse_reserved_names(self._node.disk.root.path)
             self._node.disk.root.lock()
+        node.certificates.load_acme(is_worker=False)
+        apply_site_settings(node, config)
         self._node.pools.start()
         self._node.processes.prepare()
         on_hangup(self._reactor, self._handle_sighup)
@@ -205,10 +207,24 @@ class NodeService(Service):
         if not self._is_stopping:
             await self._node.processes.start_workers(self._node, self._config)
             self._node.site.ready = True
+            self._start_renewal()
             self._checks.start_monitoring()
             self._supervisor.ready()
             if self._node.bucket is None or self._node.bucket.gate.is_open:
                 self._report_ready()
+
+    def _start_renewal(self) -> None:
+        renewal, listener = self._node.certificates.renewal, self._node.challenge_listener
+        if renewal is not None and listener is not None and not self._is_stopping:
+            address = self._config.server.acme_listen_addr
+            renewal.start(
+                lambda: self._listen(listener, address, "server.acme_listen_addr"), self._switch_certificate
+            )
+
+    def _switch_certificate(self) -> Deferred[None]:
+        """Make every process load the new certificate. The configuration file is not read again."""
+        apply_config(self._node, self._config)
+        return self._node.processes.reload(self._config)
 
     def _report_foreign_files(self, notice: str | None) -> None:
         if notice is not None:
@@ -379,6 +395,8 @@ class NodeService(Service):
         if self._audit is not None:
             self._audit.reopen()
         self._node.processes.reopen_logs()
+        if self._node.certificates.renewal is not None:
+            self._node.certificates.renewal.retry()
         self._reloading.run(self._reload_configuration)
 
     @returns_deferred
@@ -441,6 +459,8 @@ class NodeService(Service):
         self._is_stopping = True
         starting, node = self._starting, self._node
         shutdown = Shutdown(node, self._reactor, self._config.server.shutdown_timeout)
+        if node.certificates.renewal is not None:
+            node.certificates.renewal.stop()
         if node.membership is not None and not node.site.ready:
             # The Raft node may be waiting indefinitely for other members.
             await node.membership.raft.stop()

@@ -54,6 +54,7 @@ class Finding(msgspec.Struct, frozen=True):
     :param alarm: the problem's stable name in the metric ``callfs_alarm``, if it has one.
     :param is_advisory: whether the node works as it was set up, as with a single disk. ``callfs doctor`` then
         succeeds. Unless the finding is also an alarm, it needs no action.
+    :param details: the facts of the text as stable fields, for the few findings that programs act on.
     """
 
     subject: str
@@ -63,6 +64,7 @@ class Finding(msgspec.Struct, frozen=True):
     node: str | None = None
     alarm: str = ""
     is_advisory: bool = False
+    details: dict[str, str | None] | None = None
 
     @property
     def needs_action(self) -> bool:
@@ -151,6 +153,7 @@ class Assessment(msgspec.Struct, frozen=True):
                     "next_step": each.next_step or None,
                     "alarm": each.alarm or None,
                     "advisory": each.is_advisory,
+                    **({} if each.details is None else {"details": each.details}),
                 }
                 for each in worst_first(self.findings)
             ],

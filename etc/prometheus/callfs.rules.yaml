@@ -207,6 +207,15 @@ groups:
           summary: "A certificate of {{ $labels.instance }} expires within two weeks"
           description: "Install a new certificate, then run systemctl reload callfs."
 
+      - alert: CallFSCertificateNotRenewed
+        # CallFSAlarm warns about every failure. This rule escalates once little time is left.
+        expr: callfs_acme_failing > 0 and callfs_acme_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        for: 30m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot get a certificate, and has none that lasts two more weeks"
+          description: "Run callfs status to see the cause. After you fix it, run systemctl reload callfs."
+
       - alert: CallFSLogLost
         expr: increase(callfs_log_events_lost_total[15m]) > 0
         labels: {severity: warning}

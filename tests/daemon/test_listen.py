@@ -32,7 +32,8 @@ class RefusingReactor:
         (errno.EADDRINUSE, "Stop the process that is using it, or choose another address in server.listen_addr"),
         (
             errno.EACCES,
-            "Ports below 1024 require root or systemd's callfs.socket: choose another port in server.listen_addr",
+            "Ports below 1024 require the capability CAP_NET_BIND_SERVICE: grant it, or choose another port in "
+            "server.listen_addr",
         ),
         (
             errno.EADDRNOTAVAIL,

@@ -34,9 +34,8 @@ class HTTP3Wire:
     def __init__(self, address: Address, trust: Trust, *, timeout_seconds: float = 20.0, **options: Any) -> None:
         self.address = address
         self.timeout_seconds = timeout_seconds
-        configuration = QuicConfiguration(
-            alpn_protocols=H3_ALPN, cafile=trust.cafile, server_name=address[0], **options
-        )
+        options.setdefault("server_name", address[0])
+        configuration = QuicConfiguration(alpn_protocols=H3_ALPN, cafile=trust.cafile, **options)
         self.quic = QuicConnection(configuration=configuration)
         self.http: H3Connection
         self.replies: dict[int, Reply] = {}

@@ -46,6 +46,10 @@ CASES = {
     "PeerAway": {"callfs_peer_breaker_state": (OFF, ON)},
     "NoRaftLeader": {"callfs_raft_has_leader": (ON, OFF)},
     "CertificateEnds": {"callfs_server_certificate_expiry_timestamp_seconds": (HIGH, ON)},
+    "CertificateNotRenewed": {
+        "callfs_acme_failing": (OFF, ON),
+        "callfs_acme_certificate_expiry_timestamp_seconds": (ON, ON),
+    },
     "LogLost": {"callfs_log_events_lost_total": (ON, RISING)},
 }
 """The series of each alert, with values for 400 minutes that must not fire it, and values that must."""

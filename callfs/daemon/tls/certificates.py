@@ -12,6 +12,8 @@ from callfs.backends.peer.tls import ca_expires_at
 from callfs.cluster.transport.tls import PeerTLS
 from callfs.config.schema import Config
 from callfs.daemon.storage import PeerClients
+from callfs.daemon.tls.acme_renewal import AcmeRenewal
+from callfs.daemon.tls.acme_tls import AcmeTLS
 from callfs.daemon.tls.certificate_watch import PEERS, SERVER, CertificateWatch
 from callfs.daemon.tls.server_tls import ServerTLS
 from callfs.errors import StartupError
@@ -25,6 +27,7 @@ class Certificates:
     The certificates of a node. The expiry of the Raft certificates is monitored by the Raft membership instead.
 
     :ivar server: the certificate presented to clients, or ``None`` if the server uses plain HTTP.
+    :ivar renewal: the job of automatic HTTPS, if that is enabled. Only the main process starts it.
     :param peer_clients: the clients that verify other nodes' certificates.
     :param raft: the Raft certificates, if any.
     :raises StartupError: the server certificate is unusable.
@@ -39,11 +42,12 @@ class Certificates:
         reactor: Any,
     ) -> None:
         self.server = _server_tls(config)
+        self.renewal = AcmeRenewal(config, reactor, registry) if config.server.acme_domains else None
         self._peer_clients = peer_clients
         self._raft = raft
         self._ca_expires_at = 0.0
         self._watches = []
-        if self.server is not None:
+        if self.server is not None and self.renewal is None:
             server = self.server
             self._watches.append(CertificateWatch(SERVER, lambda: server.expires_at, registry, reactor))
         if config.backend.internal_proxy_ca_file is not None:
@@ -65,6 +69,22 @@ class Certificates:
         for watch in self._watches:
             watch.start()
 
+    def load_acme(self, is_worker: bool) -> None:
+        """
+        Load the certificates of automatic HTTPS, if that is enabled. The main process needs the data directory.
+
+        :raises StartupError: their directory is unusable.
+        """
+        if isinstance(self.server, AcmeTLS) and self.renewal is not None:
+            if not is_worker:
+                self.renewal.load()
+                self.server.create()
+            self.server.load()
+
+    def transport_security(self, config: Config) -> str:
+        """Return the HSTS value. It is empty with a temporary certificate, which browsers could not override."""
+        return "" if isinstance(self.server, AcmeTLS) and self.server.is_temporary else config.server.hsts
+
     def stop(self) -> None:
         """Stop monitoring expiry times."""
         for watch in self._watches:
@@ -75,6 +95,8 @@ class Certificates:
         self._try_reload(lambda: self._verify_peers(config))
         if self._raft is not None:
             self._try_reload(self._raft.reload)
+        if isinstance(self.server, AcmeTLS):
+            self._try_reload(self.server.load)
         cert_file, key_file = config.server.cert_file, config.server.key_file
         if self.server is not None and cert_file is not None and key_file is not None:
             server = self.server
@@ -103,6 +125,8 @@ class Certificates:
 
 def _server_tls(config: Config) -> ServerTLS | None:
     server = config.server
+    if server.acme_domains:
+        return AcmeTLS(config, (HTTP_2, HTTP_1))
     if not config.tls or server.cert_file is None or server.key_file is None:
         return None
     return ServerTLS(server.cert_file, server.key_file, (HTTP_2, HTTP_1))

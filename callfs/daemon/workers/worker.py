@@ -25,7 +25,7 @@ from callfs.daemon.metadata import build_store
 from callfs.daemon.node import Node, build
 from callfs.daemon.process import CLOCK, install_resolver_pool, prepare_reactor, raise_file_limit
 from callfs.daemon.process_model import ProcessModel
-from callfs.daemon.reloading import apply_config
+from callfs.daemon.reloading import apply_config, apply_site_settings
 from callfs.daemon.shutdown import Shutdown
 from callfs.daemon.workers.body_writer import CANCEL_WRITE, WRITE, BodyWriter
 from callfs.daemon.workers.bucket import apply_bucket_event
@@ -215,6 +215,8 @@ class Worker:
         if config.log.audit_path is not None:
             self._audit = AuditLog(config.log.audit_path, self._observer.mask_known_secrets)
         node.peer_clients.configure_tls(config)
+        node.certificates.load_acme(is_worker=True)
+        apply_site_settings(node, config)
         self._requests.writer = BodyWriter(ThreadRunner(self._reactor, node.pools.disk))
         node.pools.start()
         # From here on, messages from the main process are applied to this node.

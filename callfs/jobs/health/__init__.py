@@ -8,6 +8,7 @@ the daemon is down, the commands run the checks of the machine in their own proc
 - ``last_backup``: the record that a verified backup leaves on its node
 - ``backups``: the age of the last backup of the whole store
 - ``arrays``: the state of btrfs, md and ZFS arrays
+- ``acme``: the state of automatic HTTPS
 - ``machine``: checks of a node's directories, certificates and limits
 - ``store``: checks that read the metadata store
 - ``early_purges``: the history that was recently purged early

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import resource
 import shutil
+import time
 from collections.abc import Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -14,6 +15,7 @@ from pathlib import Path
 from cryptography import x509
 
 from callfs.config.schema import Config
+from callfs.jobs.health.acme import AcmeState, check_acme
 from callfs.jobs.health.arrays import check_arrays
 from callfs.runtime.copy_on_write import btrfs_of, has_no_cow
 from callfs.runtime.disk_space import DiskState, describe_free_space, disk_state
@@ -27,17 +29,19 @@ _PROBE_BYTES = 4096
 """The size of the test write, which every node repeats all day."""
 
 
-def check_machine(config: Config, pid: int | None) -> list[Finding]:
+def check_machine(config: Config, pid: int | None, acme: AcmeState | None = None) -> list[Finding]:
     """
     Run all checks of this module.
 
     :param pid: the daemon's process ID, or ``None`` if it is not running.
+    :param acme: the state of automatic HTTPS, if the caller is the daemon.
     """
     return [
         *check_directories(config),
         *check_arrays(_directories(config)),
         *check_copy_on_write(config),
         *check_certificates(config),
+        *([check_acme(config, time.time(), acme)] if config.server.acme_domains else []),
         _open_files(pid),
     ]
 

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 from typing import Annotated, Any, Literal
 
 from klein import Klein
-from msgspec import Meta, Struct
+from msgspec import UNSET, Meta, Struct, UnsetType
 
 from callfs.storage.findings import SUMMARIES, Assessment, Verdict
 from callfs.web.messages import Request
@@ -26,6 +26,8 @@ class Finding(Struct):
     :param next_step: what to do, if anything.
     :param alarm: its name in the metric callfs_alarm, if it has one.
     :param advisory: whether callfs doctor succeeds in spite of it.
+    :param details: only with the subject server.acme_domains: state, reason, failed_at, expires_at and
+        next_attempt_at.
     """
 
     severity: Literal["critical", "unknown", "warning", "info", "ok"]
@@ -35,6 +37,7 @@ class Finding(Struct):
     next_step: str | None
     alarm: str | None
     advisory: bool
+    details: dict[str, str | None] | UnsetType = UNSET
 
 
 class Status(Struct):

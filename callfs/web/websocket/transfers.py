@@ -69,7 +69,7 @@ class WebSocketTransfers:
         cross_origin: CorsPolicy = _SAME_ORIGIN_ONLY,
     ) -> None:
         self._max_transfers = max_transfers
-        self._transport_security = transport_security
+        self.transport_security = transport_security
         self._cross_origin = cross_origin
         self._filesystem = filesystem
         self._max_upload_bytes = max_upload_bytes
@@ -125,7 +125,7 @@ class WebSocketTransfers:
 
     def _headers(self, request: Request) -> dict[str, str]:
         """Return the headers that every response carries, including the 101."""
-        fields = static_fields(Policy.OWN, self._transport_security if request.secure else "")
+        fields = static_fields(Policy.OWN, self.transport_security if request.secure else "")
         return {**dict(fields), "X-Request-ID": request.request_id}
 
     # Active transfers.

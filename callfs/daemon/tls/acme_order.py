@@ -1,0 +1,158 @@
+"""
+One order of a certificate from an ACME CA (RFC 8555), with ``http-01`` challenges.
+
+Everything in this module blocks. Its imports are slow, so it is imported only when an order is due.
+"""
+
+from __future__ import annotations
+
+import ssl
+import time
+from collections.abc import MutableMapping
+from contextlib import closing, suppress
+from datetime import datetime, timedelta
+from email.utils import parsedate_to_datetime
+from typing import Any
+
+import requests
+from acme import challenges, client, crypto_util, errors, messages
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
+from josepy.errors import Error as JoseError
+from josepy.jwa import ES256
+from josepy.jwk import JWKEC
+from requests.adapters import HTTPAdapter
+
+from callfs import __version__
+from callfs.config.schema import ServerConfig
+from callfs.jobs.health.acme import OrderFailed, Reason
+
+_REQUEST_SECONDS = 30
+_ORDER_SECONDS = 180
+_NONCE_TRIES = 5
+_MAX_RETRY_AFTER_SECONDS = 7 * 86400.0
+_REASONS = {
+    "dns": Reason.DNS,
+    "unknownHost": Reason.DNS,
+    "connection": Reason.CONNECTION,
+    "unauthorized": Reason.WRONG_SERVER,
+    "incorrectResponse": Reason.WRONG_SERVER,
+    "tls": Reason.WRONG_SERVER,
+}
+"""The reasons for the error codes of a challenge."""
+
+
+class _Trust(HTTPAdapter):
+    """A transport that trusts the system's CAs and ``server.acme_ca_file``, besides those of ``requests``."""
+
+    def __init__(self, server: ServerConfig) -> None:
+        self._context = ssl.create_default_context()
+        if server.acme_ca_file is not None:
+            self._context.load_verify_locations(server.acme_ca_file)
+        super().__init__()
+
+    def init_poolmanager(self, *args: Any, **kwargs: Any) -> None:
+        super().init_poolmanager(*args, **kwargs, ssl_context=self._context)
+
+
+class _Network(client.ClientNetwork):
+    """A connection to the CA. It keeps the last response, because the library's errors omit the headers."""
+
+    def __init__(self, account_key: bytes) -> None:
+        key = JWKEC(key=load_pem_private_key(account_key, None))
+        super().__init__(key, alg=ES256, user_agent=f"CallFS/{__version__}", timeout=_REQUEST_SECONDS)
+        self.last: requests.Response | None = None
+        self.session.trust_env = False
+        self.session.hooks["response"].append(lambda response, **_: setattr(self, "last", response))
+
+    def post(self, *args: Any, **kwargs: Any) -> requests.Response:
+        """Send a request. A CA may reject any nonce, and the library retries only once."""
+        for _ in range(_NONCE_TRIES - 1):
+            try:
+                return super().post(*args, **kwargs)
+            except messages.Error as error:
+                if error.code != "badNonce":
+                    raise
+        return super().post(*args, **kwargs)
+
+    def retry_after_seconds(self) -> float:
+        """Return the delay in the ``Retry-After`` header of an error response, or 0."""
+        value = "" if self.last is None or self.last.ok else self.last.headers.get("Retry-After", "")
+        with suppress(ValueError, OverflowError):
+            seconds = int(value) if value.isdigit() else parsedate_to_datetime(value).timestamp() - time.time()
+            return min(seconds, _MAX_RETRY_AFTER_SECONDS)
+        return 0.0
+
+
+def order(server: ServerConfig, account_key: bytes, key: bytes, answers: MutableMapping[str, str]) -> bytes:
+    """
+    Order a certificate for ``key``, and return its chain. The keys and the chain are in PEM format.
+
+    :param answers: receives the response to each challenge by token. The caller serves and then removes them.
+    :raises OrderFailed: the CA is unavailable or did not issue the certificate.
+    """
+    network = _Network(account_key)
+    try:
+        with closing(network.session):
+            network.session.mount("https://", _Trust(server))
+            acme = client.ClientV2(client.ClientV2.get_directory(server.acme_directory_url, network), network)
+            _register(acme, server.acme_email)
+            pending = acme.new_order(crypto_util.make_csr(key, list(dict.fromkeys(server.acme_domains))))
+            for authorization in pending.authorizations:
+                if authorization.body.status == messages.STATUS_PENDING:
+                    _answer(acme, authorization.body, answers)
+            deadline = datetime.now() + timedelta(seconds=_ORDER_SECONDS)
+            return str(acme.poll_and_finalize(pending, deadline).fullchain_pem).encode()
+    # The library reports an unexpected response with whichever built-in exception its parser meets.
+    except (errors.Error, JoseError, OSError, ValueError, LookupError, TypeError, AttributeError) as error:
+        raise OrderFailed(*_explain(error, network.last), network.retry_after_seconds()) from error
+
+
+def _register(acme: client.ClientV2, email: str | None) -> None:
+    """Create the account of the key, or find it and update its contact address."""
+    wanted = messages.NewRegistration.from_data(email=email, terms_of_service_agreed=True)
+    try:
+        acme.new_account(wanted)
+    except errors.ConflictError as exists:
+        known = messages.RegistrationResource(uri=exists.location, body=messages.Registration())
+        account = acme.query_registration(known)
+        if email is not None and account.body.contact != wanted.contact:
+            acme.update_registration(account, messages.Registration(contact=wanted.contact))
+
+
+def _answer(
+    acme: client.ClientV2, authorization: messages.Authorization, answers: MutableMapping[str, str]
+) -> None:
+    for each in authorization.challenges:
+        if isinstance(each.chall, challenges.HTTP01):
+            response, answers[each.chall.encode("token")] = each.response_and_validation(acme.net.key)
+            if each.status == messages.STATUS_PENDING:
+                acme.answer_challenge(each, response)
+            return
+    raise errors.Error(f"the CA offers no http-01 challenge for {authorization.identifier.value}")
+
+
+def _explain(error: BaseException, last: requests.Response | None) -> tuple[Reason, str]:
+    """Return the reason for an error of the library, and its details."""
+    if isinstance(error, errors.ValidationError):
+        body = error.failed_authzrs[0].body
+        problem = next(each.error for each in body.challenges if each.error is not None)
+        # Pebble reports this as a connection error.
+        code = "dns" if "could not resolve" in (problem.detail or "") else str(problem.code)
+        return _REASONS.get(code, Reason.OTHER), f"{body.identifier.value}: {problem.detail}"
+    if isinstance(error, errors.TimeoutError):
+        return Reason.CA_UNREACHABLE, f"it did not complete the order within {_ORDER_SECONDS} s"
+    if isinstance(error, errors.IssuanceError):
+        error = error.error
+    status = 0 if last is None else last.status_code
+    reason = Reason.RATE_LIMIT if status == 429 else Reason.CA_UNREACHABLE if status >= 500 else Reason.OTHER
+    if isinstance(error, messages.Error):
+        return Reason.RATE_LIMIT if error.code == "rateLimited" else reason, error.detail or str(error)
+    if isinstance(error, requests.RequestException):
+        while error.__context__ is not None:  # the outer messages are mostly representations of objects
+            error = error.__context__
+        return Reason.CA_UNREACHABLE, str(error)
+    if last is None and isinstance(error, OSError):
+        return Reason.OTHER, f"server.acme_ca_file is unusable: {error}"
+    if isinstance(error, errors.Error) and not isinstance(error, errors.ClientError):
+        return reason, str(error)
+    return reason, f"unexpected response with status {status}; check server.acme_directory_url"

@@ -1,0 +1,219 @@
+"""Automatic HTTPS in the main process: listens for challenges, and orders a certificate whenever one is due."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import msgspec
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
+from msgspec.structs import replace
+from prometheus_client import CollectorRegistry, Gauge
+from twisted.internet.defer import CancelledError, Deferred, succeed
+from twisted.logger import Logger
+
+from callfs.config.schema import Config
+from callfs.daemon.tls.acme_tls import new_key
+from callfs.errors import StartupError
+from callfs.jobs.health.acme import (
+    ATTEMPTS_FILE,
+    ISSUED_FILE,
+    AcmeState,
+    Attempts,
+    Failure,
+    Issued,
+    OrderFailed,
+    Reason,
+    failure_text,
+    parse_issued,
+    read_state,
+)
+from callfs.runtime.deferreds import Signal, with_timeout
+from callfs.runtime.durable_files import replace_durably
+from callfs.runtime.threads import WorkerThread
+
+_ACCOUNT_FILE = "account.key"
+_CHECK_SECONDS = 60.0
+"""The longest wait. Timers use the monotonic clock, which ignores a suspended machine and a corrected clock."""
+_MAX_DETAIL_LENGTH = 500
+
+_log = Logger()
+
+
+class AcmeRenewal:
+    """
+    The job that keeps the certificate of ``server.acme_domains`` current.
+
+    Blocking work runs in a daemon thread, which a shutdown abandons. That is as safe as a crash.
+
+    :ivar state: the state, or ``None`` until :meth:`load` has been called. It shows a new certificate only once all
+        processes present it.
+    """
+
+    def __init__(self, config: Config, reactor: Any, registry: CollectorRegistry) -> None:
+        assert config.acme_path is not None
+        self.state: AcmeState | None = None
+        self._config = config
+        self._directory = config.acme_path
+        self._reactor = reactor
+        self._thread = WorkerThread("callfs-acme", reactor)
+        self._answers: dict[str, str] = {}
+        self._wake = Signal()
+        self._is_retry_due = False
+        self._running: Deferred[None] | None = None
+        self._expiry = Gauge(
+            "callfs_acme_certificate_expiry_timestamp_seconds",
+            "Unix time at which the certificate from the ACME CA expires, or 0 before the first one.",
+            registry=registry,
+        )
+        self._failing = Gauge(
+            "callfs_acme_failing", "1 if the node cannot get a certificate from the ACME CA.", registry=registry
+        )
+
+    def answer(self, token: bytes) -> Deferred[bytes]:
+        """Return the response to a challenge of the current order, or nothing."""
+        return succeed(self._answers.get(token.decode("latin-1"), "").encode())
+
+    def load(self) -> None:
+        """
+        Read the stored state.
+
+        :raises StartupError: it is unreadable.
+        """
+        try:
+            self._set(read_state(self._config))
+        except OSError as error:
+            raise StartupError(f"server.acme_domains needs to read {error.filename}: {error.strerror}") from error
+
+    def start(self, listen: Callable[[], Awaitable[None]], switch: Callable[[], Awaitable[None]]) -> None:
+        """
+        Start the job.
+
+        :param listen: opens the port for challenges, or raises :class:`StartupError`.
+        :param switch: makes all processes load the stored certificate.
+        """
+        self._running = Deferred.fromCoroutine(self._run(listen, switch))
+        self._running.addErrback(lambda failure: failure.trap(CancelledError))
+
+    def retry(self) -> None:
+        """Skip the delay after a failure."""
+        self._is_retry_due = True
+        self._wake.fire()
+
+    def stop(self) -> None:
+        """Stop the job without waiting for the CA."""
+        if self._running is not None:
+            self._running.cancel()
+        self._thread.stop()
+
+    @property
+    def _state(self) -> AcmeState:
+        assert self.state is not None
+        return self.state
+
+    def _set(self, state: AcmeState) -> None:
+        self.state = state
+        self._expiry.set(0 if state.issued is None else state.issued.expires_at)
+        self._failing.set(state.failure is not None)
+
+    async def _run(self, listen: Callable[[], Awaitable[None]], switch: Callable[[], Awaitable[None]]) -> None:
+        while not await self._try_listen(listen):
+            await self._sleep(_CHECK_SECONDS)
+        while True:
+            if self._is_retry_due:
+                self._is_retry_due = False
+                self._set(replace(self._state, attempts=replace(self._state.attempts, next_at=0.0)))
+            now = time.time()
+            if (wait_seconds := self._state.next_order_at(now) - now) > 0:
+                await self._sleep(min(wait_seconds, _CHECK_SECONDS))
+            else:
+                await self._attempt(switch)
+
+    async def _sleep(self, seconds: float) -> None:
+        with suppress(TimeoutError):
+            await with_timeout(self._wake.wait(), seconds, self._reactor, TimeoutError)
+
+    async def _try_listen(self, listen: Callable[[], Awaitable[None]]) -> bool:
+        attempts, failure = self._state.attempts, None
+        try:
+            await listen()
+        except StartupError as error:
+            failure = Failure(Reason.LISTEN, str(error), time.time())
+            if attempts.listen_failure is None or attempts.listen_failure.detail != failure.detail:
+                _log_failure(failure)
+        if failure or attempts.listen_failure:
+            self._record(replace(attempts, listen_failure=failure))
+        return failure is None
+
+    async def _attempt(self, switch: Callable[[], Awaitable[None]]) -> None:
+        """Order a certificate, and record the outcome."""
+        now, count = time.time(), self._state.attempts.count + 1
+        delay_seconds = self._state.delay_seconds(count)
+        attempts = replace(self._state.attempts, count=count, started_at=now, next_at=now + delay_seconds)
+        self._set(replace(self._state, attempts=attempts, is_ordering=True))
+        try:
+            # If this write fails, the certificate could not be stored either, so the CA is not contacted.
+            await self._thread.run(self._store, attempts)
+            issued = await self._thread.run(self._order)
+            await switch()
+            self._set(replace(self._state, issued=issued))
+            if issued.renews_at <= time.time():  # without a delay, orders would follow each other endlessly
+                raise ValueError("the new certificate is already due for renewal; check this machine's clock")
+        except CancelledError:
+            raise
+        except Exception as error:
+            detail = " ".join((str(error) or repr(error)).split())[:_MAX_DETAIL_LENGTH]
+            reason = Reason.OTHER
+            if isinstance(error, OrderFailed):
+                reason, delay_seconds = error.reason, max(delay_seconds, error.retry_after_seconds)
+            failure = Failure(reason, detail, time.time())
+            self._record(replace(attempts, failure=failure, next_at=failure.at + delay_seconds))
+            _log_failure(failure)
+        else:
+            self._record(Attempts(attempts.settings))
+            domains = ", ".join(self._config.server.acme_domains)
+            _log.info("the CA issued a certificate for {domains}", event="certificate_issued", domains=domains)
+
+    def _record(self, attempts: Attempts) -> None:
+        """Publish the attempts, and store them in the background. The next order reports a failing disk."""
+        self._set(replace(self._state, attempts=attempts, is_ordering=False))
+        with suppress(StartupError):  # there is no thread
+            self._thread.run(self._store, attempts).addErrback(lambda failure: failure.trap(OSError))
+
+    def _store(self, attempts: Attempts) -> None:
+        replace_durably(self._directory / ATTEMPTS_FILE, msgspec.json.encode(attempts))
+
+    def _order(self) -> Issued:
+        """Order a certificate for a new key, and store both. This call blocks."""
+        from callfs.daemon.tls.acme_order import order
+
+        key = new_key()
+        try:
+            chain = order(self._config.server, _account_key(self._directory / _ACCOUNT_FILE), key, self._answers)
+        finally:
+            self._answers.clear()
+        data = msgspec.json.encode(self._state.request) + b"\n" + key + chain
+        issued = parse_issued(data)
+        replace_durably(self._directory / ISSUED_FILE, data)
+        return issued
+
+
+def _account_key(path: Path) -> bytes:
+    """Return the key of the account at the CA. A missing or damaged key is replaced, which costs nothing."""
+    try:
+        load_pem_private_key(key := path.read_bytes(), None)
+    except (FileNotFoundError, ValueError):
+        replace_durably(path, key := new_key())
+    return key
+
+
+def _log_failure(failure: Failure) -> None:
+    _log.error(
+        "cannot get a certificate: {cause}",
+        event="certificate_order_failed",
+        reason=failure.reason.value,
+        cause=failure_text(failure),
+    )
