@@ -45,7 +45,7 @@ def test_the_manual(start_daemon):
         recount = block("users", "--recount").strip()
         assert "Counted 3 files, 3.0 MiB." in run(node, f"{recount} -c {node.config_path}")
 
-        assert "such as 500MiB" in run(node, "callfs policy set /shared --quota lots", 2)
+        assert "such as 10k, 1.5GiB" in run(node, "callfs policy set /shared --quota lots", 2)
         assert "1 file  /shared/a" in run(node, "callfs du /shared/missing /shared/a", 3)
         run(node, "callfs user set alice --quota-files 3")
         with pytest.raises(QuotaExceeded, match="the user alice"):
@@ -121,12 +121,12 @@ def test_a_quota_below_the_usage_warns(start_daemon):
     for name in "ab":
         node.client().stored(f"/d/{name}", bytes(100))
     assert ", unless a disk fills up. " in run(node, "callfs rm /d/a", user="alice")
-    assert "Warning" not in run(node, "callfs user set alice --quota 200")
-    assert "with the history (200 of 150 bytes)" in run(node, "callfs user set alice --quota 150")
-    assert "alice (100 of 10 bytes): new files are refused" in run(node, "callfs user set alice --quota 10")
-    assert "Warning" not in run(node, "callfs policy set /d --quota 100")
+    assert "Warning" not in run(node, "callfs user set alice --quota 200B")
+    assert "with the history (200 of 150 bytes)" in run(node, "callfs user set alice --quota 150B")
+    assert "alice (100 of 10 bytes): new files are refused" in run(node, "callfs user set alice --quota 10B")
+    assert "Warning" not in run(node, "callfs policy set /d --quota 100B")
     for option in ("--dry-run", ""):
-        assert "/d (100 of 10 bytes)" in run(node, f"callfs policy set /d --quota 10 {option}")
+        assert "/d (100 of 10 bytes)" in run(node, f"callfs policy set /d --quota 10B {option}")
     run(node, "callfs policy unset /d quota")
     assert ", unless your quota or a disk fills up. " in run(node, "callfs rm /d/b", user="alice")
     run(node, "callfs trash restore /d/b", user="alice")

@@ -53,7 +53,7 @@ def test_single_node(start_daemon):
     assert "has one copy" in run(node, "redundancy status --wait 10")
     assert "only node" in run(node, "node safe-to-stop", 1)
     assert "nothing needs to move" in run(node, "rebalance")
-    assert "not an age" in run(node, "policy set /docs --s3-after 90", 2)
+    assert "not a duration" in run(node, "policy set /docs --s3-after 90", 2)
     remote = {"CALLFS_CLIENT_URL": node.origin, "CALLFS_CLIENT_KEY": node.keys["carol"]}
     done = callfs("policy", "set", "/docs", "--survive", "0", "--json", environment=remote)
     assert json.loads(done.stdout)["storage"] == {"survive": 0}, done.stderr

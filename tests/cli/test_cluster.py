@@ -160,7 +160,7 @@ class TestChanges:
 
     def test_help(self) -> None:
         """Every command explains itself."""
-        assert "cluster" in CliRunner().invoke(main, ["--help"]).stdout
+        assert "cluster" in CliRunner().invoke(main, ["--help-all"]).stdout
         group = main.get_command(click.Context(main), "cluster")
         assert isinstance(group, click.Group)
         assert set(group.commands) == {

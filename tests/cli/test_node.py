@@ -343,7 +343,7 @@ class TestProgress:
 
     def test_help(self) -> None:
         """Every command is listed, and explains itself."""
-        listed = CliRunner().invoke(main, ["--help"]).stdout
+        listed = CliRunner().invoke(main, ["--help-all"]).stdout
         for name, commands in (
             ("node", ("list", "drain", "undrain", "forget", "safe-to-stop")),
             ("redundancy", ("status", "list", "scrub")),

@@ -8,7 +8,6 @@ from dataclasses import asdict, replace
 
 import click
 
-from callfs.auth.passwords import MAX_LENGTH, MIN_LENGTH
 from callfs.cli.accounts.target import Target, connected
 from callfs.cli.accounts.user_file import UserChangeError, UserFile
 from callfs.cli.administrator import server_options
@@ -86,7 +85,7 @@ def user() -> None:
 
 
 @user.command(epilog=STATUS_HELP)
-@click.argument("names", nargs=-1, required=True, metavar="NAME...")
+@click.argument("name", nargs=-1, required=True, metavar="NAME...")
 @click.option("--admin", is_flag=True, help="Make the user an administrator, with full access to all files.")
 @click.option(
     "--restricted/--unrestricted",
@@ -109,7 +108,7 @@ def user() -> None:
 @server_options
 @json_report("users")
 def add(
-    names: tuple[str, ...],
+    name: tuple[str, ...],
     admin: bool,
     restricted: bool | None,
     groups: tuple[str, ...],
@@ -125,6 +124,7 @@ def add(
     the local node is stopped or lacks auth.stored_users, unless auth.restrict_new_users is set, or --restricted,
     --group, --password or a quota is given.
     """
+    names = name  # the released name of the argument
 
     def report(new: NewUser) -> None:
         record_item("users", **asdict(new))
@@ -133,8 +133,8 @@ def add(
         if new.warning is not None:
             click.echo(printable(f"Warning: {new.warning}"), err=True)
 
-    def label(name: str) -> str:
-        return name if len(names) > 1 else ""
+    def label(each: str) -> str:
+        return each if len(names) > 1 else ""
 
     with report_failures("user add") as failures:
         limits = parse_quota(quota, quota_files)
@@ -144,27 +144,27 @@ def add(
         is_plain = not (restricted or limits or groups or password)
         is_plain = is_plain and local is not None and not local.config.auth.restrict_new_users
         if local is not None and is_plain and not (local.config.auth.stored_users and target.is_running()):
-            for name in dict.fromkeys(names):
-                with failures.continuing(label(name)):
+            for each in dict.fromkeys(names):
+                with failures.continuing(label(each)):
                     report(
-                        NewUser(user=name, key=_add_to_file(target, local, name, admin), home=None, warning=None)
+                        NewUser(user=each, key=_add_to_file(target, local, each, admin), home=None, warning=None)
                     )
             return
         if restricted is None and not admin and local is not None and local.config.auth.restrict_new_users:
             restricted = True  # the daemon may not have reloaded the setting yet
         with target.client() as client:
             _check_group_names(groups)
-            passwords = {name: _read_password(name) if password else None for name in dict.fromkeys(names)}
-            for name, secret in passwords.items():
-                with failures.continuing(label(name)):
-                    report(client.add_user(name, admin=admin, restricted=restricted, quota=limits))
+            passwords = {each: _read_password(each) if password else None for each in dict.fromkeys(names)}
+            for each, secret in passwords.items():
+                with failures.continuing(label(each)):
+                    report(client.add_user(each, admin=admin, restricted=restricted, quota=limits))
                     for group in groups:
-                        advice = f"{name} was added; run 'callfs group add {group} {name}'"
-                        with failures.continuing(label(name)), hint(CallFSError, advice):
-                            client.add_to_group(group, [name])
+                        advice = f"{each} was added; run 'callfs group add {group} {each}'"
+                        with failures.continuing(label(each)), hint(CallFSError, advice):
+                            client.add_to_group(group, [each])
                     if secret is not None:
-                        with hint(CallFSError, f"{name} was added; run 'callfs user passwd {name}'"):
-                            client.set_password(name, secret)
+                        with hint(CallFSError, f"{each} was added; run 'callfs user passwd {each}'"):
+                            client.set_password(each, secret)
 
 
 def _check_group_names(groups: Sequence[str]) -> None:
@@ -176,6 +176,8 @@ def _check_group_names(groups: Sequence[str]) -> None:
 
 
 def _read_password(name: str) -> str:
+    from callfs.auth.passwords import MAX_LENGTH, MIN_LENGTH  # imports Twisted
+
     password = read_secret(f"Password for {name}", confirm=True)
     if not MIN_LENGTH <= len(password) <= MAX_LENGTH:
         raise UsageFailure(

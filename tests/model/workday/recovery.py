@@ -196,7 +196,7 @@ def _purge_and_lift_quota(office, user):
 def set_a_tiny_quota(office):
     user = office.pick(office.users[:2])
     is_exceeded = office.get(user, "/v1/me/usage").json()["bytes"] > 10
-    output = office.cli(ADMIN, "user", "set", user, "--quota", 10).output
+    output = office.cli(ADMIN, "user", "set", user, "--quota", "10B").output
     assert not is_exceeded or "warning" in output.lower(), "rule 4: no warning about a quota below the usage"
     _purge_and_lift_quota(office, user)
     checks.check_history(office, [])
@@ -220,7 +220,7 @@ def suffer_ransomware(office):
     oracle.learn_names()
     oracle.remember(office.now())
     quota = office.get(user, "/v1/me/usage").json()["bytes"] + LARGE * 3 // 2
-    office.cli(ADMIN, "user", "set", user, "--quota", quota)
+    office.cli(ADMIN, "user", "set", user, "--quota", f"{quota}B")
     rounds = office.pick([1, 5])
     for file in itertools.islice(files, len(files) * rounds):
         new = Entry(directory, office.new_name(".txt"), owner=user)
@@ -247,7 +247,7 @@ def restore_beyond_the_quota(office):
     office.http(ADMIN, "POST", f"/v1/files{path}/", b"")
     office.cli(ADMIN, "grant", path, user, "write")
     quota = office.get(user, "/v1/me/usage").json()["bytes"] + LARGE
-    warning = office.cli(ADMIN, "user", "set", user, "--quota", quota).stderr
+    warning = office.cli(ADMIN, "user", "set", user, "--quota", f"{quota}B").stderr
     # If the history from an earlier step exceeds the new quota, the manual adds that usage instead.
     ceiling = quota + max([quota, *map(int, re.findall(r"with the history \((\d+) of", warning))])
     for number in range(4):
