@@ -51,7 +51,7 @@ class ChangePage:
 
     :ivar cursor: the cursor for the next page. It can advance even if there are no changes.
     :ivar more: whether the feed continues after this page.
-    :ivar store_id: the ID of the server's metadata store, or ``None`` if the server is too old to report it.
+    :ivar store_id: the ID of the server's metadata store. It needs ``rescan`` and a server after 0.3.0.
     """
 
     changes: Sequence[Change]

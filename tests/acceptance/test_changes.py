@@ -409,3 +409,16 @@ def test_replaying_the_feed_reproduces_the_tree(store, start_daemon, tmp_path):
         again = Reader(admins[-1], "/")
         again.cursor = start
         assert again.changes() == changes
+
+
+def test_an_extended_cursor_turns_another_view_into_a_rescan(daemon, home):
+    with Client(daemon.origin, daemon.keys["alice"]) as own, Client(daemon.origin, daemon.keys["carol"]) as admin:
+        start = own.changes(home, rescan=True)
+        assert start.store_id == admin.changes(rescan=True).store_id is not None
+        own.mkdir(f"{home}/new")
+        page = own.changes(home, start.cursor, rescan=True)
+        assert [each.kind for each in page.changes] == ["created"]
+        assert not own.changes(home, page.changes[0].cursor, rescan=True).changes
+        page = admin.changes(home, start.cursor, wait_seconds=60, rescan=True)
+        assert [(each.kind, each.path) for each in page.changes] == [("rescan", home)]
+        assert not admin.changes(home, page.cursor, rescan=True).changes

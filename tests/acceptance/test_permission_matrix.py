@@ -108,6 +108,7 @@ READ_DIRECTORY = {
     "list": http("GET", FILES),
     "HEAD of a directory": http("HEAD", FILES),
     "page": http("GET", "/v1/directories{path}?recursive=true"),
+    "details": http("GET", "/v1/directories{path}?recursive=true&details=true"),
     "search": http("GET", "/v1/search{path}?name=*"),
     "policy": http("GET", "/v1/policy{path}"),
     "access": http("GET", "/v1/grants{path}"),
@@ -156,11 +157,15 @@ CHANGE_ANY = {
     "WebDAV DELETE": http("DELETE", DAV),
     "LOCK": http("LOCK", DAV, LOCK % b"me"),
 }
+SYNC_STATE = {"session": "1", "source": "elsewhere", "store_id": None, "cursor": "0"}
 MANAGE_DIRECTORY = {
     "grant": http("PATCH", "/v1/grants{path}", {"grants": {"user:carol": "read"}}),
     "revoke": http("PATCH", "/v1/grants{path}", {"grants": {"user:carol": None}}),
     "others_may_create": http("PATCH", "/v1/policy{path}", {"others_may_create": True}),
     "set keep": http("PATCH", "/v1/policy{path}", {"history": {"keep": 60, "overwrites": False}}),
+    "sync state": http("GET", "/v1/sync{path}"),
+    "save a sync state": http("PUT", "/v1/sync{path}", {"state": SYNC_STATE, "take_over": True}),
+    "forget a sync state": http("DELETE", "/v1/sync{path}"),
     "access of another user": http("GET", "/v1/grants{path}?user=dave"),
 }
 ADMINISTER = {

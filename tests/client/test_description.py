@@ -29,14 +29,15 @@ CALLS = {
     "create_key": lambda client: client.create_key(),
     "keys": lambda client: client.keys("bob"),
     "login_of": lambda client: client.login_of("bob"),
-    "list": lambda client: list(client.list("/d", recursive=True)),
+    "list": lambda client: list(client.list("/d", recursive=True, details=True)),
+    "sync_state": lambda client: client.sync_state("/d") or True,
     "find": lambda client: list(
         client.find("/d", name="*.jpg", ignore_accents=True, min_size=1, modified_after=TIME)
     ),
     "uploads": lambda client: client.uploads(all_users=True),
     "share": lambda client: client.share("/d", max_uses=0, password="secret", upload=True),
     "links": lambda client: client.links(all_users=True),
-    "changes": lambda client: client.changes("/d", "cursor", wait_seconds=1, limit=1),
+    "changes": lambda client: client.changes("/d", "cursor", wait_seconds=1, limit=1, rescan=True),
     "access": lambda client: client.access("/d", user="bob"),
     "set_grants": lambda client: client.set_grants("/d", {"user:bob": "read", "anyone": None}),
     "shared": lambda client: client.shared(),
@@ -73,7 +74,7 @@ def example(schema, is_full, wanted=()):
     if schema["type"] == "array":
         return [example(schema["items"], is_full)]
     text = TIME.isoformat() if schema.get("format") == "date-time" else "text"
-    return {"string": text, "integer": 1, "boolean": False}[schema["type"]]
+    return {"string": text, "integer": 1, "number": 1.5, "boolean": False}[schema["type"]]
 
 
 def operation_of(method, path):

@@ -76,6 +76,10 @@ class ChangeFeed:
         view = repr((principal.user, role, sorted(principal.groups), joined))
         return await feed_id(self._metadata), hashlib.blake2b(view.encode(), digest_size=8).hexdigest()
 
+    def now(self) -> int:
+        """Return the time for a change that has no entry."""
+        return int(self._clock.seconds() * 1_000_000)
+
     @property
     def store_id(self) -> str:
         """The ID of the store that the feed belongs to."""

@@ -67,13 +67,13 @@ class FeedPage(Struct):
 
     :param cursor: the cursor for the next request. It can advance even if there are no changes.
     :param more: whether the feed continues after this page.
-    :param store_id: the ID of the metadata store, which is the same on all nodes and after a restore.
+    :param store_id: with rescan, the ID of the metadata store. It is the same on all nodes and after a restore.
     """
 
     changes: list[FeedChange]
     cursor: str
     more: bool
-    store_id: str
+    store_id: str | UnsetType = UNSET
 
 
 class ChangeResource:
@@ -89,7 +89,6 @@ class ChangeResource:
 
     def __init__(self, filesystem: Filesystem, authenticate: Callable[[str | None], Awaitable[Principal]]) -> None:
         self._feed = filesystem.changes
-        self._now = filesystem.context.now
         self._authenticate = authenticate
 
     @route(router, "/v1/changes/{path}", parameters=(_CURSOR, _WAIT, _LIMIT, _RESCAN), long_poll=True)
@@ -122,10 +121,13 @@ class ChangeResource:
         changes = [
             FeedChange(**each.fields(rfc3339) | {"cursor": f"{each.cursor}{suffix}"}) for each in page.events
         ]
-        return FeedPage(changes, f"{page.cursor}{suffix}", page.more, feed.store_id)
+        return FeedPage(changes, f"{page.cursor}{suffix}", page.more, feed.store_id if identity else UNSET)
 
     async def _rescan(self, request: Request, suffix: str) -> FeedPage:
-        cursor, now = f"{await self._feed.present(request.principal, request.path)}{suffix}", rfc3339(self._now())
+        cursor, now = (
+            f"{await self._feed.present(request.principal, request.path)}{suffix}",
+            rfc3339(self._feed.now()),
+        )
         change = FeedChange(kind="rescan", path=request.path, type="directory", time=now, user="", cursor=cursor)
         return FeedPage([change], cursor, False, self._feed.store_id)
 

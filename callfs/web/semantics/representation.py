@@ -67,7 +67,7 @@ class EntryDetails(msgspec.Struct, frozen=True):
     :param headers: the stored headers, such as content-encoding.
     """
 
-    sha256: str
+    sha256: Annotated[str, documented(pattern="^[0-9a-f]{64}$", examples=["5f" * 32])]
     tags: dict[str, str]
     metadata: dict[str, str]
     headers: dict[str, str]

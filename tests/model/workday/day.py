@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.model.workday import checks, publishing, recovery, sharing, work
+from tests.model.workday import checks, publishing, recovery, second_site, sharing, work
 from tests.model.workday.office import NotPossible
 
 STEPS = {**work.STEPS, **sharing.STEPS, **recovery.STEPS, **publishing.STEPS}
@@ -19,12 +19,16 @@ def run_day(office):
         office.cursors[user] = office.get(user, f"/v1/changes/home/{user}").json()["cursor"]
     for step in MORNING:
         take(office, step)
+    second_site.start(office)
     # Each day does without some kinds of step, so that the others meet more often.
     steps = [step for step in STEPS if step is work.create or office.random.random() < 0.7]
     taken = 0
     while taken < LENGTH:
         taken += take(office, *office.random.choices(steps, [STEPS[step] for step in steps]))
+        if taken == LENGTH // 2:
+            second_site.check(office)
     office.events.append("# the end of the day")
+    second_site.check(office)
     checks.check_everything(office, office.users)
 
 

@@ -35,6 +35,7 @@ class Office:
         self.clients = {ADMIN: daemon.client(ADMIN), None: daemon.client(None)}
         self.links = []
         self.cursors = {}
+        self.following = None
         self.listed = {}
         """The expected state of each area when it was last listed."""
         self._s3_keys = {ADMIN: ADMIN}
@@ -66,6 +67,8 @@ class Office:
         self.areas = [self.share, *self.homes.values()]
 
     def close(self):
+        if self.following is not None:
+            self.following.close()
         for client in self.clients.values():
             client.close()
 
