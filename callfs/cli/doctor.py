@@ -82,6 +82,7 @@ def doctor() -> None:
                 problems.append(each.subject)
 
     show(_to_findings("configuration", loaded.warnings))
+    show(Finding("configuration", text, is_advisory=True) for text in loaded.doubts)
     show(check_machine(config, running_pid(config)))
 
     async def job(store: IMetadataStore, reactor: Any, pool: ThreadPool) -> None:

@@ -88,7 +88,7 @@ def load_configuration(path: Path | None, *, warn: bool = True) -> Any:
 
     with exit_if_invalid():
         loaded = load(path, os.environ, Path.cwd())
-    for warning in loaded.warnings if warn else ():
+    for warning in loaded.all_warnings if warn else ():
         click.echo(f"Warning: {warning}", err=True)
     return loaded
 

@@ -26,6 +26,7 @@ class LoadedConfig:
     :param warnings: warnings for the operator. They never contain secrets.
     :param path: the file that was read, if any.
     :param inputs: all files whose content or absence determined the result.
+    :param doubts: warnings about valid values whose unit may be a mistake. They never make a check fail.
     """
 
     config: Config
@@ -33,6 +34,12 @@ class LoadedConfig:
     warnings: tuple[str, ...] = ()
     path: Path | None = None
     inputs: tuple[Path, ...] = ()
+    doubts: tuple[str, ...] = ()
+
+    @property
+    def all_warnings(self) -> tuple[str, ...]:
+        """The warnings and the doubts, for printing and logging."""
+        return self.warnings + self.doubts
 
 
 def load(
@@ -72,8 +79,9 @@ def load(
         raise ConfigurationError(dict.fromkeys(problems))
     config, sources = with_implied(config, sources)
     inputs += _required_files(config).values()
-    warnings = (*environment.warnings, *rule_warnings(config), *_doubts({**(in_file or {}), **environment.values}))
-    return LoadedConfig(config, sources, warnings, path, tuple(inputs))
+    warnings = (*environment.warnings, *rule_warnings(config))
+    doubts = _doubts({**(in_file or {}), **environment.values})
+    return LoadedConfig(config, sources, warnings, path, tuple(inputs), tuple(doubts))
 
 
 def _doubts(values: Mapping[str, RawValue]) -> Iterator[str]:

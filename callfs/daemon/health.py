@@ -183,6 +183,7 @@ def _check_machine(loaded: LoadedConfig, acme: AcmeState | None) -> list[Finding
     step = "correct the configuration, and restart the node"
     return [
         *([warning("configuration", text, step) for text in loaded.warnings] or [Finding("configuration")]),
+        *(Finding("configuration", text, is_advisory=True) for text in loaded.doubts),
         *check_machine(loaded.config, os.getpid(), acme),
         *_foreign_files(data_directory_notice(loaded)),
     ]

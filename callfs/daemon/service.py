@@ -166,7 +166,7 @@ class NodeService(Service):
         self._supervisor.starting()
         if config.log.audit_path is not None:
             self._audit = self._open_audit(config.log.audit_path)
-        for warning in self._loaded.warnings:
+        for warning in self._loaded.all_warnings:
             self._log.warn("{warning}", event="configuration_warning", warning=warning)
         if foreign := foreign_owner_warning(config.data_paths()):
             self._log.warn("{warning}", event="foreign_owner", warning=foreign)
@@ -418,7 +418,7 @@ class NodeService(Service):
             )
             return
         changes = reloadable_changes(self._config, loaded.config)
-        for warning in loaded.warnings:
+        for warning in loaded.all_warnings:
             self._log.warn("{warning}", event="configuration_warning", warning=warning)
         self._apply_log_settings(loaded.config)
         self._config = apply_reload(self._config, loaded.config)

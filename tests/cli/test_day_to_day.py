@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import socket
 import subprocess
@@ -138,6 +139,22 @@ def test_doctor(daemon: Daemon) -> None:
     said = command(daemon, "doctor", status=1).stdout
     assert "free up space" in said
     assert "systemctl start callfs" in said
+
+
+def test_a_doubtful_unit_is_shown_but_fails_no_check(daemon: Daemon) -> None:
+    daemon.write_config({"integrity": {"max_backup_age": 0}})
+    daemon.restart()
+    verdict = json.loads(command(daemon, "status", "--json").stdout)["verdict"]
+    daemon.write_config({"metadata_store": {"initial_keep": "30m"}})
+    daemon.restart()
+    doubt = "metadata_store.initial_keep: 30m means minutes"
+    assert f"NOTE    configuration: {doubt}" in command(daemon, "doctor").stdout
+    assert doubt in command(daemon, "status").stdout
+    status = json.loads(command(daemon, "status", "--json").stdout)
+    assert (status["verdict"], status["needs_action"]) == (verdict, False)
+    assert [each["severity"] for each in status["findings"] if doubt in each["text"]] == ["info"]
+    assert f"Warning: {doubt}" in command(daemon, "node", "list").stderr
+    assert doubt in daemon.log_text()
 
 
 def test_doctor_with_a_certificate_of_ones_own(tmp_path: Path) -> None:

@@ -417,7 +417,7 @@ def test_a_doubtful_retention_is_kept_with_a_warning(folder, value, seconds, war
     in_file = folder.load(f"metadata_store: {{initial_keep: {value}}}")
     for loaded in (in_file, folder.load("{}", CALLFS_METADATA_STORE__INITIAL_KEEP=value)):
         assert loaded.config.metadata_store.initial_keep == seconds
-        found = [each.partition(";")[0] for each in loaded.warnings if "initial_keep" in each]
+        found = [each.partition(";")[0] for each in loaded.doubts]
         assert [each.partition(",")[0] for each in found] == [f"metadata_store.initial_keep: {warning}"] * bool(
             warning
         )
