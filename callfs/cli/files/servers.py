@@ -12,9 +12,11 @@ import os
 import re
 import ssl
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import asdict, dataclass
+from functools import lru_cache
 from pathlib import Path
+from typing import BinaryIO
 
 import click
 
@@ -86,23 +88,35 @@ def clean_key(text: str) -> str:
 
 def read_secret(label: str, *, confirm: bool = False) -> str:
     """
-    Prompt for a secret, or read the first line of standard input if that is not a terminal.
+    Prompt for a secret, or read the next line of standard input if that is not a terminal.
 
     :raises UsageFailure: the line is empty or its encoding is unknown.
     """
     if sys.stdin.isatty():
         return str(click.prompt(label, hide_input=True, confirmation_prompt=confirm, err=True))
-    line = sys.stdin.buffer.readline()
-    encoding = json.detect_encoding(line)
-    is_utf8 = encoding.startswith("utf-8")
     try:
-        # In UTF-16 the line can end in the middle of its newline character, which this decoder leaves pending.
-        text = codecs.getincrementaldecoder(encoding)().decode(line, is_utf8).rstrip("\r\n")
+        text = next(_decoded_lines(sys.stdin.buffer), "").removeprefix("\ufeff").rstrip("\r\n")
     except UnicodeDecodeError:
         raise UsageFailure(f"{label}: standard input is neither UTF-8 nor UTF-16; save the file as UTF-8") from None
     if not text:
         raise UsageFailure(f"{label}: standard input is empty; pipe it in, or run the command in a terminal")
     return text
+
+
+@lru_cache(maxsize=1)
+def _decoded_lines(stream: BinaryIO) -> Iterator[str]:
+    """Yield the lines of a stream in the encoding of its first line. All calls for a stream share one iterator."""
+    data, line = stream.readline(), ""
+    encoding = json.detect_encoding(data)
+    decoder = codecs.getincrementaldecoder(encoding)()
+    while data:
+        line += decoder.decode(data)
+        if line.endswith("\n"):
+            yield line
+            line = ""
+        data = stream.read(1)  # the writer may keep the pipe open after a line
+    # A tool such as head cuts UTF-16 in the middle of the newline character.
+    yield line + decoder.decode(b"", encoding.startswith("utf-8"))
 
 
 def load(path: Path) -> dict[str, Server]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import os
 import shlex
 import sys
 from pathlib import Path
@@ -94,6 +95,19 @@ def test_secret_from_a_file(monkeypatch: pytest.MonkeyPatch, encoding: str) -> N
             servers.read_secret("API key")
     else:
         assert servers.read_secret("API key") == "s\xe9cret"
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be"])
+def test_several_secrets_from_an_open_pipe(monkeypatch, encoding):
+    secrets = ["first", "second€password", "a\u4e0ab"]  # in UTF-16, the last one contains the byte of a newline
+    reading, writing = os.pipe()
+    with open(reading) as stdin, open(writing, "wb", buffering=0) as pipe:
+        monkeypatch.setattr(sys, "stdin", stdin)
+        pipe.write("".join(f"{each}\r\n" for each in secrets).encode(encoding))
+        assert [servers.read_secret("Password") for _ in secrets] == secrets
+        pipe.close()
+        with pytest.raises(UsageFailure, match="is empty"):
+            servers.read_secret("Password")
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
