@@ -110,12 +110,8 @@ def mv(sources: tuple[str, ...], target: str | None, force: bool) -> None:
                     servers.client(source).move(source.path, destination.path, overwrite=force)
 
 
-def _check_not_local(servers: Servers, sources: tuple[str, ...], target: str, failures: Failures) -> None:
-    """
-    Warn if an argument that is read as a path on the server looks like a local one.
-
-    :raises UsageFailure: the arguments have the form of an upload with ``sync``, and would use the server's file.
-    """
+def _note_local_paths(servers: Servers, sources: tuple[str, ...], target: str, failures: Failures) -> None:
+    """Print a note for each argument that is read as a path on the server but looks like a local one."""
     for text in sources:
         if is_remote(text) or not os.path.lexists(text) or not text.strip("/"):
             continue
@@ -126,18 +122,9 @@ def _check_not_local(servers: Servers, sources: tuple[str, ...], target: str, fa
             servers.client(remote).stat(remote.path)
         except (FileNotFound, NotADirectory, PermissionDenied, InvalidPath):
             continue  # the command itself reports it
-        if _is_dotted(text) and is_remote(target):
-            raise UsageFailure(
-                f"{text} is local, but this command would use {quoted(remote)} on the server; write that path if "
-                "you mean it, or upload with 'callfs put'"
-            )
-        failures.note(f"using {quoted(remote)} on the server, not the local {text}; 'callfs put' uploads")
-    if _is_dotted(target):
+        failures.note(f"using {quoted(remote)} on the server, not the local {text}; to upload, use 'callfs put'")
+    if target.partition("/")[0] in (".", ".."):
         failures.note(f"the target is {quoted(parse(target))} on the server, not local; 'callfs get' downloads")
-
-
-def _is_dotted(text: str) -> bool:
-    return text.partition("/")[0] in (".", "..")
 
 
 def _pairs(
@@ -145,7 +132,7 @@ def _pairs(
 ) -> list[tuple[RemotePath, RemotePath]]:
     """Pair each source with its destination path."""
     target = parse(last)
-    _check_not_local(servers, sources, last, failures)
+    _note_local_paths(servers, sources, last, failures)
     matches = servers.glob_all(sources, failures)
     if servers.is_directory(target):
         check_unique_names(each.name for each in matches)

@@ -39,6 +39,7 @@ class SyncOptions:
     :param delete: whether to delete target entries that are not in the source or that have a conflicting type.
     :param allow_empty: whether to delete even if the source contains no files.
     :param dry_run: whether to only report what would be done.
+    :param report_root: whether the copy of the source's root is reported like that of any other entry.
     :param skip_unchanged: whether to leave identical files alone instead of copying them.
     :param keep_private: whether the copy of a private entry is made private.
     :param keep_readers: whether an existing file inside a private directory of the target keeps its mode. An
@@ -57,6 +58,7 @@ class SyncOptions:
     delete: bool = False
     allow_empty: bool = False
     dry_run: bool = False
+    report_root: bool = False
     skip_unchanged: bool = True
     keep_private: bool = True
     keep_readers: bool = False
@@ -457,7 +459,7 @@ class Synchronizer:
             self._pool.note(f"made {self._target.locate('')} private because its source is private")
 
     def _report(self, action: str, item: Item) -> None:
-        if item.path and (report := self._on_change):
+        if (item.path or self._options.report_root) and (report := self._on_change):
             self._pool.meter.print_above(lambda: report(action, item))
 
     # Deleting

@@ -5,7 +5,6 @@ from __future__ import annotations
 import errno
 import os
 import sys
-from functools import partial
 from pathlib import Path
 
 import click
@@ -99,7 +98,9 @@ def get(sources: tuple[str, ...], excludes: tuple[str, ...], dry_run: bool, defa
         check_unique_names(remote.name for remote in remotes)
         if has_several:
             destination = _as_directory(destination)
-        options = SyncOptions(keep_private=not default_modes, dry_run=dry_run, excludes=Excludes(excludes))
+        options = SyncOptions(
+            keep_private=not default_modes, dry_run=dry_run, report_root=True, excludes=Excludes(excludes)
+        )
         similar: dict[str, list[str]] = {}
         with TransferPool(jobs, failures) as pool:
             for remote in remotes:
@@ -128,7 +129,7 @@ def _get(
 ) -> None:
     source = RemoteTree(servers.client(remote), remote.path)
     root = source.stat("")
-    if options.excludes.matches_name(remote.name, root.is_directory):
+    if _skip_if_excluded(remote.path, remote.name, root, pool, options):
         return
     into = target_is_directory and not (root.is_directory and _has_same_name(destination, remote.name))
     directory = Path(destination) if into else Path(destination).parent
@@ -138,28 +139,33 @@ def _get(
         elif os.path.lexists(directory) and not directory.is_dir():
             raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), str(directory))
     synchronizer = Synchronizer(
-        Downloader(source, LocalTree(destination)), pool, options, _reporter(source, root, pool, options)
+        Downloader(source, LocalTree(destination)), pool, options, _reporter(source, options)
     )
     synchronizer.run(
         root, remote.name if into else "", hidden=servers.is_hidden(remote), merge=into and not remote.name
     )
 
 
-def _reporter(source: Tree, root: Item, pool: TransferPool, options: SyncOptions) -> Report | None:
+def _skip_if_excluded(source: str, name: str, root: Item, pool: TransferPool, options: SyncOptions) -> bool:
+    """Return whether a source's name, as the user wrote it, matches ``--exclude``. If so, print a note."""
+    if is_excluded := name != ".." and options.excludes.matches_name(name, root.is_directory):
+        pool.note(f"skipped {source} because its name matches --exclude")
+    return is_excluded
+
+
+def _reporter(source: Tree, options: SyncOptions) -> Report | None:
     """Return the callback that lists the changes of ``get`` or ``put``, if they are wanted."""
     if not (options.dry_run or is_recording()):
         return None
 
     def report(action: str, item: Item) -> None:
         # A copy is named by its source. Other actions have a path that is relative to the target.
-        path = source.locate(item.path) if action == "copy" else item.path
+        path = (source.locate(item.path).rstrip("/") or "/") if action == "copy" else item.path
         kind, size = ("directory", 0) if item.is_directory else ("file", item.size)
         record_item("changes", action=action, path=path, type=kind, size=size)
         if not is_recording():
-            click.echo(f"{action:6}  {printable(path)}{'/' * item.is_directory}")
+            click.echo(f"{action:6}  {printable(path).rstrip('/')}{'/' * item.is_directory}")
 
-    if not root.is_directory:  # the synchronizer does not report the root
-        pool.meter.print_above(partial(report, "copy", root))
     return report
 
 
@@ -218,6 +224,7 @@ def put(
             keep_readers=True,
             may_be_download=True,
             dry_run=dry_run,
+            report_root=True,
             excludes=Excludes(excludes),
         )
         with TransferPool(jobs, failures) as pool:
@@ -237,7 +244,7 @@ def put(
                     tree = LocalTree(source, is_source=True)
                     with hint(FileNotFoundError if is_remote(source) else (), "SOURCE must be a local path"):
                         root = tree.stat("")
-                    if options.excludes.matches_name(path.name, root.is_directory):
+                    if _skip_if_excluded(source, Path(source).name, root, pool, options):
                         continue
                     into = target_is_directory and not (
                         root.is_directory and _has_same_name(remote.path, path.name)
@@ -246,7 +253,7 @@ def put(
                         RemotePath(remote.server, remote.join(path.name)) if into else remote
                     )
                     uploader = Uploader(tree, destination, pool.note, content_type)
-                    Synchronizer(uploader, pool, options, _reporter(tree, root, pool, options)).run(root)
+                    Synchronizer(uploader, pool, options, _reporter(tree, options)).run(root)
 
 
 def check_not_empty(*paths: str) -> None:

@@ -73,8 +73,10 @@ def test_a_local_source_is_not_silently_taken_from_the_server(run, files, home, 
     create(folder, name)
     assert "callfs put" in run(command, f"./{name}", f":{home}/final", status=3).stderr
     files.write(f"/{name}", b"remote")
-    assert "callfs put" in run(command, f"./{name}", f":{home}/final", status=2).stderr
-    assert [each.name for each in files.list(home)] == ["report"]
+    note = run(command, f"./{name}", f":{home}/first").stderr
+    assert (f"using /{name} on the server" in note, "callfs put" in note) == (True, True)
+    assert files.read(f"{home}/first") == b"remote"
+    files.write(f"/{name}", b"remote")
     assert run("cp", f"/{name}", f":{home}/quiet").stderr == ""
     assert "callfs get" in run("cp", f":/{name}", f".{home}/dotted").stderr
     assert "not the local" in run(command, name, f":{home}/final").stderr
@@ -85,9 +87,9 @@ def test_put_excludes_and_previews(run, files, home, folder):
     create(folder, "d/a", "d/b.tmp", "d/cache/c", "d/d", "e", "f.tmp")
     files.mkdir(home)
     line = ("put", "d", "e", "f.tmp", home, "--exclude", "*.tmp", "--exclude", "cache/", "--exclude", "/d")
-    assert run(*line, "--dry-run").stdout == "copy    d/a\ncopy    e\n"
+    assert run(*line, "--dry-run").stdout == "copy    d/\ncopy    d/a\ncopy    e\n"
     assert list(files.list(home)) == []
-    assert [each["path"] for each in json.loads(run(*line, "--json").stdout)["changes"]] == ["d/a", "e"]
+    assert [each["path"] for each in json.loads(run(*line, "--json").stdout)["changes"]] == ["d", "d/a", "e"]
     assert [each.path for each in files.list(home, recursive=True)] == [f"{home}/{n}" for n in ("d", "d/a", "e")]
     assert "cannot be combined" in run("put", "-n", "-", f"{home}/piped", status=2).stderr
 
@@ -96,9 +98,31 @@ def test_get_excludes_and_previews(run, files, home, folder):
     for name in ("d/a", "d/b.tmp", "e", "f.tmp"):
         files.write(f"{home}/{name}", b"x")
     line = ("get", f"{home}/*", "new/here/", "--exclude", "*.tmp")
-    assert run(*line, "-n").stdout == f"copy    {home}/d/a\ncopy    {home}/e\n"
+    assert run(*line, "-n").stdout == f"copy    {home}/d/\ncopy    {home}/d/a\ncopy    {home}/e\n"
     assert list(folder.iterdir()) == []
     assert run(*line).stdout == ""
     assert sorted(each.name for each in (folder / "new/here").rglob("*")) == ["a", "d", "e"]
     assert "not a directory" in run("get", "-n", f"{home}/e", "new/here/e/x", status=5).stderr
     assert "cannot be combined" in run("get", "-n", f"{home}/e", "-", status=2).stderr
+
+
+@pytest.mark.parametrize(("directory", "source"), [(".config", "."), (".config/sub", "..")])
+def test_only_a_typed_name_excludes_a_source(run, files, home, folder, monkeypatch, directory, source):
+    create(folder, ".config/sub/a", ".config/.hidden")
+    assert "skipped .config because" in run("put", "--exclude", ".*", ".config", f"{home}/").stderr
+    monkeypatch.chdir(directory)
+    assert run("put", "--exclude", ".*", source, f"{home}/").stderr == ""
+    assert [each.name for each in files.list(home, recursive=True)] == [".config", "sub", "a"]
+    assert f"skipped {home}/.config because" in run("get", "--exclude", ".*", f"{home}/.config", "back").stderr
+    assert not (folder / directory / "back").exists()
+
+
+def test_get_and_put_report_a_new_root_but_sync_does_not(run, files, home, folder):
+    create(folder, "empty/")
+    files.mkdir(home)
+    assert run("put", "-n", "empty/", home).stdout == "copy    empty/\n"
+    assert "copy " not in run("sync", "-n", "empty", f":{home}/empty").stdout
+    for line in (("put", "empty", home), ("get", f"{home}/empty", "back/")):
+        change = {"action": "copy", "path": line[1], "type": "directory", "size": 0}
+        assert json.loads(run(*line, "--json").stdout)["changes"] == [change]
+        assert json.loads(run(*line, "--json").stdout)["changes"] == []
