@@ -104,17 +104,22 @@ def _server_paths(ctx: click.Context, incomplete: str) -> list[CompletionItem]:
     thread = threading.Thread(target=read, daemon=True)
     thread.start()
     thread.join(TIMEOUT_SECONDS)
-    return [CompletionItem(incomplete.removesuffix(start) + name, NAME) for name in list(names)]
+    paths = [incomplete.removesuffix(start) + name for name in list(names)]
+    # Without a slash or a server before it, a name such as work:docs would select another server.
+    return [CompletionItem(path, NAME) for path in paths if is_remote(path) == is_remote(incomplete)]
 
 
 def _marked_paths(ctx: click.Context, incomplete: str) -> list[CompletionItem]:
     """Complete a path that is local unless it starts with ``NAME:`` or ``:``."""
     if is_remote(incomplete):
         return _server_paths(ctx, incomplete)
-    if not incomplete or not (prefixes := _server_names(ctx, incomplete, ":")):
+    prefixes = _server_names(ctx, incomplete, ":") if incomplete else []
+    names = [] if "/" in incomplete else [name for name in os.listdir() if name.startswith(incomplete)]
+    if not prefixes and not any(map(is_remote, names)):
         return _local_paths(ctx, incomplete)
     # A shell offers either its own file names or a list, so the list includes them.
-    return prefixes + _matching(sorted(name + "/" * os.path.isdir(name) for name in os.listdir()), incomplete)
+    local = sorted(name + "/" * os.path.isdir(name) for name in names if not is_remote(name))
+    return prefixes + _matching(local, incomplete)
 
 
 def _is_first(ctx: click.Context) -> bool:

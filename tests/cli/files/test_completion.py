@@ -127,6 +127,17 @@ def test_each_argument_gets_its_kind_of_path(logins, files, home, folder, line, 
     assert suggestions(line.replace("HOME", home)) == [each.replace("HOME", home) for each in expected]
 
 
+def test_a_name_is_not_offered_where_it_would_select_a_server(logins, files, home, folder):
+    name = home[1:]
+    files.write(f"/{name}:docs", b"")
+    files.mkdir(home)
+    assert suggestions(f"ls {name}") == [f"{name}/"]
+    for prefix in ("/", ":", "work:"):
+        assert suggestions(f"ls {prefix}{name}:") == [f"{prefix}{name}:docs"]
+    create(folder, "work:docs", "other:docs", "others")
+    assert (suggestions("sync w"), suggestions("sync o")) == (["work:"], ["others"])
+
+
 def test_every_remote_path_and_server_is_completed():
     for name, command in LEAVES.items():
         suggestions(f"{name} --")
