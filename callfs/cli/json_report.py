@@ -15,6 +15,8 @@ from __future__ import annotations
 
 import io
 import json
+import signal
+import sys
 from collections.abc import Callable
 from contextlib import redirect_stdout
 from functools import wraps
@@ -48,11 +50,13 @@ def record_error(message: str, item: str = "") -> None:
     record_item("errors", message=message, item=item or None)
 
 
-def json_report(*lists: str) -> Callable[[Callable[..., None]], Callable[..., None]]:
+def json_report(*lists: str, has_keys: bool = False) -> Callable[[Callable[..., None]], Callable[..., None]]:
     """
     Add the ``--json`` option to a command.
 
     :param lists: the fields for :func:`record_item`, which are present even if they stay empty.
+    :param has_keys: whether the report holds the only copy of new keys. It is then also printed on SIGTERM and
+        SIGHUP. The command must work on the main thread.
     """
 
     def decorate(function: Callable[..., None]) -> Callable[..., None]:
@@ -60,7 +64,7 @@ def json_report(*lists: str) -> Callable[[Callable[..., None]], Callable[..., No
         @wraps(function)
         def command(*arguments: Any, as_json: bool, **options: Any) -> None:
             if as_json:
-                _run(lambda: function(*arguments, **options), lists)
+                _run(lambda: function(*arguments, **options), lists, has_keys)
             else:
                 function(*arguments, **options)
 
@@ -69,10 +73,25 @@ def json_report(*lists: str) -> Callable[[Callable[..., None]], Callable[..., No
     return decorate
 
 
-def _run(function: Callable[[], None], lists: tuple[str, ...]) -> None:
+def _run(function: Callable[[], None], lists: tuple[str, ...], has_keys: bool) -> None:
+    # An ignored signal, as under nohup, stays ignored.
+    caught = [
+        each for each in (signal.SIGTERM, signal.SIGHUP) if has_keys and signal.getsignal(each) is signal.SIG_DFL
+    ]
+    is_ending = False
+
+    def interrupt(number: int, _frame: object) -> None:
+        nonlocal is_ending
+        if not is_ending:  # a later signal must not prevent the report
+            is_ending = True
+            record_error("interrupted")
+            sys.exit(128 + number)
+
     _report.update({name: [] for name in (*lists, "errors")})
     text, status = io.StringIO(), 0
     try:
+        for number in caught:
+            signal.signal(number, interrupt)
         with redirect_stdout(text):
             function()
     except SystemExit as end:
@@ -86,7 +105,10 @@ def _run(function: Callable[[], None], lists: tuple[str, ...]) -> None:
         record_error(str(error) or "interrupted")
         raise
     finally:
+        is_ending = True
         messages = [line for line in text.getvalue().split("\n") if line]
         fields = {"ok": status == 0, "exit_status": status, **_report, "messages": messages}
         _report.clear()
         click.echo(json.dumps(fields))
+        for number in caught:
+            signal.signal(number, signal.SIG_DFL)

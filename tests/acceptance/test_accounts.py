@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 import re
 import signal
+import subprocess
+import sys
 from base64 import b64encode
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, chdir, closing
@@ -18,6 +20,7 @@ from callfs.client import Client as ApiClient
 from tests.acceptance.conftest import DaemonShare, shown_on_failure
 from tests.support import http, tus
 from tests.support.daemon import callfs
+from tests.support.forking import child_environment
 from tests.support.raftcluster import running_raft_cluster
 from tests.support.waiting import eventually
 from tests.support.websocket import WebSocket, websocket_target
@@ -134,6 +137,42 @@ def test_add_several_users(node, tmp_path):
     assert (new["user"], new["home"]) == ("cleo", "/home/cleo")
     with ApiClient(node.origin, added.stdout.split()[3]) as ben:
         assert ben.login_of("ben").has_password
+
+
+SIGNAL_BEFORE_THE_LAST_USER = """
+import signal, sys
+from callfs.cli import main
+from callfs.client import Client
+
+number, add_user = int(sys.argv.pop(1)), Client.add_user
+signal.signal(number, signal.SIG_DFL)
+
+def add(client, name, **options):
+    if name == "last":
+        signal.raise_signal(number)
+    return add_user(client, name, **options)
+
+Client.add_user = add
+main()
+"""
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
+def test_a_signal_does_not_lose_the_keys_of_added_users(node, tmp_path, number):
+    name = number.name.lower()
+    done = subprocess.run(
+        [sys.executable, "-c", SIGNAL_BEFORE_THE_LAST_USER, str(number), "user", "add", name, "last", "--json"],
+        env=child_environment({"CALLFS_CLIENT_URL": node.origin, "CALLFS_CLIENT_KEY": node.keys["carol"]}),
+        cwd=tmp_path,
+        capture_output=True,
+        check=False,
+    )
+    report = json.loads(done.stdout)
+    assert (done.returncode, report["exit_status"], report["ok"]) == (128 + number, 128 + number, False)
+    assert report["errors"] == [{"message": "interrupted", "item": None}]
+    (added,) = report["users"]
+    with ApiClient(node.origin, added["key"]) as client:
+        assert client.me().user == name
 
 
 def test_add_several_users_to_the_configuration(start_daemon):

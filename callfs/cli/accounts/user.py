@@ -106,7 +106,7 @@ def user() -> None:
 )
 @quota_options
 @server_options
-@json_report("users")
+@json_report("users", has_keys=True)
 def add(
     name: tuple[str, ...],
     admin: bool,
@@ -228,7 +228,7 @@ def _file_of(target: Target, name: str) -> UserFile | None:
 @click.argument("name")
 @click.option("--now", is_flag=True, help="Revoke the previous keys, remove the password and end all sessions.")
 @server_options
-@json_report()
+@json_report(has_keys=True)
 def rotate(name: str, now: bool, server: str) -> None:
     """
     Generate and print a new API key for the user NAME.
