@@ -61,7 +61,8 @@ def test_the_service_started_empty(start_daemon, backups):
     node.terminate()
     done = command(node, "restore", backups)
     assert (done.returncode, real in done.stderr) == (1, True)
-    succeeds(node, "restore", real)
+    report = json.loads(succeeds(node, "restore", real, "--json").stdout)
+    assert (report["ok"], report["backup"], report["errors"], report["unresolved"]) == (True, real, [], 0)
     assert recorded(node) == []
     succeeds(node, "backup", "--verify", backups)
     assert recorded(node) == [real]
@@ -112,7 +113,9 @@ def test_blobs_newer_than_the_backup(start_daemon, backups, kind, decision):
     for done in (command(node, "restore", backups), node.fsck("--repair", "--force")):
         assert done.returncode == 0
         assert set(re.findall("unclaimed_blob: (.*):", done.stdout)) == {"/changed", "/d/later"}
-    output = succeeds(node, "fsck", decision).stdout
+    report = json.loads(succeeds(node, "fsck", decision, "--json").stdout)
+    assert (report["ok"], report.get("files")) == (True, 2 if decision == "--adopt-unclaimed" else None)
+    output = "\n".join(report["messages"])
     succeeds(node, "fsck", "--repair", "--force")
     assert old.exists() == (decision == "--adopt-unclaimed")
     if old.exists():
@@ -270,7 +273,8 @@ def test_an_inline_file_that_is_marked_as_lost(start_daemon, backups):
     succeeds(new, "fsck")
     node.terminate()
     overwrite(node.database, page)
-    succeeds(node, "fsck", "--salvage", "--backup", intact)
+    report = json.loads(succeeds(node, "fsck", "--salvage", "--backup", intact, "--json").stdout)
+    assert (report["ok"], report["files"], report["losses"]) == (True, 1, 0)
     assert (is_marked(node), node.start().client().content("/bad")) == (False, b"bad")
 
 

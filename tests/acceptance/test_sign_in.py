@@ -11,7 +11,7 @@ from contextlib import closing
 import pytest
 
 from callfs.client import Client as ApiClient
-from tests.support.daemon import Daemon, child_environment
+from tests.support.daemon import Daemon, callfs, child_environment
 from tests.support.forking import run
 from tests.support.http import Client
 from tests.support.oidc import CLIENT_ID, CLIENT_SECRET, MockProvider
@@ -216,7 +216,10 @@ def test_attached_identity_on_another_node(node, provider, start_daemon):
     assert through(provider, other, sub="b", preferred_username="bea").status == 403
     with ApiClient(other.origin, other.keys["carol"]) as admin:
         admin.set_identity("bob", "b")
-        assert admin.login_of("bob").subject == "b"
+        login = admin.login_of("bob")
+        assert login.subject == "b"
+        shown = json.loads(callfs("user", "identity", "bob", "--json", "-c", str(other.config_path)).stdout)
+        assert (shown["ok"], shown["user"], shown["issuer"], shown["subject"]) == (True, "bob", login.issuer, "b")
         session = through(provider, node, finish_at=other, sub="b").json()
         assert session["user"] == "bob"
         admin.set_identity("bob", None)

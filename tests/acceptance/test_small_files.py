@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 from typing import Any
 
@@ -114,7 +115,9 @@ def test_auto(start_daemon: StartDaemon, tmp_path: Path) -> None:
 
     daemon.terminate()
     daemon.database.unlink()
-    done = daemon.fsck("--rebuild-metadata")
-    assert (done.returncode, done.stdout) == (1, "Rebuilt the metadata of 2 files.\n")
+    done = daemon.fsck("--rebuild-metadata", "--json")
+    report = json.loads(done.stdout)
+    assert (done.returncode, report["files"], report["messages"]) == (1, 2, ["Rebuilt the metadata of 2 files."])
+    assert (report["exit_status"], "stored inline" in report["errors"][0]["message"]) == (1, True)
     assert "files of up to 16.0 KiB were stored inline in the lost metadata" in done.stderr
     assert daemon.start().client().names("/d") == ["large"]

@@ -235,7 +235,8 @@ def test_commands(node, admin, receiver, tmp_path):
         return ran.stderr if status else ran.stdout
 
     secret = run("add", receiver.url, "--path", "/inbox").strip()
-    run("test", receiver.url, user="carol")
+    tested = json.loads(run("test", receiver.url, "--json", user="carol"))
+    assert (tested["ok"], tested["delivered"], tested["status"]) == (True, True, receiver.status)
     assert receiver.requests[0].verified(secret)["type"] == "test"
     listed = json.loads(run("list", "--json", "-c", str(node.config_path), user="alice"))
     assert (listed["path"], listed["state"], "secret" in listed) == ("/inbox", "active", False)
@@ -245,7 +246,10 @@ def test_commands(node, admin, receiver, tmp_path):
     assert "administrator" in run("list", user="alice", status=4)
     admin.mkdir("/inbox")
     wait_state(admin, "failing", 1)
-    skipped, failure = run("skip", listed["id"]).splitlines()
+    report = json.loads(run("skip", listed["id"], "--json"))
+    assert (report["id"], report["kind"], report["path"]) == (listed["id"], "created", "/inbox")
+    assert "status 500" in report["delivery_error"]
+    skipped, failure = report["messages"]
     assert (skipped, "status 500" in failure) == ("Skipped the message: created /inbox", True)
     run("enable", listed["id"])
     run("remove", listed["id"])

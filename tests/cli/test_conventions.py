@@ -147,6 +147,8 @@ def convert(line):
         ("cluster token --expires 2w", 14 * 86400, ""),
         ("healthcheck --timeout 20", 20, ""),
         ("redundancy status --wait 0", 0, ""),
+        ("redundancy status --wait +5", 5, ""),
+        ("redundancy status --wait 1_000", 1000, ""),
         ("find --min-size 500", 500, ""),
         ("find --min-size 0.3k", 307, ""),
         ("find --max-size 2GB", 2 * 10**9, ""),

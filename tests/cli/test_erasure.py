@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+
 from callfs.cli import erasure
 from callfs.fs.write.spec import Coding
 from callfs.model import Shard
@@ -52,11 +54,15 @@ class TestErasure(CommandCase):
         self.patch(erasure, "STALL_SECONDS", 0)
         status, out, err = await self.run_command("erasure", "repair")
         assert (status, out, "1 file at risk" in err) == (1, answer, True)
+        report = json.loads((await self.run_command("erasure", "repair", "--json"))[1])
+        assert (report["exit_status"], report["damaged"], "1 file at risk" in report["findings"][0]) == (1, 1, True)
         for name in NODES:
             self.make_reconciler(name).startService()
         self.patch(erasure, "STALL_SECONDS", 30)
         self.patch(erasure, "POLL_SECONDS", 0.01)
-        assert (await self.run_command("erasure", "repair"))[0] == 0
+        status, out, _ = await self.run_command("erasure", "repair", "--json")
+        report = json.loads(out)
+        assert (status, report["ok"], report["files"], report["lost"], report["findings"]) == (0, True, 1, [], [])
         assert (await self.run_command("erasure", "status"))[0] == 0
 
     async def test_damage_lowers_the_reported_tolerance(self) -> None:

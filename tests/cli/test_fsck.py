@@ -85,9 +85,11 @@ class TestAdoption:
     def test_lost_disk(self, stopped: Daemon) -> None:
         """A new folder is adopted in a lost disk's place: what was lost is reported, and removed when told to."""
         unmounted(stopped)
-        done = stopped.fsck("--adopt-root")
-        assert done.returncode == 1
-        assert "missing_blob: /kept" in done.stdout
+        done = stopped.fsck("--adopt-root", "--json")
+        report = json.loads(done.stdout)
+        assert (done.returncode, report["exit_status"], report["unresolved"]) == (1, 1, 1)
+        assert [(each["kind"], each["path"]) for each in report["findings"]] == [("missing_blob", "/kept")]
+        assert "missing_blob: /kept" in "\n".join(report["messages"])
         assert "callfs restore --deep DIR" in done.stderr
         assert stopped.fsck("--remove-lost").returncode == 0
         assert stopped.start().client().get("/kept").status == 404

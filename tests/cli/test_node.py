@@ -147,8 +147,15 @@ class TestDrain(CommandCase):
         assert all(": " in line for line in listed)
         assert f"still on {SECOND}: {FILES} copies." in err
         assert SECOND in [instance.id for instance in await self.store.instances()]
+        status, out, _ = await self.run_command("node", "drain", SECOND, "--to", "s3", "--json")
+        report = json.loads(out)
+        assert (status, report["ok"], len(report["errors"])) == (1, False, 1)
+        assert sorted(f"{each['path']}: {each['reason']}" for each in report["failed"]) == sorted(listed)
         self.network.down.clear()
-        assert (await self.run_command("node", "drain", SECOND, "--to", "s3"))[0] == 0
+        status, out, _ = await self.run_command("node", "drain", SECOND, "--to", "s3", "--json")
+        report = json.loads(out)
+        assert (status, report["node"], report["failed"]) == (0, SECOND, [])
+        assert (report["moved"], report["bytes"]) == (FILES, FILES * 1024)
 
     async def test_mistyped(self) -> None:
         """An unknown node or target changes nothing and says what is known."""
