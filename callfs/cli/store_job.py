@@ -113,14 +113,15 @@ async def _run_job(command: str, reactor: Any, config: Config, job: Job, read_on
             click.echo(describe_local_copy(config.raft.data_dir, config.raft_node_id), err=True)
         await job(store, reactor, pool)
     except (CallFSError, StartupError, ExportUnreadable, ImportMismatch, CommandFailed, NoBackup, OSError) as error:
-        click.echo(f"callfs {command}: {_format_error(error)}", err=True)
+        click.echo(f"callfs {command}: {format_error(error)}", err=True)
         sys.exit(FAILURE_STATUS)
     finally:
         await store.close()
         pool.stop()
 
 
-def _format_error(error: Exception) -> str:
+def format_error(error: Exception) -> str:
+    """Return the message for a job's error."""
     if isinstance(error, FileExistsError):
         return f"{error.filename} already exists and was left unchanged"
     if isinstance(error, OSError) and error.strerror:

@@ -51,6 +51,14 @@ class NoBackup(Exception):
     """No usable backup exists. The message gives the reason."""
 
 
+class Periods(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The numbers of days, weeks and months of which the last backup is kept."""
+
+    daily: int = 0
+    weekly: int = 0
+    monthly: int = 0
+
+
 class About(msgspec.Struct, frozen=True, kw_only=True):
     """
     The manifest of a backup.
@@ -65,6 +73,7 @@ class About(msgspec.Struct, frozen=True, kw_only=True):
     :param includes_s3: whether the content that was only in S3 was saved too, named by its SHA-256.
     :param metadata_crc32: the CRC-32 of the metadata, if all of its records and inline files proved to be intact.
         While it matches, they need not be verified again.
+    :param periods: the calendar rules of the rotation that follows this backup.
     """
 
     instance_id: str
@@ -75,6 +84,7 @@ class About(msgspec.Struct, frozen=True, kw_only=True):
     includes_s3: bool = False
     version: int = NODE_VERSION
     metadata_crc32: int | None = None
+    periods: Periods = Periods()
 
 
 def name_for(at: int) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import signal
 import socket
 import subprocess
@@ -131,9 +132,10 @@ def test_forbidden_system_calls(tmp_path: Path) -> None:
 
 
 @pytest.mark.tools
-def test_exposure() -> None:
+@pytest.mark.parametrize("name", ["callfs.service", "callfs-backup.service"])
+def test_exposure(name: str) -> None:
     """systemd rates the exposure of the service below 2."""
-    command = ["systemd-analyze", "security", "--offline=true", "--threshold=19", str(UNITS / "callfs.service")]
+    command = ["systemd-analyze", "security", "--offline=true", "--threshold=19", str(UNITS / name)]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60)
     assert done.returncode == 0, done.stdout + done.stderr
 
@@ -141,9 +143,10 @@ def test_exposure() -> None:
 @pytest.mark.tools
 def test_units(tmp_path: Path) -> None:
     """systemd knows each setting of the units."""
-    for name in ("callfs.service", "callfs.socket"):
+    for name in ("callfs.service", "callfs.socket", "callfs-backup.service", "callfs-backup.timer"):
         # The program isn't installed here.
-        text = (UNITS / name).read_text().replace("/usr/lib/callfs/bin/twistd", "/bin/true")
+        text = (UNITS / name).read_text()
+        text = re.sub(r"/usr/lib/callfs/bin/\w+", "/bin/true", text)
         (tmp_path / name).write_text(text)
     command = ["systemd-analyze", "verify", "--man=no", *map(str, sorted(tmp_path.iterdir()))]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60)

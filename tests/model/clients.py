@@ -7,9 +7,15 @@ One request at a time changes the namespace, concurrently with the background jo
 from __future__ import annotations
 
 import hashlib
+import os
+import shutil
+import time
 from contextlib import suppress
+from itertools import accumulate
 from pathlib import Path
+from random import Random
 
+import msgspec
 from twisted.internet.defer import Deferred
 
 from callfs.errors import CallFSError
@@ -22,7 +28,7 @@ from callfs.metadata.storage.policy import StoragePolicy
 from callfs.model import Preconditions
 from callfs.offline.backup.cluster import ClusterBackup
 from callfs.offline.backup.rotation import prune_backups
-from callfs.offline.generation import CLUSTER
+from callfs.offline.generation import CLUSTER, MANIFEST, Periods, name_for, read_manifest
 from callfs.storage.cluster_state import HEARTBEAT_SECONDS
 from callfs.storage.context import StorageContext
 from tests.model.cluster import PROFILES, THRESHOLD, Process
@@ -34,6 +40,7 @@ from tests.support.routes import MemoryBody
 
 DIRECTORIES = ("/a", "/a/m", "/a/z", "/b", "/b/m", "/z")
 VERIFY_EVERY = 3
+DAY = 86_400 * 1_000_000
 MAX_DELAY_SECONDS = 8
 """The time for which frozen nodes may delay a request that does not need them. It is less than any timeout."""
 SIZES = (0, 40, 1000, 1000, THRESHOLD - 1, THRESHOLD, 20_001, 20_001, 40_000, 300_000)
@@ -437,6 +444,36 @@ class Clients:
             for _ in range(runs):
                 generation, lost = await back_up()
             self._properties.check_backup(generation, lost, self._directory / f"restored-{cluster.scheduler.steps}")
+
+    async def back_up_by_calendar_with_a_wrong_clock(self):
+        """A clock that is wrong for a while must not expire a backup that a right clock would have kept."""
+        random = Random(str(self._cluster.random.getstate()))  # leaves the history's own choices as they are
+        directory, periods = self._directory / "calendar", Periods(*(random.randint(0, 2) for _ in range(2)), 3)
+        times = list(accumulate((random.randint(1, 8) * DAY for _ in range(40)), initial=20_000 * DAY))
+        first = random.randrange(25, 39)
+        wrong, error = range(first, first + random.randint(1, 2)), random.choice((-1, 1)) * random.randint(99, 9999)
+        self._cluster.log(f"keep {periods}; the clock is off by {error} days for backups {list(wrong)}")
+        backup = ClusterBackup(StorageContext(**Process(self._cluster, self._node()).parts), directory)
+        backup.periods = periods
+        template = (await self._result(_start(backup.create()))).rename(directory / "template")
+        about, made = read_manifest(template), []
+        for number, at in enumerate(times):
+            dated = at + error * DAY * (number in wrong)
+            made.append(directory / f"{name_for(dated)}-{number}")
+            shutil.copytree(template, made[-1], copy_function=os.link, ignore=shutil.ignore_patterns(MANIFEST))
+            manifest = msgspec.structs.replace(about, at=dated, sequence=number + 1)
+            (made[-1] / MANIFEST).write_bytes(msgspec.json.encode(manifest))
+            if number < first - 1:
+                continue
+            prune_backups(directory, 1, CLUSTER, created=made[-1], excludes_s3=True)
+            for count, pattern in ((periods.daily, "%F"), (periods.weekly, "%G%V"), (periods.monthly, "%Y%m")):
+                last = {
+                    time.strftime(pattern, time.localtime(times[each] // 10**6)): each for each in range(number + 1)
+                }
+                due = {each for each in list(last.values())[::-1][:count] if each not in wrong}
+                assert all(made[each].exists() for each in due), f"backup {number} expired one of {due}"
+            if number < first and not backup.lost:
+                assert sum(map(Path.exists, made)) <= 7, "old backups do not expire"
 
     def _rotate(self, created, needed):
         """Keep one backup, which must not cost any of the ``needed`` content."""

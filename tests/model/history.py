@@ -87,6 +87,7 @@ class History:
                 await clients.read(path)
         await clients.back_up_while_the_backup_rots()
         await self._bad_year.restart_often_while_a_disk_rots()
+        await clients.back_up_by_calendar_with_a_wrong_clock()
         assert list(await cluster.store.verify()) == []
 
     async def _episode(self):

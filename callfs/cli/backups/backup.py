@@ -5,9 +5,9 @@ from __future__ import annotations
 import os
 import secrets
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import ExitStack, nullcontext, suppress
-from functools import partial
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -23,9 +23,10 @@ from callfs.backends.localfs.root import DataDirectory
 from callfs.backends.peer.tls import UnusableCertificates
 from callfs.cli.connect import connect
 from callfs.cli.exporting.services import Services
+from callfs.cli.files.common import F, json_option, print_json
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.output import count_text, os_error_text
-from callfs.cli.store_job import FAILURE_STATUS, TERMINAL, run_with_store
+from callfs.cli.store_job import FAILURE_STATUS, TERMINAL, format_error, run_with_store
 from callfs.client.daemon import DaemonFailure
 from callfs.config.loader import load
 from callfs.config.schema import Config
@@ -34,7 +35,7 @@ from callfs.daemon.process import wall_clock
 from callfs.daemon.storage import build_peer_clients, build_shared_bucket
 from callfs.errors import ServiceUnavailable
 from callfs.jobs.backup_lease import RENEW_SECONDS
-from callfs.jobs.health.last_backup import LastBackup, read_backups, record_backup
+from callfs.jobs.health.last_backup import LastBackup, read_backups, record_backup, record_failure
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import LocalPlacement, Placement
 from callfs.offline.backup.cluster import ClusterBackup
@@ -49,13 +50,14 @@ from callfs.offline.generation import (
     CLUSTER,
     DAMAGE_MARK,
     NoBackup,
+    Periods,
     future_date_warnings,
     larger_predecessor,
     other_store_warnings,
     read_identity,
     read_manifest,
 )
-from callfs.offline.reporting import CommandFailed, Total
+from callfs.offline.reporting import SILENT, CommandFailed, Reporter, Total
 from callfs.offline.saved_secrets import SavedSecrets, secrets_of
 from callfs.runtime.threads import ThreadRunner
 from callfs.storage.context import StorageContext
@@ -64,9 +66,50 @@ from callfs.storage.settings import EngineSettings
 from callfs.telemetry.metrics import Metrics
 
 
+DEFAULT_KEEP = 7
+
+
+@dataclass(frozen=True)
+class _Order:
+    """
+    The options of one backup.
+
+    :param periods: the calendar rules, or ``None`` to continue with those of the previous backup.
+    """
+
+    directory: Path
+    keep: int
+    periods: Periods | None
+    verify_every: int
+    include_s3: bool | None
+    secrets: SavedSecrets
+    as_json: bool
+
+    def configure(self, builder: UnfinishedBackup) -> None:
+        builder.secrets, builder.verify_every, builder.periods = self.secrets, self.verify_every, self.periods
+
+
+class _WarningsOnly(Reporter):
+    def warn(self, message: str) -> None:
+        TERMINAL.warn(message)
+
+
+def _calendar_option(name: str, periods: str) -> Callable[[F], F]:
+    text = f"Keep the last backup of each of the N latest {periods} that have one."
+    return click.option(name, metavar="N", type=click.IntRange(min=1), help=text)
+
+
 @click.command()
 @config_option
-@click.option("--keep", type=click.IntRange(min=1), default=7, show_default=True, help="Number of backups to keep.")
+@click.option(
+    "--keep",
+    metavar="N",
+    type=click.IntRange(min=1),
+    help=f"Keep the N newest backups. Defaults to {DEFAULT_KEEP} if no --keep option is given.",
+)
+@_calendar_option("--keep-daily", "days")
+@_calendar_option("--keep-weekly", "weeks")
+@_calendar_option("--keep-monthly", "months")
 @click.option(
     "--verify", is_flag=True, help="Verify the backup DIR, or all backups in DIR, instead of creating one."
 )
@@ -94,15 +137,20 @@ from callfs.telemetry.metrics import Metrics
     help="Save the secrets that links, S3 keys and webhooks need. A reader of the backup can then access the "
     "running server as its users.",
 )
+@json_option
 @click.argument("folder", metavar="DIR", type=click.Path(file_okay=False, path_type=Path))
 def backup(
     folder: Path,
-    keep: int,
+    keep: int | None,
+    keep_daily: int | None,
+    keep_weekly: int | None,
+    keep_monthly: int | None,
     verify: bool,
     verify_every: int,
     cluster: bool,
     include_s3: bool | None,
     include_secrets: bool,
+    as_json: bool,
 ) -> None:
     """
     Back up this node, or the whole cluster, to a new directory in DIR while the daemon is running.
@@ -119,39 +167,43 @@ def backup(
     whichever nodes are available, and pauses garbage collection meanwhile. It never hard-links from a data
     directory.
 
-    An old backup is kept while it is the last one that has a file intact. Backups of other metadata stores are
-    never removed. Run the command as the daemon's user. --verify needs no node or configuration.
+    A backup is kept if any --keep option selects it. Without such an option, the daily, weekly and monthly rules of
+    the previous backup in DIR still apply. An old backup is also kept while it is the last one that has a file
+    intact. Backups of other metadata stores are never removed.
+
+    Run the command as the daemon's user. --verify needs no node or configuration.
 
     Exit status: 0 on success, 1 on failure or if the content of some files is missing or damaged, 2 on a usage or
     configuration error.
     """
+    rules = {
+        "--keep": keep,
+        "--keep-daily": keep_daily,
+        "--keep-weekly": keep_weekly,
+        "--keep-monthly": keep_monthly,
+    }
+    given = [name for name, count in rules.items() if count]
     if verify:
-        if click.get_current_context().get_parameter_source("keep") is not ParameterSource.DEFAULT:
-            raise click.UsageError("--keep cannot be combined with --verify, which removes nothing")
+        if given:
+            raise click.UsageError(f"{given[0]} cannot be combined with --verify, which removes nothing")
         if click.get_current_context().get_parameter_source("verify_every") is not ParameterSource.DEFAULT:
             raise click.UsageError("--verify-every cannot be combined with --verify, which reads everything")
         if cluster:
             raise click.UsageError("--cluster cannot be combined with --verify, which detects the kind of backup")
         if include_s3 is not None or include_secrets:
             raise click.UsageError("--verify cannot be combined with options that select what is saved")
-        sys.exit(_verify(folder))
+        sys.exit(_verify(folder, as_json))
     config: Config = load_configuration(config_path(), warn=False).config
-    saved = secrets_of(config, include_secrets)
-    if cluster:
-        run_with_store(
-            "backup",
-            partial(
-                _back_up_cluster,
-                config=config,
-                directory=folder,
-                keep=keep,
-                verify_every=verify_every,
-                include_s3=include_s3,
-                saved=saved,
-            ),
-            read_only=True,
-        )
-        return
+    order = _Order(
+        directory=folder,
+        keep=keep or (1 if given else DEFAULT_KEEP),
+        # Otherwise one backup by hand would remove the monthly backups of the timer.
+        periods=Periods(keep_daily or 0, keep_weekly or 0, keep_monthly or 0) if given else None,
+        verify_every=verify_every,
+        include_s3=include_s3,
+        secrets=secrets_of(config, include_secrets),
+        as_json=as_json,
+    )
 
     async def job(store: IMetadataStore, reactor: Any, pool: ThreadPool) -> None:
         async def in_thread(function: Callable[..., Any], *arguments: Any) -> Any:
@@ -168,7 +220,7 @@ def backup(
         await store.open(expected_id=None if identity is None else identity.store_id)
         instance_id = config.instance_discovery.instance_id
         builder = BackupBuilder(folder, root, instance_id)
-        builder.secrets, builder.verify_every = saved, verify_every
+        order.configure(builder)
 
         def collect_from_bucket() -> None:
             with ExitStack() as stack:
@@ -189,10 +241,11 @@ def backup(
         except NoBackup as error:
             raise CommandFailed(f"{error}. Nothing was backed up; run 'callfs fsck --deep'") from error
         generation = await in_thread(builder.finish, store.store_id, identity, at)
-        _report(builder, generation)
+        _report(builder, generation, as_json)
         if not (lost := {each.path for each in builder.lost}.union(builder.inventory.damaged)):
             _record(config, generation, builder.inventory)
-        await in_thread(_rotate, generation, keep, instance_id, include_s3)
+        removed = await in_thread(_rotate, generation, instance_id, order)
+        _report_result(generation, builder, lost, removed, as_json)
         if lost:
             raise CommandFailed(
                 f"the content of {count_text(len(lost), 'file')} is missing or damaged, as listed above. "
@@ -200,15 +253,42 @@ def backup(
                 + (". 'callfs restore --deep' recovers intact copies" if builder.rescued else "")
             )
 
-    run_with_store("backup", job, read_only=True)
+    async def recording_failure(store: IMetadataStore, reactor: Any, pool: ThreadPool) -> None:
+        try:
+            await (_back_up_cluster(store, reactor, pool, config, order) if cluster else job(store, reactor, pool))
+        except Exception as error:
+            if not isinstance(error.__cause__, BackupInProgress):
+                with suppress(OSError):
+                    record_failure(config, folder, format_error(error) or type(error).__name__)
+            raise
+
+    run_with_store("backup", recording_failure, read_only=True)
 
 
-def _rotate(created: Path, keep: int, instance_id: str, include_s3: bool | None) -> None:
-    pruned = prune_backups(
-        created.parent, keep, instance_id, created=created, excludes_s3=include_s3 is False, report=TERMINAL
+def _rotate(created: Path, instance_id: str, order: _Order) -> int:
+    excludes_s3 = order.include_s3 is False
+    return prune_backups(
+        created.parent, order.keep, instance_id, created=created, excludes_s3=excludes_s3, report=TERMINAL
     )
-    if pruned:
-        click.echo(f"Removed {pruned} older backup(s).")
+
+
+def _report_result(
+    generation: Path, builder: UnfinishedBackup, lost: Iterable[str], removed: int, as_json: bool
+) -> None:
+    if as_json:
+        inventory = builder.inventory
+        print_json(
+            path=str(generation.absolute()),
+            files=inventory.files.count,
+            bytes=inventory.files.size,
+            blobs=builder.saved.count,
+            unread_blobs=builder.unread.count,
+            omitted_s3_files=0 if builder.includes_s3 else inventory.in_s3,
+            lost=sorted(set(lost)),
+            removed_backups=removed,
+        )
+    elif removed:
+        click.echo(f"Removed {removed} older backup(s).")
 
 
 def _record(config: Config, generation: Path, inventory: Inventory) -> None:
@@ -242,19 +322,20 @@ def _record_if_newest(config: Config | None, generation: Path, inventory: Invent
             _record(config, generation, inventory)
 
 
-def _report_saved(generation: Path, builder: UnfinishedBackup) -> None:
+def _report_saved(generation: Path, builder: UnfinishedBackup, as_json: bool) -> None:
     inventory, saved, unread = builder.inventory, builder.saved, builder.unread
-    click.echo(f"Backed up to {generation}.")
+    say = SILENT.say if as_json else click.echo
+    say(f"Backed up to {generation}.")
     verified = Total(saved.noun, saved.count - unread.count, saved.size - unread.size)
-    click.echo(f"Saved and verified the metadata of {inventory.files} and {verified}.")
+    say(f"Saved and verified the metadata of {inventory.files} and {verified}.")
     if unread.count:
-        click.echo(f"Also saved {unread}, of which only the size was checked.")
+        say(f"Also saved {unread}, of which only the size was checked.")
         if (generation / DAMAGE_MARK).exists():
             click.echo("Warning: damage was found, so the next backup will read all content.", err=True)
     about = read_manifest(generation)
     if inventory.in_s3 and not about.includes_s3:
         files = count_text(inventory.in_s3, "file")
-        click.echo(f"The content of {files} is stored only in S3 and is not in the backup; see --include-s3.")
+        say(f"The content of {files} is stored only in S3 and is not in the backup; see --include-s3.")
     for path in inventory.damaged:
         click.echo(f"damaged (inline): {path}", err=True)
     others = other_store_warnings(generation.parent, about.store_id)
@@ -262,8 +343,8 @@ def _report_saved(generation: Path, builder: UnfinishedBackup) -> None:
         click.echo(warning, err=True)
 
 
-def _report(builder: BackupBuilder, generation: Path) -> None:
-    _report_saved(generation, builder)
+def _report(builder: BackupBuilder, generation: Path, as_json: bool) -> None:
+    _report_saved(generation, builder, as_json)
     if sum(each.root_id is not None for each in builder.inventory.instances) > 1:
         click.echo(
             "Warning: this is not a backup of the cluster. It has only this node's content, and the backups of "
@@ -283,14 +364,23 @@ def _report(builder: BackupBuilder, generation: Path) -> None:
         click.echo(f"{state}: {path}", err=True)
 
 
-def _verify(directory: Path) -> int:
+def _verify(directory: Path, as_json: bool) -> int:
     """Run ``--verify``, and return the exit status."""
     config = None
     if config_path() is not None:
         with suppress(ConfigurationError):
             config = load(config_path(), os.environ, Path.cwd()).config
+
+    def show(generation: Path, is_intact: bool = False) -> None:
+        if as_json:
+            print_json(path=str(generation.absolute()), intact=is_intact)
+
+    def on_intact(generation: Path, inventory: Inventory) -> None:
+        show(generation, is_intact=True)
+        _record_if_newest(config, generation, inventory)
+
     try:
-        if verify_backups(directory, wall_clock(), TERMINAL, partial(_record_if_newest, config)):
+        if verify_backups(directory, wall_clock(), _WarningsOnly() if as_json else TERMINAL, on_intact, show):
             return 0
         problem = "the problems listed above were found; check the disk, restore any files that the server "
         problem += "has lost from an older backup, and create a new backup"
@@ -303,15 +393,7 @@ def _verify(directory: Path) -> int:
 
 
 async def _back_up_cluster(
-    store: IMetadataStore,
-    reactor: Any,
-    pool: ThreadPool,
-    config: Config,
-    directory: Path,
-    keep: int,
-    verify_every: int,
-    include_s3: bool | None,
-    saved: SavedSecrets,
+    store: IMetadataStore, reactor: Any, pool: ThreadPool, config: Config, order: _Order
 ) -> None:
     jobs, metrics, root = ThreadRunner(reactor, pool), Metrics(), config.backend.localfs_root_path
 
@@ -344,8 +426,8 @@ async def _back_up_cluster(
         metrics=metrics,
         jobs=jobs,
     )
-    builder = ClusterBackup(context, directory, set_lease, bool(include_s3))
-    builder.secrets, builder.verify_every = saved, verify_every
+    builder = ClusterBackup(context, order.directory, set_lease, bool(order.include_s3))
+    order.configure(builder)
     try:
         clients.configure_tls(config)
         generation = await builder.create()
@@ -357,15 +439,16 @@ async def _back_up_cluster(
         await clients.peers.close()
         for backend in backends.values():
             await backend.close()
-    _report_saved(generation, builder)
+    _report_saved(generation, builder, order.as_json)
     _report_cluster_problems(builder)
     if builder.lost:
+        _report_result(generation, builder, builder.lost, 0, order.as_json)
         raise CommandFailed(
             f"the content of {count_text(len(builder.lost), 'file')} is not in the backup, as listed above. "
             "Everything else was backed up, and no older backup was removed"
         )
     _record(config, generation, builder.inventory)
-    await jobs.run(_rotate, generation, keep, CLUSTER, include_s3)
+    _report_result(generation, builder, (), await jobs.run(_rotate, generation, CLUSTER, order), order.as_json)
 
 
 def _report_cluster_problems(builder: ClusterBackup) -> None:

@@ -11,6 +11,7 @@ from callfs.storage.findings import Finding, Verdict, time_text
 _SUBJECT = "backup"
 _HOUR = 3600 * 1_000_000
 _OTHER_TOOL = "if another tool protects the data, set integrity.max_backup_age to 0"
+_CHECK_JOB = "check the job that makes the backups (journalctl -u callfs-backup)"
 
 Records = Mapping[str, Sequence[LastBackup]]
 """The recorded backups by node."""
@@ -52,8 +53,10 @@ def check_backups(
     text = f"the last verified backup is {_age_text(now - last.at)} old ({time_text(last.at)}, {last.destination})"
     if whole_at != last.at:
         text += ", and does not cover the whole store" + ": it lacks the content that is only in S3" * last.omits_s3
+    if last.failure:
+        return problem(f"{text}; a later one failed: {last.failure}", f"{_CHECK_JOB}, and run it again"), whole_at
     if now - last.at > max_age_seconds * 1_000_000:
-        return problem(text, "check the job that makes the backups, or raise integrity.max_backup_age"), whole_at
+        return problem(text, f"{_CHECK_JOB}, or raise integrity.max_backup_age"), whole_at
     if is_required and not last.is_external:
         return problem(f"{text}; it is not on a separate disk", f"{step}; {_OTHER_TOOL}"), whole_at
     return Finding(_SUBJECT, text), whole_at

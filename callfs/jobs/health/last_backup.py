@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Literal, get_args
 
 import msgspec
+from msgspec.structs import replace
 
 from callfs.config.schema import Config
 from callfs.jobs.health.arrays import is_on_other_disk
@@ -29,6 +30,7 @@ class LastBackup(msgspec.Struct, frozen=True, kw_only=True):
     :param destination: the absolute path of the backup.
     :param omits_s3: whether the store had content only in S3 that the backup lacks.
     :param is_external: whether it is on another disk than the data. :func:`record_backup` determines this.
+    :param failure: why the latest attempt at a newer backup in the same directory failed, if it did.
     """
 
     at: int
@@ -37,6 +39,7 @@ class LastBackup(msgspec.Struct, frozen=True, kw_only=True):
     destination: str
     omits_s3: bool = False
     is_external: bool = False
+    failure: str = ""
 
 
 def record_directory(config: Config) -> Path | None:
@@ -55,24 +58,43 @@ def record_backup(config: Config, backup: LastBackup) -> None:
     """
     if (directory := record_directory(config)) is None:
         return
-    status = directory.stat()
-    owner = (status.st_uid, status.st_gid) if os.geteuid() == 0 and status.st_uid != 0 else None
-    printable = os.fsencode(backup.destination).decode(errors="replace")
     destination = Path(backup.destination)
     is_external = destination.exists() and is_on_other_disk(destination, config.data_paths())
-    data = msgspec.json.encode(msgspec.structs.replace(backup, destination=printable, is_external=is_external))
-    replace_durably(directory / _file_name(backup.scope, is_external), data, 0o644, owner)
+    _write(directory, replace(backup, destination=_printable(backup.destination), is_external=is_external))
 
 
-def read_backups(config: Config, store_id: str) -> list[LastBackup]:
-    """Return the recorded backups. Unreadable records and those of other stores do not count."""
+def record_failure(config: Config, backups: Path, reason: str) -> None:
+    """
+    Record that a backup failed, until the next one succeeds. This applies only to a recorded backup's directory.
+
+    :raises OSError: the record cannot be written.
+    """
+    if (directory := record_directory(config)) is not None:
+        for each in read_backups(config):
+            if os.path.dirname(each.destination) == _printable(str(backups.absolute())):
+                _write(directory, replace(each, failure=_printable(reason)))
+
+
+def read_backups(config: Config, store_id: str | None = None) -> list[LastBackup]:
+    """Return the recorded backups of one store or of any. Unreadable records do not count."""
     found = []
     if (directory := record_directory(config)) is not None:
         for scope, is_external in product(get_args(Scope), (False, True)):
             with suppress(OSError, ValueError, msgspec.MsgspecError):
                 data = (directory / _file_name(scope, is_external)).read_bytes()
                 found.append(msgspec.json.decode(data, type=LastBackup))
-    return [each for each in found if each.store_id == store_id]
+    return [each for each in found if store_id in (None, each.store_id)]
+
+
+def _write(directory: Path, backup: LastBackup) -> None:
+    status = directory.stat()
+    owner = (status.st_uid, status.st_gid) if os.geteuid() == 0 and status.st_uid != 0 else None
+    path = directory / _file_name(backup.scope, backup.is_external)
+    replace_durably(path, msgspec.json.encode(backup), 0o644, owner)
+
+
+def _printable(text: str) -> str:
+    return os.fsencode(text).decode(errors="replace")
 
 
 def _file_name(scope: Scope, is_external: bool) -> str:

@@ -7,5 +7,6 @@ Creation, verification and rotation of backups.
 - ``concurrent_check``: verifies a large export in a second process
 - ``schedule``: decides which unchanged blobs are read again
 - ``verify``: checks existing backups
+- ``retention``: selects the backups to keep by count and by calendar
 - ``rotation``: removes old backups
 """

@@ -2,8 +2,8 @@
 Removal of old backups.
 
 The backups of one node, or of the cluster, and of one metadata store form a series. Their sequence numbers order
-it, so no clock is involved. A backup is removed only if enough newer ones have usable metadata, and if it is not
-the last one with intact content for a file that those list.
+it, and ``retention`` selects the ones to keep among those with usable metadata. Any other backup is removed, unless
+it is the last one with intact content for a file that the selected ones list.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from msgspec.structs import replace
 from callfs.metadata.export_format import InodeRecord
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import INLINE
+from callfs.offline.backup.retention import select_kept
 from callfs.offline.backup.verify import check_origin
 from callfs.offline.catalog import Inventory, blobs_needed
 from callfs.offline.content import ContentReader
@@ -61,21 +62,30 @@ newer backup. Memory use therefore depends only on the amount of damage.
 """
 
 
-def plan_rotation(series: Sequence[Path], keep: int, examine: Examine) -> Rotation:
+def plan_rotation(series: Mapping[Path, About], keep: int, examine: Examine) -> Rotation:
     """
     Decide which backups to remove. Only ``examine`` does I/O.
 
-    :param series: the backups, oldest first.
+    :param series: the backups, oldest first. The newest has the calendar rules.
+    :param keep: the number of newest backups to keep in addition.
     """
-    plan, old = Rotation([], {}), list(series)
+    plan, usable = Rotation([], {}), list(series)
+    periods = series[usable[-1]].periods
     kept: list[Path] = []
     lacking: dict[bytes, str] = {}
-    while len(kept) < keep:
-        if len(old) + len(kept) <= keep:
+    selected: set[Path] = set()
+    while True:
+        selected.update(usable[index] for index in select_kept([series[each] for each in usable], keep, periods))
+        if not (old := [each for each in usable if each not in selected]):
             return plan
-        if (found := examine(backup := old.pop(), ())) is not None:
+        for backup in [each for each in reversed(usable) if each in selected and each not in kept]:
+            if (found := examine(backup, ())) is None:
+                usable.remove(backup)  # it stays, but another one must take its place
+                break
             kept.append(backup)
             lacking = {**found.lacking, **lacking}
+        else:
+            break
     for backup in kept:
         if lacking and (found := examine(backup, lacking)) is not None:
             lacking = {digest: path for digest, path in lacking.items() if digest not in found.intact}
@@ -102,6 +112,7 @@ def prune_backups(
     """
     Remove the old backups in the series of a node's latest backup, and return their number. This call blocks.
 
+    :param keep: the number of newest backups to keep, besides those that the latest one's calendar rules select.
     :param instance_id: the node, or :data:`callfs.offline.generation.CLUSTER`.
     :param created: the backup that was just created and verified. Its blobs are not read again.
     :param excludes_s3: whether the operator has decided that files that are only in S3 need no backup.
@@ -113,9 +124,9 @@ def prune_backups(
     if not (found := history(directory, instance_id)):
         return 0
     store_id = list(found.values())[-1].store_id
-    series = [each for each, about in found.items() if about.store_id == store_id]
+    series = {each: about for each, about in found.items() if about.store_id == store_id}
     # With tiering, every backup is the last one with some file, so none would ever be removed.
-    excludes_s3 = excludes_s3 or not any(found[each].includes_s3 for each in series)
+    excludes_s3 = excludes_s3 or not any(each.includes_s3 for each in series.values())
 
     surveyed: list[Path] = []
 

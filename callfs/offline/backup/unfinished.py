@@ -32,6 +32,7 @@ from callfs.offline.generation import (
     SECRETS,
     UNFINISHED,
     About,
+    Periods,
     generations,
     history,
     name_for,
@@ -61,6 +62,7 @@ class UnfinishedBackup:
     :ivar verify_every: the number of backups that together read all unchanged blobs.
     :ivar includes_s3: whether content that is only in S3 is saved too.
     :ivar secrets: the secrets to save.
+    :ivar periods: the calendar rules of the rotation, or ``None`` for those of the store's previous backup.
     """
 
     def __init__(self, directory: Path, root: Path | None, instance_id: str) -> None:
@@ -72,6 +74,7 @@ class UnfinishedBackup:
         self.verify_every = 1
         self.includes_s3 = False
         self.secrets: SavedSecrets | None = None
+        self.periods: Periods | None = None
         self._lock: int | None = None
         self._check = ConcurrentCheck(self.unfinished)
         self.inventory.earlier_check = self._check.result
@@ -163,6 +166,7 @@ class UnfinishedBackup:
         shutil.rmtree(self._prefetched.directory, ignore_errors=True)
         self._schedule.finish()
         earlier = history(self._directory, self._instance_id).values()
+        inherited = next((each.periods for each in reversed(earlier) if each.store_id == store_id), Periods())
         about = About(
             instance_id=self._instance_id,
             store_id=store_id,
@@ -172,6 +176,7 @@ class UnfinishedBackup:
             includes_s3=self.includes_s3,
             version=CLUSTER_VERSION if self._instance_id == CLUSTER else NODE_VERSION,
             metadata_crc32=None if self.inventory.damaged else self.inventory.crc32,
+            periods=self.periods or inherited,
         )
         (self.unfinished / MANIFEST).write_bytes(msgspec.json.format(msgspec.json.encode(about)) + b"\n")
         if self.secrets is not None:

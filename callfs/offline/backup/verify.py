@@ -65,11 +65,13 @@ def verify_backups(
     now: int,
     report: Reporter = SILENT,
     on_intact: Callable[[Path, Inventory], None] = lambda *_: None,
+    on_damaged: Callable[[Path], None] = lambda _: None,
 ) -> bool:
     """
     Verify one backup, or all backups in a directory, and report the results.
 
     :param on_intact: called for each intact backup.
+    :param on_damaged: called for each of the others.
     :return: whether all of them are intact.
     :raises NoBackup: there is no backup.
     """
@@ -80,8 +82,10 @@ def verify_backups(
     for warning in future_date_warnings(directory, now):
         report.warn(warning)
     verifier = _Verifier(report, on_intact)
-    results = [verifier.verify(generation) for generation in found]
-    return all(results)
+    damaged = [generation for generation in found if not verifier.verify(generation)]
+    for generation in damaged:
+        on_damaged(generation)
+    return not damaged
 
 
 class _Verifier:

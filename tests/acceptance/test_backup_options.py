@@ -1,0 +1,49 @@
+"""``callfs backup`` as a scheduled job: its retention options, its JSON, and its failures in the status."""
+
+from __future__ import annotations
+
+import json
+
+from tests.acceptance.test_backup import command
+
+
+def test_retention_options(start_daemon, tmp_path):
+    daemon, backups = start_daemon(), tmp_path / "backups"
+    daemon.client().stored("/f", b"x" * 100_000)
+
+    def back_up(*options):
+        done = command(daemon, "backup", "--json", str(backups), *options)
+        assert done.returncode == 0, done.stderr
+        return json.loads(done.stdout)
+
+    first = back_up("--keep-monthly", "3")
+    assert (first["files"], first["bytes"], first["lost"], first["removed_backups"]) == (1, 100_000, [], 0)
+    manifest = backups / first["path"] / "backup.json"
+    about = json.loads(manifest.read_text())
+    manifest.write_text(json.dumps({**about, "at": about["at"] - 40 * 86_400 * 10**6}))
+    assert [back_up()["removed_backups"] for _ in range(7)] == [0] * 7, "a backup by hand dropped the rules"
+    assert back_up("--keep", "2", "--keep-monthly", "2")["removed_backups"] >= 5
+    assert manifest.exists()
+    last = back_up("--keep-daily", "1")
+    verified = command(daemon, "backup", "--verify", "--json", str(backups))
+    assert json.loads(verified.stdout) == {"path": last["path"], "intact": True}
+    (backups / last["path"] / "metadata.jsonl").write_text("{")
+    verified = command(daemon, "backup", "--verify", "--json", str(backups))
+    assert (verified.returncode, json.loads(verified.stdout)["intact"]) == (1, False)
+    refused = command(daemon, "backup", "--verify", "--keep-weekly", "1", str(backups))
+    assert (refused.returncode, "--keep-weekly cannot be combined" in refused.stderr) == (2, True)
+
+
+def test_a_failure_shows_in_the_status_until_a_backup_succeeds(start_daemon, tmp_path):
+    daemon, disk = start_daemon(), tmp_path / "disk"
+    disk.mkdir()
+    assert command(daemon, "backup", str(disk / "backups")).returncode == 0
+    assert command(daemon, "backup", str(tmp_path / "mistyped" / "backups")).returncode == 1
+    assert "a later one failed" not in command(daemon, "status").stdout
+    disk.rename(tmp_path / "unplugged")
+    assert command(daemon, "backup", str(disk / "backups")).returncode == 1
+    status = command(daemon, "status")
+    assert (status.returncode, f"a later one failed: {disk} does not exist" in status.stdout) == (1, True)
+    disk.mkdir()
+    assert command(daemon, "backup", str(disk / "backups")).returncode == 0
+    assert "a later one failed" not in command(daemon, "status").stdout
