@@ -11,8 +11,10 @@ from urllib.parse import urlsplit
 import click
 import msgspec
 
-from callfs.cli.connect import pinned_context, run_or_exit
+from callfs.cli.connect import local_context, run_or_exit
+from callfs.cli.json_report import is_recording, json_report, record
 from callfs.cli.options import config_option, config_path
+from callfs.cli.quantities import Duration
 from callfs.client.connections import ConnectionPool, Request
 from callfs.client.daemon import DaemonFailure
 from callfs.client.errors import ConnectionFailed
@@ -36,18 +38,18 @@ class _Readiness(msgspec.Struct):
 @config_option
 @click.option(
     "--timeout",
-    metavar="SECONDS",
-    type=click.IntRange(1, 3600),
-    default=15,
+    type=Duration("1s", "1h"),
+    default="15s",
     show_default=True,
     help="How long to wait for the node.",
 )
+@json_report()
 def healthcheck(timeout: int) -> None:
     """
     Check that the node of this configuration is ready to serve requests.
 
     The command requests /health/ready at server.listen_addr and sends no key. With TLS, it trusts the certificate
-    in server.cert_file.
+    in server.cert_file, or the node's own with server.acme_domains.
 
     Exit status: 0 if the node is ready. Otherwise the reason is printed and the status is 1, even for a
     configuration error.
@@ -62,11 +64,13 @@ def _check(timeout_seconds: int) -> None:
     except ConfigurationError as error:
         raise DaemonFailure("; ".join(map(str, error.problems))) from error
     readiness = _fetch(loaded.config, timeout_seconds)
+    record(status=readiness.status, parts=readiness.parts)
     if readiness.status != "ready":
         reasons = [_describe(name, part) for name, part in readiness.parts.items() if not part.get("ok")]
         raise DaemonFailure(f"the node is not ready: {'; '.join(reasons)}")
-    with suppress(OSError, ConfigurationError):
-        _prepare_shortcut(loaded)
+    if not is_recording():  # the shortcut prints only text
+        with suppress(OSError, ConfigurationError):
+            _prepare_shortcut(loaded)
 
 
 def _load() -> LoadedConfig:
@@ -77,7 +81,7 @@ def _prepare_shortcut(loaded: LoadedConfig) -> None:
     """Let the next check skip the configuration; see :mod:`callfs.quick_healthcheck`."""
     config, files = loaded.config, list(map(str, loaded.inputs))
     digest, url = digest_of(files), urlsplit(default_base_url(config.server.listen_addr, "http"))
-    cert_file = str(config.server.cert_file or "") if config.tls else ""
+    cert_file = str(config.local_cert_file or "") if config.tls else ""
     # A file may have changed before its digest was taken.
     if url.hostname and url.port and config.tls == bool(cert_file) and _load() == loaded:
         leave_note(digest, url.hostname, url.port, cert_file, files)
@@ -88,7 +92,7 @@ def _fetch(config: Config, timeout_seconds: int) -> _Readiness:
     if tcp_address(address) is None:
         raise DaemonFailure(f"server.listen_addr ({address}) has no TCP port; request /health/ready with curl")
     url = default_base_url(address, "https" if config.tls else "http")
-    tls = pinned_context(config.server.cert_file) if config.tls and config.server.cert_file else None
+    tls = local_context(config) if config.tls else None
     pool = ConnectionPool(url, {}, timeout_seconds, tls)
     body, buffer = b"", memoryview(bytearray(_MAX_RESPONSE_BYTES))
     try:

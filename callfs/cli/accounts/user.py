@@ -8,7 +8,6 @@ from dataclasses import asdict, replace
 
 import click
 
-from callfs.auth.passwords import MAX_LENGTH, MIN_LENGTH
 from callfs.cli.accounts.target import Target, connected
 from callfs.cli.accounts.user_file import UserChangeError, UserFile
 from callfs.cli.administrator import server_options
@@ -16,8 +15,10 @@ from callfs.cli.files.common import json_option, print_json, printable
 from callfs.cli.files.failures import STATUS_HELP, UsageFailure, format_error, hint, report_failures
 from callfs.cli.files.quotas import parse_quota, quota_options, quota_text
 from callfs.cli.files.servers import read_secret
+from callfs.cli.json_report import is_recording, json_report, record, record_item
 from callfs.cli.options import config_option
 from callfs.cli.output import table
+from callfs.cli.verbs import VerbGroup
 from callfs.client import Account, CallFSError, NewUser, NotFound
 from callfs.config.loader import LoadedConfig
 from callfs.errors import BadRequest
@@ -49,6 +50,7 @@ def passwd(name: str, remove: bool, server: str) -> None:
 @click.argument("subject", required=False)
 @click.option("--remove", is_flag=True, help="Detach the user's identity, and end their sessions.")
 @server_options
+@json_report()
 def identity(name: str, subject: str | None, remove: bool, server: str) -> None:
     """
     Let the person with the ID SUBJECT at the OpenID Connect provider sign in as the user NAME.
@@ -64,10 +66,11 @@ def identity(name: str, subject: str | None, remove: bool, server: str) -> None:
         login = client.login_of(name)
         if login.subject is None:
             raise NotFound(f"{name} has no identity; 'callfs user identity {name} SUBJECT' attaches one")
+        record(user=name, issuer=login.issuer, subject=login.subject)
         click.echo(printable(f"{login.issuer}  {login.subject}"))
 
 
-@click.group(epilog=STATUS_HELP)
+@click.group(cls=VerbGroup, epilog=STATUS_HELP)
 @config_option
 def user() -> None:
     """
@@ -82,7 +85,7 @@ def user() -> None:
 
 
 @user.command(epilog=STATUS_HELP)
-@click.argument("names", nargs=-1, required=True, metavar="NAME...")
+@click.argument("name", nargs=-1, required=True, metavar="NAME...")
 @click.option("--admin", is_flag=True, help="Make the user an administrator, with full access to all files.")
 @click.option(
     "--restricted/--unrestricted",
@@ -103,17 +106,16 @@ def user() -> None:
 )
 @quota_options
 @server_options
-@json_option
+@json_report("users")
 def add(
-    names: tuple[str, ...],
+    name: tuple[str, ...],
     admin: bool,
     restricted: bool | None,
     groups: tuple[str, ...],
     password: bool,
-    quota: str | None,
+    quota: int | str | None,
     quota_files: str | None,
     server: str,
-    as_json: bool,
 ) -> None:
     """
     Add each user NAME and print the new API key. With several names, each line has the name and then the key.
@@ -122,17 +124,17 @@ def add(
     the local node is stopped or lacks auth.stored_users, unless auth.restrict_new_users is set, or --restricted,
     --group, --password or a quota is given.
     """
+    names = name  # the released name of the argument
 
     def report(new: NewUser) -> None:
-        if as_json:
-            print_json(**asdict(new))
-        else:
+        record_item("users", **asdict(new))
+        if not is_recording():
             click.echo(new.key if len(names) == 1 else f"{new.user} {new.key}")
         if new.warning is not None:
             click.echo(printable(f"Warning: {new.warning}"), err=True)
 
-    def label(name: str) -> str:
-        return name if len(names) > 1 else ""
+    def label(each: str) -> str:
+        return each if len(names) > 1 else ""
 
     with report_failures("user add") as failures:
         limits = parse_quota(quota, quota_files)
@@ -142,27 +144,27 @@ def add(
         is_plain = not (restricted or limits or groups or password)
         is_plain = is_plain and local is not None and not local.config.auth.restrict_new_users
         if local is not None and is_plain and not (local.config.auth.stored_users and target.is_running()):
-            for name in dict.fromkeys(names):
-                with failures.continuing(label(name)):
+            for each in dict.fromkeys(names):
+                with failures.continuing(label(each)):
                     report(
-                        NewUser(user=name, key=_add_to_file(target, local, name, admin), home=None, warning=None)
+                        NewUser(user=each, key=_add_to_file(target, local, each, admin), home=None, warning=None)
                     )
             return
         if restricted is None and not admin and local is not None and local.config.auth.restrict_new_users:
             restricted = True  # the daemon may not have reloaded the setting yet
         with target.client() as client:
             _check_group_names(groups)
-            passwords = {name: _read_password(name) if password else None for name in dict.fromkeys(names)}
-            for name, secret in passwords.items():
-                with failures.continuing(label(name)):
-                    report(client.add_user(name, admin=admin, restricted=restricted, quota=limits))
+            passwords = {each: _read_password(each) if password else None for each in dict.fromkeys(names)}
+            for each, secret in passwords.items():
+                with failures.continuing(label(each)):
+                    report(client.add_user(each, admin=admin, restricted=restricted, quota=limits))
                     for group in groups:
-                        advice = f"{name} was added; run 'callfs group add {group} {name}'"
-                        with failures.continuing(label(name)), hint(CallFSError, advice):
-                            client.add_to_group(group, [name])
+                        advice = f"{each} was added; run 'callfs group add {group} {each}'"
+                        with failures.continuing(label(each)), hint(CallFSError, advice):
+                            client.add_to_group(group, [each])
                     if secret is not None:
-                        with hint(CallFSError, f"{name} was added; run 'callfs user passwd {name}'"):
-                            client.set_password(name, secret)
+                        with hint(CallFSError, f"{each} was added; run 'callfs user passwd {each}'"):
+                            client.set_password(each, secret)
 
 
 def _check_group_names(groups: Sequence[str]) -> None:
@@ -174,6 +176,8 @@ def _check_group_names(groups: Sequence[str]) -> None:
 
 
 def _read_password(name: str) -> str:
+    from callfs.auth.passwords import MAX_LENGTH, MIN_LENGTH  # imports Twisted
+
     password = read_secret(f"Password for {name}", confirm=True)
     if not MIN_LENGTH <= len(password) <= MAX_LENGTH:
         raise UsageFailure(
@@ -224,6 +228,7 @@ def _file_of(target: Target, name: str) -> UserFile | None:
 @click.argument("name")
 @click.option("--now", is_flag=True, help="Revoke the previous keys, remove the password and end all sessions.")
 @server_options
+@json_report()
 def rotate(name: str, now: bool, server: str) -> None:
     """
     Generate and print a new API key for the user NAME.
@@ -234,14 +239,20 @@ def rotate(name: str, now: bool, server: str) -> None:
     with report_failures("user rotate"):
         target = Target(server)
         if (file := _file_of(target, name)) is not None:
-            click.echo(file.rotate(name, now))
+            _print_key(name, file.rotate(name, now))
             is_signed_out = now and _remove_password(target, name)
         else:
             with target.client() as client:
-                click.echo(client.rotate_user(name, now=now).key)
+                _print_key(name, client.rotate_user(name, now=now).key)
             is_signed_out = now
         if is_signed_out:
             click.echo(f"Ended the sessions of {name}, and removed their password if they had one.", err=True)
+
+
+def _print_key(name: str, key: str | None) -> None:
+    record(user=name, key=key)
+    if not is_recording():
+        click.echo(key)
 
 
 def _remove_password(target: Target, name: str) -> bool:
@@ -291,12 +302,13 @@ def remove(name: str, server: str) -> None:
 )
 @quota_options
 @server_options
+@json_report()
 def set_command(
     name: str,
     admin: bool | None,
     restricted: bool | None,
     disabled: bool | None,
-    quota: str | None,
+    quota: int | str | None,
     quota_files: str | None,
     server: str,
 ) -> None:
@@ -307,6 +319,7 @@ def set_command(
             raise UsageFailure("specify a setting, such as --quota 10GiB or --disable")
     with connected("user set", server) as client:
         account = client.set_user(name, admin=admin, restricted=restricted, disabled=disabled, quota=limits)
+        record(**asdict(account))
         _print_table([account])
         if account.warning is not None:
             click.echo(printable(f"Warning: {account.warning}."), err=True)

@@ -11,6 +11,7 @@ from contextlib import AbstractContextManager, contextmanager
 import click
 
 from callfs.cli.files.common import printable
+from callfs.cli.json_report import record_error
 from callfs.client import (
     ApiError,
     AuthenticationFailed,
@@ -27,6 +28,7 @@ from callfs.client import (
     ServiceUnavailable,
     Unavailable,
 )
+from callfs.client.downloads import DownloadStalled
 from callfs.client.retries import GATEWAY_STATUSES
 
 FAILURE_STATUS = 1
@@ -90,7 +92,7 @@ def is_fatal(error: Exception) -> bool:
         return error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EPIPE)
     if isinstance(error, ApiError) and not error.code and error.status in GATEWAY_STATUSES:
         return True
-    return isinstance(
+    return not isinstance(error, DownloadStalled) and isinstance(
         error,
         ConnectionFailed | AuthenticationFailed | InsufficientStorage | MetadataUnavailable | ServiceUnavailable,
     )
@@ -129,6 +131,13 @@ def format_error(error: Exception) -> str:
     return "; ".join([_message(error), *getattr(error, "__notes__", ())])
 
 
+def error_line(error: Exception, label: str) -> str:
+    """Format an error with the path that it concerns, unless the message already names it."""
+    text = format_error(error)
+    is_named = text.startswith((f"{label}:", f"{label} ")) or isinstance(error, UsageFailure)
+    return f"{label}: {text}" if label and not is_named else text
+
+
 def _message(error: Exception) -> str:
     if isinstance(error, AuthenticationFailed):
         return f"{error}; enter the key again with 'callfs login URL'"
@@ -162,9 +171,8 @@ class Failures:
 
         :param label: the path that the error concerns. It is printed unless the message already names it.
         """
-        text = format_error(error)
-        is_named = text.startswith((f"{label}:", f"{label} ")) or isinstance(error, UsageFailure)
-        self.note(f"{label}: {text}" if label and not is_named else text)
+        self.note(error_line(error, label))
+        record_error(format_error(error), label)
         self._statuses.add(exit_status_for(error))
 
     def continuing(self, label: str = "") -> AbstractContextManager[None]:

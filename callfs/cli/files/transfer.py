@@ -1,20 +1,20 @@
-"""``callfs get``, ``callfs put`` and ``callfs sync``: transfer files between this machine and a server."""
+"""``callfs get`` and ``callfs put``: transfer files between this machine and a server."""
 
 from __future__ import annotations
 
+import errno
 import os
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 import click
 
 from callfs.cli.files.browse import write_to_stdout
-from callfs.cli.files.common import F, implied_option, jobs_option, json_option, print_json, printable
-from callfs.cli.files.copiers import Copier, Downloader, Uploader
+from callfs.cli.files.common import F, implied_option, jobs_option, printable
+from callfs.cli.files.copiers import Downloader, Uploader
 from callfs.cli.files.excludes import Excludes
-from callfs.cli.files.failures import STATUS_HELP, Failures, NameCollision, UsageFailure, hint, report_failures
+from callfs.cli.files.failures import STATUS_HELP, NameCollision, UsageFailure, hint, report_failures
 from callfs.cli.files.local_tree import LocalTree, fold
 from callfs.cli.files.remote_paths import (
     RemotePath,
@@ -25,19 +25,31 @@ from callfs.cli.files.remote_paths import (
     require_target,
 )
 from callfs.cli.files.remote_tree import RemoteTree
-from callfs.cli.files.sync import Synchronizer, SyncOptions, SyncTotals
+from callfs.cli.files.sync import Report, Synchronizer, SyncOptions
 from callfs.cli.files.transfer_pool import TransferPool
-from callfs.cli.files.trees import Item
-from callfs.cli.files.undo import rollback_hint
+from callfs.cli.files.trees import Item, Tree
 from callfs.cli.interrupt import exit_on_signals
-from callfs.cli.output import count_text, size_text
+from callfs.cli.json_report import is_recording, json_report, record_item
 
 STDIO = "-"
 
 _recursive_option = implied_option("-r", "-R", "--recursive", help="Copy directories recursively (always on).")
 
 
-def _default_modes_option(function: F) -> F:
+_exclude_option = click.option(
+    "--exclude",
+    "excludes",
+    multiple=True,
+    metavar="PATTERN",
+    help="Skip the sources and their entries that match, such as '*.tmp' or 'cache/'. Can be repeated.",
+)
+_dry_run_option = click.option(
+    "-n", "--dry-run", is_flag=True, help="Show what would be copied, and change nothing."
+)
+
+
+def default_modes_option(function: F) -> F:
+    """Add the ``--default-modes`` option to a command."""
     return click.option(
         "--default-modes", is_flag=True, help="Do not make the copies of private files and directories private."
     )(function)
@@ -45,10 +57,13 @@ def _default_modes_option(function: F) -> F:
 
 @click.command(epilog=STATUS_HELP)
 @click.argument("sources", nargs=-1, required=True, metavar="[NAME:]SOURCE... [TARGET]")
-@_default_modes_option
+@_exclude_option
+@_dry_run_option
+@default_modes_option
 @_recursive_option
 @jobs_option
-def get(sources: tuple[str, ...], default_modes: bool, jobs: int) -> None:
+@json_report("changes")
+def get(sources: tuple[str, ...], excludes: tuple[str, ...], dry_run: bool, default_modes: bool, jobs: int) -> None:
     """
     Download files and directories from a server.
 
@@ -62,7 +77,7 @@ def get(sources: tuple[str, ...], default_modes: bool, jobs: int) -> None:
     exit_on_signals("get")
     with report_failures("get") as failures:
         *patterns, destination = sources if len(sources) > 1 else (*sources, ".")
-        _check_not_empty(destination)
+        check_not_empty(destination)
         if is_remote(destination) and ":/" in destination and not os.path.lexists(destination.partition("/")[0]):
             raise UsageFailure(
                 f"the last argument is the local TARGET, but {destination} is a path on a server; add a local "
@@ -71,6 +86,8 @@ def get(sources: tuple[str, ...], default_modes: bool, jobs: int) -> None:
         servers = Servers()
         remotes = servers.glob_all(patterns, failures)
         if destination == STDIO:
+            if excludes or dry_run or is_recording():
+                raise UsageFailure("--exclude, --dry-run and --json cannot be combined with the TARGET '-'")
             write_to_stdout(servers, remotes, failures)
             return
         target_is_directory = destination.endswith("/") or Path(destination).is_dir()
@@ -82,7 +99,7 @@ def get(sources: tuple[str, ...], default_modes: bool, jobs: int) -> None:
         check_unique_names(remote.name for remote in remotes)
         if has_several:
             destination = _as_directory(destination)
-        options = SyncOptions(keep_private=not default_modes)
+        options = SyncOptions(keep_private=not default_modes, dry_run=dry_run, excludes=Excludes(excludes))
         similar: dict[str, list[str]] = {}
         with TransferPool(jobs, failures) as pool:
             for remote in remotes:
@@ -111,12 +128,39 @@ def _get(
 ) -> None:
     source = RemoteTree(servers.client(remote), remote.path)
     root = source.stat("")
+    if options.excludes.matches_name(remote.name, root.is_directory):
+        return
     into = target_is_directory and not (root.is_directory and _has_same_name(destination, remote.name))
+    directory = Path(destination) if into else Path(destination).parent
     with hint(FileExistsError, "it is not a directory, so choose another target"):
-        (Path(destination) if into else Path(destination).parent).mkdir(parents=True, exist_ok=True)
-    Synchronizer(Downloader(source, LocalTree(destination)), pool, options).run(
+        if not options.dry_run:
+            directory.mkdir(parents=True, exist_ok=True)
+        elif os.path.lexists(directory) and not directory.is_dir():
+            raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), str(directory))
+    synchronizer = Synchronizer(
+        Downloader(source, LocalTree(destination)), pool, options, _reporter(source, root, pool, options)
+    )
+    synchronizer.run(
         root, remote.name if into else "", hidden=servers.is_hidden(remote), merge=into and not remote.name
     )
+
+
+def _reporter(source: Tree, root: Item, pool: TransferPool, options: SyncOptions) -> Report | None:
+    """Return the callback that lists the changes of ``get`` or ``put``, if they are wanted."""
+    if not (options.dry_run or is_recording()):
+        return None
+
+    def report(action: str, item: Item) -> None:
+        # A copy is named by its source. Other actions have a path that is relative to the target.
+        path = source.locate(item.path) if action == "copy" else item.path
+        kind, size = ("directory", 0) if item.is_directory else ("file", item.size)
+        record_item("changes", action=action, path=path, type=kind, size=size)
+        if not is_recording():
+            click.echo(f"{action:6}  {printable(path)}{'/' * item.is_directory}")
+
+    if not root.is_directory:  # the synchronizer does not report the root
+        pool.meter.print_above(partial(report, "copy", root))
+    return report
 
 
 @click.command(epilog=STATUS_HELP)
@@ -125,11 +169,20 @@ def _get(
 @click.option(
     "-t", "--type", "content_type", help="Content type. By default it is guessed from the file extension."
 )
-@_default_modes_option
+@_exclude_option
+@_dry_run_option
+@default_modes_option
 @_recursive_option
 @jobs_option
+@json_report("changes")
 def put(
-    sources: tuple[str, ...], target: str | None, content_type: str | None, default_modes: bool, jobs: int
+    sources: tuple[str, ...],
+    target: str | None,
+    content_type: str | None,
+    excludes: tuple[str, ...],
+    dry_run: bool,
+    default_modes: bool,
+    jobs: int,
 ) -> None:
     """
     Upload local files and directories to a server.
@@ -143,7 +196,7 @@ def put(
     exit_on_signals("put")
     with report_failures("put") as failures:
         target = require_target("put", sources, target, "/NAME" if target == STDIO else "/")
-        _check_not_empty(*sources)
+        check_not_empty(*sources)
         remote = parse(target)
         servers = Servers()
         client = servers.client(remote)
@@ -154,11 +207,19 @@ def put(
             )
         if STDIO in sources and target_is_directory:
             raise UsageFailure("an upload from standard input needs a file name; specify the full target path")
+        if STDIO in sources and (excludes or dry_run):
+            raise UsageFailure("--exclude and --dry-run cannot be combined with the SOURCE '-'")
         names = {_canonical_source(Path(source)): source for source in sources}
         check_unique_names(path.name for path in names)
         if len(names) > 1:
             remote = RemotePath(remote.server, _as_directory(remote.path))
-        options = SyncOptions(keep_private=not default_modes, keep_readers=True, may_be_download=True)
+        options = SyncOptions(
+            keep_private=not default_modes,
+            keep_readers=True,
+            may_be_download=True,
+            dry_run=dry_run,
+            excludes=Excludes(excludes),
+        )
         with TransferPool(jobs, failures) as pool:
             for path, source in names.items():
                 if source == STDIO:
@@ -170,21 +231,25 @@ def put(
                         if_private=if_private,
                         progress=pool.meter.add_bytes,
                     )
+                    record_item("changes", action="copy", path=STDIO, type="file", size=None)
                     continue
                 with pool.continuing(source):
                     tree = LocalTree(source, is_source=True)
                     with hint(FileNotFoundError if is_remote(source) else (), "SOURCE must be a local path"):
                         root = tree.stat("")
+                    if options.excludes.matches_name(path.name, root.is_directory):
+                        continue
                     into = target_is_directory and not (
                         root.is_directory and _has_same_name(remote.path, path.name)
                     )
                     destination = servers.target_tree(
                         RemotePath(remote.server, remote.join(path.name)) if into else remote
                     )
-                    Synchronizer(Uploader(tree, destination, pool.note, content_type), pool, options).run(root)
+                    uploader = Uploader(tree, destination, pool.note, content_type)
+                    Synchronizer(uploader, pool, options, _reporter(tree, root, pool, options)).run(root)
 
 
-def _check_not_empty(*paths: str) -> None:
+def check_not_empty(*paths: str) -> None:
     """Reject an empty argument, which usually comes from an unset shell variable."""
     if "" in paths:
         raise UsageFailure("a local path is empty; use '.' for the current directory")
@@ -209,111 +274,3 @@ def _canonical_source(source: Path) -> Path:
     if source.name in ("", ".."):
         return Path(os.path.realpath(source))
     return Path(os.path.realpath(source.parent), source.name)
-
-
-@click.command(epilog=STATUS_HELP)
-@click.argument("source")
-@click.argument("target")
-@click.option("--delete", is_flag=True, help="Delete entries in TARGET that are not in SOURCE.")
-@click.option("--allow-empty", is_flag=True, help="With --delete: delete even if SOURCE contains no files.")
-@click.option(
-    "--exclude",
-    "excludes",
-    multiple=True,
-    metavar="PATTERN",
-    help="Neither copy nor delete matching entries, such as '*.tmp', 'cache/' or '/top/name'. Can be repeated.",
-)
-@_default_modes_option
-@click.option("-n", "--dry-run", is_flag=True, help="Show what would be done without changing anything.")
-@click.option("-v", "--verbose", is_flag=True, help="Show each change.")
-@json_option
-@jobs_option
-def sync(
-    source: str,
-    target: str,
-    delete: bool,
-    allow_empty: bool,
-    excludes: tuple[str, ...],
-    default_modes: bool,
-    dry_run: bool,
-    verbose: bool,
-    as_json: bool,
-    jobs: int,
-) -> None:
-    """
-    Synchronize the directory TARGET with SOURCE.
-
-    Exactly one of them must be on a server: NAME:PATH, or :PATH for the default server.
-
-    Files with the same size and modification time are assumed to be identical. If only the time differs, checksums
-    are compared. Deletions happen last, and only if there were no errors.
-    """
-    exit_on_signals("sync")
-    with report_failures("sync") as failures:
-        _check_not_empty(source, target)
-        if is_remote(source) == is_remote(target):
-            raise UsageFailure(
-                "exactly one of SOURCE and TARGET must be on a server, written as NAME:PATH or :PATH"
-            )
-        if allow_empty and not delete:
-            raise UsageFailure("--allow-empty requires --delete")
-        options = SyncOptions(
-            delete=delete,
-            allow_empty=allow_empty,
-            dry_run=dry_run,
-            keep_private=not default_modes,
-            keep_readers=not is_remote(source),
-            may_be_download=not is_remote(source),
-            excludes=Excludes(excludes),
-            conflict_hint="use --delete to replace it",
-        )
-        report = (_report_json if as_json else _report) if verbose or dry_run or as_json else None
-        servers, remote = Servers(), parse(source if is_remote(source) else target)
-        tree = RemoteTree(servers.client(remote), remote.path) if is_remote(source) else servers.target_tree(remote)
-        with _undo_hint(remote, tree), TransferPool(jobs, failures) as pool:
-            copier: Copier = (
-                Downloader(tree, LocalTree(target))
-                if is_remote(source)
-                else Uploader(LocalTree(source, is_source=True), tree, pool.note)
-            )
-            root = copier.source.stat("")
-            if not root.is_directory:
-                command = "get" if is_remote(source) else "put"
-                raise UsageFailure(f"{source} is not a directory; use 'callfs {command}' to copy a file")
-            synchronizer = Synchronizer(copier, pool, options, report)
-            synchronizer.run(root, hidden=is_remote(source) and servers.is_hidden(remote))
-            synchronizer.delete()
-        if not as_json:
-            click.echo(_summary(synchronizer.totals, failures, dry_run))
-
-
-@contextmanager
-def _undo_hint(remote: RemotePath, tree: RemoteTree) -> Iterator[None]:
-    """Print how to undo the deletions of the block, even if it is aborted."""
-    try:
-        yield
-    finally:
-        if tree.retained:
-            click.echo(rollback_hint(remote, tree.retained), err=True)
-
-
-def _report(action: str, item: Item) -> None:
-    click.echo(f"{action:6}  {printable(item.path)}{'/' if item.is_directory else ''}")
-
-
-def _report_json(action: str, item: Item) -> None:
-    kind, size = ("directory", 0) if item.is_directory else ("file", item.size)
-    print_json(action=action, path=item.path, type=kind, size=size)
-
-
-def _summary(totals: SyncTotals, failures: Failures, dry_run: bool) -> str:
-    counts = totals.counts
-    text = (
-        f"{count_text(counts['copied'], 'file')} copied ({size_text(totals.bytes_copied)}), "
-        f"{counts['deleted']} deleted, {counts['same']} unchanged"
-    )
-    if counts["restricted"]:
-        text += f", {counts['restricted']} made private"
-    if failures:
-        text += "; some entries were skipped or failed"
-    return f"Dry run, nothing was changed. The result would be: {text}." if dry_run else f"{text}."

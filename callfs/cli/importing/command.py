@@ -20,6 +20,7 @@ from callfs.cli.importing.importer import import_tree
 from callfs.cli.importing.plan import ImportOptions
 from callfs.cli.importing.source import Source, is_local
 from callfs.cli.interrupt import exit_on_signals
+from callfs.cli.json_report import json_report
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.config.loader import LoadedConfig
 from callfs.config.references import configured_paths
@@ -35,13 +36,17 @@ from callfs.errors import InvalidPath
 )
 @click.option("--owner", metavar="USER", help="Owner of the new files and directories.")
 @click.option(
-    "--overwrite", is_flag=True, help="Also replace files and attributes that this source did not provide."
+    "--overwrite",
+    "--force",
+    is_flag=True,
+    help="Also replace files and attributes that this source did not provide.",
 )
 @click.option("--checksum", is_flag=True, help="Compare the content of all files, and repair damaged copies.")
 @click.option("--ca-file", metavar="FILE", help="CA certificate of the source's server.")
 @jobs_option
 @click.argument("source")
 @click.argument("destination")
+@json_report()
 def import_command(
     source: str, destination: str, exclude: tuple[str, ...], ca_file: str | None, **options: Any
 ) -> None:

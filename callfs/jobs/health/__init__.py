@@ -8,9 +8,11 @@ the daemon is down, the commands run the checks of the machine in their own proc
 - ``last_backup``: the record that a verified backup leaves on its node
 - ``backups``: the age of the last backup of the whole store
 - ``arrays``: the state of btrfs, md and ZFS arrays
+- ``acme``: the state of automatic HTTPS
 - ``machine``: checks of a node's directories, certificates and limits
 - ``store``: checks that read the metadata store
 - ``early_purges``: the history that was recently purged early
+- ``sync_targets``: the lag of the directories that ``callfs sync --watch`` keeps up to date
 - ``redundancy``: the findings of a redundancy assessment
 - ``inspector``: runs all checks for the whole cluster, lists its nodes, and repeats the checks for the metrics
 """

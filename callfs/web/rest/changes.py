@@ -9,7 +9,7 @@ from typing import Annotated, Literal
 from klein import Klein
 from msgspec import UNSET, Meta, Struct, UnsetType
 
-from callfs.errors import BadRequest
+from callfs.errors import BadRequest, CursorExpired
 from callfs.fs.changes.feed import MAX_CHANGES
 from callfs.fs.feed_entries import Cursor
 from callfs.fs.filesystem import Filesystem
@@ -31,6 +31,13 @@ _WAIT = Parameter(
 )
 _LIMIT = Parameter(
     "limit", "The maximum number of changes.", Annotated[int, Meta(ge=1, le=MAX_CHANGES)], default=MAX_CHANGES
+)
+_RESCAN = Parameter(
+    "rescan",
+    "Return one rescan if the cursor is too old, or if the caller's role or groups have changed. 410 then means "
+    "that the store was restored or replaced. Send it with every request, because it extends the cursors.",
+    bool,
+    is_reserved=False,
 )
 _SECONDS = re.compile(r"[0-9]{1,3}(\.[0-9]{1,20})?")
 
@@ -60,11 +67,13 @@ class FeedPage(Struct):
 
     :param cursor: the cursor for the next request. It can advance even if there are no changes.
     :param more: whether the feed continues after this page.
+    :param store_id: the ID of the metadata store, which is the same on all nodes and after a restore.
     """
 
     changes: list[FeedChange]
     cursor: str
     more: bool
+    store_id: str
 
 
 class ChangeResource:
@@ -80,9 +89,10 @@ class ChangeResource:
 
     def __init__(self, filesystem: Filesystem, authenticate: Callable[[str | None], Awaitable[Principal]]) -> None:
         self._feed = filesystem.changes
+        self._now = filesystem.context.now
         self._authenticate = authenticate
 
-    @route(router, "/v1/changes/{path}", parameters=(_CURSOR, _WAIT, _LIMIT), long_poll=True)
+    @route(router, "/v1/changes/{path}", parameters=(_CURSOR, _WAIT, _LIMIT, _RESCAN), long_poll=True)
     @Operation("listChanges", "changes", errors=(400, 403, 410))
     async def read(self, request: Request) -> FeedPage:
         """
@@ -91,13 +101,33 @@ class ChangeResource:
         The path need not exist. The caller sees only changes in directories that they may list.
         """
         seconds = _parse_wait(request.parameters.get(_WAIT.name, "0"))
-        limit, given = _LIMIT.of(request), _CURSOR.of(request)
-        cursor = await self._feed.present(request.principal, request.path) if given is None else Cursor.parse(given)
+        limit, given, feed = _LIMIT.of(request), _CURSOR.of(request), self._feed
+        # An extended cursor also names the feed and the reader's view of it.
+        identity = await feed.identify(request.principal) if _RESCAN.of(request) else ()
+        position, *earlier = given.split(".", 2) if given is not None and identity else (given,)
+        suffix = "".join(f".{part}" for part in identity)
+        cursor = await feed.present(request.principal, request.path) if position is None else Cursor.parse(position)
+        is_same_feed, is_same_view = earlier[:1] == [*identity[:1]], not earlier or earlier[1:] == [*identity[1:]]
         authorization = request.header("authorization")
-        page = await self._feed.poll(
-            lambda: self._authenticate(authorization), request.path, cursor, seconds, limit
-        )
-        return FeedPage([FeedChange(**each.fields(rfc3339)) for each in page.events], str(page.cursor), page.more)
+        try:
+            page = await feed.poll(
+                lambda: self._authenticate(authorization), request.path, cursor, seconds * is_same_view, limit
+            )
+        except CursorExpired:
+            if not (earlier and is_same_feed and await feed.is_trimmed(cursor)):
+                raise
+            return await self._rescan(request, suffix)
+        if not is_same_view:
+            return await self._rescan(request, suffix)
+        changes = [
+            FeedChange(**each.fields(rfc3339) | {"cursor": f"{each.cursor}{suffix}"}) for each in page.events
+        ]
+        return FeedPage(changes, f"{page.cursor}{suffix}", page.more, feed.store_id)
+
+    async def _rescan(self, request: Request, suffix: str) -> FeedPage:
+        cursor, now = f"{await self._feed.present(request.principal, request.path)}{suffix}", rfc3339(self._now())
+        change = FeedChange(kind="rescan", path=request.path, type="directory", time=now, user="", cursor=cursor)
+        return FeedPage([change], cursor, False, self._feed.store_id)
 
 
 def _parse_wait(given: str) -> float:
