@@ -26,10 +26,10 @@ def test_retention_options(start_daemon, tmp_path):
     assert manifest.exists()
     last = back_up("--keep-daily", "1")
     verified = command(daemon, "backup", "--verify", "--json", str(backups))
-    assert json.loads(verified.stdout) == {"path": last["path"], "intact": True}
+    assert json.loads(verified.stdout)["backups"] == [{"path": last["path"], "intact": True}]
     (backups / last["path"] / "metadata.jsonl").write_text("{")
     verified = command(daemon, "backup", "--verify", "--json", str(backups))
-    assert (verified.returncode, json.loads(verified.stdout)["intact"]) == (1, False)
+    assert (verified.returncode, json.loads(verified.stdout)["backups"][0]["intact"]) == (1, False)
     refused = command(daemon, "backup", "--verify", "--keep-weekly", "1", str(backups))
     assert (refused.returncode, "--keep-weekly cannot be combined" in refused.stderr) == (2, True)
 

@@ -1,6 +1,7 @@
 """The record of the last verified backup."""
 
 import os
+from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
@@ -8,7 +9,8 @@ from msgspec.structs import replace
 from callfs.config.loader import LoadedConfig
 from callfs.config.schema import Config
 from callfs.daemon.foreign_files import data_directory_notice
-from callfs.jobs.health.last_backup import LastBackup, read_backups, record_backup
+from callfs.jobs.health.last_backup import LastBackup, read_backups, record_backup, record_failure
+from tests.support.disk_calls import DiskCalls
 
 BACKUP = LastBackup(at=5, store_id="a", scope="node", destination="/backups/1")
 
@@ -38,3 +40,13 @@ def test_root_gives_the_record_to_the_owner_of_the_data(config, tmp_path):
     os.chown(tmp_path, 1234, 1234)
     record_backup(config, BACKUP)
     assert (tmp_path / ".last-node-backup").stat().st_uid == 1234
+
+
+def test_a_failure_is_recorded_durably_for_its_directory_only(config, tmp_path):
+    record_backup(config, BACKUP)
+    record_failure(config, Path("/elsewhere"), "mistyped")
+    assert read_backups(config, "a") == [BACKUP]
+    with DiskCalls(tmp_path) as calls:
+        record_failure(config, Path("/backups"), "the disk is full")
+    assert [call.kind for call in calls.of("fsync", "rename")] == ["fsync", "rename", "fsync"]
+    assert read_backups(config, "a") == [replace(BACKUP, failure="the disk is full")]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import secrets
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from contextlib import ExitStack, nullcontext, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -23,7 +23,8 @@ from callfs.backends.localfs.root import DataDirectory
 from callfs.backends.peer.tls import UnusableCertificates
 from callfs.cli.connect import connect
 from callfs.cli.exporting.services import Services
-from callfs.cli.files.common import F, json_option, print_json
+from callfs.cli.files.common import F
+from callfs.cli.json_report import json_report, record, record_error, record_item
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.output import count_text, os_error_text
 from callfs.cli.store_job import FAILURE_STATUS, TERMINAL, format_error, run_with_store
@@ -57,14 +58,13 @@ from callfs.offline.generation import (
     read_identity,
     read_manifest,
 )
-from callfs.offline.reporting import SILENT, CommandFailed, Reporter, Total
+from callfs.offline.reporting import CommandFailed, Total
 from callfs.offline.saved_secrets import SavedSecrets, secrets_of
 from callfs.runtime.threads import ThreadRunner
 from callfs.storage.context import StorageContext
 from callfs.storage.placement.rules import LOCAL_BACKEND, S3_BACKEND
 from callfs.storage.settings import EngineSettings
 from callfs.telemetry.metrics import Metrics
-
 
 DEFAULT_KEEP = 7
 
@@ -83,15 +83,9 @@ class _Order:
     verify_every: int
     include_s3: bool | None
     secrets: SavedSecrets
-    as_json: bool
 
     def configure(self, builder: UnfinishedBackup) -> None:
         builder.secrets, builder.verify_every, builder.periods = self.secrets, self.verify_every, self.periods
-
-
-class _WarningsOnly(Reporter):
-    def warn(self, message: str) -> None:
-        TERMINAL.warn(message)
 
 
 def _calendar_option(name: str, periods: str) -> Callable[[F], F]:
@@ -137,7 +131,7 @@ def _calendar_option(name: str, periods: str) -> Callable[[F], F]:
     help="Save the secrets that links, S3 keys and webhooks need. A reader of the backup can then access the "
     "running server as its users.",
 )
-@json_option
+@json_report()
 @click.argument("folder", metavar="DIR", type=click.Path(file_okay=False, path_type=Path))
 def backup(
     folder: Path,
@@ -150,7 +144,6 @@ def backup(
     cluster: bool,
     include_s3: bool | None,
     include_secrets: bool,
-    as_json: bool,
 ) -> None:
     """
     Back up this node, or the whole cluster, to a new directory in DIR while the daemon is running.
@@ -192,7 +185,7 @@ def backup(
             raise click.UsageError("--cluster cannot be combined with --verify, which detects the kind of backup")
         if include_s3 is not None or include_secrets:
             raise click.UsageError("--verify cannot be combined with options that select what is saved")
-        sys.exit(_verify(folder, as_json))
+        sys.exit(_verify(folder))
     config: Config = load_configuration(config_path(), warn=False).config
     order = _Order(
         directory=folder,
@@ -202,7 +195,6 @@ def backup(
         verify_every=verify_every,
         include_s3=include_s3,
         secrets=secrets_of(config, include_secrets),
-        as_json=as_json,
     )
 
     async def job(store: IMetadataStore, reactor: Any, pool: ThreadPool) -> None:
@@ -241,11 +233,11 @@ def backup(
         except NoBackup as error:
             raise CommandFailed(f"{error}. Nothing was backed up; run 'callfs fsck --deep'") from error
         generation = await in_thread(builder.finish, store.store_id, identity, at)
-        _report(builder, generation, as_json)
+        _report(builder, generation)
         if not (lost := {each.path for each in builder.lost}.union(builder.inventory.damaged)):
             _record(config, generation, builder.inventory)
-        removed = await in_thread(_rotate, generation, instance_id, order)
-        _report_result(generation, builder, lost, removed, as_json)
+        record(lost=sorted(lost))
+        await in_thread(_rotate, generation, instance_id, order)
         if lost:
             raise CommandFailed(
                 f"the content of {count_text(len(lost), 'file')} is missing or damaged, as listed above. "
@@ -265,30 +257,14 @@ def backup(
     run_with_store("backup", recording_failure, read_only=True)
 
 
-def _rotate(created: Path, instance_id: str, order: _Order) -> int:
+def _rotate(created: Path, instance_id: str, order: _Order) -> None:
     excludes_s3 = order.include_s3 is False
-    return prune_backups(
+    pruned = prune_backups(
         created.parent, order.keep, instance_id, created=created, excludes_s3=excludes_s3, report=TERMINAL
     )
-
-
-def _report_result(
-    generation: Path, builder: UnfinishedBackup, lost: Iterable[str], removed: int, as_json: bool
-) -> None:
-    if as_json:
-        inventory = builder.inventory
-        print_json(
-            path=str(generation.absolute()),
-            files=inventory.files.count,
-            bytes=inventory.files.size,
-            blobs=builder.saved.count,
-            unread_blobs=builder.unread.count,
-            omitted_s3_files=0 if builder.includes_s3 else inventory.in_s3,
-            lost=sorted(set(lost)),
-            removed_backups=removed,
-        )
-    elif removed:
-        click.echo(f"Removed {removed} older backup(s).")
+    record(removed_backups=pruned)
+    if pruned:
+        click.echo(f"Removed {pruned} older backup(s).")
 
 
 def _record(config: Config, generation: Path, inventory: Inventory) -> None:
@@ -322,20 +298,28 @@ def _record_if_newest(config: Config | None, generation: Path, inventory: Invent
             _record(config, generation, inventory)
 
 
-def _report_saved(generation: Path, builder: UnfinishedBackup, as_json: bool) -> None:
+def _report_saved(generation: Path, builder: UnfinishedBackup) -> None:
     inventory, saved, unread = builder.inventory, builder.saved, builder.unread
-    say = SILENT.say if as_json else click.echo
-    say(f"Backed up to {generation}.")
+    record(
+        path=str(generation.absolute()),
+        files=inventory.files.count,
+        bytes=inventory.files.size,
+        blobs=saved.count,
+        unread_blobs=unread.count,
+        omitted_s3_files=0 if builder.includes_s3 else inventory.in_s3,
+        removed_backups=0,
+    )
+    click.echo(f"Backed up to {generation}.")
     verified = Total(saved.noun, saved.count - unread.count, saved.size - unread.size)
-    say(f"Saved and verified the metadata of {inventory.files} and {verified}.")
+    click.echo(f"Saved and verified the metadata of {inventory.files} and {verified}.")
     if unread.count:
-        say(f"Also saved {unread}, of which only the size was checked.")
+        click.echo(f"Also saved {unread}, of which only the size was checked.")
         if (generation / DAMAGE_MARK).exists():
             click.echo("Warning: damage was found, so the next backup will read all content.", err=True)
     about = read_manifest(generation)
     if inventory.in_s3 and not about.includes_s3:
         files = count_text(inventory.in_s3, "file")
-        say(f"The content of {files} is stored only in S3 and is not in the backup; see --include-s3.")
+        click.echo(f"The content of {files} is stored only in S3 and is not in the backup; see --include-s3.")
     for path in inventory.damaged:
         click.echo(f"damaged (inline): {path}", err=True)
     others = other_store_warnings(generation.parent, about.store_id)
@@ -343,8 +327,8 @@ def _report_saved(generation: Path, builder: UnfinishedBackup, as_json: bool) ->
         click.echo(warning, err=True)
 
 
-def _report(builder: BackupBuilder, generation: Path, as_json: bool) -> None:
-    _report_saved(generation, builder, as_json)
+def _report(builder: BackupBuilder, generation: Path) -> None:
+    _report_saved(generation, builder)
     if sum(each.root_id is not None for each in builder.inventory.instances) > 1:
         click.echo(
             "Warning: this is not a backup of the cluster. It has only this node's content, and the backups of "
@@ -364,7 +348,7 @@ def _report(builder: BackupBuilder, generation: Path, as_json: bool) -> None:
         click.echo(f"{state}: {path}", err=True)
 
 
-def _verify(directory: Path, as_json: bool) -> int:
+def _verify(directory: Path) -> int:
     """Run ``--verify``, and return the exit status."""
     config = None
     if config_path() is not None:
@@ -372,15 +356,14 @@ def _verify(directory: Path, as_json: bool) -> int:
             config = load(config_path(), os.environ, Path.cwd()).config
 
     def show(generation: Path, is_intact: bool = False) -> None:
-        if as_json:
-            print_json(path=str(generation.absolute()), intact=is_intact)
+        record_item("backups", path=str(generation.absolute()), intact=is_intact)
 
     def on_intact(generation: Path, inventory: Inventory) -> None:
         show(generation, is_intact=True)
         _record_if_newest(config, generation, inventory)
 
     try:
-        if verify_backups(directory, wall_clock(), _WarningsOnly() if as_json else TERMINAL, on_intact, show):
+        if verify_backups(directory, wall_clock(), TERMINAL, on_intact, show):
             return 0
         problem = "the problems listed above were found; check the disk, restore any files that the server "
         problem += "has lost from an older backup, and create a new backup"
@@ -389,6 +372,7 @@ def _verify(directory: Path, as_json: bool) -> int:
     except OSError as error:
         problem = os_error_text(error)
     click.echo(f"callfs backup: {problem}", err=True)
+    record_error(problem)
     return FAILURE_STATUS
 
 
@@ -439,16 +423,16 @@ async def _back_up_cluster(
         await clients.peers.close()
         for backend in backends.values():
             await backend.close()
-    _report_saved(generation, builder, order.as_json)
+    _report_saved(generation, builder)
     _report_cluster_problems(builder)
+    record(lost=sorted(set(builder.lost)))
     if builder.lost:
-        _report_result(generation, builder, builder.lost, 0, order.as_json)
         raise CommandFailed(
             f"the content of {count_text(len(builder.lost), 'file')} is not in the backup, as listed above. "
             "Everything else was backed up, and no older backup was removed"
         )
     _record(config, generation, builder.inventory)
-    _report_result(generation, builder, (), await jobs.run(_rotate, generation, CLUSTER, order), order.as_json)
+    await jobs.run(_rotate, generation, CLUSTER, order)
 
 
 def _report_cluster_problems(builder: ClusterBackup) -> None:

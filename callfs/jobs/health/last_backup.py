@@ -60,7 +60,7 @@ def record_backup(config: Config, backup: LastBackup) -> None:
         return
     destination = Path(backup.destination)
     is_external = destination.exists() and is_on_other_disk(destination, config.data_paths())
-    _write(directory, replace(backup, destination=_printable(backup.destination), is_external=is_external))
+    _write_record(directory, replace(backup, destination=_printable(backup.destination), is_external=is_external))
 
 
 def record_failure(config: Config, backups: Path, reason: str) -> None:
@@ -72,7 +72,7 @@ def record_failure(config: Config, backups: Path, reason: str) -> None:
     if (directory := record_directory(config)) is not None:
         for each in read_backups(config):
             if os.path.dirname(each.destination) == _printable(str(backups.absolute())):
-                _write(directory, replace(each, failure=_printable(reason)))
+                _write_record(directory, replace(each, failure=_printable(reason)))
 
 
 def read_backups(config: Config, store_id: str | None = None) -> list[LastBackup]:
@@ -86,7 +86,7 @@ def read_backups(config: Config, store_id: str | None = None) -> list[LastBackup
     return [each for each in found if store_id in (None, each.store_id)]
 
 
-def _write(directory: Path, backup: LastBackup) -> None:
+def _write_record(directory: Path, backup: LastBackup) -> None:
     status = directory.stat()
     owner = (status.st_uid, status.st_gid) if os.geteuid() == 0 and status.st_uid != 0 else None
     path = directory / _file_name(backup.scope, backup.is_external)
