@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
+
+import yaml
 
 from callfs.config.parsers import InvalidYaml, parse_json, parse_yaml
 
-Value = Mapping[str, Any] | Sequence[Any]
+Value = Mapping[str, Any] | Sequence[Any] | str | bool | None
 
 
 class CannotEdit(Exception):
@@ -18,35 +20,79 @@ class CannotEdit(Exception):
 
 def with_value(text: str, is_json: bool, section: str, name: str, value: Value) -> str:
     """
-    Replace the value of a setting with a map or a list.
+    Set or remove a setting.
 
     :param is_json: whether ``text`` is JSON rather than YAML.
-    :return: the new text.
-    :raises CannotEdit: the section is not written in block style.
+    :param value: the new value, or ``None`` to remove the setting.
+    :return: the new text, with the line endings of the old.
+    :raises CannotEdit: no edit has exactly this effect, for example because the setting comes from an alias.
     """
+    newline, text = "\r\n" if "\r\n" in text else "\n", text.replace("\r\n", "\n")
+    tree = (parse_json(text) if is_json else parse_yaml(text)[0]) or {}
+    settings = {**(tree.get(section) or {}), name: value}
+    if value is None:
+        del settings[name]
+    expected = {**tree, section: settings}
     if is_json:
-        tree = parse_json(text)
-        tree.setdefault(section, {})[name] = value
-        return json.dumps(tree, indent=2, ensure_ascii=False) + "\n"
-    tree, numbers = parse_yaml(text)
-    tree = tree or {}
-    before = (tree.get(section) or {}).get(name)
-    expected = {**tree, section: {**(tree.get(section) or {}), name: value}}
-    lines = text.splitlines()
+        return (json.dumps(expected, indent=2, ensure_ascii=False) + "\n").replace("\n", newline)
+    for changed in _attempts(text, section, name, (tree.get(section) or {}).get(name), value):
+        if _parses_to(changed, expected):
+            return changed.replace("\n", newline)
+    raise CannotEdit(f"{section}.{name} is written in a form that cannot be edited automatically")
+
+
+def _attempts(text: str, section: str, name: str, before: Any, value: Value) -> Iterator[str]:
+    """Yield the edits of a YAML text that may have the right effect, starting with the least invasive."""
+    lines, numbers = text.splitlines(), parse_yaml(text)[1]
     if isinstance(before, Mapping) and isinstance(value, Mapping) and before and value:
         starts = {numbers[section, name, key] - 1: key for key in before if (section, name, key) in numbers}
-        if _parses_to(changed := _with_entries(lines, starts, before, value), expected):
-            return changed
-    if _parses_to(changed := _replace_setting(lines, section, name, value), expected):
-        return changed
-    raise CannotEdit(f"{section}.{name} is written in a form that cannot be edited automatically")
+        yield _with_entries(lines, starts, before, value)
+    inline, by_lines = _edit_inline(text, section, name, value), _replace_setting(lines, section, name, value)
+    yield from (by_lines, *inline) if isinstance(value, Mapping) else (*inline, by_lines)
+
+
+def _edit_inline(text: str, section: str, name: str, value: Value) -> Iterator[str]:
+    """Yield the edit within a line, if the setting has a value in one line or belongs in a flow mapping."""
+    node, new = yaml.compose(text, yaml.SafeLoader), value
+    for depth, key in enumerate((section, name)):
+        if not isinstance(node, yaml.MappingNode):
+            return
+        keys = [each.value for each, _ in node.value]
+        if key not in keys:
+            if node.flow_style and value is not None:
+                start, new = text.index("{", node.start_mark.index) + 1, value if depth else {name: value}
+                yield f"{text[:start]}{_json(key)}: {_json(new)}{', ' * bool(keys)}{text[start:]}"
+            return
+        mapping, index = node, keys.index(key)
+        node = mapping.value[index][1]
+    assert node is not None
+    start, end = node.start_mark.index, node.end_mark.index
+    if value is not None and "\n" not in text[start:end]:
+        yield f"{text[:start]}{' ' * (start == end)}{_json(value)}{text[end:]}"
+    elif mapping.flow_style and value is not None:
+        yield f"{text[:start]}{_json(value)}{text[end:]}"
+    elif mapping.flow_style:
+        yield text[: mapping.value[index][0].start_mark.index] + re.sub(r"\A\s*, *", "", text[end:])
+
+
+def _json(value: Any) -> str:
+    """Return a value as JSON, which is also YAML unless it has escapes for surrogate pairs."""
+    return re.sub(
+        r"[\x7f-\xa0\u2000-\u206f\ufeff]", lambda c: f"\\u{ord(c[0]):04x}", json.dumps(value, ensure_ascii=False)
+    )
 
 
 def _parses_to(text: str, expected: Mapping[str, Any]) -> bool:
     try:
-        return bool(parse_yaml(text)[0] == expected)
+        tree = parse_yaml(text)[0]
     except InvalidYaml:
         return False
+    # A section that has lost its last setting is null.
+    return isinstance(tree, dict) and _without_empty(tree) == _without_empty(expected)
+
+
+def _without_empty(tree: Mapping[str, Any]) -> dict[str, Any]:
+    return {section: settings for section, settings in tree.items() if settings}
 
 
 def _with_entries(
@@ -91,17 +137,19 @@ def _replace_setting(lines: list[str], section: str, name: str, value: Value) ->
 
 
 def _setting_lines(indent: str, name: str, value: Value) -> list[str]:
+    if value is None:
+        return []
     if isinstance(value, Mapping) and value:
         return [f"{indent}{name}:", *(_entry(f"{indent}  ", key, each) for key, each in value.items())]
-    return [f"{indent}{name}: {json.dumps(value)}"]
+    return [f"{indent}{name}: {_json(value)}"]
 
 
 def _entry(indent: str, key: str, value: Any) -> str:
-    return indent + re.sub(r'^"([A-Za-z][\w-]*)":', r"\1:", f"{json.dumps(key)}: {json.dumps(value)}")
+    return indent + re.sub(r'^"([A-Za-z][\w-]*)":', r"\1:", f"{_json(key)}: {_json(value)}")
 
 
 def _find(lines: list[str], start: int, end: int, indent: str, name: str) -> int | None:
-    pattern = re.compile(rf"{indent}{re.escape(name)}:(\s|$)")
+    pattern = re.compile(rf"{indent}([\"']?){re.escape(name)}\1 *:(\s|$)")
     return next((number for number in range(start, end) if pattern.match(lines[number])), None)
 
 

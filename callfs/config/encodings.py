@@ -24,3 +24,11 @@ def to_utf8(data: bytes) -> bytes:
         return data.decode(encoding).encode()
     except UnicodeDecodeError:
         raise UnknownEncoding(f"it starts like {encoding[:6].upper()} but isn't; save it as UTF-8") from None
+
+
+def encode_like(original: bytes, text: str) -> bytes:
+    """Encode a text as another was encoded, with the same byte order mark."""
+    for encoding in ("utf-32-le", "utf-32-be", "utf-16-le", "utf-16-be", "utf-8"):
+        if original.startswith(mark := "\ufeff".encode(encoding)):
+            return mark + text.encode(encoding)
+    return text.encode()

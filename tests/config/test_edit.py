@@ -7,6 +7,7 @@ import json
 import pytest
 
 from callfs.config.edit import CannotEdit, with_value
+from callfs.config.encodings import encode_like
 from callfs.config.parsers import parse_yaml
 
 KEYS = {"alice": ["new", "old"], "b@c.d": "key", "017": "key"}
@@ -71,9 +72,33 @@ auth:
 
 
 def test_what_only_people_can_change() -> None:
-    """A section in one line isn't taken apart."""
+    """An edit must not also change the settings that share an anchor."""
     with pytest.raises(CannotEdit):
-        with_value("auth: {admins: [a]}\n", False, "auth", "admins", ["b"])
+        with_value("s3: &both {listen_addr: a}\nserver: *both\n", False, "server", "listen_addr", "b")
+
+
+@pytest.mark.parametrize(
+    ("text", "value", "expected"),
+    [
+        ("s:\n  k: old  # why\n", "a: #b", 's:\n  k: "a: #b"  # why\n'),
+        ("s:\r\n  # note\r\n  a: 1\r\n", True, "s:\r\n  k: true\r\n  # note\r\n  a: 1\r\n"),
+        ("s:\n  k:\n  a: 1\n", "é😀", 's:\n  k: "é😀"\n  a: 1\n'),
+        ("'s':\n  'k':\n  - a\n  - b\nt: {}\n", ["c"], "'s':\n  k: [\"c\"]\nt: {}\n"),
+        ("s:\n  k: old\n", None, "s:\n"),
+        ("s: {a: 1}  # why\n", True, 's: {"k": true, a: 1}  # why\n'),
+        ("s: {k: old, a: 1}\n", "new", 's: {k: "new", a: 1}\n'),
+        ("s: {k: old, a: 1}\n", None, "s: {a: 1}\n"),
+        ("s: {a: 1, k: old}\n", None, "s: {a: 1, }\n"),
+        ("{t: {a: 1}}\n", True, '{"s": {"k": true}, t: {a: 1}}\n'),
+    ],
+)
+def test_layouts(text, value, expected):
+    assert with_value(text, False, "s", "k", value) == expected
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be", "utf-32-le", "utf-32-be"])
+def test_the_encoding_is_kept(encoding):
+    assert encode_like("\ufeffold".encode(encoding), "né") == "\ufeffné".encode(encoding)
 
 
 def test_json() -> None:
