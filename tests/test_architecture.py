@@ -78,6 +78,7 @@ COMMANDS_THAT_BUILD_A_NODE = (
     "callfs.cli.backups.restore",
     "callfs.cli.fsck.rebuild",
     "callfs.cli.doctor",
+    "callfs.cli.setup.checks",
     "callfs.cli.exporting.services",
 )
 

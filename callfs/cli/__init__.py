@@ -58,6 +58,7 @@ COMMANDS = {
     "healthcheck": ("callfs.cli.healthcheck", "healthcheck", "Check that the local node is ready."),
     "fsck": ("callfs.cli.fsck.command", "fsck", "Check that metadata and content are consistent."),
     "serve": ("callfs.cli.serve", "serve", "Try CallFS: create a configuration in a new directory and run it."),
+    "setup": ("callfs.cli.setup.command", "setup", "Set up the installed service: HTTPS, a password and backups."),
     "user": ("callfs.cli.accounts.user", "user", "Manage users: add, set, rotate, remove, list."),
     "group": ("callfs.cli.accounts.group", "group", "Manage groups: add, remove, list."),
     "key": ("callfs.cli.accounts.key", "key", "Manage API keys with limits: create, list, revoke."),

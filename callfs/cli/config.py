@@ -29,7 +29,7 @@ TEMPORARY_PREFIX = ".callfs-new-"
 _TEMPLATE = """\
 # All other settings use their defaults; 'callfs config show' lists them.
 server:
-  # Local connections only. To allow remote clients, use ":8443" and set cert_file and key_file.
+  # 127.0.0.1 accepts only local connections. Remote clients need HTTPS, which 'callfs setup' enables.
   listen_addr: "127.0.0.1:8443"
   max_upload_bytes: 5TiB
 

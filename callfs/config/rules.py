@@ -106,14 +106,14 @@ def rule_warnings(config: Config) -> list[str]:
     warnings += [
         f"auth.admins[{i}]: this user has no key" for i, user in enumerate(config.auth.admins) if user not in known
     ]
-    if config.is_url_guessed and _has_peers(config):
+    if config.is_url_guessed and has_peers(config):
         warnings.append(guessed_url_warning(config))
     if config.erasure.shard_path is not None:
         warnings.append("erasure.shard_path: has no effect: shards are stored alongside the other blobs")
     return [*warnings, *unused_option_warnings(config)]
 
 
-def _has_peers(config: Config) -> bool:
+def has_peers(config: Config) -> bool:
     """Return whether the configuration indicates that there are, or will be, other nodes."""
     named = config.instance_discovery.peer_endpoints.keys() - {config.instance_discovery.instance_id}
     return config.raft_metadata or bool(named) or config.dlm.type == "redis"
@@ -266,7 +266,7 @@ def _acme(config: Config) -> Iterator[Problem]:
     server, key = config.server, "server.acme_domains"
     if not server.acme_domains:
         return
-    if _has_peers(config):
+    if has_peers(config):
         yield Problem(key, "works only on a single node: in a cluster, use server.cert_file or a reverse proxy")
     elif config.acme_path is None:
         yield Problem(key, "needs a directory for the certificate: set backend.localfs_root_path")

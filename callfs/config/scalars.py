@@ -191,7 +191,7 @@ class Text(ValueType):
         """
         self.allowed = allowed
         self.secret = secret
-        self._accepts = accepts
+        self.accepts = accepts
         self._empty = empty
 
     def check(self, key: str, value: object, origin: Origin) -> str:
@@ -199,7 +199,7 @@ class Text(ValueType):
             self.reject(key, value, origin, self.allowed + _quoting_hint(value))
         if _CONTROL.search(value):
             self.reject(key, value, origin, f"{self.allowed}; the value contains control characters or isn't UTF-8")
-        if not (self._accepts(value) if value else self._empty):
+        if not (self.accepts(value) if value else self._empty):
             self.reject(key, value, origin)
         return value
 

@@ -110,14 +110,12 @@ def test_troubleshooting(node):
 def test_backup(node):
     """A restore brings back the files that were changed or deleted, and so do the labels of the blobs."""
     node.run("install -d -o callfs /backup")
-    node.write("/etc/cron.daily/callfs-backup", block("backup", "#!/bin/sh"))
-    node.run("chmod +x /etc/cron.daily/callfs-backup")
     client = node.client()
     contents = {f"/d/{number}": b"%d" % number * 20_000 for number in range(4)} | {"/inline": b"small"}
     for path, content in contents.items():
         client.stored(path, content)
-        if path in ("/d/1", "/inline"):
-            node.run("/etc/cron.daily/callfs-backup")
+        if path in ("/d/1", "/inline"):  # the second backup of a day replaces the first, unless that is the oldest
+            node.run(block("backup", "--keep-weekly"))
     client.delete("/d/1")
     client.put("/d/2", b"changed")
     client.stored("/later")

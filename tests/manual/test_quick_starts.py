@@ -1,4 +1,4 @@
-"""The quick starts for one node. ``test_cluster_setup.py`` runs the one for a cluster."""
+"""The quick starts for one node. ``test_home_server.py`` and ``test_cluster_setup.py`` run the others."""
 
 from __future__ import annotations
 
@@ -30,39 +30,15 @@ def https_node(machine):
     machine.run(block("https", "self-signed"))
     machine.configure(block("https", "cert_file"))
     machine.run(block("https", "--cacert"))
-    follow(machine, "home-server", block("home-server", "callfs login"), typed=machine.key)
+    machine.run(f"callfs login --ca-file /etc/callfs/server.crt {URL}", typed=machine.key)
     return machine
 
 
-def test_home_server(https_node):
-    """The group reaches the photos with a password and over WebDAV, and others only through the link."""
-    node = https_node
+def test_a_login_needs_a_name_of_the_certificate(https_node):
     for host in ("localhost", "127.0.0.1"):
-        assert node.attempt(f"callfs login --ca-file /etc/callfs/server.crt https://{host}:8443", typed=node.key)
-        assert f"not valid for '{host}'. Use a host name" in node.output
-    node.run("mkdir /srv/photos; cd /srv/photos; echo cat > cat.jpg; echo dog > dog.jpg; chmod 600 dog.jpg; cd")
-    node.configure(block("home-server", "restrict_new_users"))
-    node.run(block("home-server", "systemctl reload"))
-    node.run(block("home-server", "user add $name"))
-    assert node.run("callfs user list").count("restricted") == 3
-    node.run(block("home-server", "user passwd"), typed="correct horse battery\n")
-    key = node.read("keys/alice").strip()
-    node.run(block("home-server", "callfs mkdir"))
-    follow(node, "home-server", block("home-server", "callfs import"))
-    follow(node, "home-server", block("home-server", "callfs share"))
-    link = node.output.split()[0]
-
-    node.run("export CURL_CA_BUNDLE=/etc/callfs/server.crt")
-    node.run(f"""curl -fsS -d '{{"user": "alice", "password": "correct horse battery"}}' {URL}/v1/login""")
-    assert node.run(f"curl -fsS -u alice:{key} {URL}/dav/shared/photos/cat.jpg {link}/cat.jpg") == "cat\ncat\n"
-    assert node.run(f"curl -fsS {link}/dog.jpg") == "dog\n", "it belongs to the link's creator"
-    node.run("callfs chown bob /shared/photos/dog.jpg")
-    assert node.attempt(f"curl -fsS {link}/dog.jpg")
-    assert "download link to /shared/photos from admin" in node.run("callfs access /shared/photos/cat.jpg")
-    assert node.attempt(f"curl -fsS -u alice:{key} {URL}/dav/shared/photos/dog.jpg")
-    node.run(block("home-server", "chmod -R"))
-    assert node.run(f"curl -fsS -u alice:{key} {URL}/dav/shared/photos/dog.jpg") == "dog\n"
-    assert "other users     none" in node.run("callfs access /shared/photos")
+        login = f"callfs login --ca-file /etc/callfs/server.crt https://{host}:8443"
+        assert https_node.attempt(login, typed=https_node.key)
+        assert f"not valid for '{host}'. Use a host name" in https_node.output
 
 
 def test_application_backend(node):

@@ -4,13 +4,20 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.manual.test_cluster_setup import start_on_one_machine
-from tests.manual.test_quick_starts import https_node
+from tests.manual.test_quick_starts import URL, https_node
 from tests.support.browser import button, chromium, entry, sign_in, window
 from tests.support.manual import block, blocks, fill, shown
 
 __all__ = ["https_node"]
 
 pytestmark = pytest.mark.timeout(300)
+
+
+def add_people(machine):
+    """Add the guide's users, and save each one's key in ``keys``."""
+    output = machine.run(block("home-server", "user add alice"), typed="correct horse battery\n" * 3)
+    for name, key in map(str.split, output.splitlines()):
+        machine.write(f"keys/{name}", key)
 
 
 def test_set_up_a_team(new_machine):
@@ -20,25 +27,25 @@ def test_set_up_a_team(new_machine):
     start_on_one_machine(machine)
     configuration = machine.read("node-1/config.yaml")
     machine.run('echo "$KEY" | callfs login "$BASE"')
-    machine.run(block("home-server", "user add $name"))
+    add_people(machine)
     machine.run(block("home-server", "callfs mkdir"))
-    machine.run(block("home-server", "key create"))
+    machine.run(block("home-server", "key create") + "mv ci.key keys/ci")
     access = block("home-server", "callfs access")
     assert machine.run(access) == shown("home-server", access)
 
     machine.run("BASE=https://127.0.0.3:8443")
     machine.run('as() { CALLFS_CLIENT_URL=$BASE CALLFS_CLIENT_KEY=$(cat keys/$1) callfs "${@:2}"; }')
-    machine.run("echo draft | as alice put - /shared/plan.txt; echo final | as bob put - /shared/plan.txt")
-    output = machine.run("as ci cat /shared/plan.txt; as bob tree /")
+    machine.run("echo draft | as alice put - /family/plan.txt; echo final | as bob put - /family/plan.txt")
+    output = machine.run("as ci cat /family/plan.txt; as bob tree /")
     assert "final" in output
     assert ("bob" in output, "alice" in output) == (True, False)
-    assert len(machine.attempt("as bob ls /home/alice; as ci rm /shared/plan.txt")) == 2
+    assert len(machine.attempt("as bob ls /home/alice; as ci rm /family/plan.txt")) == 2
     machine.run("for name in alice bob erin; do echo $name | as $name put - /home/$name/notes; done")
-    machine.run("echo notes | as erin put - /shared/erins")
+    machine.run("echo notes | as erin put - /family/erins")
     machine.run(block("home-server", "user remove"))
-    assert machine.attempt("as erin ls /shared")
-    machine.run("as bob rm /shared/erins")
-    machine.run("as bob trash restore /shared/erins")
+    assert machine.attempt("as erin ls /family")
+    machine.run("as bob rm /family/erins")
+    machine.run("as bob trash restore /family/erins")
     assert machine.read("node-1/config.yaml") == configuration
 
 
@@ -48,8 +55,8 @@ def test_a_working_day(https_node):
     """Two people edit one document in turn, the share is renamed, and a rollback restores the morning's state."""
     node = https_node
     node.configure(block("home-server", "restrict_new_users"))
-    node.run(block("home-server", "systemctl reload"))
-    node.run(block("home-server", "user add $name"))
+    node.run("systemctl reload callfs")
+    add_people(node)
     node.run(block("home-server", "callfs mkdir"))
     keys = {name: node.read(f"keys/{name}").strip() for name in ("alice", "bob", "erin")}
 
@@ -58,12 +65,12 @@ def test_a_working_day(https_node):
         environment = f"HOME={home} XDG_CONFIG_HOME={home}/.config RCLONE_CA_CERT=/etc/callfs/server.crt"
         return node.run(f"(mkdir -p {home}; cd {home}; export {environment}\n{commands}\n)")
 
-    def plan(directory="/shared"):
+    def plan(directory="/family"):
         (text,) = {on_computer_of(name, f"callfs cat {directory}/plan.txt") for name in keys}
         return text
 
     for name, key in keys.items():
-        on_computer_of(name, f"echo {key} | {block('home-server', 'callfs login')}")
+        on_computer_of(name, f"echo {key} | callfs login --ca-file /etc/callfs/server.crt {URL}")
     on_computer_of("alice", fill(block("clients", "rclone mount"), key=keys["alice"]).partition("rclone sync")[0])
     on_computer_of("alice", block("home-server", "Monday"))
     morning = plan()
@@ -75,7 +82,7 @@ def test_a_working_day(https_node):
     noon = plan()
     assert noon == morning + "Tuesday: mow the lawn\nWednesday: rest\n"
     with node.network.entered(), chromium() as browser, window(browser) as page:
-        sign_in(page, "https://127.0.0.1:8443", keys["bob"], "/shared")
+        sign_in(page, "https://127.0.0.1:8443", keys["bob"], "/family")
         entry(page, "plan.txt").click()
         button(page, "Edit").click()
         expect(page.get_by_label("Content")).to_have_value(noon)
@@ -84,13 +91,13 @@ def test_a_working_day(https_node):
         expect(page.locator("#editor [role=status]")).to_have_text("Saved")
     assert plan() == "Cancel everything\n"
 
-    node.run(block("home-server", "callfs mv /shared"))
+    node.run(block("home-server", "callfs mv /family"))
     on_computer_of("bob", block("home-server", "old-plan"))
     rollback = block("home-server", "callfs rollback")
     assert on_computer_of("alice", rollback) == shown("home-server", rollback)
-    assert plan("/family") == morning
-    assert on_computer_of("erin", "callfs ls /family") == "plan.txt\n"
-    assert len(on_computer_of("bob", "callfs versions /family/plan.txt --json").splitlines()) >= 3
+    assert plan("/household") == morning
+    assert on_computer_of("erin", "callfs ls /household") == "plan.txt\n"
+    assert len(on_computer_of("bob", "callfs versions /household/plan.txt --json").splitlines()) >= 3
 
 
 def test_permissions(node):

@@ -44,12 +44,13 @@ mount -t tmpfs -o mode=755 dev root/dev
 for device in null zero random urandom tty fuse; do [ ! -e /dev/$device ] || cp -a /dev/$device root/dev/; done
 cp -a /dev/fd /dev/stdin /dev/stdout /dev/stderr root/dev/
 mkdir -m 1777 root/dev/shm
+mkdir root/dev/pts && mount -t devpts -o newinstance pts root/dev/pts && ln -s pts/ptmx root/dev/ptmx
 exec setsid chroot root bash --norc
 """
 
 _SETUP = r"""
 touch /run/test-machine
-rm -rf /etc/callfs /var/lib/callfs /opt/callfs /usr/lib/callfs /usr/{,local/}bin/callfs /etc/systemd/system/callfs.*
+rm -rf /etc/callfs /var/lib/callfs /opt/callfs /usr/lib/callfs /usr/{,local/}bin/callfs /etc/systemd/system/callfs*
 rm -f /etc/hosts /etc/resolv.conf
 echo "127.0.0.1 localhost $HOSTNAME files.example.org" > /etc/hosts
 mkdir -p "$HOME" && cd

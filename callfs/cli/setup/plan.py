@@ -1,0 +1,352 @@
+"""
+Lists the changes that the answers of ``callfs setup`` need, and applies them.
+
+The steps that can break the service come first, and are rolled back together if one fails or is interrupted. Each
+file is replaced atomically and the configuration last, so even a killed command leaves a valid configuration. The
+other steps only add to a working node. A second run skips the steps that are done.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import stat
+import time
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import datetime
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from callfs.cli.certificates import certificate_pem, generate_key, key_pem, parse_key, self_signed_certificate
+from callfs.cli.files.failures import EXPECTED_ERRORS, format_error
+from callfs.cli.setup import checks, systemd
+from callfs.cli.setup.installation import Installation, is_password, local_client, value_text
+from callfs.cli.setup.logins import LoginStore, login_stores
+from callfs.cli.setup.questions import is_good_self_signed
+from callfs.cli.setup.settings import SELF_SIGNED, Answers, changed_history, changed_settings
+from callfs.cli.setup.systemd import BACKUP, DROP_IN, SERVICE, TIMER, systemctl
+from callfs.client import CallFSError
+from callfs.config.environment import PREFIX
+from callfs.config.reload import reloadable_changes
+from callfs.jobs.health.acme import read_state
+from callfs.jobs.health.arrays import is_on_other_disk
+from callfs.jobs.health.last_backup import read_backups
+from callfs.offline.reporting import CommandFailed, Reporter
+from callfs.runtime.durable_files import replace_durably
+
+SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+_UNFINISHED = Path("/run/callfs-setup.unfinished")
+"""Exists while the service may not have loaded the files on disk. A reboot removes it, and restarts the service."""
+_CRON_JOB = Path("/etc/cron.daily/callfs-backup")
+_SELF_SIGNED_DAYS = 825
+"""The longest validity that Apple's devices accept."""
+_READY_SECONDS, _CERTIFICATE_SECONDS, _FIRST_BACKUP_SECONDS = 60, 300, 30
+
+
+@dataclass(frozen=True)
+class Step:
+    """One change. ``text`` describes it in the imperative."""
+
+    text: str
+    run: Callable[[], object]
+
+
+class Plan:
+    """
+    The changes for some answers. Creating it changes nothing.
+
+    :ivar config: the configuration afterwards.
+    :ivar settings: the settings that change, by full key.
+    :ivar login_name: the name of the login of the user who runs the command.
+    :raises CommandFailed: the configuration cannot be changed as needed.
+    """
+
+    def __init__(self, installation: Installation, answers: Answers, report: Reporter) -> None:
+        self._before, self._answers, self._report = installation, answers, report
+        self._undo: list[Callable[[], object]] = []
+        self._has_touched_service = False
+        self._started_at = 0.0
+        self._needs_self_signed = answers.certificate == SELF_SIGNED and not (
+            answers.files and is_good_self_signed(answers.files, answers.host)
+        )
+        self.settings = changed_settings(installation.config, answers)
+        new_files = installation.self_signed_files if self._needs_self_signed else ()
+        self._content, self.config = installation.edited(
+            self.settings, dict.fromkeys(new_files, installation.config_file)
+        )
+        stores = login_stores(os.environ)
+        self._logins = {store: store.name_for(self.config, installation.administrator) for store in stores}
+        self.login_name = self._logins[stores[0]]
+        self._critical = [*self._directory_steps(), *self._service_steps()]
+        self._additional = [*self._node_steps(), *self._login_steps(), *self._backup_steps()]
+
+    @property
+    def steps(self) -> list[Step]:
+        """All steps, in order."""
+        return [*self._critical, *self._additional]
+
+    @property
+    def needs_certificate(self) -> bool:
+        """Whether the node has yet to get a valid certificate from its CA."""
+        if not self.config.server.acme_domains:
+            return False
+        issued = read_state(self.config).current
+        return issued is None or issued.expires_at <= time.time()
+
+    def warnings(self) -> Iterator[str]:
+        """Yield the doubts that do not prevent the setup."""
+        before, directory = self._before, self._answers.backup_directory
+        if before.config.server.trusted_proxies and not before.config.tls:
+            yield "the node is configured for a reverse proxy, which will have to connect with HTTPS"
+        if directory is None:
+            return
+        if not is_on_other_disk(directory if directory.exists() else directory.parent, before.config.data_paths()):
+            yield f"{directory} is not on a separate disk, so one disk failure can destroy both data and backups"
+        own = before.backup.environment
+        if names := [name for name in before.service.environment if name.startswith(PREFIX) and name not in own]:
+            yield f"only the service has {', '.join(names)}; if backups need that, add it to {BACKUP}"
+        if _CRON_JOB.exists():
+            yield f"{_CRON_JOB} also makes backups; remove it"
+
+    def apply(self) -> None:
+        """
+        Make the changes. The signals in :data:`SIGNALS` must raise :class:`KeyboardInterrupt`.
+
+        :raises CommandFailed: a step failed. Its notes say what is in effect.
+        """
+        self._started_at = time.time()
+        try:
+            for step in self._critical:
+                step.run()
+        except BaseException as error:
+            for number in SIGNALS:
+                signal.signal(number, signal.SIG_IGN)
+            error.add_note(self._roll_back())
+            raise
+        _UNFINISHED.unlink(missing_ok=True)
+        try:
+            for step in self._additional:
+                step.run()
+        except BaseException as error:
+            error.add_note(f"The server runs at {self.config.external_url}. Run 'callfs setup' again to finish.")
+            raise
+
+    def _roll_back(self) -> str:
+        """Undo the critical steps, and return a sentence on the result."""
+        try:
+            while self._undo:
+                self._undo.pop()()
+            if not self._has_touched_service:
+                return "Nothing was changed."
+            systemctl("restart" if self._before.service.is_running else "stop", SERVICE)
+            _UNFINISHED.unlink(missing_ok=True)
+        except (CommandFailed, OSError) as error:
+            return f"The return to the previous state failed too: {error}. See 'journalctl -u callfs'."
+        return "The previous configuration is in effect again."
+
+    def _directory_steps(self) -> Iterator[Step]:
+        directory, account = self._answers.backup_directory, self._before.account
+        if directory is not None and not checks.may_access(account, "-w", directory):
+            text = f"Give {directory} to" if directory.exists() else f"Create {directory} for"
+            yield Step(f"{text} the user {account.pw_name}", partial(self._prepare_directory, directory))
+
+    def _prepare_directory(self, directory: Path) -> None:
+        account = self._before.account
+        if directory.exists():
+            status = directory.stat()
+            undo = partial(os.chown, directory, status.st_uid, status.st_gid)
+        else:
+            directory.mkdir(mode=0o700)
+            undo = partial(directory.rmdir)
+        self._undo.append(partial(_try, undo))
+        _try(partial(os.chown, directory, account.pw_uid, account.pw_gid))  # some file systems have no owners
+        if not checks.may_access(account, "-w", directory):
+            raise CommandFailed(
+                f"the service's user {account.pw_name} cannot write to {directory}; check its mode, or mount the "
+                f"disk with the option uid={account.pw_uid}"
+            )
+
+    def _service_steps(self) -> Iterator[Step]:
+        before, server = self._before, self.config.server
+        if self._needs_self_signed:
+            yield Step(f"Create a self-signed certificate for {self._answers.host}", self._create_certificate)
+        if self.settings:
+            lines = (
+                f"{key}: {'(removed)' if new is None else value_text(new)}" for key, new in self.settings.items()
+            )
+            yield Step("\n    ".join([f"Change {before.config_file}:", *lines]), self._write_configuration)
+        is_stale = before.history is None or _UNFINISHED.exists()
+        if not before.service.is_running:
+            yield Step("Start the service", partial(self._control, "restart"))
+        elif is_stale or reloadable_changes(before.config, self.config).after_restart:
+            yield Step("Restart the service", partial(self._control, "restart"))
+        elif self.settings or self._needs_self_signed:
+            yield Step("Reload the service", partial(self._control, "reload"))
+        if self.needs_certificate:
+            text = f"Get a certificate for {', '.join(server.acme_domains)} from {server.acme_directory_url}"
+            yield Step(text, self._wait_for_certificate)
+
+    def _replace(self, path: Path, data: bytes, mode: int = 0o600, owner: tuple[int, int] | None = None) -> None:
+        _UNFINISHED.touch()
+        if path.exists():
+            self._undo.append(partial(write_file, path, path.read_bytes()))
+        else:
+            self._undo.append(partial(path.unlink, missing_ok=True))
+        write_file(path, data, mode, owner)
+
+    def _create_certificate(self) -> None:
+        (cert_file, key_file), owner = self._before.self_signed_files, (0, self._before.account.pw_gid)
+        try:
+            key = parse_key(key_file.read_text())  # with the same key, the two files match at every moment
+        except (FileNotFoundError, ValueError):
+            self._replace(key_file, key_pem(key := generate_key()).encode(), 0o640, owner)
+        certificate = self_signed_certificate(key, [self._answers.host], _SELF_SIGNED_DAYS)
+        self._replace(cert_file, certificate_pem(certificate).encode(), 0o644, owner)
+
+    def _write_configuration(self) -> None:
+        path = self._before.config_file.resolve()
+        if path.read_bytes() != self._before.content:
+            raise CommandFailed(f"{path} has changed since it was read; run the command again")
+        self._replace(path, self._content)
+
+    def _control(self, verb: str) -> None:
+        def is_ready() -> bool:
+            with local_client(self.config) as client:
+                return bool(client.policy("/"))
+
+        self._has_touched_service = True
+        try:
+            systemctl(verb, SERVICE)
+            _wait_until(is_ready, _READY_SECONDS, "it does not respond")
+        except CommandFailed as error:
+            raise self._failure(f"the service did not {verb}: {error}", SERVICE) from None
+
+    def _wait_for_certificate(self) -> None:
+        has_asked_for_retry = False
+
+        def is_issued() -> bool:
+            nonlocal has_asked_for_retry
+            with local_client(self.config) as client:
+                findings = client.status()["findings"]
+            finding: dict[str, Any] = next(
+                (each for each in findings if each["subject"] == "server.acme_domains"), {}
+            )
+            if not (details := finding.get("details")):
+                return False
+            if (
+                details["failed_at"]
+                and datetime.fromisoformat(details["failed_at"]).timestamp() >= self._started_at
+            ):
+                # Omit the next attempt and the advice to reload, which do not apply after the rollback.
+                cause, step = finding["text"].rsplit("; ", 2)[0], finding["next_step"].partition(", then ")[0]
+                raise CommandFailed(f"{cause}. Next step: {step}")
+            if details["state"] != "valid" and details["next_attempt_at"] and not has_asked_for_retry:
+                has_asked_for_retry = True  # the node is backing off after an earlier failure
+                systemctl("reload", SERVICE)
+            return bool(details["state"] == "valid")
+
+        self._report.say("Waiting for the certificate...")
+        _wait_until(is_issued, _CERTIFICATE_SECONDS, "the CA has not issued a certificate")
+
+    def _node_steps(self) -> Iterator[Step]:
+        before, password = self._before, self._answers.password
+        if not before.service.is_enabled:
+            yield Step("Start the service at boot", partial(systemctl, "enable", SERVICE))
+        if changed_history(before.history or {}, self.config.limits.max_retention):
+            yield Step("Keep versions of overwritten files", self._keep_versions)
+        if password is not None and not (
+            before.has_password and is_password(before.config, before.administrator, password)
+        ):
+            yield Step(f"Set the password of {before.administrator}", partial(self._set_password, password))
+
+    def _keep_versions(self) -> None:
+        with local_client(self.config) as client:
+            if fields := changed_history(client.policy("/").history, self.config.limits.max_retention):
+                client.set_policy("/", history=fields)
+
+    def _set_password(self, password: str) -> None:
+        with local_client(self.config) as client:
+            client.set_password(self._before.administrator, password)
+
+    def _login_steps(self) -> Iterator[Step]:
+        for store, name in self._logins.items():
+            if self.settings or self._needs_self_signed or not store.is_current(name, self.config.external_url):
+                yield Step(f"Save the login {name} in {store.path}", partial(self._save_login, store, name))
+
+    def _save_login(self, store: LoginStore, name: str) -> None:
+        try:
+            store.save(name, self.config, self._before.administrator)
+        except (CommandFailed, *EXPECTED_ERRORS) as error:
+            # Many routers do not forward a connection from the inside to their own public address.
+            self._report.warn(
+                f"Warning: the login was not saved in {store.path}: "
+                f"{error if isinstance(error, CommandFailed) else format_error(error)}. If this machine cannot "
+                f"reach itself as {self._answers.host}, add that name to /etc/hosts and run 'callfs setup' again."
+            )
+
+    def _backup_steps(self) -> Iterator[Step]:
+        before, directory = self._before, self._answers.backup_directory
+        content = systemd.drop_in_text(directory, before.config_file, before.data_directories).encode()
+        is_written = DROP_IN.exists() and DROP_IN.read_bytes() == content
+        # The second condition holds if an earlier run was interrupted before systemd had read the file.
+        if not is_written or before.backup.environment.get("BACKUP_DIRECTORY") != str(directory or ""):
+            yield Step(f"Write {DROP_IN}", partial(_write_drop_in, content))
+        if directory is None:
+            if before.timer.is_enabled or before.timer.is_running:
+                yield Step("Stop the nightly backups", partial(systemctl, "disable", "--now", TIMER))
+            return
+        if not (before.timer.is_enabled and before.timer.is_running):
+            yield Step(f"Back up to {directory} every night", partial(systemctl, "enable", "--now", TIMER))
+        records = [each for each in read_backups(self.config) if Path(each.destination).parent == directory]
+        if not before.backup.is_running and not any(
+            os.path.isdir(e.destination) and not e.failure for e in records
+        ):
+            yield Step(f"Back up to {directory} now", self._back_up)
+
+    def _back_up(self) -> None:
+        try:
+            systemctl("start", BACKUP, timeout_seconds=_FIRST_BACKUP_SECONDS)
+        except systemd.StillRunning:
+            self._report.say("The backup continues in the background; see 'journalctl -u callfs-backup'.")
+        except CommandFailed as error:
+            raise self._failure(f"the backup failed: {error}", BACKUP) from None
+
+    def _failure(self, text: str, unit: str) -> CommandFailed:
+        error = CommandFailed(text)
+        for line in systemd.recent_log(unit, self._started_at):
+            error.add_note(f"  {line}")
+        return error
+
+
+def write_file(path: Path, data: bytes, mode: int = 0o600, owner: tuple[int, int] | None = None) -> None:
+    """Write a file atomically and durably. An existing file keeps its mode and its owner."""
+    with suppress(FileNotFoundError):
+        status = path.stat()
+        mode, owner = stat.S_IMODE(status.st_mode), (status.st_uid, status.st_gid)
+    replace_durably(path, data, mode, owner)
+
+
+def _write_drop_in(content: bytes) -> None:
+    DROP_IN.parent.mkdir(exist_ok=True)
+    write_file(DROP_IN, content, 0o644)
+    systemctl("daemon-reload")
+
+
+def _try(action: Callable[[], object]) -> None:
+    with suppress(OSError):
+        action()
+
+
+def _wait_until(condition: Callable[[], bool], seconds: float, problem: str) -> None:
+    deadline, reason = time.monotonic() + seconds, ""
+    while time.monotonic() < deadline:
+        try:
+            if condition():
+                return
+        except CallFSError as error:
+            reason = f": {error}"
+        time.sleep(0.5)
+    raise CommandFailed(f"{problem} after {seconds} seconds{reason}")

@@ -1,0 +1,90 @@
+"""Computes the settings and the history policy for the answers of ``callfs setup``, without I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+
+from callfs.config.addresses import HostPort, is_secure_url, tcp_address
+from callfs.config.schema import Config
+
+ACME, SELF_SIGNED, FILES = "acme", "self-signed", "files"
+HTTPS_PORT = 443
+DEFAULT_KEEP_SECONDS = 7 * 86_400
+
+
+@dataclass(frozen=True, kw_only=True)
+class Answers:
+    """
+    The operator's choices.
+
+    :param certificate: :data:`ACME`, :data:`SELF_SIGNED` or :data:`FILES`.
+    :param files: the certificate and its key, unless ACME provides them.
+    :param acme: the ``server.acme_`` settings that were given, by full key.
+    :param password: the administrator's password, or ``None`` to leave it as it is.
+    :param backup_directory: ``None`` for no backups.
+    """
+
+    host: str
+    port: int
+    certificate: str
+    files: tuple[Path, Path] | None = None
+    acme: Mapping[str, Any] = field(default_factory=dict)
+    password: str | None = field(default=None, repr=False)
+    backup_directory: Path | None = None
+
+
+def present_host(config: Config) -> str | None:
+    """Return the host name of a node that has been set up."""
+    is_named = config.server.external_url or config.server.acme_domains
+    return urlsplit(config.external_url).hostname if is_named else None
+
+
+def present_port(config: Config) -> int | None:
+    """Return the port of a node that already serves HTTPS."""
+    address = tcp_address(config.server.listen_addr)
+    return address.port if address and config.tls else None
+
+
+def listen_address(config: Config, port: int) -> HostPort:
+    """Return the address to listen on. A node that was limited to one network interface stays so."""
+    address = tcp_address(config.server.listen_addr)
+    is_local = address is None or is_secure_url(f"http://{address}")
+    return HostPort("" if address is None or is_local else address.host, port)
+
+
+def changed_settings(config: Config, answers: Answers) -> dict[str, Any]:
+    """Return the settings that must change, by full key. ``None`` removes a setting."""
+    server, host = config.server, answers.host
+    cert_file, key_file = answers.files or (None, None)
+    wanted: dict[str, Any] = {"server.cert_file": cert_file, "server.key_file": key_file}
+    if (address := listen_address(config, answers.port)) != tcp_address(server.listen_addr):
+        wanted["server.listen_addr"] = str(address)
+    # The present URL may have the port of a router that forwards to this one.
+    is_url_right = (present_host(config), present_port(config)) == (host, answers.port)
+    if not is_url_right or not config.external_url.startswith("https://") or not server.external_url:
+        wanted["server.external_url"] = f"https://{HostPort(host, answers.port)}".removesuffix(f":{HTTPS_PORT}")
+    if server.protocol == "http":
+        wanted["server.protocol"] = "https"
+    if answers.certificate == ACME:
+        wanted["server.acme_domains"] = server.acme_domains if host in server.acme_domains else (host,)
+        wanted |= answers.acme
+    wanted |= {"auth.restrict_new_users": True, "limits.protect_fresh_history": True}
+    present, defaults = dict(config.items()), dict(Config().items())
+    changed = {key: value for key, value in wanted.items() if value != present[key]}
+    if answers.certificate != ACME:
+        changed |= {
+            key: None for key in present if key.startswith("server.acme_") and present[key] != defaults[key]
+        }
+    return changed
+
+
+def changed_history(history: Mapping[str, int | bool], max_keep_seconds: float) -> dict[str, int | bool]:
+    """Return the fields that make a history policy keep overwritten files. An existing period stays."""
+    changed: dict[str, int | bool] = {} if history.get("overwrites") else {"overwrites": True}
+    if not history.get("keep") and (keep := int(min(DEFAULT_KEEP_SECONDS, max_keep_seconds))):
+        changed["keep"] = keep
+    return changed

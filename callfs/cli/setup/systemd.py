@@ -1,0 +1,155 @@
+"""Reads and controls the systemd units of CallFS."""
+
+from __future__ import annotations
+
+import re
+import subprocess  # nosec B404
+from collections.abc import Iterable
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from callfs.config.files import SYSTEM_FILE
+from callfs.offline.reporting import CommandFailed
+
+SERVICE, BACKUP, TIMER = "callfs.service", "callfs-backup.service", "callfs-backup.timer"
+DROP_IN = Path(f"/etc/systemd/system/{BACKUP}.d/setup.conf")
+HIDDEN_DIRECTORIES = ("/home", "/root", "/run/user", "/tmp", "/var/tmp", "/dev", "/proc", "/sys")  # noqa: S108  # nosec B108
+"""The directories that the units' sandbox hides or replaces."""
+
+_TIMEOUT_SECONDS = 120.0
+_PROPERTIES = (
+    "LoadState,ActiveState,UnitFileState,MainPID,User,WorkingDirectory,ExecStart,Environment,EnvironmentFiles"
+)
+_WORD = re.compile(r'"((?:\\.|[^"\\])*)"|(\S+)')
+_NO_SYSTEMD = (
+    "systemd is not running, so there is no service to set up. Configure HTTPS in the configuration file, start "
+    "the node with 'callfs server', and schedule 'callfs backup' with cron; the manual describes each step"
+)
+
+
+class StillRunning(CommandFailed):
+    """A unit's job has not finished in time. It continues."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Unit:
+    """
+    The state of an installed unit.
+
+    :param is_running: whether it is active or trying to start.
+    :param pid: its main process, or 0.
+    :param config_file: the configuration that its command line names.
+    """
+
+    is_running: bool
+    is_enabled: bool
+    pid: int
+    user: str
+    directory: Path
+    config_file: Path
+    environment: dict[str, str]
+
+
+def read_unit(name: str) -> Unit:
+    """
+    Return the state of a unit.
+
+    :raises CommandFailed: systemd is not running, or the unit is not installed.
+    """
+    try:
+        lines = [line.partition("=") for line in systemctl("show", f"--property={_PROPERTIES}", name).splitlines()]
+    except (CommandFailed, FileNotFoundError):
+        lines = []
+    found = {key: value for key, _, value in lines}
+    if "LoadState" not in found:  # in a chroot, systemctl succeeds without doing anything
+        raise CommandFailed(_NO_SYSTEMD)
+    if found["LoadState"] != "loaded":
+        raise CommandFailed(
+            f"systemd cannot load {name} ({found['LoadState']}). Install the package, or copy the units from "
+            "etc/systemd as the installation guide describes"
+        )
+    words = (bare or _unescape(quoted) for quoted, bare in _WORD.findall(found.get("Environment", "")))
+    environment = {key: value for key, _, value in (word.partition("=") for word in words)}
+    for key, _, value in lines:
+        if key == "EnvironmentFiles" and value:
+            environment |= _read_environment_file(Path(value.rpartition(" (")[0]))
+    option = re.search(r" (?:-c|--config)[ =](\S+)", found.get("ExecStart", ""))
+    return Unit(
+        is_running=found.get("ActiveState") in ("active", "activating", "reloading"),
+        is_enabled=found.get("UnitFileState") == "enabled",
+        pid=int(found.get("MainPID") or 0),
+        user=found.get("User") or "root",
+        directory=Path(found.get("WorkingDirectory", "").lstrip("!") or "/"),
+        config_file=Path(option[1]) if option else SYSTEM_FILE,
+        environment=environment,
+    )
+
+
+def _read_environment_file(path: Path) -> dict[str, str]:
+    with suppress(FileNotFoundError):
+        pattern = r"""^\s*(\w+)\s*=[ \t]*(["']?)(.*?)\2[ \t\r]*$"""
+        return {key: value for key, _, value in re.findall(pattern, path.read_text(errors="replace"), re.MULTILINE)}
+    return {}
+
+
+def systemctl(*arguments: str, timeout_seconds: float = _TIMEOUT_SECONDS) -> str:
+    """
+    Run systemctl, and return its output.
+
+    :raises CommandFailed: it failed.
+    """
+    command = " ".join(("systemctl", *arguments))
+    try:
+        done = _run(["systemctl", *arguments], timeout_seconds)
+    except subprocess.TimeoutExpired:
+        raise StillRunning(f"'{command}' has not finished after {timeout_seconds:.0f} seconds") from None
+    if done.returncode:
+        raise CommandFailed(f"'{command}' failed: {' '.join(done.stderr.split())}")
+    return done.stdout
+
+
+def recent_log(name: str, since: float) -> list[str]:
+    """Return the last lines that a unit has logged since a Unix time, if the journal is available."""
+    command = ["journalctl", "--quiet", "--output=cat", "--lines=10", f"--since=@{int(since)}", f"--unit={name}"]
+    with suppress(OSError, subprocess.TimeoutExpired):
+        return _run(command, _TIMEOUT_SECONDS).stdout.splitlines()
+    return []
+
+
+def _run(command: list[str], timeout_seconds: float) -> subprocess.CompletedProcess[str]:
+    # In its own session, a second Ctrl-C cannot interrupt the commands of a rollback.
+    return subprocess.run(  # nosec B603
+        command,
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        errors="replace",
+        timeout=timeout_seconds,
+        start_new_session=True,
+        check=False,
+    )
+
+
+def drop_in_text(directory: Path | None, config_file: Path, data_directories: Iterable[Path]) -> str:
+    """Return the drop-in file of the backup unit. Without a directory, it only records that choice."""
+    paths = [] if directory is None else [_quote(str(each)) for each in (directory, *data_directories)]
+    lines = [
+        "# Written by 'callfs setup'. For changes of your own, run 'systemctl edit callfs-backup'.",
+        "[Unit]",
+        *(f"RequiresMountsFor={path}" for path in paths),
+        "[Service]",
+        "Environment=" + _quote(f"BACKUP_DIRECTORY={directory or ''}"),
+        "Environment=" + _quote(f"BACKUP_CONFIG={config_file}"),
+        *(f"ReadWritePaths={path}" for path in paths),
+    ]
+    return "\n".join(lines) + "\n"
+
+
+def _quote(text: str) -> str:
+    """Quote a word of a unit file. It must have no control characters."""
+    return '"' + re.sub(r'["\\]', r"\\\g<0>", text).replace("%", "%%") + '"'
+
+
+def _unescape(text: str) -> str:
+    return re.sub(r"\\(.)", r"\1", text)

@@ -1,0 +1,82 @@
+"""The parts of ``callfs setup`` that need no service. ``tests/manual/test_setup.py`` runs the command."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from callfs.cli.certificates import CertificateAuthority, certificate_pem, general_name, generate_key, key_pem
+from callfs.cli.setup.plan import write_file
+from callfs.cli.setup.questions import is_good_self_signed
+from callfs.cli.setup.settings import ACME, FILES, Answers, changed_history, changed_settings
+from callfs.cli.tls import self_signed_pair
+from callfs.config.schema import AuthConfig, Config, LimitsConfig, ServerConfig
+from tests.support.disk_calls import DiskCalls
+
+PAIR = (Path("/etc/a.crt"), Path("/etc/a.key"))
+HOST, WEEK = "files.example.org", 7 * 86_400
+
+
+def changes(answers, **server):
+    auth, limits = AuthConfig(restrict_new_users=True), LimitsConfig(protect_fresh_history=True)
+    return changed_settings(Config(server=ServerConfig(**server), auth=auth, limits=limits), answers)
+
+
+def test_a_forwarded_port_and_further_names_stay():
+    answers = Answers(host=HOST, port=8443, certificate=ACME)
+    assert changes(answers, external_url=f"https://{HOST}", acme_domains=("www.example.org", HOST)) == {}
+
+
+def test_a_chosen_interface_stays_and_an_address_gets_brackets():
+    answers = Answers(host="2001:db8::1", port=443, certificate=FILES, files=PAIR)
+    assert changes(answers, listen_addr="192.0.2.1:8443", protocol="http", cert_file=PAIR[0], key_file=PAIR[1]) == {
+        "server.listen_addr": "192.0.2.1:443",
+        "server.external_url": "https://[2001:db8::1]",
+        "server.protocol": "https",
+    }
+
+
+def test_acme_replaces_the_files():
+    answers = Answers(host=HOST, port=8443, certificate=ACME)
+    assert changes(answers, external_url=f"https://{HOST}:8443", cert_file=PAIR[0], key_file=PAIR[1]) == {
+        "server.cert_file": None,
+        "server.key_file": None,
+        "server.acme_domains": (HOST,),
+    }
+
+
+@pytest.mark.parametrize(
+    ("history", "limit", "expected"),
+    [
+        ({}, 10 * WEEK, {"overwrites": True, "keep": WEEK}),
+        ({"keep": 0, "overwrites": True}, 3600, {"keep": 3600}),
+        ({"keep": 9 * WEEK, "overwrites": False}, WEEK, {"overwrites": True}),
+        ({"keep": 60, "overwrites": True}, WEEK, {}),
+    ],
+)
+def test_an_existing_period_stays(history, limit, expected):
+    assert changed_history(history, limit) == expected
+
+
+def test_a_file_is_replaced_durably_and_keeps_its_mode(tmp_path):
+    write_file(path := tmp_path / "config.yaml", b"old", 0o640)
+    with DiskCalls(tmp_path) as calls:
+        write_file(path, b"new")
+    assert [call.kind for call in calls.of("fsync", "rename")] == ["fsync", "rename", "fsync"]
+    assert (path.read_bytes(), path.stat().st_mode & 0o777) == (b"new", 0o640)
+
+
+def test_only_a_lasting_self_signed_certificate_for_the_host_is_reused(tmp_path):
+    def is_reused(certificate, key):
+        files = tmp_path / "crt", tmp_path / "key"
+        files[0].write_text(certificate)
+        files[1].write_text(key)
+        return is_good_self_signed(files, HOST)
+
+    key = generate_key()
+    issued = CertificateAuthority.create().issue(key, "node", [general_name(HOST)])
+    assert is_reused(*self_signed_pair([HOST], 31))
+    assert not is_reused(*self_signed_pair([HOST], 29))
+    assert not is_reused(*self_signed_pair(["other.example.org"], 365))
+    assert not is_reused(certificate_pem(issued), key_pem(key))

@@ -1,0 +1,180 @@
+"""``callfs setup`` on a test machine, when answers are wrong, files are unusual, or something fails."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+import yaml
+
+from callfs.cli.certificates import certificate_pem, generate_key, key_pem, self_signed_certificate
+from tests.support.machine import CONFIG
+
+pytestmark = pytest.mark.timeout(300)
+
+SETUP = "callfs setup --yes --host files.example.org --password-file /run/password"
+SELF_SIGNED = f"{SETUP} --certificate self-signed"
+STATE = "find /etc/callfs /etc/systemd/system -type f -exec sha256sum {} + | sort; ls -A /srv ~"
+
+
+@pytest.fixture
+def node(machine):
+    machine.write("/run/password", "correct horse battery\n")
+    machine.run("systemctl enable --now callfs")
+    return machine
+
+
+def fail(machine, command, status, message):
+    machine.run(f"{command} || echo status $?")
+    assert (f"status {status}\n" in machine.output, message in machine.output) == (True, True), machine.output
+
+
+def write_pair(machine, stem, name="files.example.org", days=30):
+    key = generate_key()
+    machine.write(f"{stem}.crt", certificate_pem(self_signed_certificate(key, [name], days)))
+    machine.write(f"{stem}.key", key_pem(key))
+    machine.run(f"chmod 644 {stem}.*")
+    return f"--cert-file {stem}.crt --key-file {stem}.key"
+
+
+def occupy(machine, port):
+    machine.run(f"python3 -m http.server --bind 127.0.0.1 {port} >/dev/null 2>&1 &")
+    machine.wait_for(f"curl -s 127.0.0.1:{port}")
+
+
+def test_wrong_answers_change_nothing(node):
+    good, secret = write_pair(node, "/opt/good"), write_pair(node, "/opt/secret")
+    other, expired = write_pair(node, "/opt/other", "other.example.org"), write_pair(node, "/opt/old", days=0)
+    node.run("chmod 600 /opt/secret.key; mkdir -m 700 /opt/closed; echo /dev/usb /mnt/usb ext4 > /etc/fstab")
+    occupy(node, 80)
+    before = node.run(STATE)
+    for command, status, message in (
+        ("callfs setup", 2, "specify --host"),
+        (SETUP, 2, "specify --certificate"),
+        (SELF_SIGNED, 2, "specify --backup-dir DIR or --no-backup"),
+        ("callfs setup --host localhost --certificate self-signed", 2, "specify --password-file"),
+        (f"{SELF_SIGNED.replace('--yes', '')} --no-backup", 2, "specify --yes"),
+        (f"{SELF_SIGNED} --email a@example.org", 2, "need --certificate acme"),
+        (f"{SELF_SIGNED} --host https://files.example.org", 2, "is not a host name"),
+        (f"{SELF_SIGNED} --host missing.example.org", 2, "does not resolve"),
+        (f"{SELF_SIGNED} --port 80", 2, "port 80 is in use"),
+        (f"{SETUP} --certificate acme --acme-directory https://127.0.0.1:1/", 2, "port 80 is in use"),
+        (f"echo short | {SELF_SIGNED} --password-file -", 2, "8 to 1000 characters"),
+        (f"{SETUP} {good} --key-file /opt/other.key", 2, "does not match the certificate"),
+        (f"{SETUP} {other}", 2, "is not valid for files.example.org"),
+        (f"{SETUP} {expired}", 2, "expired on"),
+        (f"{SETUP} {secret}", 2, "callfs cannot read /opt/secret.key"),
+        (f"{SELF_SIGNED} --backup-dir ~/backups", 2, "sandbox hides /home"),
+        (f"{SELF_SIGNED} --backup-dir /var/lib/callfs/backups", 2, "is in the data directory"),
+        (f"{SELF_SIGNED} --backup-dir /mnt/usb/backups", 2, "is not mounted"),
+        (f"{SELF_SIGNED} --backup-dir /opt/closed/backups", 2, "cannot enter /opt/closed"),
+        (f"{SELF_SIGNED} --backup-dir /opt", 2, "cannot write to /opt"),
+        (f"{SELF_SIGNED} --backup-dir $'/srv/a\\nUser=root'", 2, "control character"),
+        ("setpriv --reuid nobody callfs setup", 1, "needs root"),
+        ("PATH=/usr/bin:/bin callfs setup", 1, "systemd is not running"),
+        ("flock /run/callfs-setup.lock callfs setup", 1, "another 'callfs setup' is running"),
+    ):
+        fail(node, command, status, message)
+    assert 'server.listen_addr: ":443"' in node.run(f"{SELF_SIGNED} --backup-dir /srv/backups --dry-run")
+    assert node.run(STATE) == before
+
+    node.write("/etc/default/callfs", "# a comment\nCALLFS_AUTH__RESTRICT_NEW_USERS='false'\n")
+    node.write("/etc/systemd/system/callfs.service.d/own.conf", "[Service]\nEnvironmentFile=-/etc/default/callfs\n")
+    fail(node, f"{SELF_SIGNED} --no-backup", 1, "CALLFS_AUTH__RESTRICT_NEW_USERS overrides auth.restrict_new_users")
+    node.configure({"instance_discovery": {"peer_endpoints": {"other": "https://127.0.0.2"}}})
+    fail(node, SELF_SIGNED, 1, "part of a cluster")
+
+
+def test_a_terminal_asks_again(node):
+    occupy(node, 443)
+    password = "correct horse battery"
+    answers = ["missing.example.org", "Files.Example.org.", "443", "8443", "other", "self-signed", "short", "short"]
+    answers += [password, password, "backups", "none"]
+    before = node.run(STATE)
+    assert node.attempt("on-terminal callfs setup", typed="\n".join([*answers, "n"]))
+    assert node.output.count("Error: ") == 6
+    assert node.run(STATE) == before
+    session = node.run("on-terminal callfs setup", typed="\n".join([*answers, "y"]))
+    assert "https://files.example.org:8443/. Sign in" in session
+    assert "There are no nightly backups" in session
+    assert "Nothing to change." in node.run("on-terminal callfs setup", typed="\n" * 5)
+
+
+def test_a_failure_or_an_interruption_leaves_a_working_node(node):
+    node.client().stored("/file", b"kept")
+    before, command = node.run(STATE), f"{SELF_SIGNED} --backup-dir /srv/backups"
+
+    def on_first_restart(action):
+        script = f'[ "$1" != restart ] || {{ rm $0; {action}; }}\nPATH=${{PATH#*:}} exec systemctl "$@"'
+        node.write("/opt/bin/systemctl", f"#!/bin/bash\n{script}\n")
+        node.run("chmod +x /opt/bin/systemctl")
+        return f"PATH=/opt/bin:$PATH {command}"
+
+    for action, status, message in (
+        ("chmod 600 /etc/callfs/self-signed.key", 1, "self-signed.key can't be read"),
+        ('PATH=${PATH#*:} systemctl "$@"; kill -TERM $PPID; exit', 143, "interrupted"),
+    ):
+        fail(node, on_first_restart(action), status, message)
+        assert node.output.endswith("The previous configuration is in effect again.\n")
+        assert (node.run(STATE), node.client().content("/file")) == (before, b"kept")
+
+    fail(node, on_first_restart("kill -KILL $PPID; exit"), 137, "Changes:")
+    assert "Restart the service" in node.run(command)
+    assert node.run("callfs cat /file") == "kept"
+
+
+def test_an_existing_server_keeps_what_it_has(node):
+    node.run('echo "$KEY" | callfs login "$BASE"; callfs policy set / --keep 90d --no-overwrites')
+    elsewhere = {"default": {"url": "https://elsewhere.example.org", "key": "another", "ca_file": None}}
+    node.write(".config/callfs/servers.json", json.dumps(elsewhere))
+    node.run("useradd --create-home ann")
+    text = "\ufeff" + node.read(CONFIG) + "limits: {auth_failures: 20}  # by hand\n"
+    node.path(CONFIG).write_bytes(text.replace("\n", "\r\n").encode())
+    directory = "/srv/a \"b\" 100% $HOME \\n 'é'"
+    node.write("/run/directory", directory)
+    command = f'SUDO_USER=ann {SETUP} {write_pair(node, "/opt/own")} --backup-dir "$(cat /run/directory)"'
+    assert "use --server local" in node.run(f"CALLFS_AUTH__RESTRICT_NEW_USERS=true {command}")
+
+    after = node.path(CONFIG).read_bytes().decode()
+    assert after.count("\n") == after.count("\r\n")
+    assert [each for each in text.splitlines() if each not in after.splitlines()] == [
+        '  listen_addr: "127.0.0.1:8443"',
+        "limits: {auth_failures: 20}  # by hand",
+    ]
+    assert yaml.safe_load(after)["limits"] == {"auth_failures": 20, "protect_fresh_history": True}
+    assert yaml.safe_load(after)["auth"]["restrict_new_users"] is True
+    assert node.run(f"stat -c '%a %U %G' {CONFIG}") == "640 root callfs\n"
+    policy = node.run(
+        'curl -fsS --cacert /opt/own.crt -H "Authorization: Bearer $KEY" \\\nhttps://files.example.org/v1/policy/'
+    )
+    assert json.loads(policy)["history"] == {"keep": 90 * 86_400, "overwrites": True}
+    assert json.loads(node.read(".config/callfs/servers.json"))["default"] == elsewhere["default"]
+    node.run("callfs whoami local; HOME=/home/ann setpriv --reuid ann --regid ann --clear-groups callfs whoami")
+    assert node.run("find /home/ann ! -user ann") == ""
+
+    node.run('callfs backup --verify "$(cat /run/directory)"')
+    node.run("SYSTEMD_LOG_LEVEL=debug systemd-analyze verify --man=no --recursive-errors=no callfs-backup.service")
+    for parsed in (
+        f"BACKUP_DIRECTORY={directory}\n",
+        f"RequiresMountsFor: {directory} (",
+        f"callfs {directory} /var",
+    ):
+        assert parsed in node.output
+    assert node.run("SUDO_USER=ann callfs setup").startswith("Nothing to change.")
+
+    pid = node.read("/run/callfs.pid")
+    assert "Reload the service" in node.run("callfs setup --yes --certificate self-signed --no-backup")
+    node.run("callfs whoami local; curl -fsS --cacert /etc/callfs/self-signed.crt https://files.example.org/health")
+    assert node.read("/run/callfs.pid") == pid
+    assert "UnitFileState=disabled" in node.run("systemctl show --property=UnitFileState callfs-backup.timer")
+
+
+def test_a_stopped_service_with_a_json_configuration(machine):
+    machine.write("/run/password", "correct horse battery")
+    machine.write("/etc/callfs/config.json", json.dumps(yaml.safe_load(machine.read(CONFIG))))
+    machine.run(f"rm {CONFIG}; chmod 644 /etc/callfs/config.json")
+    machine.run("sed -i s/config.yaml/config.json/ /lib/systemd/system/callfs.service")
+    output = machine.run(f"{SELF_SIGNED} --backup-dir /srv/backups")
+    assert "Start the service at boot" in output
+    assert json.loads(machine.read("/etc/callfs/config.json"))["server"]["listen_addr"] == ":443"
+    machine.run("callfs whoami; callfs backup --verify /srv/backups")

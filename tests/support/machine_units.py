@@ -1,0 +1,77 @@
+"""
+The parts of a test machine's ``systemctl`` that read a unit together with its drop-in files.
+
+``machine_units.py show UNIT`` prints the properties that come from the files. ``machine_units.py run UNIT`` runs a
+oneshot unit as its user, with its system call filter, and on a file system that is read-only except for its
+``ReadWritePaths``. Only this script's own imports are available, because the interpreter runs without its site.
+"""
+
+import os
+import re
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+
+DIRECTORIES = (Path("/etc/systemd/system"), Path("/lib/systemd/system"))
+
+
+def read(unit):
+    """Return the unit's file and the values of each setting, or ``None`` twice if it is not installed."""
+    main = next((each / unit for each in DIRECTORIES if (each / unit).exists()), None)
+    if main is None:
+        return None, None
+    settings = {}
+    for file in (main, *sorted((DIRECTORIES[0] / f"{unit}.d").glob("*.conf"))):
+        for name, value in re.findall(r"^(\w+)=(.*)$", file.read_text(), re.MULTILINE):
+            settings[name] = [*settings.get(name, ()), value] if value else []
+    return main, settings
+
+
+def words(settings, name):
+    return [word.replace("%%", "%") for value in settings.get(name, ()) for word in shlex.split(value)]
+
+
+def environment(settings):
+    return dict(word.split("=", 1) for word in words(settings, "Environment"))
+
+
+def show(unit):
+    main, settings = read(unit)
+    print(f"LoadState={'loaded' if main else 'not-found'}")
+    if main is None:
+        return
+    assignments = (f"{name}={value}" for name, value in environment(settings).items())
+    escaped = (re.sub(r'["\\`$]', r"\\\g<0>", each) for each in assignments)
+    print("Environment=" + " ".join(f'"{each}"' if re.search(r"[\\ '*?]", each) else each for each in escaped))
+    for name in ("User", "WorkingDirectory"):
+        print(f"{name}={''.join(settings.get(name, [])[-1:])}")
+    for line in settings.get("ExecStart", ()):
+        print(f"ExecStart={{ path={line.split()[0]} ; argv[]={line} ; ignore_errors=no }}")
+    for path in settings.get("EnvironmentFile", ()):
+        print(f"EnvironmentFiles={path.lstrip('-')} (ignore_errors={'yes' if path[0] == '-' else 'no'})")
+
+
+def run(unit):
+    main, settings = read(unit)
+    variables, (user,) = environment(settings), settings["User"]
+    # The unit has a writable /tmp of its own, but the source may be below this one.
+    for path in ("/tmp", *words(settings, "ReadWritePaths")):
+        subprocess.run(["mount", "--rbind", path, path], check=True)
+    subprocess.run(["mount", "-o", "remount,bind,ro", "/"], check=True)
+    os.chdir(settings["WorkingDirectory"][0])
+    os.umask(int(settings["UMask"][0], 8))
+    for line in (*settings["ExecStartPre"], *settings["ExecStart"]):
+        command = ["setpriv", "--reuid", user, "--regid", user, "--init-groups", "--no-new-privs"]
+        command += [sys.executable, "-IS", Path(__file__).with_name("unit_sandbox.py"), main]
+        for word in shlex.split(line):
+            if re.fullmatch(r"\$\w+", word):
+                command += shlex.split(variables[word[1:]])
+            else:
+                command.append(re.sub(r"\$\{(\w+)\}", lambda match: variables[match[1]], word))
+        if subprocess.run(command, env={"PATH": "/usr/bin:/bin", "LANG": "C.UTF-8", **variables}).returncode:
+            sys.exit(1)
+
+
+if __name__ == "__main__":
+    {"show": show, "run": run}[sys.argv[1]](sys.argv[2])
