@@ -58,7 +58,7 @@ class _Pair:
         self.first_copy_seconds = time.perf_counter() - started
 
     def delay_p99(self) -> float:
-        """Write small files all over the tree. Return the time from the start of a write until the target has it."""
+        """Write small files all over the tree. Return the time from sending one until the target has it."""
         count, sent = WRITES_PER_SECOND * _ROUND_SECONDS, dict[str, float]()
         watch = self._target.watch(TOP)
         with ThreadPoolExecutor(9) as threads:

@@ -132,7 +132,7 @@ def test_forbidden_system_calls(tmp_path: Path) -> None:
 
 
 @pytest.mark.tools
-@pytest.mark.parametrize("name", ["callfs.service", "callfs-backup.service"])
+@pytest.mark.parametrize("name", ["callfs.service", "callfs-backup.service", "callfs-sync@.service"])
 def test_exposure(name: str) -> None:
     """systemd rates the exposure of the service below 2."""
     command = ["systemd-analyze", "security", "--offline=true", "--threshold=19", str(UNITS / name)]
@@ -143,7 +143,7 @@ def test_exposure(name: str) -> None:
 @pytest.mark.tools
 def test_units(tmp_path: Path) -> None:
     """systemd knows each setting of the units."""
-    for name in ("callfs.service", "callfs.socket", "callfs-backup.service", "callfs-backup.timer"):
+    for name in (each.name for each in UNITS.iterdir()):
         # The program isn't installed here.
         text = (UNITS / name).read_text()
         text = re.sub(r"/usr/lib/callfs/bin/\w+", "/bin/true", text)

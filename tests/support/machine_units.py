@@ -2,11 +2,12 @@
 The parts of a test machine's ``systemctl`` that read a unit together with its drop-in files.
 
 ``machine_units.py show UNIT`` prints the properties that come from the files. ``machine_units.py run UNIT`` runs a
-oneshot unit as its user, with its system call filter, and on a file system that is read-only except for its
+unit to its end as its user, with its system call filter, and on a file system that is read-only except for its
 ``ReadWritePaths``. Only this script's own imports are available, because the interpreter runs without its site.
 """
 
 import os
+import pwd
 import re
 import shlex
 import subprocess
@@ -18,12 +19,14 @@ DIRECTORIES = (Path("/etc/systemd/system"), Path("/lib/systemd/system"))
 
 def read(unit):
     """Return the unit's file and the values of each setting, or ``None`` twice if it is not installed."""
-    main = next((each / unit for each in DIRECTORIES if (each / unit).exists()), None)
+    instance, template = unit.partition("@")[2].rpartition(".")[0], re.sub(r"@.*\.", "@.", unit)
+    main = next((each / template for each in DIRECTORIES if (each / template).exists()), None)
     if main is None:
         return None, None
     settings = {}
     for file in (main, *sorted((DIRECTORIES[0] / f"{unit}.d").glob("*.conf"))):
         for name, value in re.findall(r"^(\w+)=(.*)$", file.read_text(), re.MULTILINE):
+            value = value.replace("%f", f"/{instance}") if instance else value
             settings[name] = [*settings.get(name, ()), value] if value else []
     return main, settings
 
@@ -56,12 +59,16 @@ def run(unit):
     main, settings = read(unit)
     variables, (user,) = environment(settings), settings["User"]
     # The unit has a writable /tmp of its own, but the source may be below this one.
-    for path in ("/tmp", *words(settings, "ReadWritePaths")):
+    for path in (
+        "/tmp",
+        *words(settings, "ReadWritePaths"),
+        *(f"/var/lib/{each}" for each in words(settings, "StateDirectory")),
+    ):
         subprocess.run(["mount", "--rbind", path, path], check=True)
     subprocess.run(["mount", "-o", "remount,bind,ro", "/"], check=True)
     os.chdir(settings["WorkingDirectory"][0])
     os.umask(int(settings["UMask"][0], 8))
-    for line in (*settings["ExecStartPre"], *settings["ExecStart"]):
+    for line in (*settings.get("ExecStartPre", ()), *settings["ExecStart"]):
         command = ["setpriv", "--reuid", user, "--regid", user, "--init-groups", "--no-new-privs"]
         command += [sys.executable, "-IS", Path(__file__).with_name("unit_sandbox.py"), main]
         for word in shlex.split(line):
@@ -69,7 +76,10 @@ def run(unit):
                 command += shlex.split(variables[word[1:]])
             else:
                 command.append(re.sub(r"\$\{(\w+)\}", lambda match: variables[match[1]], word))
-        if subprocess.run(command, env={"PATH": "/usr/bin:/bin", "LANG": "C.UTF-8", **variables}).returncode:
+        if subprocess.run(
+            command,
+            env={"PATH": "/usr/bin:/bin", "LANG": "C.UTF-8", "HOME": pwd.getpwnam(user).pw_dir, **variables},
+        ).returncode:
             sys.exit(1)
 
 
