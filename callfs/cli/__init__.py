@@ -10,7 +10,6 @@ daemon's imports.
 - ``importing/``, ``exporting/``: bring ordinary files in and out
 - ``status``, ``doctor``, ``healthcheck``, ``where``: diagnose problems
 - ``files/``, ``syncing/``: ``callfs ls``, ``get``, ``put``, ``sync`` and the other file commands, for any server
-- ``certificates``: creates the keys and certificates of ``tls`` and ``cluster/``
 - ``completion``, ``completers``: shell completion
 - ``verbs``, ``quantities``, ``json_report``: the synonyms, units and JSON reports that all commands share
 - ``connect``, ``administrator``, ``running_daemon``, ``store_job``: reach a daemon or its metadata store

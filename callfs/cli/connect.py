@@ -5,7 +5,6 @@ from __future__ import annotations
 import ssl
 import sys
 from collections.abc import Callable
-from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -60,6 +59,16 @@ def connect(
     return DaemonClient(base, secret, timeout_seconds, _tls_context(config, url is None, own_certificate))
 
 
+def node_url(config: Config, instance_id: str, url: str) -> str | None:
+    """
+    Return the URL for :func:`connect` of a registered node, or ``None`` to reach it locally.
+
+    The public name of a node with automatic HTTPS may lead to another host, which must not get the secret.
+    """
+    is_own = instance_id == config.instance_discovery.instance_id or url == config.advertise_url
+    return None if is_own and config.server.acme_domains else url
+
+
 def administrator_client(config: Config, timeout_seconds: float | None = None) -> Client:
     """
     Return a client for the public API of this configuration's daemon, with an administrator's permissions.
@@ -96,10 +105,6 @@ def _tls_context(config: Config, is_local: bool, own_certificate: bool) -> ssl.S
         context.verify_mode = ssl.CERT_NONE
     if own_certificate and config.server.cert_file is not None:
         _add_certificate(context, config.server.cert_file)
-    elif own_certificate and config.acme_path is not None:
-        for path in config.acme_path.glob("*.pem"):
-            with suppress(DaemonFailure):  # the daemon ignores a damaged file too
-                _add_certificate(context, path)
     return context
 
 

@@ -16,7 +16,7 @@ from callfs.backends.localfs.fsync import DirectoryFsync
 from callfs.backends.localfs.layout import BlobLayout
 from callfs.backends.localfs.sidecar_files import read_sidecar
 from callfs.cli.administrator import local_client
-from callfs.cli.connect import connect
+from callfs.cli.connect import connect, node_url
 from callfs.cli.files.common import printable
 from callfs.cli.json_report import json_report, record_item
 from callfs.cli.options import config_option, config_path, load_configuration
@@ -132,7 +132,7 @@ async def check_local_checksums(config: Config, store: IMetadataStore) -> list[F
 
 def check_daemon(config: Config, nodes: list[Instance], reported: set[str]) -> Iterator[Finding]:
     """
-    Contact every node at its advertised URL, and report the daemon's assessment.
+    Contact every node, and report the daemon's assessment.
 
     :param reported: the subjects of the problems that this process has already found on this node.
     """
@@ -166,10 +166,11 @@ def check_daemon(config: Config, nodes: list[Instance], reported: set[str]) -> I
 
 
 def check_node(config: Config, node: Instance, is_alone: bool) -> Finding:
-    """Contact a node at its advertised URL, and compare its clock with the local clock."""
+    """Contact a node, and compare its clock with the local clock."""
+    url = node_url(config, node.id, node.api_endpoint)
     try:
         # Other nodes must be able to verify the certificate. A single node may trust its own.
-        client = connect(config, node.api_endpoint, PROBE_TIMEOUT_SECONDS, own_certificate=is_alone)
+        client = connect(config, url, PROBE_TIMEOUT_SECONDS, own_certificate=is_alone)
         report = client.get("/v1/internal/self-report")
     except DaemonFailure as failure:
         silence = None if failure.code else check_heartbeat(node, wall_clock())

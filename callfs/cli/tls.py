@@ -10,9 +10,15 @@ from pathlib import Path
 
 import click
 
-from callfs.cli.certificates import LOOPBACK_NAMES, certificate_pem, generate_key, key_pem, self_signed_certificate
 from callfs.cli.config import write_new
 from callfs.cli.options import config_option
+from callfs.runtime.certificates import (
+    LOOPBACK_NAMES,
+    certificate_pem,
+    generate_key,
+    key_pem,
+    self_signed_certificate,
+)
 
 
 def self_signed_pair(names: Sequence[str], days: int) -> tuple[str, str]:

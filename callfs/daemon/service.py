@@ -175,7 +175,7 @@ class NodeService(Service):
         if self._node.disk is not None:
             refuse_reserved_names(self._node.disk.root.path)
             self._node.disk.root.lock()
-        node.certificates.load_acme(is_worker=False)
+        node.certificates.load_acme(is_worker=False, on_retry=lambda: apply_site_settings(node, self._config))
         apply_site_settings(node, config)
         self._node.pools.start()
         self._node.processes.prepare()

@@ -15,6 +15,7 @@ Low-level building blocks that the rest of CallFS runs on.
 ``failure_log.py``        Logs failures of background work
 ``tcp.py``                Flushes TCP transports and tracks acknowledged data
 ``interface_proxies.py``  Proxies for objects that provide zope interfaces
+``certificates.py``       Creates keys and X.509 certificates
 ``durable_files.py``      Directories and small files that survive a power failure
 ``disk_space.py``         Detects full disks and keeps an emergency reserve
 ``sqlite_space.py``       Diagnoses transient SQLite write failures

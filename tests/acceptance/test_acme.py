@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import shutil
 import signal
 import socket
 import ssl
@@ -18,8 +19,9 @@ import pytest
 from cryptography import x509
 
 from callfs.cli.tls import self_signed_pair
-from tests.acceptance.test_systemd import UNITS
-from tests.support.daemon import callfs
+from tests.acceptance.test_systemd import LISTENING, UNITS
+from tests.cli.servers import played
+from tests.support.daemon import callfs, callfs_begun
 from tests.support.http import Client, Trust
 from tests.support.http3 import HTTP3Wire
 from tests.support.pebble import DOMAIN, RATE_LIMITED, Pebble, refusing_ca
@@ -51,7 +53,7 @@ def pebble(tmp_path):
 def node(start_daemon, pebble):
     """A daemon that has not been started. Its clients accept any certificate."""
     daemon = start_daemon({"server": {**pebble.settings(), "workers": WORKERS}}, start=False)
-    # Commands contact this URL, which by default would be looked up in the real DNS.
+    # A command that wrongly contacts this URL must not look it up in the real DNS.
     daemon.write_config({"instance_discovery": {"advertise_url": f"https://{daemon.host}:{daemon.port}"}})
     daemon.trust = ssl._create_unverified_context
     return daemon
@@ -278,6 +280,72 @@ def test_local_commands_verify_the_node(node):
         done = command(node, name)
         assert done.returncode == 1
         assert re.search("certificate verify failed|certificate is not trusted", done.stdout + done.stderr)
+
+
+def test_the_advertised_host_gets_no_secret(node):
+    with played(lambda _: {}) as other:
+        node.write_config({"instance_discovery": {"advertise_url": other.url}})
+        node.start()
+        assert f"ok      node node-1 at {other.url}" in command(node, "doctor").stdout
+        node.kill()
+        node.write_config({"backend": {"localfs_root_path": str(node.folder / "new")}})
+        (node.folder / "new").mkdir()
+        done = node.fsck("--adopt-root")
+        assert (done.returncode, "stop that one first and wait a minute" in done.stderr) == (1, True), done.stderr
+        assert other.asked == []
+
+
+def test_backup_export_and_restore(node, pebble):
+    pebble.start()
+    node.write_config({"server": {"workers": 1}})
+    node.start()
+    wait_for(node, "valid")
+    certificate = presented(node, pebble.trust())
+    node.client().stored("/f", CONTENT[:100_000])
+    backup, exported = node.folder / "backup", node.folder / "exported"
+    assert command(node, "backup", str(backup)).returncode == 0
+    node.terminate()
+    assert command(node, "export", str(exported)).returncode == 0
+    assert {each.name: each.read_bytes() for each in exported.iterdir()} == {"f": CONTENT[:100_000]}
+    with callfs_begun("fsck", "--serve-disk", "-c", str(node.config_path)):
+        eventually(node.health, what="the disk's server")
+        assert presented(node, pebble.trust()) == certificate
+
+    for keeps_certificate in (True, False):
+        lost = node.root.rename(node.folder / "lost")
+        node.root.mkdir()
+        if keeps_certificate:
+            (lost / ".acme").rename(node.root / ".acme")
+        shutil.rmtree(lost)
+        for path in node.folder.glob(f"{node.database.name}*"):
+            path.unlink()
+        done = command(node, "restore", str(backup))
+        assert done.returncode == 0, done.stdout + done.stderr
+        node.start()
+        wait_for(node, "valid")
+        assert (presented(node, pebble.trust()) == certificate) == keeps_certificate
+        assert node.client().content("/f") == CONTENT[:100_000]
+        node.terminate()
+
+
+@pytest.mark.parametrize("key", ["listen_addr", "acme_listen_addr"])
+def test_socket_from_systemd(node, pebble, key):
+    pebble.start()
+    node.write_config({"server": {key: "systemd:domain=INET:name=callfs.socket"}})
+    port = node.port if key == "listen_addr" else pebble.challenge_port
+    node.wrapper = (sys.executable, "-c", LISTENING, node.host, str(port))
+    node.start()
+    wait_for(node, "valid")
+    assert presented(node, pebble.trust())
+
+
+def test_cluster_init_names_the_setting(node):
+    before = node.config_path.read_text()
+    address = ("--address", f"{node.host}:{node.port}", "--raft-port", str(free_port()))
+    done = command(node, "cluster", "init", *address, "--no-start")
+    assert (done.returncode, node.config_path.read_text()) == (1, before)
+    assert "server.acme_domains works only on a single node" in done.stderr
+    assert "cert_file" not in done.stderr
 
 
 def test_rate_limit(node, pebble):

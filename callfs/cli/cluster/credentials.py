@@ -13,7 +13,6 @@ from typing import Any, TypeVar
 import click
 from cryptography import x509
 
-from callfs.cli.certificates import CertificateAuthority, certificate_pem, general_name, parse_key
 from callfs.cli.cluster.failure import SetupFailed, reporting
 from callfs.cli.cluster.node_files import read_certificate, write_like
 from callfs.cli.options import config_option, config_path, load_configuration
@@ -22,6 +21,7 @@ from callfs.cli.running_daemon import reload_daemon
 from callfs.cluster.join_token import JoinToken, fingerprint
 from callfs.config.addresses import is_host
 from callfs.config.schema import Config
+from callfs.runtime.certificates import CertificateAuthority, certificate_pem, general_name, parse_key
 from callfs.runtime.durable_files import replace_durably
 from callfs.runtime.quantities import text_from_seconds
 

@@ -18,13 +18,13 @@ import click
 import msgspec
 from cryptography import x509
 
-from callfs.cli.certificates import CertificateAuthority, certificate_pem, parse_key
 from callfs.cli.cluster.failure import SetupFailed
 from callfs.cli.cluster.status import parse_node_view
 from callfs.cli.output import count_text
 from callfs.cli.redundancy.report import fetch_status, gaps, poll
 from callfs.client.daemon import DaemonClient, DaemonFailure
 from callfs.cluster.join_token import JoinToken, fingerprint
+from callfs.runtime.certificates import CertificateAuthority, certificate_pem, parse_key
 
 ROUTES = "/v1/internal/raft"
 

@@ -18,14 +18,6 @@ from typing import Any
 from cryptography import x509
 
 from callfs.backends.localfs.root import DataDirectory
-from callfs.cli.certificates import (
-    LOOPBACK_NAMES,
-    CertificateAuthority,
-    certificate_pem,
-    general_name,
-    generate_key,
-    key_pem,
-)
 from callfs.cli.cluster.data_owner import acting_as_owner, create_directory
 from callfs.cli.cluster.failure import SetupFailed
 from callfs.cli.cluster.identity import NodeIdentity
@@ -41,6 +33,14 @@ from callfs.config.rules import rule_problems
 from callfs.config.schema import Config
 from callfs.config.shared import SHARED_KEYS
 from callfs.config.sources import ConfigurationError, Origin
+from callfs.runtime.certificates import (
+    LOOPBACK_NAMES,
+    CertificateAuthority,
+    certificate_pem,
+    general_name,
+    generate_key,
+    key_pem,
+)
 from callfs.runtime.durable_files import replace_durably, sync_path
 
 Tree = dict[str, Any]
@@ -116,6 +116,11 @@ class NodeFiles:
         for key, value in settings.items():
             _set(tree, key, value)
         config = self._assemble(tree, fixed=[key for key in settings if key.endswith(("_file", "secret", "type"))])
+        if config.server.acme_domains:
+            raise SetupFailed(
+                "server.acme_domains works only on a single node, so nothing was changed. Remove the server.acme_ "
+                "settings; the nodes of a cluster get their certificates from its own CA"
+            )
         if problems := rule_problems(config):
             raise ConfigurationError(problems)
         stores = [each for each in (existing, single_node, config) if each is not None]

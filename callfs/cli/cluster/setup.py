@@ -17,7 +17,6 @@ import click
 from cryptography import x509
 
 from callfs.backends.localfs.root import DataDirectory
-from callfs.cli.certificates import CertificateAuthority
 from callfs.cli.cluster.credentials import TOKEN_VARIABLE, hide_token, issue_token, read_token, token_options
 from callfs.cli.cluster.data_owner import acting_as_owner
 from callfs.cli.cluster.enrollment import ROUTES, KnownNodes, enroll, fetch_ca, member_client, wait_for_member
@@ -51,6 +50,7 @@ from callfs.ids import new_store_id
 from callfs.metadata.features import COMMAND_VERSION
 from callfs.raft.membership import Member, Membership
 from callfs.raft.types import bootstrap_write
+from callfs.runtime.certificates import CertificateAuthority
 from callfs.runtime.durable_files import replace_durably
 
 F = TypeVar("F", bound=Callable[..., Any])

@@ -54,7 +54,7 @@ async def adopt(
             raise NodeAlive(
                 f"{instance_id} is running at {instance.api_endpoint} with its own data directory. If this is a "
                 "different node, give it a different instance_discovery.instance_id. If this node replaces that "
-                "one, stop that one first"
+                "one, stop that one first" + (" and wait a minute" if config.server.acme_domains else "")
             )
     await store.apply(
         RegisterInstance(
@@ -76,6 +76,9 @@ def _is_alive(instance: Instance, config: Config, now: int) -> bool:
     """
     if now - instance.last_seen_at > _HEARTBEAT_TIMEOUT_MICROSECONDS:
         return False
+    if config.server.acme_domains:
+        # The public name may lead to another host, and the new directory lacks the certificate for a local request.
+        return True
     try:
         connect(config, instance.api_endpoint, _PROBE_TIMEOUT_SECONDS, own_certificate=True).get(
             "/v1/internal/nodes"

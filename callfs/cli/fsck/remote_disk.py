@@ -23,6 +23,7 @@ from callfs.client.daemon import DaemonFailure
 from callfs.config.addresses import tcp_address
 from callfs.config.schema import Config
 from callfs.errors import StartupError
+from callfs.jobs.health.acme import ISSUED_FILE
 from callfs.model import Instance
 from callfs.offline.reporting import CommandFailed
 from callfs.offline.salvage.survey import MAX_READ_BYTES, FoundBlob, LocalDisk
@@ -167,7 +168,10 @@ def _listen(config: Config) -> socket.socket:
     family = socket.AF_INET6 if is_dual or ":" in address.host else socket.AF_INET
     try:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        if config.tls:
+        if config.acme_path is not None:
+            issued = config.acme_path / ISSUED_FILE
+            context.load_cert_chain(issued if issued.exists() else str(config.local_cert_file))
+        elif config.tls:
             context.load_cert_chain(str(server.cert_file), server.key_file)
         listener = socket.create_server((address.host, address.port), family=family, dualstack_ipv6=is_dual)
     except OSError as error:

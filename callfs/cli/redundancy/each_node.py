@@ -6,7 +6,7 @@ from collections.abc import Collection
 
 import click
 
-from callfs.cli.connect import connect
+from callfs.cli.connect import connect, node_url
 from callfs.cli.json_report import record_item
 from callfs.client.daemon import DaemonClient, DaemonFailure
 from callfs.config.schema import Config
@@ -30,7 +30,8 @@ def post_to_nodes(config: Config, client: DaemonClient, route: str, done: str, o
             continue
         try:
             url = config.instance_discovery.peer_endpoints.get(name, node["url"])
-            responder = (client if len(nodes) == 1 else connect(config, url, _TIMEOUT_SECONDS)).post(route, {})
+            target = client if len(nodes) == 1 else connect(config, node_url(config, name, url), _TIMEOUT_SECONDS)
+            responder = target.post(route, {})
             if responder["instance_id"] != name:
                 raise DaemonFailure(f"a different node, {responder['instance_id']}, responded at {url}")
             record_item("requests", node=name, error=None)

@@ -112,11 +112,13 @@ def _register(acme: client.ClientV2, email: str | None) -> None:
     wanted = messages.NewRegistration.from_data(email=email, terms_of_service_agreed=True)
     try:
         acme.new_account(wanted)
+        return
     except errors.ConflictError as exists:
         known = messages.RegistrationResource(uri=exists.location, body=messages.Registration())
-        account = acme.query_registration(known)
-        if email is not None and account.body.contact != wanted.contact:
-            acme.update_registration(account, messages.Registration(contact=wanted.contact))
+    # Inside the handler, the conflict would become the innermost cause of any error.
+    account = acme.query_registration(known)
+    if email is not None and account.body.contact != wanted.contact:
+        acme.update_registration(account, messages.Registration(contact=wanted.contact))
 
 
 def _answer(

@@ -16,7 +16,6 @@ from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.logger import Logger
 
 from callfs.config.schema import Config
-from callfs.daemon.tls.acme_tls import new_key
 from callfs.errors import StartupError
 from callfs.jobs.health.acme import (
     ATTEMPTS_FILE,
@@ -31,6 +30,7 @@ from callfs.jobs.health.acme import (
     parse_issued,
     read_state,
 )
+from callfs.runtime.certificates import generate_key, key_pem
 from callfs.runtime.deferreds import Signal, with_timeout
 from callfs.runtime.durable_files import replace_durably
 from callfs.runtime.threads import WorkerThread
@@ -38,6 +38,8 @@ from callfs.runtime.threads import WorkerThread
 _ACCOUNT_FILE = "account.key"
 _CHECK_SECONDS = 60.0
 """The longest wait. Timers use the monotonic clock, which ignores a suspended machine and a corrected clock."""
+_WRONG_CLOCK_DELAY_SECONDS = 2 * 86400.0
+"""The delay after a certificate that is already due. Let's Encrypt issues five per week for the same names."""
 _MAX_DETAIL_LENGTH = 500
 
 _log = Logger()
@@ -127,6 +129,8 @@ class AcmeRenewal:
                 self._is_retry_due = False
                 self._set(replace(self._state, attempts=replace(self._state.attempts, next_at=0.0)))
             now = time.time()
+            if (attempts := self._state.attempts_at(now)) != self._state.attempts:
+                self._record(attempts)
             if (wait_seconds := self._state.next_order_at(now) - now) > 0:
                 await self._sleep(min(wait_seconds, _CHECK_SECONDS))
             else:
@@ -161,7 +165,8 @@ class AcmeRenewal:
             await switch()
             self._set(replace(self._state, issued=issued))
             if issued.renews_at <= time.time():  # without a delay, orders would follow each other endlessly
-                raise ValueError("the new certificate is already due for renewal; check this machine's clock")
+                detail = "the new certificate is already due for renewal; check this machine's clock"
+                raise OrderFailed(Reason.OTHER, detail, _WRONG_CLOCK_DELAY_SECONDS)
         except CancelledError:
             raise
         except Exception as error:
@@ -199,6 +204,11 @@ class AcmeRenewal:
         issued = parse_issued(data)
         replace_durably(self._directory / ISSUED_FILE, data)
         return issued
+
+
+def new_key() -> bytes:
+    """Generate a private key in PEM format."""
+    return key_pem(generate_key()).encode()
 
 
 def _account_key(path: Path) -> bytes:

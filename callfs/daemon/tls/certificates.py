@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 from prometheus_client import CollectorRegistry
+from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 
 from callfs.backends.peer.tls import ca_expires_at
@@ -18,6 +19,8 @@ from callfs.daemon.tls.certificate_watch import PEERS, SERVER, CertificateWatch
 from callfs.daemon.tls.server_tls import ServerTLS
 from callfs.errors import StartupError
 from callfs.web.server.http.tls_negotiator import HTTP_1, HTTP_2
+
+_RETRY_SECONDS = 60.0
 
 _log = Logger()
 
@@ -46,6 +49,9 @@ class Certificates:
         self._peer_clients = peer_clients
         self._raft = raft
         self._ca_expires_at = 0.0
+        self._retry = LoopingCall(self._retry_acme)
+        self._retry.clock = reactor
+        self._on_retry: Callable[[], None] = lambda: None
         self._watches = []
         if self.server is not None and self.renewal is None:
             server = self.server
@@ -69,24 +75,42 @@ class Certificates:
         for watch in self._watches:
             watch.start()
 
-    def load_acme(self, is_worker: bool) -> None:
+    def load_acme(self, is_worker: bool, on_retry: Callable[[], None]) -> None:
         """
         Load the certificates of automatic HTTPS, if that is enabled. The main process needs the data directory.
 
+        :param on_retry: called after a failed load has been repeated, which can change :meth:`transport_security`.
         :raises StartupError: their directory is unusable.
         """
         if isinstance(self.server, AcmeTLS) and self.renewal is not None:
             if not is_worker:
                 self.renewal.load()
                 self.server.create()
-            self.server.load()
+            self._on_retry = on_retry
+            self._load_acme()
+
+    def _load_acme(self) -> None:
+        """Load the certificates, and repeat that until it succeeds. The next renewal may be months away."""
+        errors = self.server.load() if isinstance(self.server, AcmeTLS) else []
+        for error in errors:
+            _log_reload_failure(error)
+        if errors and not self._retry.running:
+            self._retry.start(_RETRY_SECONDS, now=False)
+        elif not errors and self._retry.running:
+            self._retry.stop()
+
+    def _retry_acme(self) -> None:
+        self._load_acme()
+        self._on_retry()
 
     def transport_security(self, config: Config) -> str:
         """Return the HSTS value. It is empty with a temporary certificate, which browsers could not override."""
         return "" if isinstance(self.server, AcmeTLS) and self.server.is_temporary else config.server.hsts
 
     def stop(self) -> None:
-        """Stop monitoring expiry times."""
+        """Stop monitoring expiry times and repeating a failed load."""
+        if self._retry.running:
+            self._retry.stop()
         for watch in self._watches:
             watch.stop()
 
@@ -95,8 +119,7 @@ class Certificates:
         self._try_reload(lambda: self._verify_peers(config))
         if self._raft is not None:
             self._try_reload(self._raft.reload)
-        if isinstance(self.server, AcmeTLS):
-            self._try_reload(self.server.load)
+        self._try_reload(self._load_acme)
         cert_file, key_file = config.server.cert_file, config.server.key_file
         if self.server is not None and cert_file is not None and key_file is not None:
             server = self.server
@@ -107,11 +130,7 @@ class Certificates:
         try:
             step()
         except (StartupError, OSError) as error:
-            _log.error(
-                "certificates can't be reloaded, keeping the old ones: {reason}",
-                event="reload_failed",
-                reason=str(error),
-            )
+            _log_reload_failure(error)
 
     def _verify_peers(self, config: Config) -> None:
         self._peer_clients.configure_tls(config)
@@ -121,6 +140,12 @@ class Certificates:
     def _warn_if_key_readable(self) -> None:
         if self.server is not None and (warning := self.server.readable_key_warning()):
             _log.warn("{warning}", event="readable_key", warning=warning)
+
+
+def _log_reload_failure(error: Exception) -> None:
+    _log.error(
+        "certificates can't be reloaded, keeping the old ones: {reason}", event="reload_failed", reason=str(error)
+    )
 
 
 def _server_tls(config: Config) -> ServerTLS | None:

@@ -215,7 +215,7 @@ class Worker:
         if config.log.audit_path is not None:
             self._audit = AuditLog(config.log.audit_path, self._observer.mask_known_secrets)
         node.peer_clients.configure_tls(config)
-        node.certificates.load_acme(is_worker=True)
+        node.certificates.load_acme(is_worker=True, on_retry=lambda: apply_site_settings(node, self._config))
         apply_site_settings(node, config)
         self._requests.writer = BodyWriter(ThreadRunner(self._reactor, node.pools.disk))
         node.pools.start()

@@ -62,7 +62,7 @@ _EXPLANATIONS = {
 
 
 class OrderFailed(Exception):
-    """An order failed. ``retry_after_seconds`` is the delay that the CA asked for, or 0."""
+    """An order failed. ``retry_after_seconds`` is the minimum delay, such as the CA's, or 0."""
 
     def __init__(self, reason: Reason, detail: str, retry_after_seconds: float) -> None:
         super().__init__(detail)
@@ -142,6 +142,12 @@ class AcmeState(msgspec.Struct, frozen=True):
         """The problem that currently prevents a new certificate."""
         return self.attempts.listen_failure or self.attempts.failure
 
+    def attempts_at(self, now: float) -> Attempts:
+        """Return the attempts without those that a crash or a wrong clock left although no order is due."""
+        if self.current is None or self.current.renews_at <= now:
+            return self.attempts
+        return Attempts(self.attempts.settings, listen_failure=self.attempts.listen_failure)
+
     def next_order_at(self, now: float) -> float:
         """Return when the next order is due. A delay that began in the future is from a wrong clock."""
         delayed_until = self.attempts.next_at if self.attempts.started_at <= now else 0.0
@@ -201,6 +207,7 @@ def failure_text(failure: Failure) -> str:
 
 def describe(state: AcmeState, now: float) -> Finding:
     """Return the finding for a state."""
+    state = msgspec.structs.replace(state, attempts=state.attempts_at(now))
     issued, failure, next_at = state.issued, state.failure, state.next_order_at(now)
     is_listening = state.attempts.listen_failure is None
     is_valid = state.current is not None and now < state.current.expires_at

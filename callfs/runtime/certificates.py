@@ -1,4 +1,4 @@
-"""Creates the keys and X.509 certificates for ``callfs tls`` and ``callfs cluster``."""
+"""Creates the keys and X.509 certificates for ``callfs tls``, ``callfs cluster`` and automatic HTTPS."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ NODE_DAYS = 10 * 365
 
 _MAX_COMMON_NAME_LENGTH = 64
 _MAX_CLOCK_SKEW = datetime.timedelta(days=1)
+_ALL_TIMES = (datetime.datetime(1970, 1, 1), datetime.datetime(9999, 12, 31))
 
 Key = ec.EllipticCurvePrivateKey
 
@@ -63,8 +64,8 @@ def general_name(name: str) -> x509.GeneralName:
         return x509.DNSName(name)
 
 
-def self_signed_certificate(key: Key, names: Sequence[str], days: int) -> x509.Certificate:
-    """Create a self-signed server certificate for host names and IP addresses."""
+def self_signed_certificate(key: Key, names: Sequence[str], days: int | None) -> x509.Certificate:
+    """Create a self-signed certificate for host names and IP addresses. Without ``days``, it is always valid."""
     return (
         _builder(key, names[0], days)
         .add_extension(x509.SubjectAlternativeName([general_name(name) for name in names]), critical=False)
@@ -120,16 +121,17 @@ class CertificateAuthority:
         )
 
 
-def _builder(key: Key, name: str, days: int, issuer: x509.Name | None = None) -> x509.CertificateBuilder:
+def _builder(key: Key, name: str, days: int | None, issuer: x509.Name | None = None) -> x509.CertificateBuilder:
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name[:_MAX_COMMON_NAME_LENGTH])])
     now = datetime.datetime.now(datetime.UTC)
+    start, end = _ALL_TIMES if days is None else (now - _MAX_CLOCK_SKEW, now + datetime.timedelta(days=days))
     return (
         x509.CertificateBuilder()
         .subject_name(subject)
         .issuer_name(issuer or subject)
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())
-        .not_valid_before(now - _MAX_CLOCK_SKEW)
-        .not_valid_after(now + datetime.timedelta(days=days))
+        .not_valid_before(start)
+        .not_valid_after(end)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
     )
