@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from callfs.cli.certificates import CertificateAuthority, certificate_pem, general_name, generate_key, key_pem
 from callfs.cli.setup.plan import write_file
 from callfs.cli.setup.questions import is_good_self_signed
 from callfs.cli.setup.settings import ACME, FILES, Answers, changed_history, changed_settings
 from callfs.cli.tls import self_signed_pair
 from callfs.config.schema import AuthConfig, Config, LimitsConfig, ServerConfig
+from callfs.runtime.certificates import CertificateAuthority, certificate_pem, general_name, generate_key, key_pem
 from tests.support.disk_calls import DiskCalls
 
 PAIR = (Path("/etc/a.crt"), Path("/etc/a.key"))

@@ -7,7 +7,7 @@ import json
 import pytest
 import yaml
 
-from callfs.cli.certificates import certificate_pem, generate_key, key_pem, self_signed_certificate
+from callfs.runtime.certificates import certificate_pem, generate_key, key_pem, self_signed_certificate
 from tests.support.machine import CONFIG
 
 pytestmark = pytest.mark.timeout(300)

@@ -20,7 +20,6 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from callfs.cli.certificates import certificate_pem, generate_key, key_pem, parse_key, self_signed_certificate
 from callfs.cli.files.failures import EXPECTED_ERRORS, format_error
 from callfs.cli.setup import checks, systemd
 from callfs.cli.setup.installation import Installation, is_password, local_client, value_text
@@ -35,6 +34,7 @@ from callfs.jobs.health.acme import read_state
 from callfs.jobs.health.arrays import is_on_other_disk
 from callfs.jobs.health.last_backup import read_backups
 from callfs.offline.reporting import CommandFailed, Reporter
+from callfs.runtime.certificates import certificate_pem, generate_key, key_pem, parse_key, self_signed_certificate
 from callfs.runtime.durable_files import replace_durably
 
 SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
