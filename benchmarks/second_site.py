@@ -6,7 +6,7 @@ import os
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from itertools import islice
@@ -24,21 +24,24 @@ from tests.support.waiting import eventually
 WRITES_PER_SECOND = 100
 _ROUND_SECONDS = 10
 _SMALL_TREE_FILES = 1000
+_BUSY_DIRECTORIES = 100
 _SETTINGS = {"backend": {"inline_max_size": "auto"}, "server": {"workers": 2}}
 
 
 class _Pair:
     """Two servers and a sync between them, which has copied a tree to a directory with firm retention."""
 
-    def __init__(self, stack: ExitStack, directory: Path, files: int) -> None:
+    def __init__(self, stack: ExitStack, directory: Path, files: int, busy: Sequence[str]) -> None:
         directory.mkdir()
-        self._files, self._writes = files, 0
+        self._files, self._busy, self._writes = files, busy, 0
         main, offsite = (
             stack.enter_context(daemon(directory / name, _SETTINGS))[0] for name in ("main", "offsite")
         )
         populate(main, files)
         main.start()
         self._source = stack.enter_context(Client(main.origin, main.keys[OWNER]))
+        for path in busy:
+            self._source.mkdir(path)
         self._target = stack.enter_context(Client(offsite.origin, offsite.keys["carol"]))
         writer = self._target.add_user("mirror", restricted=True, quota={"bytes": 1 << 40}).key
         self._target.create_share(TOP, {"user:mirror": "write"})
@@ -58,7 +61,7 @@ class _Pair:
         self.first_copy_seconds = time.perf_counter() - started
 
     def delay_p99(self) -> float:
-        """Write small files all over the tree. Return the time from sending one until the target has it."""
+        """Write small files. Return the time from sending one until the target has it."""
         count, sent = WRITES_PER_SECOND * _ROUND_SECONDS, dict[str, float]()
         watch = self._target.watch(TOP)
         with ThreadPoolExecutor(9) as threads:
@@ -67,7 +70,7 @@ class _Pair:
             for number in range(count):
                 time.sleep(max(0.0, start + number / WRITES_PER_SECOND - time.perf_counter()))
                 self._writes += 1
-                path = f"{directory_of(self._writes * 7919 % self._files)}/new-{self._writes}.txt"
+                path = f"{self._busy[self._writes % len(self._busy)]}/new-{self._writes}.txt"
                 sent[path] = time.perf_counter()
                 writes.append(threads.submit(self._source.write, path, os.urandom(1024)))
             for write in writes:
@@ -108,7 +111,9 @@ def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
     """Compare a sync of a large tree with that of a small one."""
     with ExitStack() as stack:
         sizes = (scale.directory_entries, _SMALL_TREE_FILES)
-        large, small = (_Pair(stack, directory / str(files), files) for files in sizes)
+        # Both trees get the same writes, in directories from all over the large one.
+        busy = [directory_of(number * 7919 % sizes[0]) for number in range(_BUSY_DIRECTORIES)]
+        large, small = (_Pair(stack, directory / str(files), files, busy) for files in sizes)
         yield Figure("first copy", sizes[0] / large.first_copy_seconds, f"{sizes[0]:,} small files", "files/s")
         delays = interleave(scale.rounds, {"large": large.delay_p99, "small": small.delay_p99})
         name, baseline = f"delay at {WRITES_PER_SECOND} writes/s, 99th percentile", f"{sizes[1]:,} files"

@@ -4,7 +4,7 @@ The ``callfs`` command line.
 Each command has its own module, which is imported on first use so that ``callfs --version`` does not wait for the
 daemon's imports.
 
-- ``server``, ``serve``, ``config``, ``user``, ``webhook``, ``tls``: set up and run a node
+- ``setup/``, ``server``, ``serve``, ``config``, ``user``, ``webhook``, ``tls``: set up and run a node
 - ``node``, ``policy``, ``redundancy/``, ``replication``, ``erasure``, ``cluster/``: manage a running cluster
 - ``backups/``, ``fsck/``, ``metadata/``: back up, check and migrate the data
 - ``importing/``, ``exporting/``: bring ordinary files in and out
@@ -87,6 +87,7 @@ _EVERYDAY = {
         "trash",
     ),
     "Run a server": (
+        "setup",
         "serve",
         "status",
         "user",

@@ -51,15 +51,17 @@ class TransferPool:
     After an error that would affect every transfer, such as an unreachable server, the remaining ones are skipped.
 
     :param jobs: the number of concurrent transfers.
+    :param max_queued: the length of the queue, by default :data:`MAX_QUEUED_TRANSFERS`.
     :ivar has_errors: whether anything has failed. Skipped entries do not count.
     """
 
-    def __init__(self, jobs: int, failures: Failures) -> None:
+    def __init__(self, jobs: int, failures: Failures, max_queued: int | None = None) -> None:
+        self._max_queued = max_queued or MAX_QUEUED_TRANSFERS
         self._failures = failures
         self.has_errors = False
         self.meter = ProgressMeter()
         self._executor = ThreadPoolExecutor(jobs, thread_name_prefix="callfs-transfer")
-        self._slots = threading.Semaphore(MAX_QUEUED_TRANSFERS)
+        self._slots = threading.Semaphore(self._max_queued)
         self._aborted = threading.Event()
         self._affinity = _CoreAffinity()
         self._at_end: list[Callable[[], object]] = []
@@ -99,9 +101,9 @@ class TransferPool:
     def drain(self) -> None:
         """Wait for the queued transfers to finish."""
         self.meter.complete = True
-        for _ in range(MAX_QUEUED_TRANSFERS):
+        for _ in range(self._max_queued):
             self._slots.acquire()
-        self._slots.release(MAX_QUEUED_TRANSFERS)
+        self._slots.release(self._max_queued)
 
     @property
     def is_aborted(self) -> bool:

@@ -46,6 +46,8 @@ _MAX_CHECKPOINT = 12_000
 _MAX_SAVED_PATHS = 256
 _MAX_TEXT = 1000
 _MAX_ERRORS = 500
+_MAX_QUEUED = 256
+"""Enough to keep the transfers busy. A process that runs for months keeps the memory of its longest queue."""
 _MAX_REMEMBERED_NOTES = 1000
 _RACES = (FileNotFound, NotADirectory, NotAFile, ContentChanged, Conflict, PreconditionFailed, FileNotFoundError)
 """The errors that a concurrent change of the source can cause."""
@@ -210,7 +212,7 @@ class Follower:
         selection = changes.unconfirmed = changes.due
         changes.due, changes.touched = Selection(), Selection()
         try:
-            with TransferPool(self._task.jobs, collected) as pool:
+            with TransferPool(self._task.jobs, collected, _MAX_QUEUED) as pool:
                 synchronizer = self._task.start(self._task.target_tree(), pool, selection, self._lookups)
                 pool.drain()
                 collected.raise_fatal()
