@@ -36,10 +36,12 @@ class BaseClient:
         timeout_seconds: float = 60.0,
         patience_seconds: float = 60.0,
         tls: ssl.SSLContext | None = None,
+        address: tuple[str, int] | None = None,
     ) -> None:
         if not isinstance(key, str) or _KEY.fullmatch(key) is None:
             raise ValueError("an API key must consist of visible ASCII characters without spaces")
-        self._connections = ConnectionPool(url, {"Authorization": f"Bearer {key}"}, timeout_seconds, tls)
+        headers = {"Authorization": f"Bearer {key}"}
+        self._connections = ConnectionPool(url, headers, timeout_seconds, tls, address=address)
         self._retries = Retries(patience_seconds)
         self.url = self._connections.url
         self._stores_attributes = False

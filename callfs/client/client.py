@@ -44,5 +44,6 @@ class Client(
     :param patience_seconds: how long a request is retried. Requests are not retried until the server has responded
         at least once.
     :param tls: the trusted certificates and any client certificate. The default is the system's trust store.
+    :param address: the host and port to connect to instead of the URL's. The certificate must still match the URL.
     :raises ValueError: the URL or the key is invalid.
     """

@@ -107,6 +107,7 @@ class ConnectionPool:
     :param timeout_seconds: the socket timeout. It does not apply while waiting for the response to a change.
     :param tls: the trusted certificates, or ``None`` for the system's trust store.
     :param mutation_timeout_seconds: how long to wait for the response to a change.
+    :param address: the host and port to connect to instead of the URL's. The certificate must still match the URL.
     :raises ValueError: ``url`` is invalid.
     """
 
@@ -117,6 +118,7 @@ class ConnectionPool:
         timeout_seconds: float,
         tls: ssl.SSLContext | None = None,
         mutation_timeout_seconds: float = MUTATION_TIMEOUT_SECONDS,
+        address: tuple[str, int] | None = None,
     ) -> None:
         parts = urlsplit(url)
         if parts.scheme not in ("http", "https") or not parts.hostname or parts.query or parts.fragment:
@@ -125,7 +127,8 @@ class ConnectionPool:
             raise ValueError("the server URL must not contain a user name; pass the API key separately")
         self.url = url.rstrip("/")
         self._prefix = parts.path.rstrip("/")
-        self._host, self._port = parts.hostname, parts.port or (443 if parts.scheme == "https" else 80)
+        self._host = parts.hostname
+        self._address = address or (self._host, parts.port or (443 if parts.scheme == "https" else 80))
         self._tls = (tls or ssl.create_default_context()) if parts.scheme == "https" else None
         self._headers = {"Host": _host_header(self._host, parts.port, parts.scheme), **headers}
         self._timeout_seconds = timeout_seconds
@@ -177,7 +180,7 @@ class ConnectionPool:
 
     def _connect(self) -> socket.socket:
         try:
-            connection = socket.create_connection((self._host, self._port), self._timeout_seconds)
+            connection = socket.create_connection(self._address, self._timeout_seconds)
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
             for name, value in _KEEPALIVE:

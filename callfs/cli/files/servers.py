@@ -13,10 +13,12 @@ import re
 import ssl
 import sys
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from dataclasses import asdict, dataclass
 from functools import lru_cache
 from pathlib import Path
 from typing import BinaryIO
+from urllib.parse import urlsplit
 
 import click
 
@@ -33,11 +35,13 @@ class Server:
     A server's URL and API key.
 
     :param ca_file: a file of certificates to trust in addition to the system's.
+    :param address: the ``host:port`` to connect to instead of the URL's. The certificate must still match the URL.
     """
 
     url: str
     key: str
     ca_file: str | None = None
+    address: str | None = None
 
     def client(self, timeout_seconds: float | None = None) -> Client:
         """
@@ -50,11 +54,22 @@ class Server:
             tls = None
             if self.ca_file is not None:
                 tls = trusting(self.ca_file)
+            address = None if self.address is None else _parse_address(self.address)
             if timeout_seconds is None:
-                return Client(self.url, self.key, tls=tls)
-            return Client(self.url, self.key, timeout_seconds=timeout_seconds, patience_seconds=0, tls=tls)
+                return Client(self.url, self.key, tls=tls, address=address)
+            return Client(
+                self.url, self.key, timeout_seconds=timeout_seconds, patience_seconds=0, tls=tls, address=address
+            )
         except (ValueError, OSError) as error:
             raise UsageFailure(str(error)) from error
+
+
+def _parse_address(text: str) -> tuple[str, int]:
+    with suppress(ValueError):
+        parts = urlsplit(f"//{text}")
+        if parts.hostname and parts.port:
+            return parts.hostname, parts.port
+    raise ValueError(f"the saved address {text!r} is not of the form host:port; log in again")
 
 
 def trusting(ca_file: str) -> ssl.SSLContext:
@@ -136,7 +151,11 @@ def load(path: Path) -> dict[str, Server]:
 def save(path: Path, servers: Mapping[str, Server]) -> None:
     """Write all servers, replacing the file atomically."""
     path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-    text = json.dumps({name: asdict(server) for name, server in servers.items()}, indent=2)
+    saved = {name: asdict(server) for name, server in servers.items()}
+    for fields in saved.values():
+        if fields["address"] is None:
+            del fields["address"]  # older versions reject a file with an unknown field
+    text = json.dumps(saved, indent=2)
     temporary = path.with_suffix(f".{os.getpid()}")
     temporary.unlink(missing_ok=True)
     descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
