@@ -6,6 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from callfs.cli.files import servers
+from callfs.cli.files.failures import UsageFailure
 from callfs.cli.setup.plan import write_file
 from callfs.cli.setup.questions import is_good_self_signed
 from callfs.cli.setup.settings import ACME, FILES, Answers, changed_history, changed_settings
@@ -37,6 +39,23 @@ def test_a_chosen_interface_stays_and_an_address_gets_brackets():
     }
 
 
+@pytest.mark.parametrize(
+    ("answer", "expected"),
+    [
+        ({}, None),
+        ({"files": PAIR[::-1]}, None),
+        ({"host": "localhost"}, None),
+        ({"host": "other.example.org"}, ":8443"),
+        ({"port": 443}, ":443"),
+        ({"certificate": ACME, "files": None}, ":8443"),
+    ],
+)
+def test_loopback_with_tls_opens_only_for_an_answer_that_needs_it(answer, expected):
+    answers = Answers(**{"host": HOST, "port": 8443, "certificate": FILES, "files": PAIR} | answer)
+    server = {"listen_addr": "127.0.0.1:8443", "external_url": f"https://{HOST}"}
+    assert changes(answers, **server, cert_file=PAIR[0], key_file=PAIR[1]).get("server.listen_addr") == expected
+
+
 def test_acme_replaces_the_files():
     answers = Answers(host=HOST, port=8443, certificate=ACME)
     assert changes(answers, external_url=f"https://{HOST}:8443", cert_file=PAIR[0], key_file=PAIR[1]) == {
@@ -57,6 +76,14 @@ def test_acme_replaces_the_files():
 )
 def test_an_existing_period_stays(history, limit, expected):
     assert changed_history(history, limit) == expected
+
+
+def test_a_login_has_the_field_address_only_if_it_needs_it(tmp_path):
+    saved = {"a": servers.Server("https://a", "key"), "b": servers.Server("https://b", "key", None, "[::1]:443")}
+    servers.save(path := tmp_path / "servers.json", saved)
+    assert (servers.load(path), path.read_text().count("address")) == (saved, 1)
+    with pytest.raises(UsageFailure, match="host:port"):
+        servers.Server("https://a", "key", None, "localhost").client()
 
 
 def test_a_file_is_replaced_durably_and_keeps_its_mode(tmp_path):

@@ -83,6 +83,9 @@ def test_home_server(machine, pebble, backup_disk):
 
     assert "UnitFileState=enabled" in node.run("systemctl show --property=UnitFileState callfs-backup.timer")
     node.run("seq 100000 | callfs put - /family/numbers\n" + block("backup", "systemctl start"))
+    node.run("systemctl start callfs-backup")
+    node.run("runuser -u callfs -- callfs backup --config /etc/callfs/config.yaml /mnt/backup/callfs")
+    assert len(node.run("ls -d /mnt/backup/callfs/2*").split()) == 4, "a backup removed one of the same day"
     node.run("callfs rm /family/numbers; callfs restore /mnt/backup/callfs --path /family/numbers")
     node.run("callfs cat /family/numbers | cmp - <(seq 100000); callfs status")
     assert node.run("callfs setup").startswith("Nothing to change.")

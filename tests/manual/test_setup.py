@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 
 import pytest
 import yaml
@@ -40,6 +41,14 @@ def write_pair(machine, stem, name="files.example.org", days=30):
 def occupy(machine, port):
     machine.run(f"python3 -m http.server --bind 127.0.0.1 {port} >/dev/null 2>&1 &")
     machine.wait_for(f"curl -s 127.0.0.1:{port}")
+
+
+def on_first(machine, verb, action):
+    """Return a prefix for a command, whose first systemctl with a verb then runs an action."""
+    script = f'[ "$1" != {verb} ] || {{ rm $0; {action}; }}\nPATH=${{PATH#*:}} exec systemctl "$@"'
+    machine.write("/opt/bin/systemctl", f"#!/bin/bash\n{script}\n")
+    machine.run("chmod +x /opt/bin/systemctl")
+    return "PATH=/opt/bin:$PATH"
 
 
 def test_wrong_answers_change_nothing(node):
@@ -105,10 +114,7 @@ def test_a_failure_or_an_interruption_leaves_a_working_node(node):
     before, command = node.run(STATE), f"{SELF_SIGNED} --backup-dir /srv/backups"
 
     def on_first_restart(action):
-        script = f'[ "$1" != restart ] || {{ rm $0; {action}; }}\nPATH=${{PATH#*:}} exec systemctl "$@"'
-        node.write("/opt/bin/systemctl", f"#!/bin/bash\n{script}\n")
-        node.run("chmod +x /opt/bin/systemctl")
-        return f"PATH=/opt/bin:$PATH {command}"
+        return f"{on_first(node, 'restart', action)} {command}"
 
     for action, status, message in (
         ("chmod 600 /etc/callfs/self-signed.key", 1, "self-signed.key can't be read"),
@@ -167,6 +173,124 @@ def test_an_existing_server_keeps_what_it_has(node):
     node.run("callfs whoami local; curl -fsS --cacert /etc/callfs/self-signed.crt https://files.example.org/health")
     assert node.read("/run/callfs.pid") == pid
     assert "UnitFileState=disabled" in node.run("systemctl show --property=UnitFileState callfs-backup.timer")
+
+
+OTHER_SERVER = """
+import socket, ssl
+tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+tls.load_cert_chain("/opt/other.crt", "/opt/other.key")
+listener = socket.create_server(("127.0.0.2", 443))
+with open("/run/received", "wb", 0) as received:
+    while True:
+        try:
+            with tls.wrap_socket(listener.accept()[0], server_side=True) as connection:
+                received.write(connection.recv(4096))
+        except OSError:
+            pass
+"""
+
+
+def test_the_login_stays_on_this_machine(node):
+    node.run('echo "$KEY" | callfs login "$BASE"; callfs user add ann | callfs login --name ann "$BASE"')
+    node.write("/etc/hosts", "127.0.0.1 localhost\n192.0.2.1 files.example.org\n")  # there is no route to it
+    node.run(f"{SELF_SIGNED} --no-backup")
+    assert "Warning" not in node.output
+    assert node.run("callfs whoami; callfs whoami ann").splitlines() == [
+        "admin (administrator) on https://files.example.org",
+        "ann on https://files.example.org",
+    ]
+    assert node.run("callfs setup").startswith("Nothing to change.")
+    node.run("sed -i s/files.example.org/wrong.example.org/ .config/callfs/servers.json")
+    fail(node, "callfs whoami", 6, "certificate is not trusted")
+
+    node.run("systemctl stop callfs")
+    node.configure({"server": {"listen_addr": "127.0.0.1:443"}})
+    write_pair(node, "/opt/other")
+    node.write("/opt/other.py", OTHER_SERVER)
+    node.run("python3 /opt/other.py >/dev/null 2>&1 &")
+    node.wait_for("test -e /run/received")
+    node.write("/etc/hosts", "127.0.0.1 localhost\n127.0.0.2 files.example.org\n")
+    node.run("export SSL_CERT_FILE=/opt/other.crt; callfs setup --yes")
+    assert "https://files.example.org leads to another server" in node.output
+    node.run("callfs whoami")
+    assert node.read("/run/received") == ""
+    assert yaml.safe_load(node.read(CONFIG))["server"]["listen_addr"] == "127.0.0.1:443"
+
+
+def test_a_directory_that_changes_during_the_prompt_is_not_handed_over(node):
+    node.run("mkdir -p /opt/private/backups")
+    for change in (
+        "rmdir backups; ln -s /opt/private/backups .",
+        "mv /srv/disk /srv/moved; ln -s /opt/private /srv/disk",
+        "touch backups/file",
+    ):
+        node.run("rm -rf /srv/disk; mkdir -p /srv/disk/backups")
+        script = (
+            "import os; from callfs.cli.setup import command; "
+            f"command._confirm = lambda *_: os.system('cd /srv/disk; {change}'); command.setup()"
+        )
+        command = SELF_SIGNED.replace("callfs setup", f'$VENV/bin/python -c "{script}"')
+        fail(node, f"{command} --backup-dir /srv/disk/backups", 1, "has changed since it was checked")
+        assert node.run("find /opt/private /srv -user callfs") == ""
+
+
+def test_a_failed_undo_does_not_stop_the_others(node):
+    node.run("mkdir /srv/given")
+    before, block = node.run(STATE), f"mkdir {CONFIG}.new"  # every write of the configuration fails
+    fail(node, f"{block}; {SELF_SIGNED} --backup-dir /srv/given", 1, "Nothing was changed.")
+    assert (node.run(STATE), node.run(f"rmdir {CONFIG}.new; stat -c %U /srv/given")) == (before, "root\n")
+
+    prefix = on_first(node, "restart", f"{block}; exit 1")
+    fail(node, f"{prefix} {SELF_SIGNED} --backup-dir /srv/new", 1, "failed too")
+    assert ("config.yaml.new" in node.output, "self-signed.key was kept" in node.output) == (True, True)
+    node.run(f"test ! -e /srv/new; callfs config validate --config {CONFIG}")
+
+
+def test_the_running_node_must_have_the_settings(node):
+    def run_with(settings):
+        node.configure(settings)
+        node.run("systemctl restart callfs")
+
+    def is_restricted(user):
+        return json.loads(node.run(f"callfs user add {user} >/dev/null; callfs user list --json | grep {user}"))[
+            "is_restricted"
+        ]
+
+    node.run(f"{SELF_SIGNED} --no-backup")
+    wanted = node.read(CONFIG)
+    for stale in ({"server": {"external_url": "https://old.example.org"}}, {"auth": {"restrict_new_users": False}}):
+        run_with(stale)
+        node.write(CONFIG, wanted)
+        assert "Restart the service" in node.run("callfs setup --yes")
+    assert is_restricted("ann")
+
+    run_with({"auth": {"restrict_new_users": False}})
+    output = node.run(f"{on_first(node, 'reload', 'exit')} callfs setup --yes")
+    assert ("Reload the service" in output, "the reload has not taken effect" in output) == (True, True)
+    assert is_restricted("bob")
+    node.configure({"limits": {"protect_fresh_history": False}})
+    assert "Restart the service" in node.run("callfs setup --dry-run"), "its reload could not be verified"
+
+
+def test_existing_and_running_backups_are_reported(node):
+    node.run("install -d -o callfs /backup; mkdir -p /etc/cron.daily; touch /etc/cron.daily/callfs-backup")
+    node.run(f"runuser -u callfs -- callfs backup --config {CONFIG} /backup")
+    first = node.run("ls -d /backup/2*").strip()
+    about = json.loads(node.read(f"{first}/backup.json"))
+    for days in range(1, 30):
+        copy = f"/backup/2020-01-{30 - days:02}T000000Z"
+        node.run(f"cp -a {first} {copy}")
+        older = {**about, "at": about["at"] - days * 86_400 * 10**6, "sequence": 0}
+        node.write(f"{copy}/backup.json", json.dumps(older))
+    output = node.run(f"{SELF_SIGNED} --backup-dir /backup")
+    assert "(keep the 7 newest, 7 daily, 4 weekly, 12 monthly)" in output
+    assert "would delete each other's backups" in node.output
+    removed = int(re.search(r"Remove (\d+) of the 30 backups in /backup", output)[1])
+    assert "outstanding" not in output
+    assert len(node.run("systemctl start callfs-backup; ls -d /backup/2*").split()) == 31 - removed
+
+    node.run("sleep infinity & echo $! > /run/callfs-backup.pid")
+    assert "The first backup to /srv/new is outstanding" in node.run("callfs setup --yes --backup-dir /srv/new")
 
 
 def test_a_stopped_service_with_a_json_configuration(machine):

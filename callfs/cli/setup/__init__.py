@@ -7,6 +7,8 @@
 - ``settings``: computes the settings and the history policy for the answers, without I/O
 - ``installation``: reads the present state of the service, and edits its configuration
 - ``plan``: lists the changes, and applies them or rolls them back
+- ``listener``: examines the running node through its listener
+- ``backups``: hands over the backup directory, and previews the retention
 - ``logins``: saves the administrator's login
 - ``systemd``: controls the units, and writes their drop-in file
 """

@@ -15,11 +15,14 @@ import click
 from callfs.cli.files.failures import EXPECTED_ERRORS, FAILURE_STATUS, USAGE_STATUS, UsageFailure
 from callfs.cli.files.servers import DEFAULT_NAME
 from callfs.cli.options import config_option, config_path, exit_if_invalid
+from callfs.cli.setup.backups import has_backup
 from callfs.cli.setup.checks import fetch_terms
 from callfs.cli.setup.installation import Installation, inspect, service_environment
+from callfs.cli.setup.listener import name_leads_elsewhere
 from callfs.cli.setup.plan import SIGNALS, Plan
 from callfs.cli.setup.questions import Interview, Options
 from callfs.cli.setup.settings import ACME, FILES, SELF_SIGNED, Answers
+from callfs.cli.setup.systemd import BACKUP, read_unit
 from callfs.cli.store_job import TERMINAL, format_error
 from callfs.offline.reporting import CommandFailed
 
@@ -111,6 +114,11 @@ def _set_up(options: Options) -> None:
     if plan.steps:
         _confirm(plan, options.yes)
         plan.apply()
+    if name_leads_elsewhere(plan.config):
+        TERMINAL.warn(
+            f"Warning: from this machine, {plan.config.external_url} leads to another server. Unless that is your "
+            "proxy or router, check the name and its DNS record before anyone signs in there."
+        )
     click.echo()
     for line in _summary(installation, answers, plan):
         TERMINAL.say(line)
@@ -136,8 +144,13 @@ def _summary(installation: Installation, answers: Answers, plan: Plan) -> Iterat
     if answers.certificate == SELF_SIGNED:
         yield f"Devices warn about the certificate until you install {plan.config.server.cert_file} on them."
     if plan.login_name != DEFAULT_NAME:
-        yield f"Your other logins are unchanged. For this server, use --server {plan.login_name}."
+        yield f"For the administrator's login to this server, use --server {plan.login_name}."
     if answers.backup_directory is None:
         yield "There are no nightly backups. To start them, run 'callfs setup --backup-dir DIR'."
     else:
         yield f"Backups go to {answers.backup_directory} every night."
+        if not has_backup(plan.config, answers.backup_directory):
+            advice = "See 'journalctl -u callfs-backup'."
+            if read_unit(BACKUP).is_running:
+                advice = "When the running backup has ended, run 'callfs setup' again."
+            yield f"The first backup to {answers.backup_directory} is outstanding. {advice}"

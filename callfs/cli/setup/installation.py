@@ -15,6 +15,7 @@ from typing import Any
 from callfs.cli.connect import administrator_client, administrator_connections
 from callfs.cli.files.failures import UsageFailure
 from callfs.cli.setup import systemd
+from callfs.cli.setup.listener import is_in_effect
 from callfs.client import CallFSError, Client
 from callfs.client.base import json_request
 from callfs.client.connections import Request
@@ -39,6 +40,7 @@ class Installation:
     :param config: the configuration as the service loads it, with its environment instead of this command's.
     :param history: the root's history policy, or ``None`` if the node does not respond with that configuration.
     :param has_password: whether the administrator has a password, or ``None`` in the same case.
+    :param is_current: whether the node responds, and shows that it has loaded that configuration.
     """
 
     service: systemd.Unit
@@ -51,6 +53,7 @@ class Installation:
     administrator: str
     history: Mapping[str, int | bool] | None
     has_password: bool | None
+    is_current: bool
 
     @property
     def self_signed_files(self) -> tuple[Path, Path]:
@@ -141,10 +144,11 @@ def inspect(given_file: Path | None) -> Installation:
         account = pwd.getpwnam(service.user)
     except KeyError:
         raise CommandFailed(f"the service's user {service.user} does not exist; create it") from None
-    history, has_password = None, None
+    history, has_password, is_current = None, None, False
     if service.is_running:
         with suppress(CallFSError), local_client(config) as client:
             history, has_password = client.policy("/").history, client.login_of(names[0]).has_password
+            is_current = is_in_effect(config)
     return Installation(
         service=service,
         backup=backup,
@@ -156,6 +160,7 @@ def inspect(given_file: Path | None) -> Installation:
         administrator=names[0],
         history=history,
         has_password=names[0] == config.auth.root_user or has_password,
+        is_current=is_current,
     )
 
 

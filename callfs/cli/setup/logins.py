@@ -1,25 +1,29 @@
-"""Saves the administrator's login for the user who runs ``callfs setup``."""
+"""
+Saves the administrator's login for the user who runs ``callfs setup``.
+
+The login verifies the node's public name but connects to its listener, so the key never leaves this machine.
+"""
 
 from __future__ import annotations
 
 import os
 import pwd
-import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from itertools import count
 from pathlib import Path
+from urllib.parse import urlsplit
 
 from callfs.cli.files import servers
 from callfs.cli.files.failures import UsageFailure, format_error
-from callfs.client import CallFSError, Client
-from callfs.config.encodings import to_utf8
+from callfs.cli.setup.listener import local_address, read_certificates
+from callfs.client import CallFSError
+from callfs.config.addresses import is_secure_url
 from callfs.config.schema import Config
 from callfs.offline.reporting import CommandFailed
 
 _TIMEOUT_SECONDS = 10.0
-_CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", re.DOTALL)
 
 
 @dataclass(frozen=True)
@@ -38,34 +42,48 @@ class LoginStore:
         # Even a new login named "default" would redirect the commands that use the only existing one.
         return next(name for n in count(1) if (name := "local" if n == 1 else f"local-{n}") not in saved)
 
-    def is_current(self, name: str, url: str) -> bool:
-        """Return whether a login exists and works."""
-        saved = self._load().get(name)
-        return saved is not None and saved.url == url and not _problem_with(saved)
+    def local_names(self, config: Config) -> list[str]:
+        """Return the names of the logins, with any key, that connect to the listener of a configuration."""
+        address = local_address(config)
 
-    def save(self, name: str, config: Config, administrator: str) -> None:
+        def is_local(server: servers.Server) -> bool:
+            with suppress(ValueError):
+                parts = urlsplit(server.url)
+                if not config.tls and parts.scheme == "http" and (parts.port or 80) == address.port:
+                    return is_secure_url(server.url) or parts.hostname == address.host
+            return server.address == str(address)
+
+        return [name for name, server in self._load().items() if is_local(server)]
+
+    def is_current(self, name: str, config: Config) -> bool:
+        """Return whether a login exists, connects to the node's listener, and works."""
+        saved = self._load().get(name)
+        return saved is not None and saved == _login(config, saved.key, saved.ca_file) and not _problem_with(saved)
+
+    def save(self, name: str, config: Config, administrator: str, others: Collection[str]) -> None:
         """
         Save a login, after checking that it works.
 
-        :raises CommandFailed: this machine cannot reach the node under its URL.
+        :param others: further logins to point to the node. They keep their keys.
+        :raises CommandFailed: the node does not respond, or its certificate is not trusted.
         """
         key, problems = config.auth.keys_by_user()[administrator][0].reveal(), []
         for ca_file in dict.fromkeys((None, config.server.cert_file, config.server.acme_ca_file)):
-            server = servers.Server(config.external_url, key, str(ca_file) if ca_file else None)
+            server = _login(config, key, str(ca_file) if ca_file else None)
             if problem := _problem_with(server):
                 problems.append(problem)
                 continue
-            # Other users cannot read /etc/callfs, so they get a copy. A PEM file may also contain the key.
-            certificates = (
-                _CERTIFICATE.findall(to_utf8(ca_file.read_bytes())) if ca_file and self.account.pw_uid else []
-            )
+            # Other users cannot read /etc/callfs, so they get a copy.
+            certificates = read_certificates(ca_file) if ca_file and self.account.pw_uid else []
             with self._as_user():
                 if certificates:
                     copy = self.path.with_name(f"{name}.crt")
                     copy.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
                     copy.write_bytes(b"\n".join(certificates) + b"\n")
                     server = replace(server, ca_file=str(copy))
-                servers.save(self.path, {**servers.load(self.path), name: server})
+                saved = servers.load(self.path)
+                moved = {each: replace(server, key=saved[each].key) for each in others if each in saved}
+                servers.save(self.path, {**saved, **moved, name: server})
             return
         raise CommandFailed(problems[0])
 
@@ -98,12 +116,14 @@ def login_stores(environ: Mapping[str, str]) -> list[LoginStore]:
     return stores
 
 
+def _login(config: Config, key: str, ca_file: str | None) -> servers.Server:
+    url = urlsplit(config.external_url)._replace(path="").geturl()  # only a proxy understands a path prefix
+    return servers.Server(url, key, ca_file, str(local_address(config)))
+
+
 def _problem_with(server: servers.Server) -> str | None:
     try:
-        tls = None if server.ca_file is None else servers.trusting(server.ca_file)
-        with Client(
-            server.url, server.key, timeout_seconds=_TIMEOUT_SECONDS, patience_seconds=0, tls=tls
-        ) as client:
+        with server.client(_TIMEOUT_SECONDS) as client:
             client.stat("/")
     except (CallFSError, UsageFailure) as error:
         return format_error(error)

@@ -13,7 +13,7 @@ import signal
 import stat
 import time
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
@@ -22,7 +22,9 @@ from typing import Any
 
 from callfs.cli.files.failures import EXPECTED_ERRORS, format_error
 from callfs.cli.setup import checks, systemd
+from callfs.cli.setup.backups import Retention, hand_over, has_backup
 from callfs.cli.setup.installation import Installation, is_password, local_client, value_text
+from callfs.cli.setup.listener import VERIFIABLE_KEYS, is_in_effect
 from callfs.cli.setup.logins import LoginStore, login_stores
 from callfs.cli.setup.questions import is_good_self_signed
 from callfs.cli.setup.settings import SELF_SIGNED, Answers, changed_history, changed_settings
@@ -32,7 +34,6 @@ from callfs.config.environment import PREFIX
 from callfs.config.reload import reloadable_changes
 from callfs.jobs.health.acme import read_state
 from callfs.jobs.health.arrays import is_on_other_disk
-from callfs.jobs.health.last_backup import read_backups
 from callfs.offline.reporting import CommandFailed, Reporter
 from callfs.runtime.certificates import certificate_pem, generate_key, key_pem, parse_key, self_signed_certificate
 from callfs.runtime.durable_files import replace_durably
@@ -44,6 +45,7 @@ _CRON_JOB = Path("/etc/cron.daily/callfs-backup")
 _SELF_SIGNED_DAYS = 825
 """The longest validity that Apple's devices accept."""
 _READY_SECONDS, _CERTIFICATE_SECONDS, _FIRST_BACKUP_SECONDS = 60, 300, 30
+_RELOAD_SECONDS = 5
 
 
 @dataclass(frozen=True)
@@ -67,6 +69,7 @@ class Plan:
     def __init__(self, installation: Installation, answers: Answers, report: Reporter) -> None:
         self._before, self._answers, self._report = installation, answers, report
         self._undo: list[Callable[[], object]] = []
+        self._descriptors = ExitStack()
         self._has_touched_service = False
         self._started_at = 0.0
         self._needs_self_signed = answers.certificate == SELF_SIGNED and not (
@@ -109,7 +112,7 @@ class Plan:
         if names := [name for name in before.service.environment if name.startswith(PREFIX) and name not in own]:
             yield f"only the service has {', '.join(names)}; if backups need that, add it to {BACKUP}"
         if _CRON_JOB.exists():
-            yield f"{_CRON_JOB} also makes backups; remove it"
+            yield f"{_CRON_JOB} also makes backups; remove it, or the two jobs would delete each other's backups"
 
     def apply(self) -> None:
         """
@@ -126,6 +129,8 @@ class Plan:
                 signal.signal(number, signal.SIG_IGN)
             error.add_note(self._roll_back())
             raise
+        finally:
+            self._descriptors.close()
         _UNFINISHED.unlink(missing_ok=True)
         try:
             for step in self._additional:
@@ -136,15 +141,21 @@ class Plan:
 
     def _roll_back(self) -> str:
         """Undo the critical steps, and return a sentence on the result."""
-        try:
-            while self._undo:
-                self._undo.pop()()
-            if not self._has_touched_service:
-                return "Nothing was changed."
-            systemctl("restart" if self._before.service.is_running else "stop", SERVICE)
-            _UNFINISHED.unlink(missing_ok=True)
-        except (CommandFailed, OSError) as error:
-            return f"The return to the previous state failed too: {error}. See 'journalctl -u callfs'."
+        actions, problems = self._undo[::-1], []
+        if self._has_touched_service:
+            actions.append(partial(systemctl, "restart" if self._before.service.is_running else "stop", SERVICE))
+        for action in actions:
+            try:
+                action()
+            except (CommandFailed, OSError) as error:
+                problems.append(str(error))
+        if problems:
+            return (
+                f"The return to the previous state failed too: {'; '.join(problems)}. See 'journalctl -u callfs'."
+            )
+        if not self._has_touched_service:
+            return "Nothing was changed."
+        _UNFINISHED.unlink(missing_ok=True)
         return "The previous configuration is in effect again."
 
     def _directory_steps(self) -> Iterator[Step]:
@@ -155,14 +166,7 @@ class Plan:
 
     def _prepare_directory(self, directory: Path) -> None:
         account = self._before.account
-        if directory.exists():
-            status = directory.stat()
-            undo = partial(os.chown, directory, status.st_uid, status.st_gid)
-        else:
-            directory.mkdir(mode=0o700)
-            undo = partial(directory.rmdir)
-        self._undo.append(partial(_try, undo))
-        _try(partial(os.chown, directory, account.pw_uid, account.pw_gid))  # some file systems have no owners
+        hand_over(directory, account, self._undo, self._descriptors)
         if not checks.may_access(account, "-w", directory):
             raise CommandFailed(
                 f"the service's user {account.pw_name} cannot write to {directory}; check its mode, or mount the "
@@ -178,24 +182,38 @@ class Plan:
                 f"{key}: {'(removed)' if new is None else value_text(new)}" for key, new in self.settings.items()
             )
             yield Step("\n    ".join([f"Change {before.config_file}:", *lines]), self._write_configuration)
-        is_stale = before.history is None or _UNFINISHED.exists()
+        is_stale = not before.is_current or _UNFINISHED.exists()
+        # The node may reject a reload, so only a reload whose effect shows can be trusted.
+        is_verifiable = self._needs_self_signed or not VERIFIABLE_KEYS.isdisjoint(self.settings)
         if not before.service.is_running:
-            yield Step("Start the service", partial(self._control, "restart"))
-        elif is_stale or reloadable_changes(before.config, self.config).after_restart:
-            yield Step("Restart the service", partial(self._control, "restart"))
-        elif self.settings or self._needs_self_signed:
-            yield Step("Reload the service", partial(self._control, "reload"))
+            yield Step("Start the service", self._restart)
+        elif (
+            is_stale
+            or reloadable_changes(before.config, self.config).after_restart
+            or (self.settings and not is_verifiable)
+        ):
+            yield Step("Restart the service", self._restart)
+        elif is_verifiable:
+            yield Step("Reload the service", self._reload)
         if self.needs_certificate:
             text = f"Get a certificate for {', '.join(server.acme_domains)} from {server.acme_directory_url}"
             yield Step(text, self._wait_for_certificate)
 
     def _replace(self, path: Path, data: bytes, mode: int = 0o600, owner: tuple[int, int] | None = None) -> None:
         _UNFINISHED.touch()
-        if path.exists():
-            self._undo.append(partial(write_file, path, path.read_bytes()))
-        else:
-            self._undo.append(partial(path.unlink, missing_ok=True))
+        self._undo.append(partial(self._restore, path, _content_of(path)))
         write_file(path, data, mode, owner)
+
+    def _restore(self, path: Path, content: bytes | None) -> None:
+        if _content_of(path) == content:
+            return
+        config_file = self._before.config_file
+        if content is not None:
+            write_file(path, content)
+        elif self.settings and _content_of(config_file) == self._content:
+            raise CommandFailed(f"{path} was kept, because {config_file} still needs it")
+        else:
+            path.unlink()
 
     def _create_certificate(self) -> None:
         (cert_file, key_file), owner = self._before.self_signed_files, (0, self._before.account.pw_gid)
@@ -212,17 +230,26 @@ class Plan:
             raise CommandFailed(f"{path} has changed since it was read; run the command again")
         self._replace(path, self._content)
 
-    def _control(self, verb: str) -> None:
-        def is_ready() -> bool:
-            with local_client(self.config) as client:
-                return bool(client.policy("/"))
+    def _is_ready(self) -> bool:
+        with local_client(self.config) as client:
+            return bool(client.policy("/")) and is_in_effect(self.config)
 
+    def _restart(self) -> None:
         self._has_touched_service = True
         try:
-            systemctl(verb, SERVICE)
-            _wait_until(is_ready, _READY_SECONDS, "it does not respond")
+            systemctl("restart", SERVICE)
+            _wait_until(self._is_ready, _READY_SECONDS, "it does not respond with the new settings")
         except CommandFailed as error:
-            raise self._failure(f"the service did not {verb}: {error}", SERVICE) from None
+            raise self._failure(f"the service did not restart: {error}", SERVICE) from None
+
+    def _reload(self) -> None:
+        self._has_touched_service = True
+        try:
+            systemctl("reload", SERVICE)
+            _wait_until(self._is_ready, _RELOAD_SECONDS, "the reload has not taken effect")
+        except CommandFailed as error:
+            self._report.say(f"Restarting the service, because {error}")
+            self._restart()
 
     def _wait_for_certificate(self) -> None:
         has_asked_for_retry = False
@@ -273,37 +300,43 @@ class Plan:
 
     def _login_steps(self) -> Iterator[Step]:
         for store, name in self._logins.items():
-            if self.settings or self._needs_self_signed or not store.is_current(name, self.config.external_url):
-                yield Step(f"Save the login {name} in {store.path}", partial(self._save_login, store, name))
+            if self.settings or self._needs_self_signed or not store.is_current(name, self.config):
+                others = [each for each in store.local_names(self._before.config) if each != name]
+                text = f"Save the login {name} in {store.path}"
+                if others:
+                    text += f", and point {', '.join(others)} to {self.config.external_url}"
+                yield Step(text, partial(self._save_login, store, name, others))
 
-    def _save_login(self, store: LoginStore, name: str) -> None:
+    def _save_login(self, store: LoginStore, name: str, others: list[str]) -> None:
         try:
-            store.save(name, self.config, self._before.administrator)
+            store.save(name, self.config, self._before.administrator, others)
         except (CommandFailed, *EXPECTED_ERRORS) as error:
-            # Many routers do not forward a connection from the inside to their own public address.
             self._report.warn(
                 f"Warning: the login was not saved in {store.path}: "
-                f"{error if isinstance(error, CommandFailed) else format_error(error)}. If this machine cannot "
-                f"reach itself as {self._answers.host}, add that name to /etc/hosts and run 'callfs setup' again."
+                f"{error if isinstance(error, CommandFailed) else format_error(error)}. Correct that, and run "
+                "'callfs setup' again."
             )
 
     def _backup_steps(self) -> Iterator[Step]:
         before, directory = self._before, self._answers.backup_directory
         content = systemd.drop_in_text(directory, before.config_file, before.data_directories).encode()
         is_written = DROP_IN.exists() and DROP_IN.read_bytes() == content
-        # The second condition holds if an earlier run was interrupted before systemd had read the file.
-        if not is_written or before.backup.environment.get("BACKUP_DIRECTORY") != str(directory or ""):
+        # This also holds if an earlier run was interrupted before systemd had read the file.
+        is_new = before.backup.environment.get("BACKUP_DIRECTORY") != str(directory or "")
+        if not is_written or is_new:
             yield Step(f"Write {DROP_IN}", partial(_write_drop_in, content))
         if directory is None:
             if before.timer.is_enabled or before.timer.is_running:
                 yield Step("Stop the nightly backups", partial(systemctl, "disable", "--now", TIMER))
             return
-        if not (before.timer.is_enabled and before.timer.is_running):
-            yield Step(f"Back up to {directory} every night", partial(systemctl, "enable", "--now", TIMER))
-        records = [each for each in read_backups(self.config) if Path(each.destination).parent == directory]
-        if not before.backup.is_running and not any(
-            os.path.isdir(e.destination) and not e.failure for e in records
-        ):
+        if is_new or not (before.timer.is_enabled and before.timer.is_running):
+            retention = Retention.of_unit(before.backup.environment)
+            text = f"Back up to {directory} every night (keep {retention})"
+            removed, total = retention.preview(self.config, directory, time.time())
+            if removed:
+                text += f"\n  Remove {removed} of the {total} backups in {directory} after the next backup"
+            yield Step(text, partial(systemctl, "enable", "--now", TIMER))
+        if not before.backup.is_running and not has_backup(self.config, directory):
             yield Step(f"Back up to {directory} now", self._back_up)
 
     def _back_up(self) -> None:
@@ -335,9 +368,10 @@ def _write_drop_in(content: bytes) -> None:
     systemctl("daemon-reload")
 
 
-def _try(action: Callable[[], object]) -> None:
-    with suppress(OSError):
-        action()
+def _content_of(path: Path) -> bytes | None:
+    with suppress(FileNotFoundError):
+        return path.read_bytes()
+    return None
 
 
 def _wait_until(condition: Callable[[], bool], seconds: float, problem: str) -> None:

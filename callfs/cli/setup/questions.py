@@ -108,7 +108,7 @@ class Interview:
         """Ask all questions."""
         options = self._options
         host = self._ask("Host name", "--host NAME", options.host, present_host(self._config), checks.check_host)
-        port = self._port()
+        port = self._port(host)
         certificate, files = self._certificate(host)
         return Answers(
             host=host,
@@ -133,11 +133,11 @@ class Interview:
             return check(present)
         return _until_valid(lambda: check(click.prompt(question, default=present, err=True).strip()))
 
-    def _port(self) -> int:
+    def _port(self, host: str) -> int:
         """Return the port. It becomes a question only if the usual one is taken."""
 
         def check(port: int) -> int:
-            address = listen_address(self._config, port)
+            address = listen_address(self._config, host, port)
             checks.check_port(address, self._installation.service.pid, "choose another port with --port")
             return port
 

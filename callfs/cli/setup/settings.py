@@ -49,11 +49,24 @@ def present_port(config: Config) -> int | None:
     return address.port if address and config.tls else None
 
 
-def listen_address(config: Config, port: int) -> HostPort:
-    """Return the address to listen on. A node that was limited to one network interface stays so."""
+def is_loopback(address: HostPort) -> bool:
+    """Return whether only this machine can reach an address."""
+    return is_secure_url(f"http://{address}")
+
+
+def listen_address(config: Config, host: str, port: int, certificate: str | None = None) -> HostPort:
+    """
+    Return the address to listen on. A node that was limited to one network interface stays so.
+
+    A loopback address is the initial one of a node without TLS. With TLS it is deliberate, as behind a proxy, so it
+    opens only for a new public host name or port, or for a change to ACME.
+    """
     address = tcp_address(config.server.listen_addr)
-    is_local = address is None or is_secure_url(f"http://{address}")
-    return HostPort("" if address is None or is_local else address.host, port)
+    is_new = (host, port) != (present_host(config), present_port(config)) or (
+        certificate == ACME and not config.server.acme_domains
+    )
+    must_open = not config.tls or (is_new and not is_loopback(HostPort(host, port)))
+    return HostPort("" if address is None or (is_loopback(address) and must_open) else address.host, port)
 
 
 def changed_settings(config: Config, answers: Answers) -> dict[str, Any]:
@@ -61,7 +74,8 @@ def changed_settings(config: Config, answers: Answers) -> dict[str, Any]:
     server, host = config.server, answers.host
     cert_file, key_file = answers.files or (None, None)
     wanted: dict[str, Any] = {"server.cert_file": cert_file, "server.key_file": key_file}
-    if (address := listen_address(config, answers.port)) != tcp_address(server.listen_addr):
+    address = listen_address(config, host, answers.port, answers.certificate)
+    if address != tcp_address(server.listen_addr):
         wanted["server.listen_addr"] = str(address)
     # The present URL may have the port of a router that forwards to this one.
     is_url_right = (present_host(config), present_port(config)) == (host, answers.port)

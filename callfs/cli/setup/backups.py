@@ -1,0 +1,107 @@
+"""The backup directory: its handover to the service's user, and what the timer's rules will remove from it."""
+
+from __future__ import annotations
+
+import errno
+import os
+import pwd
+import re
+from collections.abc import Callable, Mapping
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from callfs.cli.backups.backup import DEFAULT_KEEP
+from callfs.config.schema import Config
+from callfs.jobs.health.last_backup import read_backups
+from callfs.offline.backup.retention import select_kept
+from callfs.offline.generation import NoBackup, Periods, history, read_identity
+from callfs.offline.reporting import CommandFailed
+
+_RULE = re.compile(r"--keep(?:-(daily|weekly|monthly))?[ =]+(\d+)")
+
+
+def hand_over(
+    directory: Path, account: pwd.struct_passwd, undo: list[Callable[[], object]], fds: ExitStack
+) -> None:
+    """
+    Create a directory if necessary, and give it to a user.
+
+    Others may have changed the path since it was checked, so this works through descriptors.
+
+    :param directory: a path without symlinks.
+    :param undo: receives the actions that revert the changes. They work until ``fds`` is closed.
+    :raises CommandFailed: the path now leads elsewhere, or the directory is not empty.
+    """
+    changed = CommandFailed(f"{directory} has changed since it was checked; run the command again")
+
+    def open_exactly(path: Path) -> int:
+        try:
+            fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+        except OSError as error:
+            if error.errno in (errno.ELOOP, errno.ENOTDIR):
+                raise changed from None
+            raise
+        fds.callback(os.close, fd)
+        if os.readlink(f"/proc/self/fd/{fd}") != str(path):  # O_NOFOLLOW covers only the last component
+            raise changed
+        return fd
+
+    parent = open_exactly(directory.parent)
+    with suppress(FileExistsError):
+        os.mkdir(directory.name, 0o700, dir_fd=parent)
+        undo.append(partial(os.rmdir, directory.name, dir_fd=parent))
+    fd = open_exactly(directory)
+    if set(os.listdir(fd)) - {"lost+found"}:
+        raise changed
+    status = os.fstat(fd)
+    with suppress(OSError):  # some file systems have no owners
+        os.fchown(fd, account.pw_uid, account.pw_gid)
+        undo.append(partial(os.fchown, fd, status.st_uid, status.st_gid))
+
+
+def has_backup(config: Config, directory: Path) -> bool:
+    """Return whether the node's latest backup to a directory succeeded and still exists."""
+    return any(
+        Path(each.destination).parent == directory and os.path.isdir(each.destination) and not each.failure
+        for each in read_backups(config)
+    )
+
+
+@dataclass(frozen=True)
+class Retention:
+    """
+    The rules of the backup unit, as ``callfs backup`` reads them.
+
+    :param periods: the calendar rules, or ``None`` for those of the previous backup.
+    """
+
+    newest: int
+    periods: Periods | None
+
+    @classmethod
+    def of_unit(cls, environment: Mapping[str, str]) -> Retention:
+        """Return the rules in the unit's variables."""
+        options = " ".join(environment.get(name, "") for name in ("BACKUP_KEEP", "BACKUP_OPTIONS"))
+        if not (counts := {name: int(count) for name, count in _RULE.findall(options)}):
+            return cls(DEFAULT_KEEP, None)
+        return cls(counts.pop("", 1), Periods(**counts))
+
+    def __str__(self) -> str:
+        counts = {name: getattr(self.periods, name, 0) for name in ("daily", "weekly", "monthly")}
+        return ", ".join([f"the {self.newest} newest", *(f"{n} {name}" for name, n in counts.items() if n)])
+
+    def preview(self, config: Config, directory: Path, now: float) -> tuple[int, int]:
+        """Return how many of the node's backups in a directory a new one would remove, and how many there are."""
+        store_id = None
+        if config.backend.localfs_root_path is not None:
+            with suppress(NoBackup, OSError):
+                store_id = read_identity(config.backend.localfs_root_path).store_id
+        if not (series := list(history(directory, config.instance_discovery.instance_id, store_id).values())):
+            return 0, 0
+        new = replace(series[-1], at=int(now * 1_000_000), sequence=series[-1].sequence + 1)
+        kept = select_kept([*series, new], self.newest, new.periods if self.periods is None else self.periods)
+        return len(series) + 1 - len(kept), len(series)
