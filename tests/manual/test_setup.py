@@ -205,12 +205,12 @@ def test_the_login_stays_on_this_machine(node):
 
     node.run("systemctl stop callfs")
     node.configure({"server": {"listen_addr": "127.0.0.1:443"}})
-    write_pair(node, "/opt/other")
+    node.trust_new_certificate("/opt/other", "files.example.org")
     node.write("/opt/other.py", OTHER_SERVER)
     node.run("python3 /opt/other.py >/dev/null 2>&1 &")
     node.wait_for("test -e /run/received")
     node.write("/etc/hosts", "127.0.0.1 localhost\n127.0.0.2 files.example.org\n")
-    node.run("export SSL_CERT_FILE=/opt/other.crt; callfs setup --yes")
+    node.run("callfs setup --yes")
     assert "https://files.example.org leads to another server" in node.output
     node.run("callfs whoami")
     assert node.read("/run/received") == ""
