@@ -233,6 +233,15 @@ def test_a_damaged_file_costs_only_that_file(sites, is_local):
 
 
 @pytest.mark.slow
+def test_another_role_causes_a_rescan(sites):
+    key = sites.source.add_user("reader").key
+    with Client(sites.main.origin, key) as reader:
+        cursor = reader.changes("/projects", rescan=True).cursor
+        sites.source.set_user("reader", admin=True)
+        assert [each.kind for each in reader.changes("/projects", cursor, rescan=True).changes] == ["rescan"]
+
+
+@pytest.mark.slow
 def test_changes_that_a_group_membership_has_hidden_are_copied(sites):
     key = sites.source.add_user("reader", restricted=True).key
     sites.source.add_to_group("team", ["reader"])
@@ -307,13 +316,17 @@ def test_the_state_follows_its_directory(daemon, files, home):
         assert not findings()
 
 
-def test_a_user_has_a_limited_number_of_targets(bob, home):
+def test_a_user_has_a_limited_number_of_targets(files, bob, home):
     paths = [f"{home}-of-bob/{number}" for number in range(sync_targets.MAX_TARGETS_PER_USER + 1)]
     for path in paths:
         bob.mkdir(path)
     with pytest.raises(Conflict, match="--forget"):  # noqa: PT012
         for path in paths:
             bob.save_sync_state(path, replace(STATE, is_watching=False), take_over=True)
+    files.create_share(f"{home}/shared", {"user:bob": "write"})
+    files.save_sync_state(f"{home}/shared", STATE, take_over=True)
+    with pytest.raises(Conflict):
+        bob.save_sync_state(f"{home}/shared", STATE, take_over=True)
     bob.remove(paths[0])
     bob.save_sync_state(path, replace(STATE, is_watching=False), take_over=True)
     bob.remove(f"{home}-of-bob", recursive=True)

@@ -15,6 +15,7 @@ from callfs.cli.syncing.state import TakenOver
 from callfs.client import Client, resumed_uploads
 from callfs.client.connections import ConnectionPool
 from callfs.client.errors import CallFSError, ChecksumMismatch
+from tests.support.disk_calls import DiskCalls
 from tests.support.following import Following, local_snapshot, log_in, remote_snapshot, without_attributes
 
 THEN = datetime(2020, 1, 2, 3, 4, 5, 6, UTC)
@@ -288,6 +289,13 @@ def test_a_local_copy_gets_other_content_of_the_same_size_and_time(files, site, 
     files.change(f"{site.main}/keep", mtime=THEN)
     following.catch_up()
     assert (folder / "keep").read_text() == "KEEP"
+
+
+def test_the_source_of_a_local_copy_is_remembered_durably(site, folder, tmp_path):
+    with DiskCalls(tmp_path / "state/callfs") as calls:
+        site.follow(folder)
+    (name,) = (f"sync/{path.name}" for path in (tmp_path / "state/callfs/sync").glob("*.json"))
+    assert calls.of("fsync", "rename")[-3:] == [("fsync", f"{name}.new"), ("rename", name), ("fsync", "sync")]
 
 
 # Privacy
