@@ -27,12 +27,13 @@ def test_the_main_server_is_lost_and_work_continues_on_the_copy(new_machine):
     trusted = "".join(each.read("/etc/callfs/self-signed.crt") for each in machines)
     offsite.write("/usr/lib/ssl/trusted.pem", trusted)  # as if they were from a public CA
     offsite.run("ln -sf trusted.pem /usr/lib/ssl/cert.pem")
+    member = main.run("callfs user add alice --group team").strip()
     main.run(
-        "callfs user add alice --group team > /dev/null; callfs mkdir /projects --share-with group:team\n"
+        "callfs mkdir /projects --share-with group:team\n"
         "for name in plan draft/notes; do echo $name | callfs put - /projects/$name; done\n"
         "callfs chmod o-r /projects/draft; callfs tag /projects/plan --set a=b"
     )
-    key, prepare, start, status, undo, end, people = blocks("second-site")
+    key, prepare, start, status, undo, copy_back, end, people = blocks("second-site")
     main.run(key)
     offsite.write("main.key", main.read("main.key"))
     offsite.run(prepare + start)
@@ -54,8 +55,14 @@ def test_the_main_server_is_lost_and_work_continues_on_the_copy(new_machine):
     offsite.wait_for(
         """[ "$(callfs ls /projects) $(callfs cat /projects/final.locked)" = 'final.locked encrypted' ]"""
     )
+    offsite.run(undo)
+    offsite.run(copy_back, typed=main.key)
+    main.run(f"export CALLFS_CLIENT_URL=https://files.example.org CALLFS_CLIENT_KEY={member}")
+    main.run("export CALLFS_CLIENT_CA_FILE=/etc/callfs/self-signed.crt")
+    assert main.run("callfs cat /projects/final") == "plan\n"
+    assert main.attempt("callfs ls /projects/draft")
     main.close()
-    offsite.run(undo + end)
+    offsite.run(end)
     assert "behind" not in offsite.run("callfs status || true")
 
     alice = offsite.run(people, typed=f"{PASSWORD}\n" * 2).split()[1]

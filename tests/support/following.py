@@ -41,7 +41,7 @@ class Following:
     :ivar notes: its messages.
     """
 
-    def __init__(self, source, target, *, delete=True, excludes=(), jobs=2, **options):
+    def __init__(self, source, target, *, delete=True, excludes=(), jobs=2, share=False, **options):
         self.actions, notes = [], _Notes()
         self.notes = notes.lines
         options = SyncOptions(delete=delete, mirror=True, excludes=Excludes(excludes), **options)
@@ -52,6 +52,7 @@ class Following:
             options,
             jobs,
             lambda action, item: self.actions.append(f"{action} {item.path}"),
+            share,
         )
         with ExitStack() as stack:
             stack.enter_context(click.Context(click.Command("sync")))

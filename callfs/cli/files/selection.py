@@ -90,8 +90,12 @@ class Selection(Mapping[str, bool]):
         """Return the names to look up in a directory, in all Unicode spellings, or ``None`` to list it."""
         if self.covers(directory):
             return None
-        names = self._names.get(directory, set())
+        names = self.exact_names_in(directory)
         return names | {unicodedata.normalize(form, name) for name in names for form in ("NFC", "NFD")}
+
+    def exact_names_in(self, directory: str) -> set[str]:
+        """Return the names in a directory that are selected, or lead to a selected path."""
+        return self._names.get(directory, set())
 
     def lookups(self) -> list[str]:
         """Return the paths that a walk of the selection looks up by name."""

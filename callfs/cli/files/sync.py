@@ -308,12 +308,19 @@ class Synchronizer:
 
     def _list_selected(self, pair: Pair) -> tuple[list[Item], Sequence[Item] | None]:
         """Return the selected entries of a source directory, and their counterparts unless all are selected."""
-        names = None if self._options.selection is None else self._options.selection.names_in(pair.path)
-        if names is None:
+        selection = self._options.selection
+        if selection is None or (names := selection.names_in(pair.path)) is None:
             return self._list_source(pair.source), None
-        targets = () if pair.target is None else self._target.lookup(pair.destination, names)
+
+        def existing(items: Sequence[Item], known: Set[str]) -> list[Item]:
+            # Another spelling of a name may be invalid, for example too long.
+            return [item for item in items if item.kind is not Kind.UNKNOWN or item.name in known]
+
+        exact = selection.exact_names_in(pair.path)
+        targets = [] if pair.target is None else existing(self._target.lookup(pair.destination, names), exact)
         # An entry with a similar name may be the counterpart of another source entry, and must stay with it.
-        return self._list_source(pair.source, names | {item.name for item in targets}), targets
+        found = {item.name for item in targets}
+        return existing(self._list_source(pair.source, names | found), exact | found), targets
 
     def _list_source(self, directory: Item, names: Set[str] | None = None) -> list[Item]:
         """Return the entries of a source directory, without the temporary files of unfinished transfers."""

@@ -9,6 +9,7 @@ harmless, and the saved state may lag behind the work.
 ``command.py``   The command and its options
 ``task.py``      The two trees of a sync, and one run of the synchronizer on them
 ``feed.py``      The source's change feed, and the check that the source is still the same store
+``drift.py``     The changes that others make to a target on a server
 ``start.py``     The checks before a run, and the start of ``--watch``
 ``changes.py``   Turns changes into paths to compare, and repeats moves in the target
 ``follower.py``  The loop of ``--watch``: batches, deletions, retries and the lag

@@ -44,6 +44,11 @@ from callfs.cli.syncing.task import Task
     metavar="PATTERN",
     help="Neither copy nor delete matching entries, such as '*.tmp', 'cache/' or '/top/name'. Can be repeated.",
 )
+@click.option(
+    "--share",
+    is_flag=True,
+    help="Let the readers of an existing TARGET read the copy of a private SOURCE, except for its private entries.",
+)
 @default_modes_option
 @click.option("-n", "--dry-run", is_flag=True, help="Show what would be done without changing anything.")
 @click.option("-v", "--verbose", is_flag=True, help="Show each change.")
@@ -57,6 +62,7 @@ def sync(
     watch: bool,
     forget: bool,
     excludes: tuple[str, ...],
+    share: bool,
     default_modes: bool,
     dry_run: bool,
     verbose: bool,
@@ -84,10 +90,9 @@ def sync(
             )
         if allow_empty and not delete:
             raise UsageFailure("--allow-empty requires --delete")
-        if (watch or forget) and not is_remote(source):
-            raise UsageFailure(
-                f"{'--forget' if forget else '--watch'} requires a SOURCE on a server, written as NAME:PATH"
-            )
+        for option, is_given in (("--watch", watch), ("--forget", forget), ("--share", share)):
+            if is_given and not is_remote(source):
+                raise UsageFailure(f"{option} requires a SOURCE on a server, written as NAME:PATH")
         if (watch or forget) and dry_run:
             raise UsageFailure(f"--dry-run cannot be combined with {'--forget' if forget else '--watch'}")
         options = SyncOptions(
@@ -105,15 +110,15 @@ def sync(
         if not is_remote(source):
             totals = _upload(source, parse(target), options, jobs, report, failures)
         else:
-            task = Task(
-                Servers(), parse(source), parse(target) if is_remote(target) else target, options, jobs, report
-            )
+            place = parse(target) if is_remote(target) else target
+            task = Task(Servers(), parse(source), place, options, jobs, report, share)
             if forget:
                 _forget(task, target, failures)
                 return
-            if watch:
-                start_watching(task, failures).run()
-            totals = _run_once(task, failures)
+            with task.naming_refusals():
+                if watch:
+                    start_watching(task, failures).run()
+                totals = _run_once(task, failures)
         if not as_json:
             click.echo(_summary(totals, failures, dry_run))
 
@@ -147,7 +152,7 @@ def _run_once(task: Task, failures: Failures) -> SyncTotals:
 def _forget(task: Task, target: str, failures: Failures) -> None:
     if not store_of(task).forget():
         raise FileNotFoundError(f"{target} has no sync to forget")
-    failures.note(f"{target} has forgotten its source; its files are unchanged")
+    failures.note(f"{target} has forgotten its source; its files are unchanged, and the next sync starts anew")
 
 
 @contextmanager

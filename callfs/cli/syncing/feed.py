@@ -30,7 +30,7 @@ class SourceReplaced(ContentChanged):
     def __init__(self, reason: str) -> None:
         super().__init__(
             f"{reason}, so the target may have the only copy of some files and was left alone; copy back what you "
-            "need, then run this command once with --forget to accept the source as it is"
+            "need. To accept the source as it is, run this command once with --forget, and then again without"
         )
 
 

@@ -17,6 +17,7 @@ from callfs.cli.files.sync import Synchronizer
 from callfs.cli.files.transfer_pool import TransferPool
 from callfs.cli.files.trees import is_relative
 from callfs.cli.syncing.changes import Changes
+from callfs.cli.syncing.drift import Drift
 from callfs.cli.syncing.feed import REFUSED, Feed, SourceReplaced, SourceRestored
 from callfs.cli.syncing.state import Session, TakenOver
 from callfs.cli.syncing.task import Task
@@ -105,7 +106,11 @@ class Follower:
         self._is_current = False
         self._owed: tuple[Selection, float | None] = (Selection(), None)
         """The paths that the last batch has left to the next one, and its start unless it has failed."""
-        self._changes.due.update(self._saved_paths())
+        paths, cursor = self._checkpoint()
+        self._changes.due.update(paths)
+        self._drift = None
+        if not isinstance(task.target, str):
+            self._drift = Drift(task.servers.client(task.target), task.target.path, cursor)
 
     def run(self) -> NoReturn:
         """Follow the source until an error occurs that waiting cannot fix."""
@@ -113,7 +118,8 @@ class Follower:
         with self._session.heartbeat():
             while True:
                 try:
-                    self.step()
+                    with self._task.naming_refusals():
+                        self.step()
                     delay = 0.0
                 except EXPECTED_ERRORS as error:
                     self._is_current, text = False, format_error(error)
@@ -134,6 +140,8 @@ class Follower:
         :param may_pause: whether to wait for changes, and for the time of a retry.
         """
         changes = self._changes
+        for change in () if self._drift is None else self._drift.read():
+            changes.add(*change)
         wait = min(POLL_SECONDS, self._retry_seconds - time.monotonic()) if changes.failed else POLL_SECONDS
         may_wait = (
             may_pause and not (changes.due or changes.unconfirmed) and (self._is_current or bool(changes.failed))
@@ -282,7 +290,8 @@ class Follower:
     def _save(self, more: Mapping[str, bool] | None = None) -> None:
         pending, limit = self._changes.pending(), _MAX_SAVED_PATHS
         pending.update(more or {})
-        while len(text := json.dumps([self._settings(), pending.summary(limit)])) > _MAX_CHECKPOINT:
+        start = self._settings(), self._drift and self._drift.cursor
+        while len(text := json.dumps([*start, pending.summary(limit)])) > _MAX_CHECKPOINT:
             limit //= 2
         self._session.save(
             cursor=self._position.cursor,
@@ -292,20 +301,26 @@ class Follower:
             needs_action=bool(self._problem),
         )
 
-    def _saved_paths(self) -> Mapping[str, bool]:
-        """Return the paths that were pending at the saved cursor, or the whole tree if that is not enough."""
-        # Downloads are not synced to disk, and the directory may have been replaced since the state was saved.
+    def _checkpoint(self) -> tuple[Mapping[str, bool], str | None]:
+        """Return the paths that were pending at the saved cursor, and the position in the target's own feed."""
+        # Downloads are not synced to disk, and the directory may have been changed since the state was saved.
         if not isinstance(self._task.target, str):
             with suppress(ValueError, TypeError, AttributeError):
-                settings, paths = json.loads(self._session.state.checkpoint)
+                settings, cursor, paths = json.loads(self._session.state.checkpoint)
                 if settings == self._settings() and all(map(is_relative, paths)):
-                    return dict(paths.items())
-        return {"": True}
+                    return dict(paths.items()), cursor
+        return {"": True}, None
 
     def _settings(self) -> str:
         """Return a digest of the options that decide what the target should contain."""
         options = self._task.options
-        settings = (self._feed.root, options.delete, options.keep_private, options.excludes.patterns)
+        settings = (
+            self._feed.root,
+            options.delete,
+            options.keep_private,
+            self._task.share,
+            options.excludes.patterns,
+        )
         return hashlib.sha256(json.dumps(settings).encode()).hexdigest()[:16]
 
 

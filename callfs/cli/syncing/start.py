@@ -10,7 +10,7 @@ from callfs.cli.files.failures import Failures, UsageFailure, hint
 from callfs.cli.files.remote_paths import RemotePath
 from callfs.cli.files.selection import Selection
 from callfs.cli.files.transfer_pool import TransferPool
-from callfs.cli.syncing.feed import Feed, canonical
+from callfs.cli.syncing.feed import Feed, SourceReplaced, canonical
 from callfs.cli.syncing.follower import Follower
 from callfs.cli.syncing.state import Session, store_of
 from callfs.cli.syncing.task import Task
@@ -35,7 +35,7 @@ class SourceCheck:
         with suppress(NotFound, PermissionDenied, PermissionError):  # an older server, or a key that only appends
             self._saved = self._store.load()
         if self._saved is not None and (task.options.delete or self._saved.source == self._feed.name[:_MAX_NAME]):
-            self._feed.read(self._saved, limit=1)
+            _check_source(self._feed, self._saved)
             self._start = self._saved
         if isinstance(task.target, RemotePath):
             present = None
@@ -66,7 +66,7 @@ def start_watching(task: Task, failures: Failures) -> Follower:
         with hint(NotFound, "--watch needs a newer version of the source server"):
             present = feed.present()
         if saved is not None:
-            feed.read(saved, limit=1)
+            _check_source(feed, saved)
         state = replace(_new_state(feed, present), is_watching=True)
         if isinstance(task.target, RemotePath):
             _check_overlap(task, task.target, present)
@@ -78,6 +78,13 @@ def start_watching(task: Task, failures: Failures) -> Follower:
     if task.options.delete and (warning := _protection_warning(task)):
         failures.note(f"warning: {warning}")
     return Follower(task, feed, Session(store, state), failures)
+
+
+def _check_source(feed: Feed, saved: SyncState) -> None:
+    """Refuse another store than the saved one, and another directory than the one that a target follows."""
+    feed.read(saved, limit=1)
+    if saved.is_watching and saved.source.split("/", 3)[3:] != feed.name[:_MAX_NAME].split("/", 3)[3:]:
+        raise SourceReplaced(f"the target follows {saved.source}, not {feed.name}")
 
 
 def _feed_of(task: Task) -> Feed:
@@ -99,7 +106,7 @@ def _check_overlap(task: Task, target: RemotePath, present: ChangePage | None) -
     is_same = client.url == task.servers.client(task.source).url
     if not is_same and present is not None and present.store_id is not None:
         with suppress(NotFound, PermissionDenied):
-            is_same = client.changes(target.path).store_id == present.store_id
+            is_same = client.changes(target.path, rescan=True).store_id == present.store_id
     if is_same:
         raise UsageFailure("SOURCE and TARGET overlap in the same store; check the servers with 'callfs login'")
 

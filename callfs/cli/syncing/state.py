@@ -109,7 +109,10 @@ class LocalStore:
             with hint(
                 FileNotFoundError, "mount its disk, or start anew by running this command once with --forget"
             ):
-                self._root = os.stat(self._directory)
+                descriptor = os.open(self._directory, os.O_RDONLY | os.O_DIRECTORY)
+            # While the directory is open, a new one cannot get its inode number.
+            click.get_current_context().call_on_close(lambda: os.close(descriptor))
+            self._root = os.fstat(descriptor)
         elif not (
             self._root and os.path.isdir(self._directory) and os.path.samestat(self._root, os.stat(self._directory))
         ):

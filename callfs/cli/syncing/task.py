@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from concurrent.futures import Executor
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 
 from callfs.cli.files.copiers import Copier, Downloader, RemoteCopier
@@ -13,6 +15,7 @@ from callfs.cli.files.remote_tree import RemoteTree
 from callfs.cli.files.selection import Selection
 from callfs.cli.files.sync import Report, Synchronizer, SyncOptions
 from callfs.cli.files.transfer_pool import TransferPool
+from callfs.client import AuthenticationFailed, FileNotFound
 
 
 @dataclass(frozen=True)
@@ -22,6 +25,7 @@ class Task:
 
     :param target: a path on a server, or a local directory.
     :param jobs: the number of concurrent transfers.
+    :param share: whether an existing target keeps its readers, although the source as a whole is private.
     """
 
     servers: Servers
@@ -30,6 +34,25 @@ class Task:
     options: SyncOptions
     jobs: int
     report: Report | None
+    share: bool = False
+
+    @contextmanager
+    def naming_refusals(self) -> Iterator[None]:
+        """If a key is refused in the block, find out which of the two it is."""
+        try:
+            yield
+        except AuthenticationFailed as error:
+            for remote in (each for each in (self.source, self.target) if isinstance(each, RemotePath)):
+                client = self.servers.client(remote)
+                try:
+                    client.stat("/")
+                except AuthenticationFailed:
+                    command = f"callfs login {client.url}" + f" --name {remote.server}" * bool(remote.server)
+                    raise PermissionError(
+                        f"{client.url} refuses the key, which may be revoked or expired; save a valid one with "
+                        f"'{command}'"
+                    ) from error
+            raise
 
     def target_tree(self) -> RemoteTree | LocalTree:
         """Return the target as it is now. A tree remembers what it has seen, so it serves only one run."""
@@ -66,6 +89,10 @@ class Task:
             if isinstance(target, LocalTree)
             else RemoteCopier(source, target, overwrite=True, keep_mtime=True)
         )
-        synchronizer = Synchronizer(copier, pool, replace(self.options, selection=selection), self.report)
-        synchronizer.run(root, hidden=self.servers.is_hidden(self.source))
+        options, hidden = replace(self.options, selection=selection), self.servers.is_hidden(self.source)
+        with suppress(FileNotFound, FileNotFoundError):
+            if self.share and target.stat("").is_directory:
+                root, hidden, options = replace(root, private=False), False, replace(options, keep_readers=True)
+        synchronizer = Synchronizer(copier, pool, options, self.report)
+        synchronizer.run(root, hidden=hidden)
         return synchronizer

@@ -46,5 +46,7 @@ def describe(path: str, target: SyncTarget, now: int) -> Finding:
     is_late = lag > MAX_LAG_SECONDS and (target.current_at is not None or is_silent or bool(target.problem))
     if not (target.is_monitored and (is_late or target.needs_action)):
         return Finding("sync", text)
-    step = "see the log of callfs sync --watch; if the sync has ended for good, run callfs sync --forget"
+    step = "see the log of callfs sync --watch"
+    if not target.needs_action:  # otherwise the state may be all that protects the copy
+        step += "; if the sync has ended for good, run callfs sync --forget SOURCE TARGET"
     return Finding("sync", text, step, Verdict.NEEDS_ATTENTION, alarm="sync_behind", is_advisory=True)

@@ -186,7 +186,7 @@ def test_a_different_store_never_changes_the_target(sites, first):
     assert snapshot() == before
     if first == "watch":
         assert sites.finding()["alarm"] == "sync_behind"
-        assert "--forget" in sites.finding()["text"]
+        assert "is not the store" in sites.finding()["text"]
         assert sites.target.status()["needs_action"]
 
     assert sites.run("--forget", *pair).returncode == 0
@@ -257,6 +257,18 @@ def test_changes_that_a_group_membership_has_hidden_are_copied(sites):
     sites.source.add_to_group("team", ["reader"])
     sites.watch()
     sites.wait_equal()
+
+
+@pytest.mark.slow
+def test_a_refused_key_is_named(sites):
+    process = sites.watch()
+    sites.wait_for("the target is up to date")
+    (key,) = sites.source.keys()
+    sites.source.revoke_key(key.id)
+    sites.source.write("/projects/new", b"")
+    assert process.wait(20) == 4
+    for text in (sites.log.read_text(), sites.finding()["text"], sites.run(*PAIR).stderr):
+        assert f"'callfs login {sites.main.origin} --name main'" in text
 
 
 def test_an_unprotected_target_gets_a_warning(sites):

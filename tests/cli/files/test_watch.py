@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 from dataclasses import replace
 from datetime import UTC, datetime
 from types import SimpleNamespace
@@ -356,7 +357,51 @@ def test_content_that_was_removed_before_it_was_published_stays_private(files, s
     assert following.catch_up() == ["copy report", "copy report/summary", "delete private/report"]
 
 
+@pytest.mark.parametrize("is_private", [False, True])
+def test_share_keeps_the_readers_of_the_target_but_not_for_private_entries(daemon, run, files, site, is_private):
+    site.write("a/1", "secret/1")
+    for path in (site.main, f"{site.main}/secret"):
+        files.change(path, mode=0o700)
+    files.create_share(site.copy, {"user:bob": "read"}) if is_private else files.mkdir(site.copy)
+    run("sync", "--share", *site.pair)
+    assert run("cat", f"{site.copy}/keep", f"{site.copy}/a/1", user="bob").stdout == "keepa/1"
+    run("ls", f"{site.copy}/secret", user="bob", status=4)
+    run("sync", "--share", site.pair[0], f"{site.pair[1]}-new")
+    assert files.stat(f"{site.copy}-new").is_private
+
+
 # Safeguards
+
+
+@pytest.mark.parametrize("name", ["é" * 127, "한" * 29 + ".txt", "e\u0301" * 80], ids=["NFC", "Hangul", "NFD"])
+def test_a_name_whose_other_spelling_is_too_long(files, site, folder, name):
+    remote, local = site.follow(), site.follow(folder)
+    site.write(name)
+    assert remote.catch_up() == local.catch_up() == [f"copy {name}"]
+    files.remove(f"{site.main}/{name}")
+    assert remote.catch_up() == local.catch_up() == [f"delete {name}"]
+
+
+def test_changes_of_the_target_are_undone(daemon, files, site):
+    site.write("a/1", "b")
+    following = site.follow()
+    with Client(daemon.origin, daemon.keys["carol"]) as admin:
+        admin.write(f"{site.copy}/b", b"other")
+    assert following.catch_up() == ["copy b"]
+    following.close()
+    files.move(f"{site.copy}/a", f"{site.copy}/z")  # by the sync's own user
+    site.follow()
+    site.assert_equal()
+
+
+@pytest.mark.parametrize("options", [(), ("--watch",)])
+def test_a_mistyped_source_leaves_a_followed_target_alone(run, files, site, options):
+    site.write("a/1")
+    following = site.follow()
+    ran = run("sync", "--delete", *options, f"main:{site.main}/a", site.pair[1], status=5)
+    assert "the target follows" in ran.stderr
+    assert following.catch_up() == []
+    site.assert_equal()
 
 
 def test_an_emptied_or_missing_source_deletes_nothing(files, site):
@@ -426,7 +471,7 @@ def test_only_one_process_follows_into_a_target(files, site, folder):
 def test_a_replaced_target_ends_the_sync_instead_of_getting_a_part(files, site, folder):
     remote, local = site.follow(), site.follow(folder / "copy")
     files.remove(site.copy, recursive=True)
-    (folder / "copy").rename(folder / "unmounted")
+    shutil.rmtree(folder / "copy")  # the next directory usually gets the same inode number
     site.write("new")
     for following in (remote, local):
         with pytest.raises(TakenOver):
