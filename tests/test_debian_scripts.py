@@ -29,7 +29,7 @@ class System:
         self.configuration = root / "etc/callfs/config.yaml"
         self._root = root
         self._calls = root / "calls"
-        for folder in ("bin", "var/lib/callfs", "etc/callfs", "run/systemd/system"):
+        for folder in ("bin", "var/lib/callfs", "var/lib/callfs-sync", "etc/callfs", "run/systemd/system"):
             (root / folder).mkdir(parents=True)
         for name in COMMANDS:
             (root / "bin" / name).write_text(NOTE)
@@ -89,4 +89,6 @@ def test_started_again(system: System, reason: str) -> None:
 def test_stopped(system: System) -> None:
     """Before its modules are replaced the service is stopped; its socket first, which would start it again."""
     calls = system.run("prerm", "upgrade", "9.9.9")
-    assert calls[0] == "deb-systemd-invoke stop callfs.socket callfs.service"
+    assert (
+        calls[0] == "deb-systemd-invoke stop callfs-backup.timer callfs-backup.service callfs.socket callfs.service"
+    )

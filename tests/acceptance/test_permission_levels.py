@@ -19,6 +19,7 @@ from tests.acceptance.test_permission_matrix import (
     PROBES,
     READ_DIRECTORY,
     READ_FILE,
+    SYNC_INTO_DIRECTORY,
     assert_reveals_nothing,
     make_private,
     own_directory,
@@ -34,7 +35,7 @@ GROUPS = (
     (READ_DIRECTORY, "directory", READ),
     (CREATE_IN_DIRECTORY, "directory", APPEND),
     (CHANGE_FILE | CHANGE_ANY, "file", WRITE),
-    (CHANGE_ANY, "directory", WRITE),
+    (CHANGE_ANY | SYNC_INTO_DIRECTORY, "directory", WRITE),
     (MANAGE_DIRECTORY, "directory", MANAGE),
     (ADMINISTER, "directory", NEVER),
 )

@@ -158,14 +158,16 @@ CHANGE_ANY = {
     "LOCK": http("LOCK", DAV, LOCK % b"me"),
 }
 SYNC_STATE = {"session": "1", "source": "elsewhere", "store_id": None, "cursor": "0"}
+SYNC_INTO_DIRECTORY = {
+    "sync state": http("GET", "/v1/sync{path}"),
+    "save a sync state": http("PUT", "/v1/sync{path}", {"state": SYNC_STATE, "take_over": True}),
+    "forget a sync state": http("DELETE", "/v1/sync{path}"),
+}
 MANAGE_DIRECTORY = {
     "grant": http("PATCH", "/v1/grants{path}", {"grants": {"user:carol": "read"}}),
     "revoke": http("PATCH", "/v1/grants{path}", {"grants": {"user:carol": None}}),
     "others_may_create": http("PATCH", "/v1/policy{path}", {"others_may_create": True}),
     "set keep": http("PATCH", "/v1/policy{path}", {"history": {"keep": 60, "overwrites": False}}),
-    "sync state": http("GET", "/v1/sync{path}"),
-    "save a sync state": http("PUT", "/v1/sync{path}", {"state": SYNC_STATE, "take_over": True}),
-    "forget a sync state": http("DELETE", "/v1/sync{path}"),
     "access of another user": http("GET", "/v1/grants{path}?user=dave"),
 }
 ADMINISTER = {
@@ -203,7 +205,7 @@ PROBES = {
 }
 """Requests that have no general outcome, but must not reveal anything either."""
 EVERYTHING = READ_FILE | READ_DIRECTORY | CREATE_IN_DIRECTORY | CHANGE_FILE | CHANGE_ANY
-EVERYTHING |= MANAGE_DIRECTORY | ADMINISTER | DESTROY | LIST_HISTORY | PROBES
+EVERYTHING |= SYNC_INTO_DIRECTORY | MANAGE_DIRECTORY | ADMINISTER | DESTROY | LIST_HISTORY | PROBES
 ALWAYS_SUCCEED = ("tagged condition", *LIST_HISTORY)
 
 

@@ -28,7 +28,7 @@ LEAVES = {name: command for name, command in TREE.items() if not isinstance(comm
 
 WITHOUT_LOGIN = {
     "they work on this machine's files": "serve server config tls completion metadata backup restore export fsck "
-    "import where doctor healthcheck",
+    "setup import where doctor healthcheck",
     "their routes accept only the internal secret": "cluster node redundancy rebalance replication erasure",
 }
 WITHOUT_JSON = {
@@ -38,8 +38,7 @@ WITHOUT_JSON = {
     "the output is already data": "cat, completion, config show, metadata export, metadata find, cluster token",
     "ls -r --json has the same entries": "tree",
     "they set up or run a node": "serve, server, config init, tls self-signed, cluster init, cluster join, "
-    "cluster recover, cluster renew",
-    "not yet": "backup",
+    "cluster recover, cluster renew, setup",
 }
 
 

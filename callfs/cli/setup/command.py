@@ -43,7 +43,7 @@ _LOCK = "/run/callfs-setup.lock"
 @click.option("--email", metavar="ADDRESS", help="Contact address for the CA, or none.")
 @click.option("--acme-directory", metavar="URL", help="Directory URL of another CA than Let's Encrypt.")
 @click.option("--acme-ca-file", metavar="FILE", help="Certificates to trust for the connection to that CA.")
-@click.option("--password-file", metavar="FILE", help="File with the administrator's password, or - for stdin.")
+@click.option("--password-file", metavar="PATH", help="File with the administrator's password, or - for stdin.")
 @click.option("--backup-dir", metavar="DIR", help="Directory for nightly backups, on another disk.")
 @click.option("--no-backup", is_flag=True, help="Make no nightly backups.")
 @click.option(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from unittest import mock
 
+from callfs.cli.syncing.state import store_of
 from callfs.client import Client
 from tests.model.workday.office import ADMIN
 from tests.support.following import Following, remote_snapshot
@@ -21,6 +22,7 @@ def check(office):
     """Check that the copy is complete, and that no user can read it."""
     task = office.following.task
     if task.source.path != office.share.path:  # the sync does not follow the share to another name
+        store_of(task).forget()
         office.following.close()
         start(office)
     office.following.catch_up()
