@@ -230,7 +230,7 @@ class Interview:
             return None
         if not self._has_terminal:
             raise UsageFailure(
-                "there is no terminal to ask on; specify --password-file FILE, or - for standard input"
+                "there is no terminal to ask on; specify --password-file PATH, or - for standard input"
             )
 
         def ask() -> str | None:

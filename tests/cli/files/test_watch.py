@@ -18,6 +18,7 @@ from callfs.client.connections import ConnectionPool
 from callfs.client.errors import CallFSError, ChecksumMismatch
 from tests.support.disk_calls import DiskCalls
 from tests.support.following import Following, local_snapshot, log_in, remote_snapshot, without_attributes
+from tests.support.waiting import eventually
 
 THEN = datetime(2020, 1, 2, 3, 4, 5, 6, UTC)
 
@@ -144,6 +145,7 @@ def test_a_large_copy_resumes_and_is_verified(files, site, monkeypatch):
 
     with pytest.raises(KeyboardInterrupt):
         files.copy_from(files, source, target, progress=interrupt)
+    eventually(lambda: any(each.path == target and each.offset > 1_000_000 for each in files.uploads()))
     sent.clear()
     files.copy_from(files, source, target, progress=sent.append)
     assert sent[0] > 1_000_000, "the first count is the offset at which it has resumed"

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import random
+import threading
 from contextlib import suppress
 from pathlib import Path
 
@@ -32,7 +33,7 @@ class Source:
 
     def __init__(self, client, root, chance):
         self.client, self.root, self.chance = client, root, chance
-        self.log, self.count = [], 0
+        self.log, self.count, self.lock = [], 0, threading.RLock()
         self.ever_public = {b"keep"}
         client.write(f"{root}/keep", b"keep")
 
@@ -98,12 +99,14 @@ class Target:
         if not isinstance(self.place, Path):
             entries = public(list(self.client.list(self.place, recursive=True)), self.place)
             return {e.path[len(self.place) + 1 :]: self.client.read(e.path) for e in entries if not e.is_directory}
-        return {
-            str(path.relative_to(self.place)): path.read_bytes()
-            for path in self.place.rglob("*")
-            if path.is_file()
-            and all((self.place / part).stat().st_mode & 4 for part in lineage(str(path.relative_to(self.place))))
-        }
+        found = {}
+        for path in filter(Path.is_file, self.place.rglob("*")):
+            with path.open("rb") as file:  # a download may replace it, and its directories only become more private
+                content, relative = file.read(), str(path.relative_to(self.place))
+                modes = [os.fstat(file.fileno()), *((self.place / part).stat() for part in lineage(relative))]
+                if all(each.st_mode & 0o004 for each in modes):
+                    found[relative] = content
+        return found
 
     def assert_equals(self, expected, log):
         if isinstance(self.place, Path):
@@ -134,7 +137,8 @@ def test_the_target_converges_despite_races_kills_and_outages(seed, files: Clien
         if is_dead:
             raise Killed
         if chance.random() < 0.08:
-            source.change()
+            with source.lock:
+                source.change()
         fate = chance.random()
         response = send(pool, request)
         if fate < 0.012:
@@ -179,10 +183,12 @@ def test_private_content_is_never_readable_in_the_target(seed, files: Client, ho
     following, exposed = Following(f"main:{source.root}", target.argument, jobs=1), []
 
     def check(pool, request):
-        if pool is not files._connections:
-            with suppress(ApiError, FileNotFoundError):  # a transfer is changing the target
+        if pool is files._connections:
+            return send(pool, request)
+        with source.lock:  # no other request may change the target while it is read
+            with suppress(FileNotFoundError):  # a download has renamed its partial file
                 exposed.extend(set(target.public_files().values()) - source.ever_public - {b""})
-        return send(pool, request)
+            return send(pool, request)
 
     for _ in range(5):
         for _ in range(chance.randint(1, 8)):
