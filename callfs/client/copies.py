@@ -7,6 +7,7 @@ import os
 from collections.abc import Iterator, Mapping
 from functools import partial
 
+from callfs.client import resumed_uploads
 from callfs.client.arguments import ServerPath, path_text
 from callfs.client.bodies import CHUNK_BYTES, Body, Progress, content_type_of
 from callfs.client.errors import CallFSError, ConnectionFailed, ContentChanged, FileNotFound, PreconditionFailed
@@ -62,6 +63,7 @@ class CopyMethods(WriteMethods):
                 return Body(partial(chunks, offset), entry.size - offset, progress=progress, sha256=digest)
 
             headers = self._attribute_headers(entry.tags, entry.metadata) | private_headers(if_private)
+            headers |= {name: value.encode().decode("latin-1") for name, value in entry.headers.items()}
             media_type, mtime = entry.content_type or content_type_of(path), entry.mtime if keep_mtime else None
 
             def send(path: str, conditions: Mapping[str, str]) -> Stored:
@@ -74,6 +76,6 @@ class CopyMethods(WriteMethods):
                 stored = self._write_private(path, conditions, send, token, if_private)
             else:
                 stored = send(path, conditions)
-        if entry.headers:  # a resumable upload cannot carry them
+        if entry.headers and entry.size >= resumed_uploads.MIN_RESUMABLE_BYTES:  # such an upload ignores them
             self.change(path, headers=entry.headers, if_match=stored.etag)
         return entry

@@ -101,6 +101,14 @@ def test_a_run_keeps_times_types_tags_metadata_and_headers(run, files, site):
     site.assert_equal()
 
 
+def test_a_key_that_only_appends_can_receive_a_copy_with_stored_headers(daemon, run, files, site):
+    headers = {"content-disposition": "inline; name=€", "content-encoding": "gzip"}
+    files.change(f"{site.main}/keep", headers=headers)
+    log_in(os.environ, offsite=(daemon.origin, files.create_key(level="append").key))
+    run("cp", f"{site.pair[0]}/keep", f"{site.pair[1]}/keep")
+    assert files.stat(f"{site.copy}/keep").headers == headers
+
+
 def test_a_run_finds_other_content_of_the_same_size_and_time(run, files, site):
     for root, content in ((site.main, b"new"), (site.copy, b"old")):
         files.write(f"{root}/file", content)
@@ -136,6 +144,7 @@ def test_a_large_copy_resumes_and_is_verified(files, site, monkeypatch):
     monkeypatch.setattr(resumed_uploads, "MIN_RESUMABLE_BYTES", 1000)
     source, target, content = f"{site.main}/large", f"{site.copy}/large", os.urandom(3_000_000)
     files.write(source, content, tags={"a": "b"})
+    files.change(source, headers={"Content-Language": "de"})
     sent = []
 
     def interrupt(count):
