@@ -291,6 +291,10 @@ class ServiceUnavailable(RetryableError):
     code = "SERVICE_UNAVAILABLE"
 
 
+class KeyUnavailable(ServiceUnavailable):
+    """This node lacks an encryption key. That says nothing about the content, so it is never damage."""
+
+
 class OutcomeUnknown(CallFSError):
     """The change may or may not have been applied. Check the current state before retrying."""
 
@@ -315,6 +319,10 @@ class StartupError(Exception):
 
     The message tells the operator what is wrong and what to do. It is never sent to a client.
     """
+
+
+class KeysUnusable(StartupError):
+    """The key file is unreadable or damaged, or an encryption key is missing or wrong. The exit status is 2."""
 
 
 class S3Unusable(StartupError):

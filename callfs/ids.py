@@ -49,7 +49,7 @@ def new_blob_id(now: int, token_bytes: TokenBytes) -> str:
     """
     Return a new blob ID in the format of a lowercase ULID.
 
-    The ID is a 48-bit time in milliseconds followed by 80 random bits, in Crockford's base 32.
+    The ID is the key number 0, a 45-bit time in milliseconds and 80 random bits, in Crockford's base 32.
 
     :param now: the current timestamp, by which the IDs sort. This keeps new blobs adjacent in listings.
     """
@@ -68,7 +68,7 @@ def new_small_blob_id(now: int, token_bytes: TokenBytes) -> str:
 @lru_cache(maxsize=2)
 def _time_prefix(milliseconds: int) -> str:
     """Return the prefix shared by all blob IDs of the given millisecond."""
-    return "".join([_PAIRS[(milliseconds >> shift) & 1023] for shift in range(40, -1, -10)])
+    return "0" + "".join([_PAIRS[(milliseconds >> shift) & 1023] for shift in range(40, -1, -10)])[1:]
 
 
 def new_shard_ids(now: int, token_bytes: TokenBytes, count: int) -> list[str]:
@@ -98,10 +98,20 @@ def is_blob_id(text: str) -> bool:
     return _BLOB_ID.fullmatch(text) is not None
 
 
+def key_number(blob_id: str) -> int:
+    """Return the number of the key that encrypts a blob, or 0 if it is plaintext."""
+    return 0 if blob_id < "1" or not is_blob_id(blob_id) else _CROCKFORD.index(blob_id[0])
+
+
+def with_key_number(blob_id: str, number: int) -> str:
+    """Return a blob ID with another key number, from 0 to 31."""
+    return _CROCKFORD[number] + blob_id[1:]
+
+
 def blob_created_at(blob_id: str) -> int:
     """Return the timestamp encoded in a blob ID, with millisecond precision."""
     number = 0
-    for character in blob_id[:-16]:  # without the 80 random bits
+    for character in blob_id[1:-16]:  # without the key number and the 80 random bits
         number = number << 5 | _CROCKFORD.index(character)
     return number * 1000
 

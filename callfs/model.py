@@ -16,6 +16,8 @@ from typing import assert_never
 
 import msgspec
 
+from callfs.ids import key_number
+
 ROOT_USER = "root"
 INTERNAL_USER = "internal-proxy"
 
@@ -122,6 +124,11 @@ class Shard(msgspec.Struct, frozen=True):
 
 
 # Older nodes do not support shards, so omit_defaults keeps the field out of commands unless there are shards.
+def encrypted_size(size: int) -> int:
+    """Return the size of encrypted content, with its header and a tag for each full chunk and the final one."""
+    return 56 + size + 16 * (size // 16384 + 1)
+
+
 class BlobRef(msgspec.Struct, omit_defaults=True, frozen=True):
     """
     A reference to immutable content and its location.
@@ -177,7 +184,7 @@ class BlobRef(msgspec.Struct, omit_defaults=True, frozen=True):
         The store holds the content of inline files and the chunk checksums of erasure-coded files.
         """
         if isinstance(self.placement, InlinePlacement):
-            return self.size
+            return encrypted_size(self.size) if key_number(self.id) else self.size
         return self.placement.checksum_bytes(self.size) if isinstance(self.placement, ErasurePlacement) else None
 
 

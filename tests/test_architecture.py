@@ -34,7 +34,7 @@ ADAPTERS = ("metadata", "backends", "locks", "cluster")
 """The packages behind an interface; another part of the program knows one by its interface and its values."""
 LEVELS = (
     VALUES,
-    ("runtime", "telemetry", "redis", "config", "raft", "client", "callfs.quick_healthcheck"),
+    ("runtime", "telemetry", "redis", "config", "raft", "client", "encryption", "callfs.quick_healthcheck"),
     ADAPTERS,
     ("storage",),
     ("fs",),

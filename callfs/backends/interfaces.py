@@ -35,10 +35,15 @@ class CommittedBlob(msgspec.Struct, frozen=True):
     sha256: bytes
 
 
+IMPOSSIBLE_SIZE = -1
+"""The size of an encrypted blob that was cut or extended to a length that no plaintext has."""
+
+
 class BlobStat(msgspec.Struct, frozen=True):
     """
     The backend's own metadata for a blob.
 
+    :param size: the size of the content, or :data:`IMPOSSIBLE_SIZE`.
     :param modified_at: the timestamp at which the content was written.
     """
 
@@ -232,6 +237,7 @@ class IBlobBackend(Interface):
         Open a blob for reading.
 
         :raises BlobMissing: the blob does not exist.
+        :raises BlobDamaged: the blob is encrypted, and damaged as a whole. Its reads can raise this too.
         :raises callfs.errors.PeerUnavailable: the backend is temporarily unavailable.
         """
 

@@ -7,6 +7,7 @@ daemon's imports.
 - ``setup/``, ``server``, ``serve``, ``config``, ``user``, ``webhook``, ``tls``: set up and run a node
 - ``node``, ``policy``, ``redundancy/``, ``replication``, ``erasure``, ``cluster/``: manage a running cluster
 - ``backups/``, ``fsck/``, ``metadata/``: back up, check and migrate the data
+- ``encryption/``: manage encryption at rest
 - ``importing/``, ``exporting/``: bring ordinary files in and out
 - ``status``, ``doctor``, ``healthcheck``, ``where``: diagnose problems
 - ``files/``, ``syncing/``: ``callfs ls``, ``get``, ``put``, ``sync`` and the other file commands, for any server
@@ -50,6 +51,7 @@ COMMANDS = {
     "rebalance": ("callfs.cli.redundancy.rebalance", "rebalance", "Even out the usage of the nodes' disks."),
     "replication": ("callfs.cli.replication", "replication", "Show pending replicas and create missing ones."),
     "erasure": ("callfs.cli.erasure", "erasure", "Check and repair erasure-coded files."),
+    "encryption": ("callfs.cli.encryption.commands", "encryption", "Encrypt the disks, the bucket and backups."),
     "backup": ("callfs.cli.backups.backup", "backup", "Back up a running node or cluster, or verify a backup."),
     "restore": ("callfs.cli.backups.restore", "restore", "Restore files, a node or a cluster from a backup."),
     "import": ("callfs.cli.importing.command", "import_command", "Import a directory, a bucket or another server."),

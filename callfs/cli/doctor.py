@@ -31,6 +31,7 @@ from callfs.daemon.foreign_files import bucket_notice, data_directory_notice
 from callfs.daemon.process import wall_clock
 from callfs.daemon.storage import build_shared_bucket
 from callfs.errors import CallFSError, StartupError
+from callfs.jobs.health.encryption import check_encryption
 from callfs.jobs.health.machine import check_machine
 from callfs.jobs.health.store import (
     check_checksums,
@@ -42,7 +43,9 @@ from callfs.jobs.health.store import (
 )
 from callfs.metadata.go_server import GoServerDatabase
 from callfs.metadata.interfaces import IMetadataStore
+from callfs.metadata.storage.encryption import encryption_of
 from callfs.model import Instance, LocalPlacement, S3Placement
+from callfs.paths import ROOT
 from callfs.runtime.quantities import count_text
 from callfs.storage.context import MICROSECONDS
 from callfs.storage.findings import Finding, Verdict, warning
@@ -97,6 +100,7 @@ def doctor() -> None:
                 nodes += await store.instances()
                 checksums += await check_local_checksums(config, store)
                 history += await describe_history(store, reactor, wall_clock())
+                history += check_encryption(config, encryption_of((await store.get_chain(ROOT))[0]))
             except (CallFSError, StartupError) as error:
                 warnings.append(str(error))
                 is_go_server = isinstance(error, GoServerDatabase)

@@ -30,7 +30,7 @@ def server() -> None:
     The log goes to standard output. SIGHUP reloads the keys, the limits, and the log level and format.
 
     Exit status: 0 after a graceful shutdown, 1 if the daemon could not start or had to stop, 2 on a configuration
-    error.
+    error, or if an encryption key is missing or wrong.
     """
     sys.exit(run_server(config_path()))
 
@@ -71,4 +71,4 @@ def run_server(
     reactor.callWhenRunning(service.startService)
     on_start()
     reactor.run()
-    return FAILURE_STATUS if service.failed else 0
+    return service.failure_status if service.failed else 0

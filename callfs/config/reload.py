@@ -14,6 +14,7 @@ RELOADABLE_KEYS = (
     "log.slow_request",
     "limits.",
     "webhooks.",
+    "encryption.",
     *CERTIFICATE_KEYS,
 )
 """Keys and key prefixes that take effect on SIGHUP. All other keys require a restart."""
@@ -58,4 +59,12 @@ def apply_reload(old: Config, new: Config) -> Config:
     if _can_reload_certificate(old, new):
         server = replace(server, cert_file=new.server.cert_file, key_file=new.server.key_file)
     log = replace(new.log, audit_path=old.log.audit_path)
-    return replace(old, server=server, auth=new.auth, log=log, limits=new.limits, webhooks=new.webhooks)
+    return replace(
+        old,
+        server=server,
+        auth=new.auth,
+        log=log,
+        limits=new.limits,
+        webhooks=new.webhooks,
+        encryption=new.encryption,
+    )

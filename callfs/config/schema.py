@@ -320,6 +320,13 @@ class IntegrityConfig:
 
 
 @dataclass(frozen=True, kw_only=True)
+class EncryptionConfig:
+    """The ``encryption`` section. The metadata store records whether encryption is enabled."""
+
+    key_file: Annotated[Path | None, Optional(FilePath())] = None
+
+
+@dataclass(frozen=True, kw_only=True)
 class LimitsConfig:
     """The ``limits`` section. Rates are per client address per second."""
 
@@ -384,6 +391,7 @@ class Config:
     webhooks: WebhooksConfig = field(default_factory=WebhooksConfig)
     s3: S3Config = field(default_factory=S3Config)
     thumbnails: ThumbnailsConfig = field(default_factory=ThumbnailsConfig)
+    encryption: EncryptionConfig = field(default_factory=EncryptionConfig)
 
     @property
     def tls(self) -> bool:

@@ -8,6 +8,7 @@ The server process, which builds a node from the configuration, starts it and st
 ``node.py``               The composition root, which builds a node from its components
 ``settings.py``           Derives the file system's settings from the configuration
 ``storage.py``            Builds the storage backends and the clients for other nodes
+``encryption.py``         Loads and confirms the encryption keys
 ``s3_api.py``             Builds the S3 API and its listener
 ``space.py``              Builds the early purge of history, and connects the writes to it
 ``metadata.py``           Builds the metadata store and the lock service

@@ -18,17 +18,20 @@ from callfs.config.loader import LoadedConfig
 from callfs.config.schema import Config
 from callfs.daemon.foreign_files import bucket_notice, data_directory_notice
 from callfs.daemon.storage import LocalDisk, SharedBucket
-from callfs.errors import CallFSError, PeerUnavailable
+from callfs.errors import CallFSError, MetadataUnavailable, PeerUnavailable
 from callfs.jobs.health.acme import AcmeState
+from callfs.jobs.health.encryption import check_encryption
 from callfs.jobs.health.inspector import LOCAL_SECONDS, Check, SelfReport, run_checks
 from callfs.jobs.health.last_backup import LastBackup, read_backups, record_directory
 from callfs.jobs.health.machine import check_machine, machine_id
 from callfs.jobs.health.store import check_checksums
+from callfs.metadata.storage.encryption import encryption_of
 from callfs.model import Instance, LocalPlacement, S3Placement
 from callfs.runtime.deferreds import with_timeout
 from callfs.runtime.http.errors import RequestFailed
 from callfs.runtime.http.response_body import BodyFailed
 from callfs.runtime.threads import ThreadRunner
+from callfs.storage.cluster_state import read_root
 from callfs.storage.context import StorageContext
 from callfs.storage.findings import Finding, Verdict, warning
 from callfs.web.internal.health import SELF_REPORT
@@ -117,6 +120,7 @@ class NodeReports:
             partial(self._run_blocking, _check_machine, self.loaded, self._acme()),
             _PROBE_SECONDS,
         )
+        yield "encryption", self._check_encryption, _PROBE_SECONDS
         yield "metadata store and backends", self._check_components, _PROBE_SECONDS
         # Counting takes seconds, and otherwise cannot find a problem.
         if config.integrity.strict and self._disk is not None:
@@ -131,6 +135,14 @@ class NodeReports:
         """Run a blocking check. The lock keeps a hung disk from occupying more than one thread."""
         async with self._machine_lock:
             return await self._jobs.run(check, *arguments)
+
+    async def _check_encryption(self) -> list[Finding]:
+        config = self.loaded.config
+        try:
+            state = encryption_of(await read_root(self._context.recent))
+        except MetadataUnavailable:
+            return []  # the check of the store reports this
+        return await self._run_blocking(check_encryption, config, state)
 
     async def _check_bucket(self, bucket: SharedBucket) -> list[Finding]:
         return _foreign_files(await bucket_notice(self.loaded, bucket))

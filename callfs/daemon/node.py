@@ -21,6 +21,7 @@ from callfs.auth.rate_limit import RateLimiter
 from callfs.auth.root_password import RootPassword
 from callfs.backends.peer.forwarding import PeerRequestForwarder
 from callfs.config.schema import Config
+from callfs.daemon.encryption import NodeKeys
 from callfs.daemon.health import NodeReports
 from callfs.daemon.listen import alternative_service
 from callfs.daemon.metadata import Locks, build_locks, build_store, inline_space_check
@@ -47,6 +48,7 @@ from callfs.daemon.storage import (
 from callfs.daemon.tls.acme_challenges import ChallengeFrontEnd
 from callfs.daemon.tls.certificates import Certificates
 from callfs.daemon.tls.server_tls import ServerTLS
+from callfs.encryption.keys import Keyring
 from callfs.fs.accounts.lookups import KeyLookups
 from callfs.fs.context import FileContext
 from callfs.fs.filesystem import Filesystem
@@ -89,6 +91,7 @@ from callfs.web.credentials import RequestAuthenticator
 from callfs.web.front_end import RestFrontEnd
 from callfs.web.internal.blobs import InternalBlobResource
 from callfs.web.internal.cluster import ClusterResource
+from callfs.web.internal.encryption import EncryptionResource
 from callfs.web.internal.enrollment import EnrollmentResource
 from callfs.web.internal.health import SelfReportResource
 from callfs.web.internal.imports import ImportResource
@@ -266,6 +269,7 @@ class Node:
     filesystem: Filesystem
     thumbnail_generator: Generator
     keys: ApiKeys
+    encryption: NodeKeys
     root_password: RootPassword
     limits: RateLimits
     sign_in: SignIn
@@ -303,9 +307,12 @@ def build(
         sendfile=ResilientThreadPool(_SENDFILE_THREADS, "callfs-sendfile"),
         cluster=ResilientThreadPool(_CLUSTER_THREADS, "callfs-cluster"),
     )
-    disk = build_local_disk(config, reactor, pools.disk, pools.queries, metrics, wall_clock, failpoint)
+    keyring = Keyring(path=config.encryption.key_file)  # NodeKeys fills it
+    disk = build_local_disk(config, reactor, pools.disk, pools.queries, metrics, wall_clock, failpoint, keyring)
     on_bucket_recovered = processes.notifier("bucket_back", lambda: reconciler.retry_now())
-    bucket = build_shared_bucket(config, reactor, pools.disk, metrics, CLOCK.likeliest, on_bucket_recovered)
+    bucket = build_shared_bucket(
+        config, reactor, pools.disk, metrics, CLOCK.likeliest, on_bucket_recovered, keyring
+    )
     backends = {
         name: backend.blobs
         for name, backend in ((LOCAL_BACKEND, disk), (S3_BACKEND, bucket))
@@ -357,7 +364,9 @@ def build(
         on_replication_queued=lambda: reconciler.kick(),
         has_disk=disk_is_present if disk is None else disk.presence.check,
         quotas=QuotaSettings(config.limits.protect_fresh_history),
+        keys=keyring,
     )
+    node_keys = NodeKeys(config, storage, disk, bucket, ThreadRunner(reactor, pools.queries), processes)
     janitor = Janitor(
         metadata=store,
         backends=backends,
@@ -373,12 +382,14 @@ def build(
     scrubber = Scrubber(storage, scrub_settings(config))
     if membership is not None:
         membership.state.on_damaged_content = scrubber.inline.report
+        membership.state.keys = keyring
     monitor = Monitor(storage, reconciler, membership.raft.status if membership else lambda: None)
     file_context = FileContext(
         metadata=store,
         backends=backends,
         locks=locks.service,
         quotas=storage.quotas,
+        keys=keyring,
         settings=settings,
         now=wall_clock,
         lower_bound=CLOCK.earliest,
@@ -517,6 +528,7 @@ def build(
         inspector,
     )
     resources.append(NodeResource(filesystem, store, partial(read_cluster, storage), reconciler.retry_now))
+    resources.append(EncryptionResource(filesystem, node_keys))
     resources.append(SelfReportResource(reports))
     resources.append(InlineContentResource(store, instance_id))
     resources.append(RedundancyResource(storage, monitor, reconciler, scrubber))
@@ -583,6 +595,7 @@ def build(
         filesystem=filesystem,
         thumbnail_generator=thumbnail_generator,
         keys=keys,
+        encryption=node_keys,
         root_password=root_password,
         limits=limits,
         sign_in=sign_in,

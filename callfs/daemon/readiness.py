@@ -182,7 +182,7 @@ class ReadinessChecks:
             )
         except RootUnusable as error:
             raise RootUnusable("the data directory can't be read") from error
-        if identity != self.identity:
+        if identity is None or not identity.is_same_directory(self.identity):
             raise RootUnusable("the data directory has changed since startup: is its disk mounted?")
 
 

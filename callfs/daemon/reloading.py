@@ -21,6 +21,7 @@ def apply_config(node: Node, config: Config) -> None:
     node.webhook_sender.guard.allowed_networks = config.webhooks.allowed_networks
     node.sign_in.reload(config)
     node.enrollment.config = config
+    node.encryption.keys.path = config.encryption.key_file
     if node.s3_api is not None:
         node.s3_api.reload(config)
     node.certificates.reload(config)

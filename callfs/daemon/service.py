@@ -46,6 +46,7 @@ from callfs.errors import (
     CallFSError,
     CannotTakePart,
     InsufficientStorage,
+    KeysUnusable,
     MetadataUnavailable,
     OutcomeUnknown,
     PeerUnavailable,
@@ -104,6 +105,7 @@ class NodeService(Service):
         prepare_reactor(reactor)
         install_resolver_pool(reactor)
         self.failed = False
+        self.failure_status = 1
         self.observer = observer
         self._config = loaded.config
         self._loaded = loaded
@@ -141,6 +143,7 @@ class NodeService(Service):
         except _Interrupted:
             pass
         except (StartupError, CallFSError) as error:
+            self.failure_status = 2 if isinstance(error, KeysUnusable) else 1
             self._fail("CallFS can't start: {reason}", reason=str(error))
         except Exception:
             self._log.failure("CallFS can't start", event="start_failed")
@@ -175,6 +178,7 @@ class NodeService(Service):
         if self._node.disk is not None:
             refuse_reserved_names(self._node.disk.root.path)
             self._node.disk.root.lock()
+        node.encryption.load_at_startup()
         node.certificates.load_acme(is_worker=False, on_retry=lambda: apply_site_settings(node, self._config))
         apply_site_settings(node, config)
         self._node.pools.start()
@@ -193,9 +197,12 @@ class NodeService(Service):
         await self._retry_until_available(lambda: self._identity_checks.open_store(expected_id))
         self._node.locks.start()
         await self._retry_until_available(self._identity_checks.verify_data_directory)
+        await self._retry_until_available(node.encryption.confirm)
         self._report_foreign_files(data_directory_notice(self._loaded))
         await self._retry_until_available(self._check_bucket)
         await self._retry_until_available(self._register)
+        # A concurrent "callfs encryption enable" has either seen this node by now, or recorded its key.
+        await self._retry_until_available(node.encryption.confirm)
         await self._retry_until_available(self._identity_checks.check_advertised_url)
         await self._retry_until_available(self._node.clock_watch.check)
         await self._retry_until_available(lambda: check_root_user(config.auth, node.filesystem.users))
@@ -260,7 +267,7 @@ class NodeService(Service):
         self._ports.append(await listen(self._reactor, site, address, key))
         self._log.info("listening on {address}", event="listening", address=address, setting=key)
 
-    async def _retry_until_available(self, step: Callable[[], Deferred[None]]) -> None:
+    async def _retry_until_available(self, step: Callable[[], Deferred[Any]]) -> None:
         """
         Retry a step until the metadata store or S3 responds. After a power outage, all services start at once.
 
@@ -403,6 +410,7 @@ class NodeService(Service):
     async def _reload_configuration(self) -> None:
         try:
             loaded = self._reload()
+            self._node.encryption.check_reload(loaded.config)
             # Any other reload needs no metadata, so that keys can be changed during an outage.
             if loaded.config.auth.root_user not in (None, self._config.auth.root_user):
                 if not self._node.site.ready:

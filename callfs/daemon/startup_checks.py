@@ -171,6 +171,8 @@ class IdentityChecks:
         store, bucket = self._node.store, self._node.bucket
         if bucket is not None:
             await bucket.bucket.verify_or_claim(store.store_id, store.was_empty, self._references_s3_blobs)
+            if fingerprints := await self._node.encryption.confirm():
+                await bucket.bucket.mark_encrypted(fingerprints, {})
             bucket.gate.open_gate()
 
     async def _references_s3_blobs(self) -> bool:

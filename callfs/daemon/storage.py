@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet.defer import Deferred
 from twisted.python.threadpool import ThreadPool
 
+from callfs.backends.encrypted.backend import encrypted_backend
 from callfs.backends.instrumented import instrumented_backend
 from callfs.backends.interfaces import IBlobBackend, IPartialUploadStore
 from callfs.backends.localfs.backend import LocalBackend
@@ -28,6 +29,7 @@ from callfs.backends.peer.suspicion import SuspicionTable
 from callfs.backends.peer.tls import VerifiedPeers, policy_for
 from callfs.backends.s3.startup_gate import StartupGate
 from callfs.config.schema import Config
+from callfs.encryption.keys import Keyring
 from callfs.model import Instance
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.failpoints import Failpoint
@@ -57,7 +59,7 @@ class DiskPresence:
             found = await self.jobs.run(self.root.identity)
         except RootUnusable:
             return False
-        return found is not None and self.expected in (None, found)
+        return found is not None and (self.expected is None or found.is_same_directory(self.expected))
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -67,7 +69,7 @@ class LocalDisk:
 
     :param root: the data directory. It is locked and verified before any blob is accessed.
     :param growing: the storage for the content of resumable uploads.
-    :param raw_backend: ``blobs`` without metrics instrumentation.
+    :param raw_backend: ``blobs`` without encryption and metrics instrumentation. It must not read or write content.
     :param watch: monitors whether the disk accepts uploads.
     """
 
@@ -84,7 +86,7 @@ class SharedBucket:
     """
     The components of a node's S3 backend.
 
-    :param bucket: the backend. Its ownership is verified before any blob is accessed.
+    :param bucket: the backend. Its ownership is verified before any blob is accessed, and only through ``blobs``.
     :param gate: blocks access to the blobs until that verification opens it.
     """
 
@@ -120,6 +122,7 @@ def build_local_disk(
     metrics: Metrics,
     now: Callable[[], int],
     failpoint: Failpoint,
+    keys: Keyring,
 ) -> LocalDisk | None:
     """
     Build the local disk backend, or return ``None`` if ``backend.localfs_root_path`` is empty.
@@ -136,13 +139,15 @@ def build_local_disk(
         now=now,
         min_free_bytes=config.server.min_free_bytes,
         failpoint=failpoint,
+        keys=keys,
     )
+    encrypted = encrypted_backend(blobs, keys, ThreadRunner(reactor, pool))
     root = DataDirectory(path, secrets.token_bytes)
     return LocalDisk(
         root=root,
         presence=DiskPresence(root, ThreadRunner(reactor, queries)),
         raw_backend=blobs,
-        blobs=instrumented_backend(blobs, metrics.backend_operation, time.monotonic),
+        blobs=instrumented_backend(encrypted, metrics.backend_operation, time.monotonic),
         growing=blobs.partial_uploads,
         watch=DiskWatch(
             blobs.space,
@@ -161,11 +166,13 @@ def build_shared_bucket(
     metrics: Metrics,
     now: Callable[[], int],
     on_recovered: Callable[[], None] = lambda: None,
+    keys: Keyring | None = None,
 ) -> SharedBucket | None:
     """
     Build the S3 backend, or return ``None`` if ``backend.s3_bucket_name`` is not set.
 
     :param on_recovered: called when S3 responds again after an outage, provided the bucket has been verified.
+    :param keys: the encryption keys. Without them, encrypted blobs can be listed but not read.
     """
     if config.backend.s3_bucket_name is None:
         return None
@@ -188,7 +195,8 @@ def build_shared_bucket(
         on_recovered=recovered,
     )
     gate = StartupGate(bucket)
-    blobs = instrumented_backend(gate.blobs, metrics.backend_operation, time.monotonic)
+    encrypted = encrypted_backend(gate.blobs, keys or Keyring(), ThreadRunner(reactor, pool))
+    blobs = instrumented_backend(encrypted, metrics.backend_operation, time.monotonic)
     return SharedBucket(bucket=bucket, gate=gate, blobs=blobs)
 
 

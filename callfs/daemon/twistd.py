@@ -37,4 +37,4 @@ class TwistdNode(NodeService):
             if self.pid_file:
                 # twistd would only remove the file later. A stale one blocks the next start if PIDs are reused.
                 Path(self.pid_file).unlink(missing_ok=True)
-            os._exit(1)
+            os._exit(self.failure_status)

@@ -12,7 +12,7 @@ from callfs.fs.types import OpenFile
 from callfs.metadata.interfaces import StoredFile
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import Inode, Level, Principal
-from callfs.storage.content.one_copy import is_intact_content
+from callfs.storage.content.one_copy import intact_inline
 from callfs.storage.content.one_copy import open_copy as open_copy
 from callfs.storage.content.read import AllCopiesMissing, Unreadable, open_blob, report_unreadable, require_blob
 from callfs.storage.placement.rules import backend_type
@@ -97,8 +97,8 @@ async def open_with_retry(context: FileContext, find: Callable[[], Awaitable[Sto
     found = await find()
     for _ in range(MAX_LOOKUP_ATTEMPTS):
         inode, blob = found.inode, require_blob(found.inode)
-        if found.content is not None and is_intact_content(context, found.content, blob):
-            return OpenFile(inode, ContentReader(found.content))
+        if found.content is not None and (content := intact_inline(context, found.content, blob)) is not None:
+            return OpenFile(inode, ContentReader(content))
         try:
             return OpenFile(inode, await open_blob(context, inode.path, blob, damaged_ids(inode)))
         except Unreadable as unreadable:

@@ -11,6 +11,7 @@ Each job is a Twisted service that only the main process runs. :func:`callfs.dae
 - ``redundancy/``: detects damage, and moves content until each file meets its goal
 - ``maintenance/``: garbage collection, expiry, the orphan sweep and the consistency check
 - ``backup_lease``: pauses garbage collection during a cluster backup
+- ``encryption/``: counts and rewrites the content under each key, on request
 - ``purge/``: purges history early if space is short
 - ``lifecycle``: applies the lifecycle rules of buckets
 - ``usage``: stores the usage totals

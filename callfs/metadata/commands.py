@@ -1097,18 +1097,40 @@ class RepairInline(Command[Purged], frozen=True, kw_only=True, tag="repair_inlin
 
     The decision does not read the stored content, which differs between Raft nodes if it is damaged.
 
+    :param content: the stored form of the content.
+    :param new_blob_id: the ID to store the content under, to change its encryption key.
     :return: 0 if the file no longer has this inline content, and otherwise 1.
-    :raises callfs.errors.Conflict: ``content`` does not match the file's digest.
+    :raises callfs.errors.Conflict: ``content`` does not match the file's digest or, if it is encrypted, its size.
     """
 
     inode_id: str
     blob_id: str
     content: bytes | None
+    new_blob_id: str | None = None
 
     since = Feature.FORMAT_4
 
     def locks(self) -> tuple[str, ...]:
         return (f"inode {self.inode_id}",)
+
+
+class SetEncryption(Command[None], frozen=True, kw_only=True, tag="set_encryption"):
+    """
+    Choose the key for new content, and record its fingerprint. Older versions then refuse the store.
+
+    :param key_number: the key's number, or 0 to store new content as plaintext.
+    :param except_disks: whether to encrypt only the bucket and backups.
+    :raises callfs.errors.Conflict: another fingerprint is recorded for this number.
+    """
+
+    key_number: int
+    fingerprint: str = ""
+    except_disks: bool = False
+
+    since = Feature.FORMAT_4
+
+    def locks(self) -> tuple[str, ...]:
+        return (paths.ROOT,)
 
 
 class ChargeFiles(Command[Purged], frozen=True, kw_only=True, tag="charge_files"):

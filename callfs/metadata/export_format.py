@@ -23,6 +23,7 @@ from typing import Any
 import msgspec
 
 from callfs import paths
+from callfs.ids import key_number
 from callfs.metadata import system_attributes
 from callfs.metadata.features import Feature
 from callfs.model import INLINE, MAX_CHECKSUM_BYTES, BlobRef, DamagedShards, Inode, Instance, Link, Replication
@@ -214,10 +215,17 @@ def inline_data_blob(record: Record) -> BlobRef | None:
     return blob if blob is not None and blob.metadata_bytes is not None else None
 
 
+def may_be_intact(blob: BlobRef, stored: bytes) -> bool:
+    """Return whether inline content matches its digest. Without a key, only the size of ciphertext is known."""
+    if key_number(blob.id):
+        return len(stored) == blob.metadata_bytes
+    return hashlib.sha256(stored).digest() == blob.sha256
+
+
 def has_damaged_content(record: InodeRecord) -> bool:
-    """Return whether a record is an inline file whose content does not match its digest."""
+    """Return whether a record is an inline file whose content fails :func:`may_be_intact`."""
     blob = record.inode.blob
-    return blob is not None and blob.placement == INLINE and hashlib.sha256(record.content).digest() != blob.sha256
+    return blob is not None and blob.placement == INLINE and not may_be_intact(blob, record.content)
 
 
 def fitted(record: InodeRecord) -> InodeRecord:

@@ -41,6 +41,7 @@ from callfs.metadata.commands import (
     Relocate,
     Remove,
     RepairInline,
+    SetEncryption,
     SettleClaim,
     TakeApart,
 )
@@ -82,6 +83,7 @@ _ACTIONS: Mapping[type[Command[Any]], str] = {
     Remove: "deleting permanently",
     RepairInline: "repairing inline content",
     SetAccess: "changing the access to a directory",
+    SetEncryption: "encryption",
     SetPublication: "changing the public access to a bucket",
     CreateAclToken: "publishing an object",
     SetObjectAcl: "publishing an object",

@@ -22,6 +22,8 @@ STORAGE_POLICY = ":storage"
 TOPOLOGY = ":topology"
 """The attributes of :mod:`callfs.metadata.storage`, for files, directories and the root respectively."""
 
+ENCRYPTION = ":encryption"
+"""The root's keys; see :mod:`callfs.metadata.storage.encryption`."""
 QUOTA = ":quota"
 WRITER = ":writer"
 """The attributes of :mod:`callfs.metadata.quotas`, for directories and files respectively."""
@@ -65,11 +67,11 @@ It predates format 3, so it has no colon.
 
 _OF_INODE = frozenset(
     {IMPLICIT, SETTINGS, VERSIONING, VERSION, RETENTION, PUBLIC, ARRIVED, PUBLISHED_ATTRIBUTE}
-    | {ACCESS_ATTRIBUTE, QUOTA, WRITER, LOCKED, STORED, STORAGE_POLICY, TOPOLOGY}
+    | {ACCESS_ATTRIBUTE, QUOTA, WRITER, LOCKED, STORED, STORAGE_POLICY, TOPOLOGY, ENCRYPTION}
     | {HISTORY_POLICY, RETAINED, RESTORED, LINEAGE, INHERITED_STORAGE}
 )
 """The attributes that belong to an inode rather than to its content. Only decisions set them."""
-OF_FORMAT_4 = frozenset({LINEAGE, PUBLIC, ARRIVED, PUBLISHED_ATTRIBUTE})
+OF_FORMAT_4 = frozenset({LINEAGE, PUBLIC, ARRIVED, PUBLISHED_ATTRIBUTE, ENCRYPTION})
 
 
 def has_any(headers: Mapping[str, str] | None) -> bool:

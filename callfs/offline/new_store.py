@@ -71,6 +71,6 @@ def with_hold(records: Iterable[Record], now: int, root: Path | None) -> Iterato
 
     :param root: this node's data directory. Its blobs are covered even if the clock is behind.
     """
-    newest = None if root is None else max(BlobTree(root / BLOBS).ids(), default=None)
+    newest = None if root is None else max(map(blob_created_at, BlobTree(root / BLOBS).ids()), default=None)
     yield from (each for each in records if not (isinstance(each, TableRecord) and each.key == HOLD_KEY))
-    yield hold_record(now if newest is None else max(now, blob_created_at(newest) + 1))
+    yield hold_record(now if newest is None else max(now, newest + 1))

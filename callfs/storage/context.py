@@ -12,11 +12,14 @@ from twisted.internet.defer import Deferred, DeferredSemaphore, fail, succeed
 from twisted.internet.interfaces import IReactorTime
 
 from callfs.backends.interfaces import IBlobBackend, IPeers
+from callfs.encryption.keys import Keyring
 from callfs.errors import BadRequest, PeerUnavailable
-from callfs.ids import TokenBytes
+from callfs.ids import TokenBytes, new_blob_id, new_small_blob_id, with_key_number
 from callfs.metadata.interfaces import IMetadataStore
+from callfs.metadata.storage.encryption import NO_ENCRYPTION, Encryption, encryption_of
 from callfs.metadata.storage.topology import NodeReport
 from callfs.model import Inode, Instance, LocalPlacement, Placement
+from callfs.paths import ROOT
 from callfs.runtime.deferreds import BackgroundTasks
 from callfs.runtime.failpoints import Failpoint, no_failpoint
 from callfs.runtime.threads import JobRunner, SynchronousRunner
@@ -30,6 +33,10 @@ MICROSECONDS = 1_000_000
 
 REPORT_INTERVAL_SECONDS = 60.0
 """Time after which a shard that is still damaged is reported again."""
+
+
+ENCRYPTION_CACHE_SECONDS = 1.0
+"""Time after which every write follows a change of the encryption key."""
 
 
 class DamageReports:
@@ -85,6 +92,8 @@ class ClusterCache:
     nodes_seconds: float = -math.inf
     cluster: Cluster | None = None
     cluster_inputs: object = None
+    encryption: Encryption = NO_ENCRYPTION
+    encryption_seconds: float = -math.inf
 
 
 @dataclass
@@ -116,6 +125,7 @@ class StorageContext:
     :param s3_upload_slots: the semaphore that limits erasure-coded uploads to S3 to :data:`MAX_S3_CODED_UPLOADS`.
     :param on_replication_queued: called when a command may have given the reconciler work.
     :param has_disk: a function that returns whether the data directory is still the one that the node started with.
+    :param keys: the encryption keys, which the backends share.
     """
 
     metadata: IMetadataStore
@@ -138,6 +148,7 @@ class StorageContext:
     cache: ClusterCache = field(default_factory=ClusterCache)
     alarms: Alarms = field(default_factory=Alarms)
     quotas: QuotaSettings = field(default_factory=QuotaSettings)
+    keys: Keyring = field(default_factory=Keyring)
 
     @cached_property
     def recent(self) -> StorageContext:
@@ -153,6 +164,28 @@ class StorageContext:
     def earliest(self) -> int:
         """Return a time that has certainly been reached. Only this may decide that data has expired."""
         return (self.lower_bound or self.now)()
+
+    async def encryption(self) -> Encryption:
+        """Return the encryption state for new content, which may be :data:`ENCRYPTION_CACHE_SECONDS` old."""
+        cache = self.cache
+        if self.keys.path is None:
+            return NO_ENCRYPTION  # a node without a key file cannot run if the store has a key
+        if (seconds := self.clock.seconds()) - cache.encryption_seconds >= ENCRYPTION_CACHE_SECONDS:
+            root = await self.metadata.get(ROOT)
+            assert root is not None
+            if seconds >= cache.encryption_seconds:  # a later read may have finished first
+                cache.encryption, cache.encryption_seconds = encryption_of(root), seconds
+        return cache.encryption
+
+    async def new_blob_id(self, placement: Placement, is_small: bool = False) -> str:
+        """
+        Return the ID for a new blob, which decides its encryption.
+
+        :param is_small: see :func:`callfs.ids.new_small_blob_id`.
+        """
+        number = 0 if self.keys.path is None else (await self.encryption()).key_for(placement)
+        blob_id = (new_small_blob_id if is_small else new_blob_id)(self.now(), self.token_bytes)
+        return with_key_number(blob_id, number) if number else blob_id
 
     def own_backend(self, placement: Placement) -> IBlobBackend | None:
         """Return this node's backend for a placement, or ``None`` if it has none."""

@@ -298,3 +298,7 @@ thumbnails:
   #enabled: true
   # The size limit of the cache in the data directory. 0 disables the cache.
   #cache_size: 512MiB
+
+encryption:
+  # The file that "callfs encryption keygen" creates. "callfs encryption enable" turns encryption on.
+  #key_file: ""

@@ -12,6 +12,7 @@ from callfs.backends.labels import ShardLabel
 from callfs.backends.localfs.labels import write_label, write_shard_label
 from callfs.backends.localfs.root import DataDirectory
 from callfs.cli.fsck.command import fsck
+from callfs.encryption.keys import Keyring
 from callfs.ids import new_blob_id
 from callfs.metadata.export_format import GarbageRecord, InodeRecord
 from callfs.metadata.storage.stored import damaged_ids
@@ -46,7 +47,8 @@ class Disks:
     def copy(self, node, path, data, written_at=0):
         blob = self.write(node, data)
         with blob.open() as file:
-            write_label(file.fileno(), WrittenFile(path, "alice", written_at), hashlib.sha256(data).digest(), True)
+            origin = WrittenFile(path, "alice", written_at)
+            write_label(file.fileno(), "", Keyring(), origin, hashlib.sha256(data).digest(), True)
         return blob
 
     def shards(self, path, data, **wrong):
@@ -55,7 +57,7 @@ class Disks:
             digests = hashlib.sha256(data).digest(), hashlib.sha256(shard).digest()
             label = ShardLabel(path, "bob", coding_id, LAYOUT, len(data), digests[0], self.now, index, digests[1])
             blobs.append(self.write(index, shard))
-            write_shard_label(str(blobs[-1]), replace(label, **wrong))
+            write_shard_label(str(blobs[-1]), "", Keyring(), replace(label, **wrong))
         self.checksums, self.last_label = encoder.result(()).checksums, label
         return blobs
 
@@ -131,7 +133,9 @@ def test_an_unlabeled_shard_is_recognized(disks):
 def test_a_shard_that_matches_only_its_own_label_is_discarded(disks):
     *intact, wrong = disks.shards("/a", CONTENT)
     wrong.write_bytes(b"wrong")
-    write_shard_label(str(wrong), replace(disks.last_label, shard_sha256=hashlib.sha256(b"wrong").digest()))
+    write_shard_label(
+        str(wrong), "", Keyring(), replace(disks.last_label, shard_sha256=hashlib.sha256(b"wrong").digest())
+    )
     (record,) = disks.rebuild().values()
     assert (ids(record), disks.garbage) == ({each.name for each in intact}, {wrong.name})
 

@@ -59,7 +59,8 @@ class MemoryShards:
         """All nodes, the first one first."""
         return [LocalPlacement(node) for node in self.nodes]
 
-    def new_ids(self, count: int) -> list[str]:
+    async def new_ids(self, placements) -> list[str]:
+        count = len(placements)
         return [f"shard-{next(self._ids)}" for _ in range(count)]
 
     @returns_deferred

@@ -43,6 +43,7 @@ from callfs.backends.localfs.syncfs import SyncfsFlusher
 from callfs.backends.localfs.system_calls import READ_FLAGS, Allocator, CachedOpener
 from callfs.backends.localfs.upload import FLUSH_BYTES, LocalStagedBlob
 from callfs.backends.sidecars import CHUNK_BYTES
+from callfs.encryption.keys import Keyring
 from callfs.errors import CallFSError
 from callfs.ids import is_blob_id
 from callfs.runtime.deferreds import release_if_cancelled, returns_deferred, shielded
@@ -73,6 +74,7 @@ class LocalBackend:
     :param min_free_bytes: uploads fail before the disk's free space falls below this value.
     :param failpoint: called at each step of a write, in the thread that performs it.
     :param linux_calls: whether to use Linux-specific system calls if the kernel and file system support them.
+    :param keys: the keys for labels. Content is encrypted by :mod:`callfs.backends.encrypted`.
     :ivar space: the free space accounting for the disk.
     :ivar partial_uploads: the storage for resumable uploads, on the same disk.
     :ivar staged_elsewhere: returns the IDs of the blobs that other processes of this node are writing.
@@ -90,6 +92,7 @@ class LocalBackend:
         min_free_bytes: int,
         failpoint: Failpoint = no_failpoint,
         linux_calls: bool = True,
+        keys: Keyring | None = None,
     ) -> None:
         directory_sync = DirectoryFsync()
         self._now = now
@@ -98,7 +101,7 @@ class LocalBackend:
         self._layout = BlobLayout(root, directory_sync)
         self.space = FreeSpace(str(root), min_free_bytes)
         self.blob_path = self._layout.blob_path
-        self._disk = Disk(self._layout, directory_sync, self.space, Allocator(linux_calls), failpoint, now)
+        self._disk = Disk(self._layout, directory_sync, self.space, Allocator(linux_calls), failpoint, now, keys)
         self._commits = GroupCommitter(reactor, self._jobs, SyncfsFlusher(str(root), linux_calls))
         self._opener = CachedOpener(linux_calls)
         self._linux_calls = linux_calls
@@ -199,7 +202,7 @@ class LocalBackend:
         if not is_blob_id(blob_id):
             return fail(BlobMissing(blob_id))
         path = self._layout.blob_path(blob_id)
-        return self._read_job("label", path, write_shard_label, path, label)
+        return self._read_job("label", path, write_shard_label, path, blob_id, self._disk.keys, label)
 
     def stat(self, blob_id: str) -> Deferred[BlobStat]:
         if not is_blob_id(blob_id):

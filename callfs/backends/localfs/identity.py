@@ -14,20 +14,28 @@ from collections.abc import Mapping
 import msgspec
 
 VERSION = 1
+ENCRYPTED_VERSION = 2
+"""The version of a directory that may hold encrypted blobs, which older programs would delete as damaged."""
 
 
-class Identity(msgspec.Struct, frozen=True, kw_only=True):
+class Identity(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """
     The identity stored in a data directory.
 
     :param store_id: the ID of the metadata store that the directory belongs to, as 32 hex digits.
     :param root_id: the directory's own random ID, as 32 hex digits.
     :param version: the version of the directory layout.
+    :param fingerprints: the fingerprints of the keys that its blobs may be encrypted with, by key number.
     """
 
     store_id: str
     root_id: str
     version: int
+    fingerprints: dict[int, str] = {}
+
+    def is_same_directory(self, other: Identity | None) -> bool:
+        """Return whether another identity has the same IDs. Enabling encryption changes the other fields."""
+        return other is not None and (self.store_id, self.root_id) == (other.store_id, other.root_id)
 
 
 class UnreadableIdentity(Exception):
@@ -44,9 +52,10 @@ def parse_identity(data: bytes) -> Identity:
         identity = msgspec.json.decode(data, type=Identity)
     except msgspec.DecodeError as error:
         raise UnreadableIdentity(f"is damaged ({error}); restore it from a backup") from error
-    if identity.version != VERSION:
+    if identity.version not in (VERSION, ENCRYPTED_VERSION):
         raise UnreadableIdentity(
-            f"has layout version {identity.version}, but this program supports version {VERSION}; upgrade CallFS"
+            f"has layout version {identity.version}, but this program supports version {ENCRYPTED_VERSION}; "
+            "upgrade CallFS"
         )
     return identity
 

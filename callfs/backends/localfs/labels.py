@@ -5,6 +5,8 @@ A label is an extended attribute on the blob's file. It holds the file's path, t
 the content's digest. A shard has a :class:`callfs.backends.labels.ShardLabel` instead, in another attribute, so
 that older versions do not mistake it for a whole file. If the metadata and all its backups are lost,
 ``callfs fsck --rebuild-metadata`` uses the labels to recover the files.
+
+The label of an encrypted blob is a message under the same key, in an attribute with the suffix ``.encrypted``.
 """
 
 from __future__ import annotations
@@ -15,6 +17,9 @@ from contextlib import suppress
 import msgspec
 
 from callfs.backends.labels import ShardLabel
+from callfs.encryption.keys import Keyring
+from callfs.encryption.messages import MessageDamaged, context_of, decrypt, encrypt
+from callfs.ids import key_number
 from callfs.runtime.written_file import WrittenFile
 from callfs.runtime.written_file import current_file as current_file
 
@@ -25,6 +30,7 @@ _IN_INODE_BYTES = 64
 Maximum label size that fits in an ext4 inode. A longer label takes a whole block, like a small file's content.
 """
 _SHORT_DIGEST_BYTES = 4
+_USES = {_ATTRIBUTE: "label", _SHARD_ATTRIBUTE: "shard-label"}
 
 
 class Label(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
@@ -34,7 +40,7 @@ class Label(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     :param path: the path of the file when the blob was written. Later renames are not reflected.
     :param user: the user who wrote the blob, or an empty string if a node wrote it on its own behalf.
     :param sha256: the digest. For a small blob this may be only a prefix, which is still enough to detect
-        corruption.
+        corruption. It is empty for an encrypted blob, which authenticates itself.
     :param written_at: the time at which the content was first written, or 0 for the time in the blob ID.
     """
 
@@ -49,7 +55,9 @@ _decode = msgspec.msgpack.Decoder(Label).decode
 _decode_shard = msgspec.msgpack.Decoder(ShardLabel).decode
 
 
-def write_label(fd: int, file: WrittenFile, sha256: bytes, is_small: bool = False) -> None:
+def write_label(
+    fd: int, blob_id: str, keys: Keyring, file: WrittenFile, sha256: bytes, is_small: bool = False
+) -> None:
     """
     Attach a label to an open file. Do nothing if the file system lacks support or space for it.
 
@@ -59,10 +67,10 @@ def write_label(fd: int, file: WrittenFile, sha256: bytes, is_small: bool = Fals
     if is_small and 0 < len(label) - _IN_INODE_BYTES <= len(sha256) - _SHORT_DIGEST_BYTES:
         label = _encode(Label(file.path, file.user, sha256[:_SHORT_DIGEST_BYTES], file.written_at))
     with suppress(OSError):
-        os.setxattr(fd, _ATTRIBUTE, label)
+        _set(fd, _ATTRIBUTE, blob_id, keys, label)
 
 
-def write_shard_label(file: str | int, label: ShardLabel) -> None:
+def write_shard_label(file: str | int, blob_id: str, keys: Keyring, label: ShardLabel) -> None:
     """
     Attach a label to a shard, unless it already has it. Do nothing if the file system cannot store it.
 
@@ -70,24 +78,37 @@ def write_shard_label(file: str | int, label: ShardLabel) -> None:
     :raises OSError: the file does not exist.
     """
     data = _encode(label)
-    with suppress(OSError):
-        if os.getxattr(file, _SHARD_ATTRIBUTE) == data:
+    with suppress(OSError, MessageDamaged):
+        if _get(file, _SHARD_ATTRIBUTE, blob_id, keys) == data:
             return
     try:
-        os.setxattr(file, _SHARD_ATTRIBUTE, data)
+        _set(file, _SHARD_ATTRIBUTE, blob_id, keys, data)
     except OSError:
         os.stat(file)
 
 
-def read_label(path: str) -> Label | ShardLabel | None:
+def read_label(path: str, keys: Keyring | None = None) -> Label | ShardLabel | None:
     """
-    Return the label of a blob's file, or ``None`` if it has none.
+    Return the label of a blob's file, or ``None`` if it has none. The file's name is the blob's ID.
 
     :raises OSError: the file cannot be read.
+    :raises callfs.errors.KeyUnavailable: the label is encrypted, and its key is not confirmed.
     """
-    with suppress(msgspec.DecodeError, UnicodeDecodeError, OSError):
-        return _decode_shard(os.getxattr(path, _SHARD_ATTRIBUTE, follow_symlinks=False))
-    with suppress(msgspec.DecodeError, UnicodeDecodeError, OSError):
-        return _decode(os.getxattr(path, _ATTRIBUTE, follow_symlinks=False))
+    for attribute, decode in ((_SHARD_ATTRIBUTE, _decode_shard), (_ATTRIBUTE, _decode)):
+        with suppress(msgspec.DecodeError, UnicodeDecodeError, OSError, MessageDamaged):
+            return decode(_get(path, attribute, os.path.basename(path), keys or Keyring()))
     os.lstat(path)
     return None
+
+
+def _set(file: str | int, attribute: str, blob_id: str, keys: Keyring, data: bytes) -> None:
+    if number := key_number(blob_id):
+        data = encrypt(keys.key(number), context_of(_USES[attribute], blob_id), data)
+    os.setxattr(file, f"{attribute}.encrypted" if number else attribute, data)
+
+
+def _get(file: str | int, attribute: str, blob_id: str, keys: Keyring) -> bytes:
+    number = key_number(blob_id)
+    name = f"{attribute}.encrypted" if number else attribute
+    data = os.getxattr(file, name, follow_symlinks=isinstance(file, int))
+    return decrypt(keys.key(number), context_of(_USES[attribute], blob_id), data) if number else data

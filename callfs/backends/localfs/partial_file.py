@@ -22,6 +22,7 @@ from callfs.backends.localfs.sidecar_files import write_sidecar
 from callfs.backends.localfs.staged_file import Disk
 from callfs.backends.sidecars import BlobHasher
 from callfs.errors import InternalError
+from callfs.ids import key_number
 from callfs.runtime.clock import TOLERANCE
 from callfs.runtime.durable_files import replace_durably
 from callfs.runtime.written_file import WrittenFile
@@ -251,12 +252,14 @@ class PartialFile:
         """
         Hard-link the data as a committed blob. Return ``None`` if the file system does not support hard links.
         """
+        if key_number(blob_id):
+            return None  # the data is not a message for this ID
         digest = self.sha256()
         with _opened(self.path, _OPEN_FLAGS) as fd:
             if os.fstat(fd).st_size != self.durable_bytes:
                 os.ftruncate(fd, self.durable_bytes)
             if label is not None:
-                write_label(fd, label, digest)
+                write_label(fd, blob_id, self._disk.keys, label, digest)
             os.utime(fd)  # the orphan sweep judges a blob by its age
             os.fsync(fd)
         try:

@@ -13,7 +13,8 @@ from callfs.backends.localfs.disk import translate_read_error
 from callfs.runtime.deferreds import returns_deferred, shielded
 from callfs.runtime.threads import ThreadRunner
 
-INLINE_BYTES = 256 * 1024
+INLINE_BYTES = 276 * 1024
+"""The largest read on the reactor thread. It covers any 256 KiB of an encrypted blob, with their tags."""
 
 _buffer = memoryview(mmap.mmap(-1, INLINE_BYTES, mmap.MAP_PRIVATE))
 """The buffer for reads on the reactor thread. It is page-aligned, which speeds up the kernel's copy."""

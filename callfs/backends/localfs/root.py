@@ -6,11 +6,20 @@ import contextlib
 import errno
 import fcntl
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import NoReturn
 
-from callfs.backends.localfs.identity import VERSION, Identity, UnreadableIdentity, format_identity, parse_identity
+from msgspec.structs import replace
+
+from callfs.backends.localfs.identity import (
+    ENCRYPTED_VERSION,
+    VERSION,
+    Identity,
+    UnreadableIdentity,
+    format_identity,
+    parse_identity,
+)
 from callfs.errors import StartupError
 from callfs.ids import new_store_id
 from callfs.runtime.copy_on_write import btrfs_of, set_copy_on_write
@@ -105,7 +114,21 @@ class DataDirectory:
         """
         assert self._lock_fd is not None, "lock the directory first"
         root_id = root_id or new_store_id(self._token_bytes)
-        identity = Identity(store_id=store_id, root_id=root_id, version=VERSION)
+        return self._write(Identity(store_id=store_id, root_id=root_id, version=VERSION))
+
+    def mark_encrypted(self, fingerprints: Mapping[int, str]) -> None:
+        """
+        Durably add fingerprints to the identity, and make older versions refuse the directory.
+
+        :raises RootUnusable: the identity file cannot be read or written.
+        """
+        if (old := self.identity()) is None:
+            raise RootUnusable(f"The data directory {self.path} has no identity.json. Check that it is mounted.")
+        new = replace(old, version=ENCRYPTED_VERSION, fingerprints={**fingerprints, **old.fingerprints})
+        if new != old:
+            self._write(new)
+
+    def _write(self, identity: Identity) -> Identity:
         try:
             replace_durably(self.path / "identity.json", format_identity(identity))
         except OSError as error:

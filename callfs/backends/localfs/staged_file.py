@@ -14,7 +14,9 @@ from callfs.backends.localfs.layout import BlobLayout
 from callfs.backends.localfs.sidecar_files import write_sidecar
 from callfs.backends.localfs.system_calls import Allocator
 from callfs.backends.sidecars import BlobHasher, Checksums
+from callfs.encryption.keys import Keyring
 from callfs.errors import BlobTaken, InsufficientStorage
+from callfs.ids import key_number
 from callfs.runtime.clock import system_clock
 from callfs.runtime.failpoints import Failpoint
 
@@ -31,6 +33,7 @@ class Disk:
     The state shared by all staged files in one data directory.
 
     :param failpoint: called at each step of a write, in the thread that performs it.
+    :param keys: the keys for the labels of encrypted blobs.
     """
 
     def __init__(
@@ -41,7 +44,9 @@ class Disk:
         allocator: Allocator,
         failpoint: Failpoint,
         now: Callable[[], int] = system_clock,
+        keys: Keyring | None = None,
     ) -> None:
+        self.keys = keys or Keyring()
         self.now = now
         self.layout = layout
         self.directory_sync = directory_sync
@@ -56,13 +61,14 @@ class StagedFile:
 
     :param declared_size: the expected size in bytes, or ``None`` if unknown.
     :param hashers: hash objects to update with the content, in addition to SHA-256.
-    :ivar hasher: the hash of the content so far.
+    :ivar hasher: the hash of the content so far. Ciphertext is not hashed, and has an empty digest.
     :ivar known: the digest and the checksums of the whole content, if they are known without hashing.
     """
 
     def __init__(self, disk: Disk, blob_id: str, declared_size: int | None, hashers: Sequence[Hasher]) -> None:
         self._disk = disk
         self._blob_id = blob_id
+        self._is_ciphertext = bool(key_number(blob_id))
         self._declared_size = declared_size or 0
         self.hasher = BlobHasher()
         self.known: tuple[bytes, Checksums] | None = None
@@ -146,7 +152,7 @@ class StagedFile:
         self._make_room(length)
         self._write(chunks, length)
         self._grow(length)
-        for chunk in chunks:
+        for chunk in () if self._is_ciphertext else chunks:
             self.hasher.update(chunk)
             for hasher in self.hashers:
                 hasher.update(chunk)
@@ -196,12 +202,14 @@ class StagedFile:
     def complete(self, chunks: Sequence[bytes]) -> None:
         """Write the final chunks and the label."""
         self.append(chunks)
-        self._digest = self.hasher.digest() if self.known is None else self.known[0]
+        if not self._is_ciphertext:
+            self._digest = self.hasher.digest() if self.known is None else self.known[0]
         self._disk.failpoint("blob.written")
         if self._declared_size > self._size:
             os.ftruncate(self.fd, self._size)  # frees the unused preallocated space
         if self._label_info is not None:
-            write_label(self.fd, self._label_info, self._digest, self._size <= _SMALL_BYTES)
+            is_small = self._size <= _SMALL_BYTES
+            write_label(self.fd, self._blob_id, self._disk.keys, self._label_info, self._digest, is_small)
 
     def write_back(self) -> None:
         """Send the content to the disk, so that the next journal commit makes it durable."""

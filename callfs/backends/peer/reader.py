@@ -13,6 +13,7 @@ from callfs.backends.peer.requests import VERIFIED_HEADER, VERIFY_HEADER, BlobEx
 from callfs.backends.peer.responses import header
 from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.errors import PeerUnavailable
+from callfs.ids import key_number
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.http.errors import RequestFailed
 from callfs.runtime.http.response_body import BodyFailed, BodyTimeout, ResponseBody
@@ -224,7 +225,8 @@ class PeerReader:
         if self._closed:
             raise _closed_error()
         chunk_end = min(offset - offset % CHUNK_BYTES + CHUNK_BYTES, self.size)
-        is_suspect = self._verify is not None and not self._is_single_chunk
+        is_checked = self._verify is not None or key_number(self._path.rpartition("/")[2]) > 0  # by decryption
+        is_suspect = is_checked and not self._is_single_chunk
         if not is_suspect and not stream.was_paused_long:
             raise self._peer.report_failure(RequestFailed("cut", f"{error} in the middle of a blob"))
         try:

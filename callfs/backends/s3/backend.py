@@ -37,8 +37,9 @@ from callfs.backends.s3.upload import S3StagedBlob
 from callfs.backends.s3.xml import ListedObject
 from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.backends.whole_blobs import store_in_steps
+from callfs.encryption.keys import Fingerprints
 from callfs.errors import CallFSError, InternalError, PeerUnavailable, ServiceUnavailable
-from callfs.ids import is_blob_id
+from callfs.ids import is_blob_id, key_number
 from callfs.runtime.deferreds import release_if_cancelled, returns_deferred, shielded
 from callfs.runtime.threads import ThreadRunner
 
@@ -176,6 +177,18 @@ class S3Backend:
         await self._identity.verify(store_id, store_was_empty)
 
     @returns_deferred
+    async def mark_encrypted(self, recorded: Fingerprints, candidate: Fingerprints) -> None:
+        """
+        Add the store's fingerprints to the verified bucket's marker, and make older versions refuse the bucket.
+
+        :param candidate: a key that is about to be enabled, which is only compared.
+        :raises callfs.errors.KeysUnusable: the marker has another fingerprint for one of the key numbers.
+        :raises callfs.errors.S3Unusable: the marker cannot be read or written.
+        :raises callfs.errors.PeerUnavailable: S3 is unavailable.
+        """
+        await self._identity.mark_encrypted(recorded, candidate)
+
+    @returns_deferred
     async def check(self) -> None:
         """
         Check that S3 is available.
@@ -235,6 +248,7 @@ class S3Backend:
             translate=lambda error: translate_write_error(error, self._settings, "upload", blob_id),
             store_sidecar=lambda sidecar: self._sidecars.write(blob_id, sidecar),
             on_done=lambda: self._unregister(blob_id),
+            is_ciphertext=bool(key_number(blob_id)),
         )
         return succeed(staged)
 

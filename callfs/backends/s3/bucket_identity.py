@@ -5,32 +5,37 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 
 import msgspec
+from msgspec.structs import replace
 
 from callfs.backends.s3.errors import S3Fault, S3Refusal, advice
 from callfs.backends.s3.objects import S3Objects
 from callfs.backends.s3.request import content_of
 from callfs.backends.s3.settings import S3Keys, S3Settings
-from callfs.errors import PeerUnavailable, S3Unusable
+from callfs.encryption.keys import Fingerprints, conflicting
+from callfs.errors import KeysUnusable, PeerUnavailable, S3Unusable
 
 ReferencesBlobs = Callable[[], Awaitable[bool]]
 
 _VERSION = 1
+_ENCRYPTED_VERSION = 2
 _PROBE = content_of([b"CallFS writes and deletes this at each start, to see whether it may.\n"])
 
 
 _ENCRYPTION_OFF_HINT = 'backend.s3_server_side_encryption to "" (the bucket\'s own default)'
 
 
-class StoreMark(msgspec.Struct, frozen=True, kw_only=True):
+class StoreMark(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """
     The content of the ``callfs-store`` object.
 
     :param store_id: the ID of the metadata store that owns the prefix, as 32 hex digits.
-    :param version: the version of the key layout.
+    :param version: the version of the key layout. It is 2 if blobs may be encrypted, which older programs refuse.
+    :param fingerprints: the fingerprints of the keys that blobs may be encrypted with, by key number.
     """
 
     store_id: str
     version: int
+    fingerprints: dict[int, str] = {}
 
 
 class S3Identity:
@@ -115,6 +120,24 @@ class S3Identity:
             )
         self._refuse_foreign(marker, store_id, store_was_empty)
 
+    async def mark_encrypted(self, recorded: Fingerprints, candidate: Fingerprints) -> None:
+        """See :meth:`callfs.backends.s3.backend.S3Backend.mark_encrypted`."""
+        try:
+            if (old := await self._read()) is None:
+                raise self._vanished_error()
+            if number := conflicting({**recorded, **candidate}, old.fingerprints):
+                raise KeysUnusable(
+                    f"the bucket has objects under a different key {number}; use their key file, or add "
+                    f"another key with callfs encryption keygen ({self._location})"
+                )
+            new = replace(old, version=_ENCRYPTED_VERSION, fingerprints={**recorded, **old.fingerprints})
+            if new != old:
+                data = msgspec.json.format(msgspec.json.encode(new)) + b"\n"
+                await self._objects.put(self._keys.identity, content_of([data]))
+        except S3Fault as error:
+            text = advice(error, self._settings)
+            raise (PeerUnavailable(text) if error.is_transient else S3Unusable(text)) from error
+
     async def _check_writes(self) -> None:
         """
         Write the probe object, and verify that it is encrypted if the settings require that.
@@ -164,10 +187,10 @@ class S3Identity:
                 f"The object {self._keys.identity} in the bucket {self._settings.bucket} is damaged ({error}). "
                 "Restore it."
             ) from error
-        if marker.version != _VERSION:
+        if marker.version not in (_VERSION, _ENCRYPTED_VERSION):
             raise S3Unusable(
                 f"The bucket {self._settings.bucket} has layout version {marker.version}, but this program "
-                f"supports version {_VERSION}; upgrade CallFS."
+                f"supports version {_ENCRYPTED_VERSION}; upgrade CallFS."
             )
         return marker
 

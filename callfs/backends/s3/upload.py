@@ -32,6 +32,7 @@ class S3StagedBlob:
     :param translate: logs an S3 error and returns the error to raise to the caller.
     :param store_sidecar: stores the sidecar of the committed blob. It must not fail.
     :param on_done: called once, when the blob has been committed or discarded.
+    :param is_ciphertext: whether the content needs neither a digest nor a sidecar.
     """
 
     def __init__(
@@ -46,13 +47,14 @@ class S3StagedBlob:
         translate: Callable[[S3Fault], Exception],
         store_sidecar: Callable[[bytes | None], Awaitable[None]],
         on_done: Callable[[], None],
+        is_ciphertext: bool = False,
     ) -> None:
         self._key = key
         self._declared_size = declared_size
         self.large_budget_bytes = large_budget_bytes(declared_size)
         self._sha256 = hashlib.sha256()
         self._chunk_hasher = ChunkHasher()
-        self._extra_hashers = (self._chunk_hasher, *hashers)
+        self._extra_hashers = () if is_ciphertext else (self._chunk_hasher, *hashers)
         self._store_sidecar = store_sidecar
         self._objects = objects
         self._jobs = jobs
@@ -61,7 +63,7 @@ class S3StagedBlob:
         self._buffer = PartBuffer()
         self._parts = 0
         self._bytes_in_parts = 0
-        hashing = HashQueue((self._sha256, *self._extra_hashers), jobs)
+        hashing = HashQueue(() if is_ciphertext else (self._sha256, *self._extra_hashers), jobs)
         self._uploader = PartUploader(key, multipart=multipart, hashing=hashing, jobs=jobs)
         self._part_bytes = part_bytes(1, 0, declared_size)
         self._failure: Exception | None = None

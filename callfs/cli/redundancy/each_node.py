@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
+from typing import Any
 
 import click
 
@@ -29,11 +30,7 @@ def post_to_nodes(config: Config, client: DaemonClient, route: str, done: str, o
         if only and name not in only:
             continue
         try:
-            url = config.instance_discovery.peer_endpoints.get(name, node["url"])
-            target = client if len(nodes) == 1 else connect(config, node_url(config, name, url), _TIMEOUT_SECONDS)
-            responder = target.post(route, {})
-            if responder["instance_id"] != name:
-                raise DaemonFailure(f"a different node, {responder['instance_id']}, responded at {url}")
+            post_to_node(config, node, route, {}, client if len(nodes) == 1 else None, _TIMEOUT_SECONDS)
             record_item("requests", node=name, error=None)
             click.echo(f"{name}: {done}")
         except DaemonFailure as failure:
@@ -42,3 +39,24 @@ def post_to_nodes(config: Config, client: DaemonClient, route: str, done: str, o
             failed.append(name)
     if failed:
         raise DaemonFailure(f"not started on {', '.join(failed)}")
+
+
+def post_to_node(
+    config: Config,
+    node: Mapping[str, Any],
+    route: str,
+    body: Mapping[str, Any],
+    client: DaemonClient | None,
+    timeout_seconds: float,
+) -> Any:
+    """
+    Post to a node in the list of ``/v1/internal/nodes``, and return its response, which must name the node.
+
+    :param client: the client for the node, or ``None`` to connect to its registered URL.
+    """
+    name = node["instance_id"]
+    url = config.instance_discovery.peer_endpoints.get(name, node["url"])
+    response = (client or connect(config, node_url(config, name, url), timeout_seconds)).post(route, body)
+    if response["instance_id"] != name:
+        raise DaemonFailure(f"a different node, {response['instance_id']}, responded at {url}")
+    return response

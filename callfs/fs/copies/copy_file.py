@@ -16,7 +16,7 @@ from callfs.fs.read import open_file, stat
 from callfs.fs.types import OpenFile
 from callfs.fs.write.pipeline import Write
 from callfs.fs.write.spec import ExpectedDigest, Source, WriteSpec
-from callfs.ids import new_blob_id
+from callfs.ids import key_number
 from callfs.metadata.commands import Written
 from callfs.metadata.storage.layout import location_of
 from callfs.metadata.storage.stored import damaged_ids
@@ -77,7 +77,9 @@ async def _copy_natively(context: FileContext, inode: Inode, locations: Collecti
     if location_of(blob) not in locations:
         return None
     backend = context.own_backend(blob.placement)
-    copy = BlobRef(new_blob_id(context.now(), context.token_bytes), blob.size, blob.sha256, blob.placement)
+    copy = BlobRef(await context.new_blob_id(blob.placement), blob.size, blob.sha256, blob.placement)
+    if key_number(blob.id) or key_number(copy.id):
+        return None  # a message is bound to its blob ID
     try:
         result = await ICopyingBackend(backend).copy(blob.id, copy.id)
     except BlobMissing:

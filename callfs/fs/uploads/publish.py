@@ -13,7 +13,6 @@ from callfs.fs.uploads.plan import UploadPlan
 from callfs.fs.write.pipeline import Write
 from callfs.fs.write.spec import ExpectedDigest, Source, WriteSpec
 from callfs.fs.write_locks import locks_at
-from callfs.ids import new_blob_id
 from callfs.metadata.commands import Written
 from callfs.model import BlobRef, LocalPlacement, Principal
 from callfs.storage.content.copy_blob import NewContent, iter_chunks
@@ -53,7 +52,7 @@ async def publish_staged(
     own_id = context.settings.instance_id
 
     async def link(locations: Collection[str]) -> BlobRef | None:
-        blob_id = new_blob_id(context.now(), context.token_bytes)
+        blob_id = await context.new_blob_id(LocalPlacement(own_id))
         committed = await content.as_blob(blob_id) if own_id in locations else None
         return None if committed is None else NewContent.committed(blob_id, LocalPlacement(own_id), committed).blob
 

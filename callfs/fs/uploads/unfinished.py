@@ -141,6 +141,11 @@ class UnfinishedUploads:
             _cancel_idle_timer(upload)
         return self._expiry_job.stop()
 
+    @property
+    def ids(self) -> list[str]:
+        """The IDs of all unfinished uploads on this node."""
+        return list(self._open)
+
     def remove_expired_soon(self) -> None:
         """Run the expiry job ahead of its schedule, because a user was removed."""
         self._expiry_job.trigger()

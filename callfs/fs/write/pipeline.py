@@ -47,7 +47,7 @@ from callfs.fs.namespace import set_attributes
 from callfs.fs.quotas import Guard, apply_with_usage, check_size
 from callfs.fs.types import OpenFile
 from callfs.fs.write.spec import CHECKSUMS_HEADER, ExpectedDigest, Source, WriteSpec
-from callfs.ids import new_blob_id, new_content_id, new_small_blob_id
+from callfs.ids import key_number, new_content_id
 from callfs.metadata.commands import AttributeChanges, CreateFile, PutFile, Written
 from callfs.metadata.decisions.tree.lookup import already_exists_error
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
@@ -69,6 +69,7 @@ from callfs.permissions import OTHERS_MAY_READ
 from callfs.runtime.written_file import set_written_path
 from callfs.storage.cluster_state import recent_root
 from callfs.storage.content.copy_blob import NewContent, iter_chunks, read_source
+from callfs.storage.content.inline import encrypt_inline
 from callfs.storage.content.new_content import (
     BlobPlan,
     CopiesPlan,
@@ -334,11 +335,10 @@ class Write:
         """Store content as part of the command that publishes it."""
         context = self.context
         self._hash(data)
-        blob = BlobRef(
-            new_blob_id(context.now(), context.token_bytes), len(data), hashlib.sha256(data).digest(), INLINE
-        )
+        blob = BlobRef(await context.new_blob_id(INLINE), len(data), hashlib.sha256(data).digest(), INLINE)
         self._verify(blob, len(data))
-        return await self._publish(blob, data, needs_lock=False)
+        stored = await encrypt_inline(context.keys, blob.id, data) if key_number(blob.id) else data
+        return await self._publish(blob, stored, needs_lock=False)
 
     async def _store_inline_or_again(self, data: bytes) -> Written:
         try:
@@ -352,9 +352,10 @@ class Write:
         context, settings = self.context, self.context.settings
         self._hash(data)
         set_written_path(self.path)
-        blob_id = new_small_blob_id(context.now(), context.token_bytes)
+        here = LocalPlacement(settings.instance_id)
+        blob_id = await context.new_blob_id(here, is_small=True)
         stored = await context.backends[LOCAL_BACKEND].store(blob_id, data)
-        blob = BlobRef(blob_id, stored.size, stored.sha256, LocalPlacement(settings.instance_id))
+        blob = BlobRef(blob_id, stored.size, stored.sha256, here)
         await self._verify_or_discard(blob, len(data))
         goal = Goal(replica=settings.replica_backend)
         return await self._publish(blob, goal=goal, is_guess=True, needs_lock=not settings.has_one_writer)

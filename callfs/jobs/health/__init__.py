@@ -10,6 +10,7 @@ the daemon is down, the commands run the checks of the machine in their own proc
 - ``arrays``: the state of btrfs, md and ZFS arrays
 - ``acme``: the state of automatic HTTPS
 - ``machine``: checks of a node's directories, certificates and limits
+- ``encryption``: the check of the key file
 - ``store``: checks that read the metadata store
 - ``early_purges``: the history that was recently purged early
 - ``sync_targets``: the lag of the directories that ``callfs sync --watch`` keeps up to date

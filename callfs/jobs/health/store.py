@@ -12,6 +12,7 @@ from twisted.internet.interfaces import IReactorTime
 from callfs.backends.sidecars import CHUNK_BYTES, parse_sidecar
 from callfs.config.schema import Config
 from callfs.fs.usage.reader import Accuracy, UsageReader
+from callfs.ids import key_number
 from callfs.metadata.features import Feature
 from callfs.metadata.history.policy import own_history, rule_of
 from callfs.metadata.interfaces import IMetadataStore
@@ -57,7 +58,7 @@ async def count_without_sidecar(
         for blob, _ in page:
             if not has_time():
                 return census
-            if blob.placement == placement and blob.size > CHUNK_BYTES:
+            if blob.placement == placement and blob.size > CHUNK_BYTES and not key_number(blob.id):
                 checksums = parse_sidecar(await read_sidecar(blob.id), blob.size, blob.sha256)
                 census.count += checksums is None and await _is_whole_copy(store, blob)
         after = page[-1][0].id

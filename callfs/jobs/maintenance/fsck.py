@@ -15,8 +15,9 @@ from dataclasses import dataclass
 
 from twisted.internet.defer import Deferred, FirstError, gatherResults
 
-from callfs.backends.interfaces import BlobMissing, IBlobBackend, IBlobReader
-from callfs.errors import CallFSError
+from callfs.backends.interfaces import IMPOSSIBLE_SIZE, BlobDamaged, BlobMissing, IBlobBackend, IBlobReader
+from callfs.encryption.keys import Keyring
+from callfs.errors import CallFSError, KeyUnavailable
 from callfs.ids import UploadCount
 from callfs.jobs.maintenance.blob_inventory import Inventory
 from callfs.jobs.maintenance.fsck_hold import held_blobs
@@ -105,6 +106,7 @@ class ConsistencyCheck:
     :param deep: whether to read all content and verify its SHA-256. Hashing runs in the calling thread, so do not
         use this in a busy reactor.
     :param grace_seconds: the age below which blobs are not reported as orphaned.
+    :param keys: the keys for inline content.
     """
 
     def __init__(
@@ -116,7 +118,9 @@ class ConsistencyCheck:
         now: Callable[[], int],
         deep: bool = False,
         grace_seconds: float = GRACE_SECONDS,
+        keys: Keyring | None = None,
     ) -> None:
+        self._keys = keys or Keyring()
         self._metadata = metadata
         self._backends = backends
         self._instance_id = instance_id
@@ -312,8 +316,14 @@ class ConsistencyCheck:
                     f"blob {blob.id} is quarantined; starting the daemon or running a repair restores it",
                 )
             return FindingKind.MISSING_BLOB, f"blob {blob.id} is missing"
+        except BlobDamaged:
+            return FindingKind.WRONG_CHECKSUM, f"the content of blob {blob.id} has changed, and fails to decrypt"
+        except KeyUnavailable:
+            raise
         except CallFSError as error:
             return FindingKind.UNREADABLE_BLOB, f"blob {blob.id} can't be read: {error.message}"
+        if size == IMPOSSIBLE_SIZE:
+            return FindingKind.WRONG_SIZE, f"blob {blob.id} has a size that no encrypted blob can have"
         if size != blob.size:
             return FindingKind.WRONG_SIZE, f"blob {blob.id} has {size} bytes instead of {blob.size}"
         if sha256 != blob.sha256:
@@ -333,7 +343,7 @@ class ConsistencyCheck:
         Return the size and digest of a stored blob. If the content is not read, the expected digest is assumed.
         """
         if backend is None:
-            reader = await open_inline_content(self._metadata, blob.id)
+            reader = await open_inline_content(self._metadata, self._keys, blob.id)
         elif self._deep:
             reader = await backend.open(blob.id)
         else:

@@ -37,7 +37,9 @@ class InlineScrub:
             batch = blobs[start : start + _CONCURRENT_READS]
             contents = await gather_all([self._read(blob) for blob in batch])
             for blob, content in zip(batch, contents, strict=True):
-                if not is_intact(content, blob) and (inode := await metadata.get_by_blob(blob.id)) is not None:
+                if await is_intact(self._context, content, blob):
+                    continue
+                if (inode := await metadata.get_by_blob(blob.id)) is not None:
                     if blob.id not in damaged_ids(inode):
                         log_corrupt(self._context.metrics, await display_path(metadata, inode.path), blob)
                     await self._repair(blob.id)
@@ -53,7 +55,7 @@ class InlineScrub:
 
     async def recheck(self, blob: BlobRef) -> None:
         """Clear the mark of a lost file if this node has its content after all."""
-        if is_intact(content := await self._context.metadata.get_content(blob.id), blob):
+        if await is_intact(self._context, content := await self._context.metadata.get_content(blob.id), blob):
             await repair(self._context, blob, content)
 
     def report(self, blob_ids: Iterable[str]) -> None:
@@ -74,7 +76,8 @@ class InlineScrub:
             inode = await context.metadata.get_by_blob(blob_id)
             if inode is not None and (blob := inode.blob) is not None and blob.placement == INLINE:
                 own = await context.metadata.get_content(blob_id)
-                await repair(context, blob, own if is_intact(own, blob) else await read_from_peers(context, blob))
+                intact = own if await is_intact(context, own, blob) else await read_from_peers(context, blob)
+                await repair(context, blob, intact)
             self._pending.pop(blob_id, None)
         finding = Finding(
             "inline content",

@@ -14,6 +14,7 @@ builds on those listed before it.
 - ``buckets/``: buckets, directory markers, S3 versions and multipart uploads
 - ``links``, ``link_uses``: share links, and the counting of their uses
 - ``instances``: node registration and draining
+- ``encryption``: the key for new content
 - ``imports``: imports into an empty store
 - ``records``: compare-and-set on the record table
 - ``root_values``, ``legacy``, ``activate``: format 2's values in the root inode, and their conversion

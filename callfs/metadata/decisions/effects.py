@@ -249,6 +249,10 @@ class MarkImport(msgspec.Struct, frozen=True):
     import_id: str
 
 
+class MarkEncrypted(msgspec.Struct, frozen=True):
+    """Raise the store's schema version, so that versions that would mistake ciphertext for damage refuse it."""
+
+
 class SetStoreId(msgspec.Struct, frozen=True):
     """Set the store's ID and clear the active import."""
 
@@ -285,6 +289,7 @@ Effect = (
     | DropContent
     | AddCondemned
     | MarkImport
+    | MarkEncrypted
     | SetStoreId
     | SetRecord
     | DropRecords

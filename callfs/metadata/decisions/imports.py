@@ -22,6 +22,7 @@ from callfs.metadata.decisions.effects import (
     AddLink,
     Decision,
     Effect,
+    MarkEncrypted,
     MarkImport,
     PutInstance,
     QueueReplication,
@@ -46,6 +47,7 @@ from callfs.metadata.export_format import (
 from callfs.metadata.feed import ChangeKind
 from callfs.metadata.history.items import BY_EXPIRY, BY_PATH, UPLOADS
 from callfs.metadata.records import EXPORTED_RANGES, DropRecords, SetRecord, prefix_range
+from callfs.metadata.storage.encryption import encryption_of
 from callfs.metadata.storage.layout import INDEX_PREFIX
 from callfs.model import ROOT_INODE_ID, ROOT_USER
 
@@ -88,6 +90,8 @@ def _effects(record: Record) -> Iterator[Effect]:
         case InodeRecord():
             inode = record.inode
             yield ReplaceRoot(inode) if inode.id == ROOT_INODE_ID else AddInode(inode, record.content)
+            if inode.id == ROOT_INODE_ID and encryption_of(inode).fingerprints:
+                yield MarkEncrypted()
             yield from (index(inode, subject) for subject in settings_of(inode).grants)
         case LinkRecord():
             link = record.link

@@ -51,6 +51,7 @@ from callfs.metadata.commands import (
     Restore,
     RevokeLink,
     SetDirectory,
+    SetEncryption,
     SettleClaim,
     TakeApart,
     UnlockPath,
@@ -62,6 +63,7 @@ from callfs.metadata.decisions.activate import activate
 from callfs.metadata.decisions.buckets import directories, multipart, publishing, settings, versions
 from callfs.metadata.decisions.buckets.settings import drop_settings
 from callfs.metadata.decisions.effects import AddInode, Decision, Effect, RemoveInode
+from callfs.metadata.decisions.encryption import set_encryption
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.history.purge import postpone_expiry, purge
 from callfs.metadata.decisions.imports import begin_import, finish_import, import_records
@@ -151,6 +153,7 @@ _UNINDEXED: Mapping[type[Command[Any]], Callable[[Any, Facts], Decision]] = Mapp
         UpdateGoal: update_goal,
         MarkDamaged: mark_damaged,
         RepairInline: repair_inline,
+        SetEncryption: set_encryption,
         ChargeFiles: charge_files,
         AbandonBlobs: abandon_blobs,
         **directories.DECISIONS,

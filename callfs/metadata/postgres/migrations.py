@@ -20,6 +20,9 @@ Scripts = Sequence[tuple[int, str]]
 MIN_SERVER_VERSION = 120000
 """PostgreSQL 12, in the format of ``server_version``."""
 
+ENCRYPTED_MARK = 1_000_000
+"""The row of ``callfs_migrations`` that makes older versions refuse an encrypted store. It is not a migration."""
+
 _MIGRATIONS = (
     "0001_names.sql",
     "0002_import.sql",
@@ -165,7 +168,8 @@ def _version(connection: Connection) -> int:
     ).fetchone()
     if found is None:
         return 0
-    return int(connection.execute("SELECT coalesce(max(number), 0) FROM callfs_migrations").fetchall()[0][0])
+    query = "SELECT coalesce(max(number), 0) FROM callfs_migrations WHERE number <> %s"
+    return int(connection.execute(query, (ENCRYPTED_MARK,)).fetchall()[0][0])
 
 
 def _upgrade(connection: Connection, token_bytes: TokenBytes, scripts: Scripts, expected_id: str | None) -> None:

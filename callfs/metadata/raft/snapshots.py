@@ -15,6 +15,9 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from callfs.cluster.interfaces import ISnapshot, SnapshotMeta
+from callfs.encryption.inline import from_stored
+from callfs.encryption.keys import Keyring
+from callfs.errors import KeyUnavailable
 from callfs.ids import TokenBytes
 from callfs.metadata.raft.state_files import read_meta
 from callfs.metadata.sqlite import statements
@@ -82,24 +85,34 @@ class SnapshotFile:
             os.close(self._descriptor)
 
 
-def verify_inline_content(received: DatabaseFile, current: DatabaseFile, busy_seconds: float) -> list[str]:
+def verify_inline_content(
+    received: DatabaseFile, current: DatabaseFile, busy_seconds: float, keys: Keyring
+) -> list[str]:
     """
     Return the blob IDs of the inline content that is damaged in a received snapshot. This function blocks.
 
     The current state may have the only intact copy, which is then written into the snapshot.
-    """
 
-    def matches(content: object, sha256: bytes) -> bool:
-        return isinstance(content, bytes) and hashlib.sha256(content).digest() == sha256
+    :param keys: the snapshot may hold their only fingerprints, so the loaded ones are tried. A wrong key matches
+        nothing and so changes nothing, and the result is verified again before anything is marked.
+    """
+    trial = Keyring()
+    trial.adopt(keys.loaded.values())
+
+    def matches(blob_id: str, stored: object, sha256: bytes) -> bool:
+        with suppress(KeyUnavailable):
+            content = from_stored(trial, blob_id, stored if isinstance(stored, bytes) else None)
+            return content is not None and hashlib.sha256(content).digest() == sha256
+        return False
 
     with closing(received.writer(busy_seconds)) as new, closing(current.reader(may_wait=True)) as old:
         rows = new.execute(statements.INLINE_CONTENTS)
-        damaged = {blob_id: sha256 for blob_id, sha256, content in rows if not matches(content, sha256)}
+        damaged = {blob_id: sha256 for blob_id, sha256, content in rows if not matches(blob_id, content, sha256)}
         for blob_id, sha256 in damaged.items():
             own = None
             with suppress(sqlite3.DatabaseError):  # the current state may be damaged too
                 own = get_content(old, blob_id)
-            if matches(own, sha256):
+            if matches(blob_id, own, sha256):
                 new.execute(statements.DROP_CONTENT, (blob_id,))
                 new.execute(statements.ADD_CONTENT, (blob_id, own))
     return list(damaged)

@@ -30,6 +30,7 @@ from callfs.cluster.interfaces import (
     StateUnusable,
     Step,
 )
+from callfs.encryption.keys import Keyring
 from callfs.errors import InsufficientStorage, MetadataUnavailable
 from callfs.ids import TokenBytes
 from callfs.metadata.features import COMMAND_VERSION
@@ -77,6 +78,7 @@ class MetadataState:
     :ivar readers: the readers for the current state, or ``None`` while a snapshot is being installed; see
         :meth:`wait_for_readers`.
     :ivar on_damaged_content: called with the blob IDs of the inline content that a snapshot had damaged.
+    :ivar keys: the keys with which to verify that content.
     """
 
     command_version = COMMAND_VERSION
@@ -119,6 +121,7 @@ class MetadataState:
         self._waiting_for_readers: list[Deferred[Readers]] = []
         self.readers: Readers | None = None
         self.on_damaged_content: Callable[[Sequence[str]], None] = lambda _: None
+        self.keys = Keyring()
 
     @returns_deferred
     async def open(self) -> SnapshotMeta:
@@ -247,7 +250,7 @@ class MetadataState:
         current, damaged = self._file, list[str]()
 
         def verify(received: DatabaseFile) -> None:
-            damaged.extend(verify_inline_content(received, current, _BUSY_SECONDS))
+            damaged.extend(verify_inline_content(received, current, _BUSY_SECONDS, self.keys))
 
         try:
             replacement = await self._threaded(self._state_directory.replace, file, meta, verify)

@@ -32,6 +32,7 @@ from callfs.metadata.decisions.effects import (
     DetachTree,
     DropContent,
     Effect,
+    MarkEncrypted,
     MarkImport,
     MoveTree,
     PutInstance,
@@ -50,6 +51,7 @@ from callfs.metadata.decisions.effects import (
 )
 from callfs.metadata.records import EXPORTED_RANGES, DropRecords, SetRecord, key_range
 from callfs.metadata.redis.records import (
+    ENCRYPTED_FORMAT,
     blob_record,
     decode_reply,
     encode_placement,
@@ -212,6 +214,7 @@ _ENCODERS: Mapping[type[Effect], Callable[[Any], ScriptArgs]] = MappingProxyType
         DropContent: lambda effect: ("drop_content", effect.blob_id),
         AddCondemned: _add_condemned,
         MarkImport: lambda effect: ("mark_import", effect.import_id),
+        MarkEncrypted: lambda _: ("set_format", ENCRYPTED_FORMAT),
         SetStoreId: lambda effect: ("take_identity", effect.store_id),
         DropRecords: lambda effect: ("drop_records", effect.start, effect.end),
         Append: lambda effect: ("append", effect.value),

@@ -39,6 +39,9 @@ from callfs.model import (
     Shard,
 )
 
+ENCRYPTED_FORMAT = 5
+"""The format number of a store in which encryption has been enabled. Its keys and records are those of format 4."""
+
 _HEAD = struct.Struct(">qqqIB")
 _BLOB = struct.Struct(">q")
 _LAYOUT = struct.Struct(">qBBH")

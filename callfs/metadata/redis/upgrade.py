@@ -21,7 +21,7 @@ from callfs.redis.pool import RedisPool
 
 FORMAT = 4
 """
-The version of the key and record format. A store with a higher number was written by a newer CallFS.
+The version of the key and record format. Enabling encryption raises it to ``ENCRYPTED_FORMAT``.
 
 Format 1 had no per-node list of blobs and no replication queue. Format 2 stored the path of each inode. Format 3
 had no record table and no change feed.

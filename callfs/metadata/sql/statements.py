@@ -191,6 +191,11 @@ def invariants(id_literal: Callable[[str], str], as_text: Callable[[str], str]) 
     )
 
 
+_STORED_SIZE = """CASE WHEN length(b.blob_id) = 26 AND substr(b.blob_id, 1, 1) <> '0'
+    THEN 56 + b.size + 16 * (b.size / 16384 + 1) ELSE b.size END"""
+"""The size of the inline content of blob ``b``; see :attr:`callfs.model.BlobRef.metadata_bytes`."""
+
+
 def invariants_of_contents(
     is_inline: str, is_coded: str, as_text: Callable[[str], str]
 ) -> tuple[tuple[str, str], ...]:
@@ -205,7 +210,7 @@ def invariants_of_contents(
         (
             "the inline content of the file {} is missing from the metadata store",
             f"""SELECT {as_text("b.inode_id")} FROM blobs b LEFT JOIN contents c ON c.blob_id = b.blob_id
-            WHERE {is_inline} AND (c.blob_id IS NULL OR length(c.data) <> b.size)""",
+            WHERE {is_inline} AND (c.blob_id IS NULL OR length(c.data) <> {_STORED_SIZE})""",
         ),
         (
             "the shard checksums of the file {} are missing from the metadata store",

@@ -17,6 +17,7 @@ from callfs.metadata.decisions.effects import (
     DetachTree,
     DropContent,
     Effect,
+    MarkEncrypted,
     MarkImport,
     MoveTree,
     PutInstance,
@@ -303,6 +304,10 @@ def _mark_import(cache: TransactionCache, effect: MarkImport) -> None:
     cache.connection.execute(sql.MARK_IMPORT, (effect.import_id,))
 
 
+def _mark_encrypted(cache: TransactionCache, _effect: MarkEncrypted) -> None:
+    cache.connection.execute(f"PRAGMA user_version = {statements.ENCRYPTED_SCHEMA}")
+
+
 def _set_store_id(cache: TransactionCache, effect: SetStoreId) -> None:
     """Finish an import, and compute the foreign entry counts that the imported records lack."""
     cache.invalidate()
@@ -353,6 +358,7 @@ EFFECTS: Mapping[type[Effect], Callable[[TransactionCache, Any], None]] = Mappin
         DropContent: _drop_content,
         AddCondemned: _add_condemned,
         MarkImport: _mark_import,
+        MarkEncrypted: _mark_encrypted,
         SetStoreId: _set_store_id,
         SetRecord: _set_record,
         DropRecords: _drop_records,

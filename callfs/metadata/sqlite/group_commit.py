@@ -86,7 +86,6 @@ class GroupCommit:
         self._failpoint = failpoint
         self._changes_at_checkpoint = 0
         self._commits_since_checkpoint = 0
-        self._version = int(connection.execute("PRAGMA user_version").fetchall()[0][0])
         self._current: Transaction | None = None
         # Only a successful commit sets this, so that no rolled back change stays in a cache.
         self._previous: Transaction | None = None
@@ -214,7 +213,8 @@ class GroupCommit:
         self._connection.execute(_INCREMENT_COMMIT_COUNTER)
         if not self._commits_since_checkpoint:
             # Force the unchanged header page into the log.
-            self._connection.execute(f"PRAGMA user_version = {self._version}")
+            (version,) = self._connection.execute("PRAGMA user_version").fetchall()[0]
+            self._connection.execute(f"PRAGMA user_version = {version}")
 
     def _apply_all(self, commands: Sequence[Command[Any]]) -> list[Outcome]:
         """

@@ -111,6 +111,8 @@ PARENT = "SELECT parent_id, name FROM inodes WHERE id = ?"
 BLOBS = f"""SELECT b.blob_id, b.size, b.sha256, p.kind, p.instance_id, b.inode_id FROM blobs b
     JOIN places p ON p.number = b.place WHERE b.blob_id > ? AND b.place <> {ERASURE_PLACE}
     ORDER BY b.blob_id LIMIT ?"""
+ENCRYPTED_SCHEMA = 6
+"""The ``user_version`` of a database in which encryption has been enabled. Its tables are those of format 3."""
 BLOBS_WITH_CONTENT = f"""SELECT b.blob_id, b.sha256, CASE WHEN length(c.data) = b.size THEN c.data END, b.size,
     b.place FROM blobs b LEFT JOIN contents c ON b.place = {_INLINE_PLACE} AND c.blob_id = b.blob_id
     WHERE b.blob_id > ? AND b.place <> {ERASURE_PLACE} ORDER BY b.blob_id LIMIT ?"""

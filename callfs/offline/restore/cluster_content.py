@@ -9,6 +9,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from callfs.backends.localfs.labels import write_label, write_shard_label
+from callfs.encryption.keys import Keyring
 from callfs.metadata.export_format import InodeRecord
 from callfs.metadata.storage.stored import written_at
 from callfs.model import BlobRef, LocalPlacement
@@ -81,9 +82,9 @@ class ClusterContent:
                 return False
             if shard is None:
                 origin = WrittenFile(label_path, inode.owner, written_at(inode))
-                write_label(file.fileno(), origin, blob.sha256)
+                write_label(file.fileno(), blob.id, Keyring(), origin, blob.sha256)
             else:
                 with suppress(OSError):
-                    write_shard_label(file.fileno(), label_of(inode, shard, label_path))
+                    write_shard_label(file.fileno(), blob.id, Keyring(), label_of(inode, shard, label_path))
             file.close()
             return target.adopt(blob, Path(file.name))

@@ -20,7 +20,6 @@ from callfs.backends.interfaces import (
     IStagedBlob,
 )
 from callfs.errors import ContentLost, InsufficientShards, PeerUnavailable
-from callfs.ids import new_blob_id
 from callfs.model import BlobRef, ByteRange, ErasurePlacement, LocalPlacement, Placement
 from callfs.runtime.deferreds import release_if_cancelled, returns_deferred, with_timeout
 from callfs.runtime.written_file import set_written_path
@@ -104,7 +103,7 @@ async def copy_blob(
     :raises callfs.errors.InsufficientStorage: the target has too little free space.
     """
     set_written_path(None if isinstance(target, ErasurePlacement) else label_path or path, written_at)
-    blob_id = new_blob_id(context.now(), context.token_bytes)
+    blob_id = await context.new_blob_id(target)
     with closing(await open_blob(context, path or "a shard", blob, marked, is_whole=True)) as reader:
         disk = context.own_backend(target) if isinstance(target, LocalPlacement) else None
         if disk is not None and isinstance(reader, ContentReader):

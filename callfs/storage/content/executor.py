@@ -27,7 +27,6 @@ from callfs.errors import (
     OutcomeUnknown,
     PeerUnavailable,
 )
-from callfs.ids import new_blob_id
 from callfs.metadata.commands import Relocate
 from callfs.metadata.storage.layout import BUCKET, Layout, location_of, placement_at
 from callfs.metadata.storage.stored import S3, Goal, damaged_ids, shard_counts, stored_of, written_at
@@ -35,7 +34,7 @@ from callfs.model import ROOT_USER, BlobRef, ErasurePlacement, Inode, Placement,
 from callfs.storage.content.copy_blob import CorruptSource, NewContent, begin_blob, copy_blob, read_source
 from callfs.storage.content.publishing import CommandOutcomeUnknown, apply_publishing
 from callfs.storage.content.read import AllCopiesMissing, Unreadable, open_blob, report_unreadable
-from callfs.storage.context import StorageContext
+from callfs.storage.context import StorageContext, microseconds
 from callfs.storage.discard import discard_all
 from callfs.storage.display import display_path, displayed, former_path
 from callfs.storage.marks import log_corrupt, mark
@@ -57,12 +56,16 @@ class Change:
 
     :param goal: new pins for the file, or ``None`` to keep its own.
     :param gone_nodes: see :class:`callfs.metadata.commands.Relocate`.
+    :param replaced: the IDs of intact pieces to write again, under the current key. The new ones are read back.
+    :param keep_seconds: the minimum time for which the old pieces stay in the bucket.
     """
 
     cluster: Cluster
     layout: Layout
     goal: Goal | None = None
     gone_nodes: tuple[str, ...] = ()
+    replaced: Collection[str] = ()
+    keep_seconds: float = 0.0
 
 
 @dataclass(frozen=True)
@@ -170,6 +173,9 @@ class _Execution:
         try:
             content = await self._create()
             await self._verify_retained(content.blob)
+            for piece in self._new if self._change.replaced else ():
+                if not await self._is_intact(piece):  # its digest was computed before the encryption
+                    raise Unreadable(f"the new copy in {location_of(piece)} could not be read back")
             context.failpoint("repair.made" if content.blob.shards and not content.checksums else "relocate.copied")
         except Exception:
             await context.background.run(discard_all(context, self._new))
@@ -239,7 +245,8 @@ class _Execution:
     async def _copies(self, layout: Layout) -> BlobRef:
         blob, goal = self._blob, self._change.goal or stored_of(self._inode).goal
         existing = () if blob.shards else blob.stored_blobs()
-        copies = {location_of(copy): copy for copy in existing if copy.id not in self._marked}
+        dropped = {*self._marked, *self._change.replaced}
+        copies = {location_of(copy): copy for copy in existing if copy.id not in dropped}
         order = [location_of(copy) for copy in existing]
         missing = [location for location in layout.intact if location not in copies]
         await self._check_later_targets(missing, blob.size)
@@ -258,13 +265,14 @@ class _Execution:
         for shard, piece in zip(self._blob.shards, self._blob.stored_blobs(), strict=True):
             if shard.id in self._marked:
                 continue
-            if free[location_of(piece)]:
+            if free[location_of(piece)] and shard.id not in self._change.replaced:
                 free[location_of(piece)] -= 1
                 shards[shard.index] = shard
             elif self._change.cluster.is_up(location_of(piece)):
                 movable[shard.index] = piece
         missing = [index for index in range(sum(layout.intact.values())) if index not in shards]
-        targets = dict(zip(missing, free.elements(), strict=True))
+        locations = [location_of(movable[index]) for index in missing if index in movable]
+        targets = dict(zip(missing, locations if Counter(locations) == +free else free.elements(), strict=True))
         if movable.keys() == targets.keys():
             shards |= await self._copy_shards(movable, targets)
         if targets := {index: location for index, location in targets.items() if index not in shards}:
@@ -294,7 +302,7 @@ class _Execution:
         """
         context = self._context
         for location in list(dict.fromkeys(locations))[1:]:
-            blob_id = new_blob_id(context.now(), context.token_bytes)
+            blob_id = await context.new_blob_id(placement_at(location))
             try:
                 staged = await begin_blob(context, blob_id, placement_at(location), size)
             except (PeerUnavailable, InsufficientStorage) as error:
@@ -330,7 +338,7 @@ class _Execution:
             inode_id=self._inode.id,
             expected_blob_ids=self._blob.ids(),
             blob=content.blob,
-            garbage_not_before_at=context.garbage_not_before(at),
+            garbage_not_before_at=max(context.garbage_not_before(at), at + microseconds(change.keep_seconds)),
             content=content.checksums,
             goal=change.goal,
             gone_nodes=change.gone_nodes,

@@ -7,20 +7,38 @@ command that changes the inode also writes, replaces or removes it, so it never 
 
 from __future__ import annotations
 
-from callfs.backends.interfaces import BlobMissing, ContentReader, IBlobReader
+from callfs.backends.interfaces import BlobDamaged, BlobMissing, ContentReader, IBlobReader
+from callfs.encryption.inline import from_stored, to_stored
+from callfs.encryption.keys import Keyring
+from callfs.ids import key_number
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.runtime.deferreds import returns_deferred
 
 
+async def decrypt_inline(keys: Keyring, blob_id: str, stored: bytes | None) -> bytes | None:
+    """Like :func:`callfs.encryption.inline.from_stored`, but also find a key that has just been enabled."""
+    if stored is not None and (number := key_number(blob_id)):
+        await keys.require(number)
+    return from_stored(keys, blob_id, stored)
+
+
+async def encrypt_inline(keys: Keyring, blob_id: str, content: bytes) -> bytes:
+    """Like :func:`callfs.encryption.inline.to_stored`, but also find a key that has just been enabled."""
+    if number := key_number(blob_id):
+        await keys.require(number)
+    return to_stored(keys, blob_id, content)
+
+
 @returns_deferred
-async def open_inline_content(metadata: IMetadataStore, blob_id: str) -> IBlobReader:
+async def open_inline_content(metadata: IMetadataStore, keys: Keyring, blob_id: str) -> IBlobReader:
     """
     Open a file's inline content.
 
     :raises callfs.backends.interfaces.BlobMissing: the store has no content with this ID.
+    :raises callfs.backends.interfaces.BlobDamaged: the content fails to decrypt.
     :raises callfs.errors.MetadataUnavailable: the store is unavailable.
     """
-    content = await metadata.get_content(blob_id)
-    if content is None:
-        raise BlobMissing(blob_id)
+    stored = await metadata.get_content(blob_id)
+    if (content := await decrypt_inline(keys, blob_id, stored)) is None:
+        raise BlobMissing(blob_id) if stored is None else BlobDamaged
     return ContentReader(content)

@@ -16,14 +16,16 @@ from callfs.errors import CallFSError, PeerUnavailable
 from callfs.metadata.commands import RepairInline
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import BlobRef
+from callfs.storage.content.inline import decrypt_inline
 from callfs.storage.context import StorageContext
 from callfs.storage.display import display_path
 
 _log = Logger()
 
 
-def is_intact(content: bytes | None, blob: BlobRef) -> bool:
-    """Return whether inline content matches its digest."""
+async def is_intact(context: StorageContext, stored: bytes | None, blob: BlobRef) -> bool:
+    """Return whether inline content matches its digest. All content in this module is in its stored form."""
+    content = await decrypt_inline(context.keys, blob.id, stored)
     return content is not None and hashlib.sha256(content).digest() == blob.sha256
 
 
@@ -39,7 +41,7 @@ async def read_from_peers(context: StorageContext, blob: BlobRef) -> bytes | Non
     nodes = [node.id for node in await context.metadata.instances() if node.id != context.settings.instance_id]
     for node in sorted(nodes, key=context.peers.is_suspected):
         try:
-            if is_intact(content := await context.peers.inline_content(node, blob.id), blob):
+            if await is_intact(context, content := await context.peers.inline_content(node, blob.id), blob):
                 return content
         except PeerUnavailable as error:
             unavailable = error

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Awaitable, Callable
 from functools import partial
+from typing import TypeVar
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
 
 from callfs.backends.interfaces import (
@@ -18,9 +20,12 @@ from callfs.backends.interfaces import (
     IVerifyingBackend,
 )
 from callfs.backends.sidecars import CHUNK_BYTES, Checksums
+from callfs.encryption.inline import from_stored
 from callfs.errors import PeerUnavailable
+from callfs.ids import key_number
 from callfs.model import BlobRef, ErasurePlacement, InlinePlacement, LocalPlacement, S3Placement
 from callfs.runtime.deferreds import is_settled, release_if_cancelled, returns_deferred, with_timeout
+from callfs.storage.content.inline import decrypt_inline
 from callfs.storage.content.inline_repair import recover
 from callfs.storage.content.verified import CopyReader, local_checksums, read_whole, stored_checksums
 from callfs.storage.context import StorageContext
@@ -28,6 +33,8 @@ from callfs.storage.marks import log_corrupt, report_damaged
 from callfs.storage.shards.content import open_coded
 
 _log = Logger()
+
+T = TypeVar("T")
 
 
 def open_copy(context: StorageContext, path: str, copy: BlobRef, timeout_seconds: float) -> Deferred[IBlobReader]:
@@ -65,30 +72,42 @@ async def _open(
     if isinstance(copy.placement, InlinePlacement):
         return await _open_inline(context, path, copy)
     backend = context.own_backend(copy.placement) or await context.backend_at(copy.placement)
+    on_damaged = partial(report_corrupt, context, path, copy)
     try:
         if copy.size > CHUNK_BYTES:
             return await _open_chunked(context, path, copy, backend)
         content = None
         if IBatchingBackend.providedBy(backend):
             content = await IBatchingBackend(backend).read_batched(copy.id, copy.size)
-        reader = await (started or backend.open(copy.id)) if content is None else ContentReader(content)
+        opening = (started or backend.open(copy.id)) if content is None else succeed(ContentReader(content))
+        reader = await _reporting(on_damaged, opening)
     except BlobMissing:
         report_damaged(context, [copy.id])
         raise
     _check_size(context, path, copy, reader)
-    whole = reader if isinstance(reader, ContentReader) else await read_whole(reader)
+    whole = reader if isinstance(reader, ContentReader) else await _reporting(on_damaged, read_whole(reader))
     if not _is_intact(context, whole, copy):
         report_corrupt(context, path, copy)
         raise BlobDamaged
     return whole
 
 
+async def _reporting(on_damaged: Callable[[], None], work: Awaitable[T]) -> T:
+    """Wait for a backend, and report the damage that decryption finds."""
+    try:
+        return await work
+    except BlobDamaged:
+        on_damaged()
+        raise
+
+
 async def _open_inline(context: StorageContext, path: str, blob: BlobRef) -> IBlobReader:
     if (own := await context.metadata.get_content(blob.id)) is not None:
-        if is_intact_content(context, own, blob):
-            return ContentReader(own)
+        content = await decrypt_inline(context.keys, blob.id, own)
+        if content is not None and is_intact_content(context, content, blob):
+            return ContentReader(content)
         log_corrupt(context.metrics, path, blob)
-    if (content := await recover(context, blob)) is None:
+    if (content := await decrypt_inline(context.keys, blob.id, await recover(context, blob))) is None:
         raise BlobMissing(blob.id) if own is None else BlobDamaged
     return ContentReader(content)
 
@@ -101,6 +120,13 @@ def _is_intact(context: StorageContext, opened: object, copy: BlobRef) -> bool:
     return isinstance(opened, ContentReader) and is_intact_content(context, opened.content, copy)
 
 
+def intact_inline(context: StorageContext, stored: bytes, blob: BlobRef) -> bytes | None:
+    """Return inline content that was read with its inode, or ``None`` if it needs :func:`open_copy`."""
+    if not (number := key_number(blob.id)):
+        return stored if is_intact_content(context, stored, blob) else None
+    return from_stored(context.keys, blob.id, stored) if number in context.keys.confirmed else None
+
+
 def is_intact_content(context: StorageContext, content: bytes, blob: BlobRef) -> bool:
     """Return whether ``content`` matches a blob's digest, or only its size if verification is off."""
     if context.settings.verify_reads:
@@ -111,11 +137,11 @@ def is_intact_content(context: StorageContext, content: bytes, blob: BlobRef) ->
 async def _open_chunked(context: StorageContext, path: str, copy: BlobRef, backend: IBlobBackend) -> CopyReader:
     on_damaged = partial(report_corrupt, context, path, copy)
     if not context.settings.verify_reads:
-        reader, is_trusted = await backend.open(copy.id), True
+        reader, is_trusted = await _reporting(on_damaged, backend.open(copy.id)), True
     elif IVerifyingBackend.providedBy(backend):
         reader, is_trusted = await backend.open_verified(copy.id, copy.size, copy.sha256)
     else:
-        reader, is_trusted = await backend.open(copy.id), False
+        reader, is_trusted = await _reporting(on_damaged, backend.open(copy.id)), bool(key_number(copy.id))
     _check_size(context, path, copy, reader)
     try:
         checksums = None if is_trusted else await _checksums(context, copy, backend, reader)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from callfs.backends.interfaces import BlobMissing, IBlobReader
+from callfs.backends.interfaces import BlobDamaged, BlobMissing, IBlobReader
 from callfs.backends.sidecars import Checksums
 from callfs.errors import PeerUnavailable
 from callfs.model import BlobRef, ErasurePlacement, Inode, Shard
@@ -30,7 +30,7 @@ async def open_shard(context: StorageContext, inode: Inode, shard: Shard) -> IBl
         raise PeerUnavailable(f"{inode.path} was replaced while its shard was being opened")
     try:
         reader = await BackendShardStorage(context).open(shard, 0)
-    except BlobMissing:
+    except (BlobMissing, BlobDamaged):
         report_damaged(context, [shard.id])
         raise PeerUnavailable("the shard is missing until it is repaired; use another shard") from None
     if reader.size != shard.size:

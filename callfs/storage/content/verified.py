@@ -26,6 +26,7 @@ from callfs.backends.interfaces import (
     ISidecarBackend,
     ISocketReader,
     IVerifyingReader,
+    prepare_read,
 )
 from callfs.backends.sidecars import CHUNK_BYTES, BlobHasher, Checksums, parse_sidecar
 from callfs.errors import PeerUnavailable
@@ -95,6 +96,9 @@ class CopyReader:
 
     def read_cached(self, offset: int, length: int) -> bytes | None:
         """Return a range that consists of whole chunks, if they are available immediately and intact."""
+        if self._read_cached is not None and self._is_trusted:
+            data = self._read_cached(offset, length)
+            return data if len(data) == length else None
         if self._read_cached is None or self.checksums is None or offset % self.checksums.chunk_bytes:
             return None
         data = self._read_cached(offset, length)
@@ -117,6 +121,8 @@ class CopyReader:
         """Verify the chunk at ``offset``. See :meth:`ILazyReader.prepare`."""
         if self.checksums is not None:
             await self.read(offset, 1)
+        else:
+            await prepare_read(self._reader, offset, length)
 
     def fileno(self) -> int | None:
         """See :meth:`IBlobReader.fileno`."""
@@ -196,11 +202,11 @@ async def verify_blob(backend: IBlobBackend, jobs: JobRunner, blob: BlobRef, pac
     :raises callfs.backends.interfaces.BlobMissing: the blob does not exist.
     :raises callfs.errors.PeerUnavailable: the backend or disk failed, so the result is unknown.
     """
-    with closing(await backend.open(blob.id)) as reader:
-        try:
+    try:
+        with closing(await backend.open(blob.id)) as reader:
             sidecar = await _compute_sidecar(reader, jobs, blob, pace)
-        except BlobDamaged:
-            return False
+    except BlobDamaged:
+        return False
     if sidecar and await stored_checksums(backend, blob) != parse_sidecar(sidecar, blob.size, blob.sha256):
         await store_sidecar(backend, blob, sidecar)
     return True

@@ -16,7 +16,7 @@ from twisted.python.failure import Failure
 
 from callfs.backends.interfaces import Hasher, IBlobReader, IStagedBlob, IStagedFile, IVerifyingReader
 from callfs.errors import InsufficientStorage, InternalError, PeerUnavailable
-from callfs.ids import new_blob_id, new_small_blob_id
+from callfs.ids import new_blob_id
 from callfs.metadata.storage.layout import BUCKET, location_of, placement_at
 from callfs.model import BlobRef
 from callfs.runtime.deferreds import returns_deferred
@@ -123,7 +123,7 @@ class CopyWriter:
     @returns_deferred
     async def _store_at(self, location: str, data: bytes) -> BlobRef:
         context, placement = self._context, placement_at(location)
-        blob_id = new_small_blob_id(context.now(), context.token_bytes)
+        blob_id = await context.new_blob_id(placement, is_small=True)
         backend = context.own_backend(placement) or await context.backend_at(placement)
         try:
             stored = await backend.store(blob_id, data)
@@ -179,9 +179,9 @@ class CopyWriter:
         # A backend that hashes on the side could drop out, unless it is the only one.
         self._hashers, delegated = ((), hashers) if is_single else (hashers, ())
         self._check_possible(())
-        new_id = new_small_blob_id if declared_size is not None and declared_size <= _SMALL_BYTES else new_blob_id
+        is_small = declared_size is not None and declared_size <= _SMALL_BYTES
         while locations := self.next_locations(self._staged):
-            ids = {location: new_id(context.now(), context.token_bytes) for location in locations}
+            ids = {each: await context.new_blob_id(placement_at(each), is_small) for each in locations}
             work = {
                 each: begin_blob(context, ids[each], placement_at(each), declared_size, delegated) for each in ids
             }
@@ -261,7 +261,7 @@ class ShardWriter:
     def __init__(self, context: StorageContext, plan: ShardsPlan) -> None:
         self._context = context
         self._plan = plan
-        self._blob_id = new_blob_id(context.now(), context.token_bytes)
+        self._blob_id = new_blob_id(context.now(), context.token_bytes)  # only the shards have key numbers
         self._staged: IStagedBlob | None = None
 
     async def stage(self, declared_size: int | None, hashers: Sequence[Hasher]) -> None:

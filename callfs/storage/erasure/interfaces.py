@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Protocol
 
 from twisted.internet.defer import Deferred
@@ -13,8 +14,8 @@ from callfs.model import BlobPlacement, Shard
 class ShardStorage(Protocol):
     """Storage for shards, on this node and on its peers."""
 
-    def new_ids(self, count: int) -> list[str]:
-        """Return new IDs for the shards of one upload."""
+    async def new_ids(self, placements: Sequence[BlobPlacement]) -> list[str]:
+        """Return new IDs for the shards of one upload, one for each placement."""
 
     def stage(self, shard_id: str, placement: BlobPlacement, declared_size: int | None) -> Deferred[IStagedBlob]:
         """

@@ -6,7 +6,7 @@ import enum
 
 from twisted.internet.defer import Deferred
 
-from callfs.backends.interfaces import BlobMissing, IBlobReader
+from callfs.backends.interfaces import BlobDamaged, BlobMissing, IBlobReader
 from callfs.errors import PeerUnavailable
 from callfs.model import Shard
 from callfs.runtime.deferreds import returns_deferred
@@ -63,6 +63,8 @@ class ShardSource:
             chunk = await (await self._ensure_open(offset)).read(offset, length)
         except BlobMissing:
             raise self._mark_failed(ShardHealth.MISSING) from None
+        except BlobDamaged:
+            raise self._mark_failed(ShardHealth.DAMAGED) from None
         except PeerUnavailable:
             raise self._mark_failed(ShardHealth.UNREACHABLE) from None
         if len(chunk) == length and await self._is_intact(chunk, stripe):

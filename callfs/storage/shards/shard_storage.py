@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import TypeVar
 
 from twisted.internet.defer import Deferred
 
 from callfs.backends.interfaces import IBlobReader, ISeekingBackend, IStagedBlob
 from callfs.errors import PeerUnavailable
-from callfs.ids import new_shard_ids
+from callfs.ids import new_shard_ids, with_key_number
 from callfs.model import BlobPlacement, BlobRef, Shard
 from callfs.runtime.deferreds import release_if_cancelled, returns_deferred, with_timeout
 from callfs.storage.context import StorageContext
@@ -23,8 +24,10 @@ class BackendShardStorage:
     def __init__(self, context: StorageContext) -> None:
         self._context = context
 
-    def new_ids(self, count: int) -> list[str]:
-        return new_shard_ids(self._context.now(), self._context.token_bytes, count)
+    async def new_ids(self, placements: Sequence[BlobPlacement]) -> list[str]:
+        encryption = await self._context.encryption()
+        ids = new_shard_ids(self._context.now(), self._context.token_bytes, len(placements))
+        return list(map(with_key_number, ids, map(encryption.key_for, placements)))
 
     def stage(self, shard_id: str, placement: BlobPlacement, declared_size: int | None) -> Deferred[IStagedBlob]:
         staging = release_if_cancelled(self._stage(shard_id, placement, declared_size), lambda late: late.abort())

@@ -87,7 +87,7 @@ class StagedShards:
         await self._require_enough()
 
     async def _stage(self, targets: Mapping[int, BlobPlacement], declared_size: int | None, needed: int) -> None:
-        ids = dict(zip(targets, self._storage.new_ids(len(targets)), strict=True))
+        ids = dict(zip(targets, await self._storage.new_ids(list(targets.values())), strict=True))
         work = [(place, self._storage.stage(ids[index], place, declared_size)) for index, place in targets.items()]
         outcomes = await gather_outcomes(self._context, work, _at_least(needed))
         for (index, place), outcome in zip(targets.items(), outcomes, strict=True):

@@ -24,6 +24,7 @@ from callfs.backends.blob_batch import (
     BatchedBlob,
 )
 from callfs.backends.interfaces import (
+    IMPOSSIBLE_SIZE,
     BlobDamaged,
     BlobMissing,
     CommittedBlob,
@@ -45,7 +46,7 @@ from callfs.errors import (
     FileNotFound,
     ServiceUnavailable,
 )
-from callfs.ids import is_blob_id
+from callfs.ids import is_blob_id, key_number
 from callfs.model import DEFAULT_CONTENT_TYPE, BlobRef, ByteRange, LocalPlacement
 from callfs.runtime.deferreds import gather_all, returns_deferred, shielded
 from callfs.runtime.failure_log import log_failed
@@ -191,7 +192,7 @@ class InternalBlobResource:
     async def _verifying(self, backend: IBlobBackend, blob: BlobRef, reader: IBlobReader) -> CopyReader:
         if reader.size != blob.size:
             raise BlobDamaged
-        if not self._verify_reads:
+        if not self._verify_reads or key_number(blob.id):  # decryption verifies every chunk
             return CopyReader(reader, None, is_trusted=True)
         return CopyReader(reader, await local_checksums(backend, self._jobs, blob, reader))
 
@@ -213,6 +214,8 @@ def _blob_id(request: Request) -> str:
 
 async def _head(backend: IBlobBackend, blob_id: str, request: Request) -> Response:
     found = await backend.stat(blob_id)
+    if found.size == IMPOSSIBLE_SIZE:
+        raise BlobDamaged
     return Response(headers=_headers(found.size, found.modified_at), content_length=found.size)
 
 

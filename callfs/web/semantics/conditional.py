@@ -21,7 +21,7 @@ from msgspec.structs import replace
 
 from callfs import paths
 from callfs.errors import BadRequest, PreconditionFailed
-from callfs.ids import blob_created_at
+from callfs.metadata.storage.stored import written_at
 from callfs.model import NO_PRECONDITIONS, Inode, Preconditions
 from callfs.web.semantics.dates import parse_http_date, whole_seconds
 from callfs.web.semantics.representation import modified_at as last_modified
@@ -130,9 +130,7 @@ def resolve_date(given: Preconditions, inode: Inode | None) -> Preconditions:
 
 def identifying_date(inode: Inode) -> int | None:
     """Return a file's ``Last-Modified``, or ``None`` if its earlier content may have had the same date."""
-    was_replaced_and_backdated = inode.blob is not None and blob_created_at(inode.blob.id) > max(
-        inode.mtime, inode.created_at
-    )
+    was_replaced_and_backdated = inode.blob is not None and written_at(inode) > max(inode.mtime, inode.created_at)
     return None if was_replaced_and_backdated else last_modified(inode)
 
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
-
 import msgspec
 from msgspec.structs import replace
 
@@ -19,6 +17,7 @@ from callfs.metadata.decisions.effects import (
 )
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.placement.index import reindex
+from callfs.metadata.export_format import may_be_intact
 from callfs.metadata.storage.stored import Stored, stored_of, with_stored
 from callfs.model import INLINE, DamagedShards, ErasurePlacement, Replication, ReplicationTask
 
@@ -44,11 +43,12 @@ def repair_inline(command: RepairInline, facts: Facts) -> Decision:
     inode, content = facts.inode(command.inode_id), command.content
     if inode is None or (blob := inode.blob) is None or (blob.id, blob.placement) != (command.blob_id, INLINE):
         return Decision(Purged(0))
-    if content is not None and hashlib.sha256(content).digest() != blob.sha256:
+    blob = replace(blob, id=command.new_blob_id or blob.id) if content is not None else blob
+    if content is not None and not may_be_intact(blob, content):
         raise Conflict("the content doesn't match the file's digest")
     changed = with_stored(inode, Stored(damaged=(blob.id,)) if content is None else None)
-    changed = replace(changed, generation=inode.generation + 1)
-    rewrite = () if content is None else (DropContent(blob.id), ReplaceCopies(inode.id, blob, content))
+    changed = replace(changed, blob=blob, generation=inode.generation + 1)
+    rewrite = () if content is None else (DropContent(command.blob_id), ReplaceCopies(inode.id, blob, content))
     return Decision(Purged(1), (ChangeInode(changed), *rewrite, *reindex(inode, changed)))
 
 

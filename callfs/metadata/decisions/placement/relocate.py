@@ -9,6 +9,7 @@ import msgspec
 
 from callfs import permissions as access
 from callfs.errors import Conflict, FileNotFound, PermissionDenied
+from callfs.ids import key_number
 from callfs.metadata.commands import Relocate, Relocated
 from callfs.metadata.decisions.effects import (
     AddGarbage,
@@ -68,7 +69,8 @@ def relocate(command: Relocate, facts: Facts) -> Decision:
     if facts.any_condemned(new_blob_ids(command)):
         raise Conflict("the copy stayed unfinished for too long and its data was discarded; copy it again")
     changed = msgspec.structs.replace(inode, generation=inode.generation + 1, blob=command.blob)
-    if command.goal is not None or recorded(inode) is not None:
+    is_rewritten = key_number(command.blob.id) != key_number(old.id)  # the attribute preserves the content's age
+    if command.goal is not None or recorded(inode) is not None or is_rewritten:
         changed = _with_relocated_goal(command, inode, changed, facts)
     is_new = command.blob.metadata_bytes is not None and command.blob.id != old.id
     effects = (

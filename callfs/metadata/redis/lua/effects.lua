@@ -217,6 +217,10 @@ function effects.drop_content()
   redis.call('UNLINK', CONTENT .. take())
 end
 
+function effects.set_format()
+  redis.call('HSET', STORE, 'format', take())
+end
+
 function effects.queue()
   local blob_id, due_at = take(), take()
   put_replication(blob_id, replication_in(take()), due_at)

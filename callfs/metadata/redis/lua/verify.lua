@@ -26,6 +26,9 @@ end
 
 local function has_content(blob_id, size)
   local key = CONTENT .. blob_id
+  if #blob_id == 26 and blob_id >= '1' then  -- encrypted; see callfs.model.encrypted_size
+    size = 56 + size + 16 * (math.floor(size / 16384) + 1)
+  end
   return redis.call('EXISTS', key) == 1 and redis.call('STRLEN', key) == size
 end
 

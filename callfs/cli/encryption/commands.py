@@ -1,0 +1,208 @@
+"""The commands of ``callfs encryption``."""
+
+from __future__ import annotations
+
+import secrets
+import sys
+from collections.abc import Callable
+from pathlib import Path
+
+import click
+
+from callfs.cli.connect import connect, run_or_exit, url_option
+from callfs.cli.encryption import activation, report
+from callfs.cli.encryption.nodes import ROUTES
+from callfs.cli.encryption.rewriting import Rewrite
+from callfs.cli.json_report import json_report, record
+from callfs.cli.node import BATCH_TIMEOUT_SECONDS
+from callfs.cli.options import USAGE_STATUS, config_option, config_path, load_configuration
+from callfs.cli.output import size_text, table
+from callfs.cli.quantities import Duration
+from callfs.cli.verbs import VerbGroup
+from callfs.client.daemon import DaemonClient, DaemonFailure
+from callfs.config.schema import Config
+from callfs.encryption.key_file import add_key
+from callfs.errors import KeysUnusable
+from callfs.runtime.quantities import count_text
+
+
+@click.group(cls=VerbGroup)
+@config_option
+def encryption() -> None:
+    """
+    Encrypt the content on the disks, in the bucket and in backups.
+
+    Create a key file with keygen, set encryption.key_file on every node, then run enable and rewrite. The nodes
+    keep serving. Content cannot be recovered without the key file.
+    """
+
+
+def _run(name: str, job: Callable[[], None]) -> None:
+    try:
+        run_or_exit(f"encryption {name}", job)
+    except KeysUnusable as error:
+        click.echo(f"callfs encryption {name}: {error}", err=True)
+        sys.exit(USAGE_STATUS)
+
+
+@encryption.command()
+@click.argument("file", type=click.Path(path_type=Path))
+@json_report()
+def keygen(file: Path) -> None:
+    """
+    Create the key file FILE, or add a key to it. Existing keys are never changed.
+
+    Exit status: 0 on success, 2 if FILE cannot be written or is not a key file.
+    """
+
+    def job() -> None:
+        key = add_key(file, secrets.token_bytes)
+        record(key=key.number, fingerprint=key.fingerprint)
+        click.echo(f"Added key {key.number} (fingerprint {key.fingerprint}) to {file}. It is not in use yet.")
+        click.echo("1. Save a copy of the file on another disk or machine. Content cannot be recovered without it.")
+        click.echo(
+            "2. Give every node this file. If encryption.key_file is not set yet, set it and reload the node."
+        )
+        click.echo("3. Run: callfs encryption enable --saved-copy COPY")
+
+    _run("keygen", job)
+
+
+@encryption.command()
+@config_option
+@url_option
+@click.option(
+    "--saved-copy",
+    type=click.Path(path_type=Path),
+    metavar="PATH",
+    required=True,
+    help="A separate copy of the key file, which must have every key.",
+)
+@click.option("--except-disks", is_flag=True, help="Encrypt only the bucket and backups, as for disks under LUKS.")
+@json_report()
+def enable(url: str | None, saved_copy: Path, except_disks: bool) -> None:
+    """
+    Encrypt new content with the newest key. Repeat this after keygen to rotate the key.
+
+    All registered nodes must be running, with the same key file. Existing content changes only with rewrite. From
+    now on the nodes need the key file to start, and versions without encryption refuse the store.
+
+    Exit status: 0 on success, 1 on failure, 2 on a usage or configuration error or if a key is missing or wrong.
+    """
+    config: Config = load_configuration(config_path()).config
+
+    def job() -> None:
+        client = connect(config, url)
+        record(key=activation.enable(config, client, saved_copy, except_disks))
+        click.echo(report.state_line(client.get(ROUTES)))
+        click.echo("To convert existing content, run: callfs encryption rewrite")
+
+    _run("enable", job)
+
+
+@encryption.command()
+@config_option
+@url_option
+@json_report()
+def disable(url: str | None) -> None:
+    """
+    Store new content and backups as plaintext. Existing content changes only with rewrite.
+
+    The nodes still need the key file to start.
+
+    Exit status: 0 on success, 1 on failure, 2 on a usage or configuration error.
+    """
+    config: Config = load_configuration(config_path()).config
+
+    def job() -> None:
+        client = connect(config, url)
+        activation.disable(config, client)
+        click.echo(report.state_line(state := client.get(ROUTES)))
+        if state["fingerprints"]:
+            click.echo("Keep the key file. To decrypt existing content, run: callfs encryption rewrite")
+
+    _run("disable", job)
+
+
+@encryption.command()
+@config_option
+@url_option
+@click.option(
+    "--keep-old",
+    type=Duration("0", "10y", is_long=True),
+    default="30d",
+    show_default=True,
+    help="How long replaced objects stay in the bucket, for the backups that refer to them.",
+)
+@json_report("failed")
+def rewrite(url: str | None, keep_old: int) -> None:
+    """
+    Convert existing content, including the history, to the key for new content, or to plaintext after disable.
+
+    Files remain readable and writable throughout. If the command is interrupted, run it again to resume. It skips
+    files that are damaged, and those whose second copy would not fit without purging the history.
+
+    Exit status: 0 if no file needs rewriting any more, 1 on failure or if some do (they are listed), 2 on a usage
+    or configuration error.
+    """
+    config: Config = load_configuration(config_path()).config
+
+    def job() -> None:
+        client = connect(config, url, BATCH_TIMEOUT_SECONDS)
+        if not (state := client.get(ROUTES))["fingerprints"]:
+            raise DaemonFailure("encryption has never been enabled; run callfs encryption enable first")
+        click.echo(report.state_line(state))
+        run = Rewrite(config, client, keep_old)
+        try:
+            run.run()
+        except DaemonFailure as failure:
+            raise DaemonFailure(f"{str(failure).rstrip('.')}. Run the rewrite again to resume") from failure
+        finally:
+            failed = [{"path": path, "reason": reason} for path, reason in run.failed.items()]
+            record(files=run.files, bytes=run.bytes, failed=failed)
+            click.echo(f"Rewrote {count_text(run.files, 'file')} ({size_text(run.bytes)}).")
+            for line in table(("SKIPPED", "REASON"), list(run.failed.items())) if run.failed else ():
+                click.echo(line)
+        if run.files:
+            click.echo("Make a new backup, which takes the full size. Earlier backups are unchanged.")
+        _report_remainder(config, client, "fix the problems listed above, and run the rewrite again")
+
+    _run("rewrite", job)
+
+
+@encryption.command()
+@config_option
+@url_option
+@json_report()
+def status(url: str | None) -> None:
+    """
+    Show the key for new content, and how much content each key encrypts.
+
+    Exit status: 0 if no file needs rewriting, 1 on failure or if some do, 2 on a usage or configuration error.
+    """
+    config: Config = load_configuration(config_path()).config
+
+    def job() -> None:
+        client = connect(config, url, BATCH_TIMEOUT_SECONDS)
+        state = client.get(ROUTES)
+        record(**{name: state[name] for name in ("active", "except_disks", "fingerprints")})
+        click.echo(report.state_line(state))
+        _report_remainder(config, client, "run callfs encryption rewrite")
+
+    _run("status", job)
+
+
+def _report_remainder(config: Config, client: DaemonClient, next_step: str) -> None:
+    """Print the content under each key, and fail if any of it needs rewriting or could not be checked."""
+    usage = report.count_usage(client)
+    leftovers, unchecked = report.count_leftovers(config, client)
+    record(usage=usage, leftovers=leftovers, unchecked=unchecked)
+    for line in (*report.usage_lines(usage), *report.leftover_lines(leftovers)):
+        click.echo(line)
+    for location, error in unchecked.items():
+        click.echo(f"Cannot check {location}: {error}")
+    if count := sum(each["blobs"] for each in usage if each["is_outdated"]):
+        raise DaemonFailure(f"{count_text(count, 'blob')} still to rewrite; {next_step}")
+    if unchecked:
+        raise DaemonFailure(f"no file needs rewriting, but {' and '.join(unchecked)} could not be checked")
+    click.echo("No file needs rewriting.")

@@ -1,0 +1,35 @@
+"""Requests to the encryption routes of the registered nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from typing import Any
+
+from callfs.cli.redundancy.each_node import post_to_node
+from callfs.client.daemon import DaemonClient, DaemonFailure
+from callfs.config.schema import Config
+
+ROUTES = "/v1/internal/encryption"
+_TIMEOUT_SECONDS = 60.0
+
+
+def ask_nodes(
+    config: Config, client: DaemonClient, route: str, body: Mapping[str, Any], skipped: Collection[str] = ()
+) -> tuple[dict[str, Any], dict[str, str]]:
+    """Post to a route below :data:`ROUTES` on every node. Return the responses and the errors, by node."""
+    nodes, responses, errors = client.get("/v1/internal/nodes")["nodes"], {}, {}
+    for node in nodes:
+        if (name := node["instance_id"]) in skipped:
+            continue
+        try:
+            own = client if len(nodes) == 1 else None
+            responses[name] = post_to_node(config, node, f"{ROUTES}/{route}", body, own, _TIMEOUT_SECONDS)
+        except DaemonFailure as failure:
+            is_old = failure.code == "NOT_FOUND"
+            errors[name] = "it runs an older version; upgrade it" if is_old else str(failure).rstrip(".")
+    return responses, errors
+
+
+def describe(errors: Mapping[str, str]) -> str:
+    """Return one line for each node, to append to a message."""
+    return "".join(f"\n  node {name}: {error}" for name, error in errors.items())

@@ -1,0 +1,261 @@
+"""
+Rewriting of existing content under the key for new content, while it stays readable and writable.
+
+Each outdated copy or shard is replaced in its own location, and read back before the file switches to it. An
+interruption leaves at worst orphaned blobs, and a repeated batch skips what is done.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field
+
+from twisted.internet.defer import CancelledError
+from twisted.logger import Logger
+
+from callfs.errors import CallFSError, Conflict, KeyUnavailable, MetadataUnavailable
+from callfs.fs.context import FileContext
+from callfs.ids import blob_created_at, key_number, new_blob_id, with_key_number
+from callfs.jobs.encryption.survey import is_outdated, outdated_garbage
+from callfs.metadata.commands import AbandonBlobs, DropGarbage, RepairInline
+from callfs.metadata.storage.encryption import Encryption, encryption_of
+from callfs.metadata.storage.layout import BUCKET, location_of
+from callfs.metadata.storage.stored import damaged_ids
+from callfs.model import INLINE, BlobRef, Inode, encrypted_size
+from callfs.paths import ELLIPSIS
+from callfs.runtime.deferreds import gather_all, returns_deferred
+from callfs.storage.cluster_state import read_cluster, read_root
+from callfs.storage.content.executor import Change, change_layout, layout_of
+from callfs.storage.content.inline import decrypt_inline, encrypt_inline
+from callfs.storage.content.inline_repair import is_intact
+from callfs.storage.content.read import Unreadable, require_blob
+from callfs.storage.context import microseconds
+from callfs.storage.display import display_path, displayed
+from callfs.storage.placement.cluster import Cluster
+from callfs.storage.placement.rules import LOCAL_BACKEND, S3_BACKEND
+
+_BATCH_SECONDS = 5.0
+_PAGE_SIZE = 512
+_CONCURRENT_FILES = 16
+_CONCURRENT_BYTES = 64 << 20
+_OVERHEAD_BYTES = 8192
+"""The space that a blob takes beyond its content, for its label and its last block."""
+_DAMAGED = "it is damaged; run callfs status"
+_log = Logger()
+
+
+@dataclass
+class RewriteProgress:
+    """
+    The result of one batch.
+
+    :param blobs: the number of new copies and shards.
+    :param bytes: their size.
+    :param failed: the path and the reason for each file that keeps outdated content.
+    :param after: the cursor for the next batch, or ``None`` after the last one.
+    :param waits_for: a node that must delete replaced blobs before the next file fits.
+    """
+
+    files: int = 0
+    blobs: int = 0
+    bytes: int = 0
+    failed: list[tuple[str, str]] = field(default_factory=list)
+    after: str | None = None
+    waits_for: str | None = None
+
+
+async def rewrite_batch(
+    context: FileContext, after: str, keep_seconds: float, spare_bytes: Mapping[str, int], may_wait: bool
+) -> RewriteProgress:
+    """
+    Rewrite files for a few seconds.
+
+    :param after: the cursor of the previous batch.
+    :param keep_seconds: how long replaced objects stay in the bucket, because backups may refer to them.
+    :param spare_bytes: the space that the batch may take on each node that is up.
+    :param may_wait: whether to end the batch at a file that may fit once a node has deleted its garbage.
+    :raises callfs.errors.MetadataUnavailable: the store is unavailable.
+    :raises callfs.errors.KeyUnavailable: this node lacks a key.
+    """
+    state = encryption_of(await read_root(context))
+    batch = _Batch(context, state, await read_cluster(context), keep_seconds, dict(spare_bytes), may_wait)
+    try:
+        await batch.run(after)
+    finally:
+        context.on_garbage_queued()
+    return batch.progress
+
+
+class _Batch:
+    def __init__(
+        self,
+        context: FileContext,
+        state: Encryption,
+        cluster: Cluster,
+        keep_seconds: float,
+        spare_bytes: dict[str, int],
+        may_wait: bool,
+    ) -> None:
+        self.progress = RewriteProgress()
+        self._context = context
+        self._state = state
+        self._cluster = cluster
+        self._keep_seconds = keep_seconds
+        self._spare_bytes = spare_bytes
+        self._may_wait = may_wait
+        self._seen_files: set[str] = set()
+        self._used: set[str] = set()
+        self._lacking: list[tuple[str, str]] = []
+
+    async def run(self, after: str) -> None:
+        context, state, progress = self._context, self._state, self.progress
+        deadline = context.clock.seconds() + _BATCH_SECONDS
+        while page := await context.metadata.list_blobs(after, _PAGE_SIZE):
+            outdated = [(blob, path) for blob, path in page if path and is_outdated(state, blob.id, blob.placement)]
+            while outdated:
+                group = _take_group(outdated)
+                await gather_all([self._rewrite(*each) for each in group])
+                if await self._wait_or_skip():
+                    progress.after = after
+                    return
+                after = group[-1][0].id
+                if outdated and context.clock.seconds() >= deadline:
+                    progress.after = after
+                    return
+            after = page[-1][0].id
+            if not state.except_disks and key_number(after) == state.active:
+                after = with_key_number("z" * len(after), state.active)  # all blobs in this range are current
+            if context.clock.seconds() >= deadline:
+                progress.after = after
+                return
+
+    @returns_deferred
+    async def _rewrite(self, piece: BlobRef, path: str) -> None:
+        """Rewrite the file that has a piece, or record why that is not possible."""
+        context, reason = self._context, None
+        try:
+            inode = await context.metadata.get_by_blob(piece.id)
+            if inode is None or inode.id in self._seen_files:
+                return
+            self._seen_files.add(inode.id)
+            if damaged_ids(inode):
+                reason = _DAMAGED
+            elif piece.placement == INLINE:
+                reason = await self._rewrite_inline(inode, piece)
+            elif (node := self._reserve(inode)) is not None:
+                self._lacking.append((node, path))
+            elif (changed := await change_layout(context, inode, self._plan)) is not None:
+                self._count(changed.pieces, changed.bytes)
+                self._used.update(map(location_of, self._outdated(inode)))
+        except (CancelledError, KeyUnavailable, MetadataUnavailable):
+            raise
+        except Unreadable as failure:
+            reason = failure.reason
+        except CallFSError as error:
+            reason = error.message
+        except Exception as error:
+            _log.failure("{path} could not be rewritten", event="rewrite_failed", path=displayed(path, ELLIPSIS))
+            reason = f"internal error: {type(error).__name__}"
+        if reason is not None:
+            await self._fail(path, reason)
+
+    def _count(self, blobs: int, size: int) -> None:
+        self.progress.blobs += blobs
+        self.progress.files += 1
+        self.progress.bytes += size
+
+    async def _rewrite_inline(self, inode: Inode, blob: BlobRef) -> str | None:
+        context, keys = self._context, self._context.keys
+        stored = await context.metadata.get_content(blob.id)
+        content = await decrypt_inline(keys, blob.id, stored)
+        if content is None or not await is_intact(context, stored, blob):
+            return None if await context.metadata.get_by_blob(blob.id) is None else _DAMAGED
+        # Inline content is never an orphan, so its ID can keep the time at which it was written.
+        new_id = with_key_number(new_blob_id(blob_created_at(blob.id), context.token_bytes), self._state.on_disks)
+        stored = await encrypt_inline(keys, new_id, content)
+        if await decrypt_inline(keys, new_id, stored) != content:
+            return "the new copy could not be read back"
+        command = RepairInline(
+            at=context.now(), inode_id=inode.id, blob_id=blob.id, content=stored, new_blob_id=new_id
+        )
+        if (await context.metadata.apply(command)).count:
+            self._count(1, blob.size)
+        return None
+
+    def _outdated(self, inode: Inode) -> list[BlobRef]:
+        pieces = require_blob(inode).stored_blobs()
+        return [piece for piece in pieces if is_outdated(self._state, piece.id, piece.placement)]
+
+    def _reserve(self, inode: Inode) -> str | None:
+        """Take the space for a file's new pieces from the spare space, or return a node that lacks it."""
+        needed = Counter[str]()
+        for piece in self._outdated(inode):
+            needed[location_of(piece)] += encrypted_size(piece.size) + _OVERHEAD_BYTES
+        del needed[BUCKET]
+        for node, size in needed.items():
+            if self._spare_bytes.get(node, 0) < size:
+                return node
+        for node, size in needed.items():
+            self._spare_bytes[node] -= size
+        return None
+
+    async def _wait_or_skip(self) -> bool:
+        """Return whether a file that did not fit may fit later. Otherwise record all such files as failed."""
+        context, lacking, self._lacking = self._context, self._lacking, []
+        due_at = context.garbage_not_before(context.now())
+        for node in {node for node, _ in lacking if node in self._spare_bytes}:
+            if node in self._used or (
+                self._may_wait and await context.metadata.garbage(due_at, LOCAL_BACKEND, node, 1)
+            ):
+                self.progress.waits_for = node
+                return True
+        for node, path in lacking:
+            reason = f"a second copy does not fit on node {node} without purging the history; free up space"
+            await self._fail(path, reason if node in self._spare_bytes else f"node {node} is not available")
+        return False
+
+    async def _fail(self, path: str, reason: str) -> None:
+        self.progress.failed.append((await display_path(self._context.metadata, path), reason))
+
+    def _plan(self, inode: Inode, failed: Collection[str]) -> Change | None:
+        if failed or not (outdated := self._outdated(inode)):
+            return None
+        if damaged_ids(inode):
+            raise Conflict(_DAMAGED)
+        is_in_bucket = any(location_of(piece) == BUCKET for piece in outdated)
+        return Change(
+            cluster=self._cluster,
+            layout=layout_of(inode),
+            replaced={piece.id for piece in outdated},
+            keep_seconds=self._keep_seconds if is_in_bucket else 0,
+        )
+
+
+def _take_group(pieces: list[tuple[BlobRef, str]]) -> list[tuple[BlobRef, str]]:
+    """Remove and return the next pieces to rewrite concurrently. A large one ends its group."""
+    group, size = list[tuple[BlobRef, str]](), 0
+    while pieces and len(group) < _CONCURRENT_FILES and size < _CONCURRENT_BYTES:
+        group.append(pieces.pop(0))
+        size += group[-1][0].size
+    return group
+
+
+async def limit_retention(context: FileContext, keep_seconds: float) -> bool:
+    """
+    Delete the outdated objects that an earlier rewrite kept in the bucket no later than ``keep_seconds`` from now.
+
+    :return: whether all of them were examined.
+    """
+    at = context.now()
+    latest = max(context.garbage_not_before(at), at + microseconds(keep_seconds))
+    rows, is_cut = await outdated_garbage(context, encryption_of(await read_root(context)), S3_BACKEND)
+    late = [row for row in rows if row.not_before_at > latest]
+    for start in range(0, len(late), _PAGE_SIZE):
+        page = late[start : start + _PAGE_SIZE]
+        # In this order, an interruption leaves two entries for a blob instead of none.
+        await context.metadata.apply(
+            AbandonBlobs(at=at, blobs=tuple(row.blob for row in page), not_before_at=latest)
+        )
+        await context.metadata.apply(DropGarbage(at=at, ids=tuple(row.id for row in page)))
+    return not (is_cut and late)
