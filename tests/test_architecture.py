@@ -103,6 +103,7 @@ KNOW_THE_UPGRADE_LEVEL = {
         "fs.publishing",
         "jobs.redundancy.safe_stop",
         "jobs.redundancy.scans",
+        "web.internal.encryption",
         "web.internal.nodes",
     ),
     "background work must not start": (

@@ -39,6 +39,7 @@ def make_local(
     failpoint: Callable[[str], None] = no_failpoint,
     linux_calls: bool = True,
     threads: int = 8,
+    keys=None,
 ) -> LocalBackend:
     """A backend below ``root`` (a new folder of the test's if none is given), closed at the end of the test."""
     backend = LocalBackend(
@@ -49,6 +50,7 @@ def make_local(
         min_free_bytes=min_free_bytes,
         failpoint=failpoint,
         linux_calls=linux_calls,
+        keys=keys,
     )
     case.addCleanup(backend.close)
     return backend

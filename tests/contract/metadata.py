@@ -14,6 +14,7 @@ from tests.contract.metadata_accounts import AccountContract
 from tests.contract.metadata_copies import RelocationContract, ReplicationContract
 from tests.contract.metadata_copying import CopyContract
 from tests.contract.metadata_depth import DepthContract
+from tests.contract.metadata_encryption import EncryptionContract
 from tests.contract.metadata_files import (
     CreationContract,
     HeaderContract,
@@ -83,5 +84,6 @@ class MetadataContract(
     MultipartContract,
     VersionContract,
     PublishingContract,
+    EncryptionContract,
 ):
     """The whole contract."""

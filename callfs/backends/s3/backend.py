@@ -40,6 +40,7 @@ from callfs.backends.whole_blobs import store_in_steps
 from callfs.encryption.keys import Fingerprints
 from callfs.errors import CallFSError, InternalError, PeerUnavailable, ServiceUnavailable
 from callfs.ids import is_blob_id, key_number
+from callfs.model import encrypted_size
 from callfs.runtime.deferreds import release_if_cancelled, returns_deferred, shielded
 from callfs.runtime.threads import ThreadRunner
 
@@ -349,7 +350,8 @@ class S3Backend:
     @returns_deferred
     async def _open(self, blob_id: str) -> IBlobReader:
         key = self._keys.blob(blob_id)
-        opened = await self._translate_read("open", blob_id, self._open_object(key))
+        first_bytes = encrypted_size(FIRST_REQUEST_BYTES) if key_number(blob_id) else FIRST_REQUEST_BYTES
+        opened = await self._translate_read("open", blob_id, self._open_object(key, first_bytes))
         reader = S3BlobReader(
             self._objects,
             key,
@@ -360,10 +362,10 @@ class S3Backend:
         self._readers.add(reader)
         return reader
 
-    async def _open_object(self, key: str) -> OpenObject | None:
+    async def _open_object(self, key: str, first_bytes: int) -> OpenObject | None:
         """Open an object at offset 0. Return ``None`` for an empty object, for which S3 rejects every range."""
         try:
-            return await self._objects.open(key, 0, FIRST_REQUEST_BYTES)
+            return await self._objects.open(key, 0, first_bytes)
         except S3Refusal as error:
             if error.code != "InvalidRange" or (await self._objects.head(key)).size:
                 raise

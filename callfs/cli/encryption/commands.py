@@ -132,7 +132,8 @@ def disable(url: str | None) -> None:
     type=Duration("0", "10y", is_long=True),
     default="30d",
     show_default=True,
-    help="How long replaced objects stay in the bucket, for the backups that refer to them.",
+    help="How long the objects that this run replaces stay in the bucket, for the backups that refer to them. "
+    "0 also deletes those that earlier runs kept.",
 )
 @json_report("failed")
 def rewrite(url: str | None, keep_old: int) -> None:

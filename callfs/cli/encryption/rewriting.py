@@ -10,8 +10,9 @@ import click
 from callfs.cli.encryption.nodes import ROUTES, ask_nodes
 from callfs.cli.encryption.report import count_usage
 from callfs.cli.output import show_progress
-from callfs.client.daemon import DaemonClient, DaemonFailure
+from callfs.client.daemon import DaemonClient
 from callfs.config.schema import Config
+from callfs.runtime.quantities import count_text
 
 _MAX_PASSES = 10
 _POLL_SECONDS = 1.0
@@ -46,8 +47,8 @@ class Rewrite:
             self._run_pass(total)
             if self.files == before:
                 break
-        if not self.client.post(f"{ROUTES}/retention", {"keep_seconds": self.keep_seconds})["is_complete"]:
-            raise DaemonFailure("the bucket keeps more objects than one run can reschedule; repeat it later")
+        while not self.keep_seconds and (count := self.client.post(f"{ROUTES}/delete-kept", {})["deleted"]):
+            click.echo(f"Deleted {count_text(count, 'object')} that an earlier rewrite kept in the bucket.")
 
     def _run_pass(self, total: int) -> None:
         after: str | None = ""

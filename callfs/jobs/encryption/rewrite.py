@@ -17,12 +17,13 @@ from twisted.logger import Logger
 from callfs.errors import CallFSError, Conflict, KeyUnavailable, MetadataUnavailable
 from callfs.fs.context import FileContext
 from callfs.ids import blob_created_at, key_number, new_blob_id, with_key_number
+from callfs.jobs.backup_lease import BackupLeaseWatch
 from callfs.jobs.encryption.survey import is_outdated, outdated_garbage
-from callfs.metadata.commands import AbandonBlobs, DropGarbage, RepairInline
+from callfs.metadata.commands import DropGarbage, RepairInline
 from callfs.metadata.storage.encryption import Encryption, encryption_of
 from callfs.metadata.storage.layout import BUCKET, location_of
 from callfs.metadata.storage.stored import damaged_ids
-from callfs.model import INLINE, BlobRef, Inode, encrypted_size
+from callfs.model import INLINE, BlobRef, Inode, S3Placement, encrypted_size
 from callfs.paths import ELLIPSIS
 from callfs.runtime.deferreds import gather_all, returns_deferred
 from callfs.storage.cluster_state import read_cluster, read_root
@@ -30,7 +31,6 @@ from callfs.storage.content.executor import Change, change_layout, layout_of
 from callfs.storage.content.inline import decrypt_inline, encrypt_inline
 from callfs.storage.content.inline_repair import is_intact
 from callfs.storage.content.read import Unreadable, require_blob
-from callfs.storage.context import microseconds
 from callfs.storage.display import display_path, displayed
 from callfs.storage.placement.cluster import Cluster
 from callfs.storage.placement.rules import LOCAL_BACKEND, S3_BACKEND
@@ -38,6 +38,7 @@ from callfs.storage.placement.rules import LOCAL_BACKEND, S3_BACKEND
 _BATCH_SECONDS = 5.0
 _PAGE_SIZE = 512
 _CONCURRENT_FILES = 16
+_DELETE_BATCH = 10_000
 _CONCURRENT_BYTES = 64 << 20
 _OVERHEAD_BYTES = 8192
 """The space that a blob takes beyond its content, for its label and its last block."""
@@ -241,21 +242,18 @@ def _take_group(pieces: list[tuple[BlobRef, str]]) -> list[tuple[BlobRef, str]]:
     return group
 
 
-async def limit_retention(context: FileContext, keep_seconds: float) -> bool:
+async def delete_kept(context: FileContext) -> int:
     """
-    Delete the outdated objects that an earlier rewrite kept in the bucket no later than ``keep_seconds`` from now.
+    Delete a batch of the objects that an earlier rewrite kept in the bucket, and return their number.
 
-    :return: whether all of them were examined.
+    :raises callfs.errors.Conflict: a cluster backup is running, and may be reading them.
     """
-    at = context.now()
-    latest = max(context.garbage_not_before(at), at + microseconds(keep_seconds))
-    rows, is_cut = await outdated_garbage(context, encryption_of(await read_root(context)), S3_BACKEND)
-    late = [row for row in rows if row.not_before_at > latest]
-    for start in range(0, len(late), _PAGE_SIZE):
-        page = late[start : start + _PAGE_SIZE]
-        # In this order, an interruption leaves two entries for a blob instead of none.
-        await context.metadata.apply(
-            AbandonBlobs(at=at, blobs=tuple(row.blob for row in page), not_before_at=latest)
-        )
-        await context.metadata.apply(DropGarbage(at=at, ids=tuple(row.id for row in page)))
-    return not (is_cut and late)
+    rows = await outdated_garbage(context, encryption_of(await read_root(context)), S3_BACKEND)
+    kept = [row for row in rows if row.not_before_at > context.garbage_not_before(context.now())][:_DELETE_BATCH]
+    if kept and await BackupLeaseWatch(context.metadata, context.clock).is_held(context.now()):
+        raise Conflict("a cluster backup is running, so the objects that the bucket keeps were not deleted")
+    for start in range(0, len(kept), _CONCURRENT_FILES):
+        group, bucket = kept[start : start + _CONCURRENT_FILES], await context.backend_at(S3Placement())
+        await gather_all([bucket.delete(row.blob.id) for row in group])
+        await context.metadata.apply(DropGarbage(at=context.now(), ids=tuple(row.id for row in group)))
+    return len(kept)

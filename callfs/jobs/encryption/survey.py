@@ -84,11 +84,11 @@ def is_outdated(state: Encryption, blob_id: str, placement: Placement) -> bool:
     return key_number(blob_id) != state.key_for(placement)
 
 
-async def outdated_garbage(context: StorageContext, state: Encryption, backend: str) -> tuple[list[Garbage], bool]:
-    """Return the outdated garbage of this node's disk or of the bucket, and whether the queue may have more."""
+async def outdated_garbage(context: StorageContext, state: Encryption, backend: str) -> list[Garbage]:
+    """Return the outdated blobs among the first :data:`MAX_GARBAGE` in the queue of this disk or of the bucket."""
     node = context.settings.instance_id if backend == LOCAL_BACKEND else None
     rows = await context.metadata.garbage(_END_OF_TIME, backend, node, MAX_GARBAGE)
-    return [row for row in rows if is_outdated(state, row.blob.id, row.blob.placement)], len(rows) == MAX_GARBAGE
+    return [row for row in rows if is_outdated(state, row.blob.id, row.blob.placement)]
 
 
 async def count_leftovers(context: StorageContext, backend: str, upload_ids: Iterable[str]) -> Leftovers:
@@ -101,7 +101,7 @@ async def count_leftovers(context: StorageContext, backend: str, upload_ids: Ite
         return Leftovers(0, None, 0, 0)
     state = encryption_of(await read_root(context))
     placement = S3Placement() if backend == S3_BACKEND else LocalPlacement(context.settings.instance_id)
-    garbage, _ = await outdated_garbage(context, state, backend)
+    garbage = await outdated_garbage(context, state, backend)
     quarantined, after = 0, ""
     while page := await context.backends[backend].list_set_aside(after, _PAGE_SIZE):
         quarantined += sum(is_outdated(state, blob.id, placement) for blob in page)

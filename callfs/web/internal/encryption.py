@@ -25,7 +25,6 @@ from callfs.web.routing import Access, route
 _BASE = "/v1/internal/encryption"
 
 T = TypeVar("T")
-_Seconds = Annotated[float, msgspec.Meta(ge=0, le=100 * 365 * 86_400)]
 
 
 class Node(Protocol):
@@ -58,13 +57,9 @@ class _PageBody(JsonBody, frozen=True):
 
 
 class _RewriteBody(_PageBody, frozen=True):
-    keep_seconds: _Seconds = 0
+    keep_seconds: Annotated[float, msgspec.Meta(ge=0, le=100 * 365 * 86_400)] = 0
     spare_bytes: dict[str, int] = {}
     may_wait: bool = False
-
-
-class _RetentionBody(JsonBody, frozen=True):
-    keep_seconds: _Seconds
 
 
 class _LeftoversBody(JsonBody, frozen=True):
@@ -131,10 +126,10 @@ class EncryptionResource:
         progress = await rewrite.rewrite_batch(self._context, **msgspec.structs.asdict(body))
         return self._respond(request, **asdict(progress))
 
-    @route(router, f"{_BASE}/retention", methods=("POST",), access=Access.INTERNAL)
-    async def retention(self, request: Request, body: _RetentionBody) -> Response:
-        """Shorten the time for which replaced objects stay in the bucket."""
-        return self._respond(request, is_complete=await rewrite.limit_retention(self._context, body.keep_seconds))
+    @route(router, f"{_BASE}/delete-kept", methods=("POST",), access=Access.INTERNAL)
+    async def delete_kept(self, request: Request) -> Response:
+        """Delete a batch of the objects that an earlier rewrite kept in the bucket."""
+        return self._respond(request, deleted=await rewrite.delete_kept(self._context))
 
 
 async def _explained(work: Awaitable[T]) -> T:

@@ -96,7 +96,7 @@ def test_damaged(data: bytes) -> None:
 
 def test_a_newer_version() -> None:
     """A layout of a later program is refused."""
-    newer = Identity(store_id=STORE, root_id=ROOT, version=2)
+    newer = Identity(store_id=STORE, root_id=ROOT, version=3)
     with pytest.raises(UnreadableIdentity, match="upgrade CallFS"):
         parse_identity(format_identity(newer))
 

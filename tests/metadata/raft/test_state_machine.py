@@ -9,12 +9,16 @@ import sqlite3
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 from twisted.trial.unittest import TestCase
 
 from callfs.cluster.command_envelope import SESSION_TIMEOUT_MICROSECONDS, Request
 from callfs.cluster.interfaces import Membership, Outcome, SessionExpired, SnapshotMeta, StateUnusable, Step
+from callfs.encryption.inline import to_stored
+from callfs.encryption.keys import Keyring
 from callfs.errors import FileAlreadyExists, PermissionDenied
+from callfs.ids import with_key_number
 from callfs.metadata.commands import Command
 from callfs.metadata.raft.codec import decode_outcome, encode_command
 from callfs.metadata.raft.execute import METADATA
@@ -25,6 +29,7 @@ from callfs.model import Inode
 from callfs.raft.membership import NO_MEMBERSHIP
 from tests.metadata.raft.binding import SingleLogBinding
 from tests.support.commands import Commands
+from tests.support.encryption import KEYS, confirmed_keyring
 from tests.support.single_log import MEMBERS
 
 START = 1_700_000_000_000_000
@@ -298,6 +303,23 @@ class TestSnapshots(StateCase):
         await other.install(received, meta)
         assert sorted(reported) == sorted([old.blob.id, new.blob.id])
         assert await other.readers.inline(get_content, old.blob.id) == b"precious"
+
+    async def test_damaged_ciphertext_does_not_replace_an_intact_copy(self):
+        keys, commands = confirmed_keyring(), []
+        for path in ("/damaged", "/intact"):
+            blob = self.make.small(b"precious")["blob"]
+            blob = msgspec.structs.replace(blob, id=with_key_number(blob.id, 1))
+            commands.append(self.make.create(path, blob=blob, content=to_stored(keys, blob.id, b"precious")))
+        await self.current.apply([step(3, 1, commands[0]), step(4, 2, commands[1])])
+        other, reported, stored = await self.opened(self.folder()), [], commands[0].content
+        other.on_damaged_content, other.keys = reported.extend, Keyring(KEYS)
+        await other.install(*await self.copy_of(self.current))
+        await self.current.apply([step(5, 3, self.make.create("/later"))])
+        received, meta = await self.copy_of(self.current)
+        received.write_bytes(received.read_bytes().replace(stored, stored[::-1]))
+        await other.install(received, meta)
+        assert reported == [commands[0].blob.id]
+        assert await other.readers.inline(get_content, commands[0].blob.id) == stored
 
     async def test_moment(self) -> None:
         """A copy is what the state was when it was asked for, whatever comes after."""

@@ -1,0 +1,215 @@
+"""What a node does with a missing or wrong key, and what older versions do with an encrypted store."""
+
+import json
+import shutil
+import signal
+import sqlite3
+import subprocess
+import sys
+from contextlib import closing
+from pathlib import Path
+
+import psycopg
+import pytest
+
+from tests.backends.s3.support import new_prefix
+from tests.support.daemon import callfs
+from tests.support.encryption import enable, encryption, files_with, install_keys, keygen
+from tests.support.s3 import shared_server
+from tests.support.waiting import eventually
+
+pytestmark = pytest.mark.slow
+MARKER = b"a marker that must stay secret " * 1000
+
+
+@pytest.fixture
+def saved(tmp_path):
+    return tmp_path / "saved.keys"
+
+
+@pytest.fixture
+def node(start_daemon, saved):
+    node = start_daemon({"server": {"workers": 2}})
+    enable(saved, node)
+    node.client().stored("/file", MARKER)
+    return node
+
+
+def identity(node):
+    return json.loads((node.root / "identity.json").read_text())
+
+
+def findings(node):
+    status = json.loads(node.client("carol").request("GET", "/v1/status").body)
+    return [each for each in status["findings"] if each["subject"] == "encryption"]
+
+
+def reload(node, event):
+    before = sum(each.get("event") == event for each in node.events())
+    node.signal(signal.SIGHUP)
+    eventually(lambda: sum(each.get("event") == event for each in node.events()) > before, what=event)
+
+
+def snapshot(node):
+    return {path: path.read_bytes() for path in (node.database, node.root / "identity.json", *node.blobs())}
+
+
+def test_a_node_refuses_to_start_without_its_key(node, saved, tmp_path):
+    assert node.terminate() == 0
+    before, other = snapshot(node), keygen(tmp_path / "other.keys")
+    for key_file, cause in (("", "no key file is set"), ("/none", "cannot be read"), (other, "a different key 1")):
+        node.write_config({"encryption": {"key_file": str(key_file)}})
+        status, text = node.refuses_to_start()
+        assert (status, cause in text) == (2, True), text
+    assert snapshot(node) == before
+
+    # A replaced disk has no fingerprints, so only the store can tell.
+    (node.root / "identity.json").write_text(json.dumps(identity(node) | {"version": 1, "fingerprints": {}}))
+    status, text = node.refuses_to_start()
+    assert (status, "the store needs the encryption key 1" in text, identity(node)["version"]) == (2, True, 1)
+    node.write_config({"encryption": {"key_file": str(saved)}})
+    assert node.start().client().content("/file") == MARKER
+    assert (identity(node)["version"], list(identity(node)["fingerprints"])) == (2, ["1"])
+
+
+def test_a_running_node_keeps_its_keys_and_reports_their_loss(node, saved, tmp_path):
+    assert [(each["severity"], "same file system" in each["text"]) for each in findings(node)] == [("info", True)]
+    key_file = node.folder / "encryption.keys"
+    key_file.chmod(0o644)
+    assert "every user may read" in callfs("doctor", "-c", str(node.config_path)).stdout
+    shutil.copy(keygen(tmp_path / "other.keys"), key_file)
+    assert [(each["severity"], each["alarm"]) for each in findings(node)] == [("critical", "encryption_key")]
+    assert "a different key 1" in encryption(node, "enable", "--saved-copy", str(tmp_path / "other.keys"), status=1)
+
+    node.write_config({"encryption": {"key_file": ""}})
+    reload(node, "reload_failed")
+    node.client().stored("/later", MARKER)
+    assert node.client().content("/file") == MARKER
+    assert files_with(MARKER[:60], node.root) == []
+    assert node.health().status == 200  # the marked directory is still the same one
+
+
+def test_enable_changes_nothing_without_a_complete_saved_copy(start_daemon, saved, tmp_path):
+    node = start_daemon()
+    keygen(saved)
+    assert "key_file is not set" in encryption(node, "enable", "--saved-copy", str(saved), status=2)
+    assert "never been enabled" in encryption(node, "rewrite", status=1)
+    node.write_config({"encryption": {"key_file": str(key_file := node.folder / "encryption.keys")}})
+    install_keys(saved, node)
+    assert "systemctl reload" in encryption(node, "enable", "--saved-copy", str(saved), status=2)
+    reload(node, "reloaded")
+    (tmp_path / "link").symlink_to(key_file)
+    shutil.copy(keygen(key_file), tmp_path / "newer")
+    for copy, cause in (
+        (tmp_path / "link", "the key file itself"),
+        (tmp_path / "none", "cannot be read"),
+        (saved, "does not have it"),
+        (keygen(tmp_path / "other"), "a different key 1"),
+        (keygen(tmp_path / "newer"), "newer keys than the nodes"),
+    ):
+        assert cause in encryption(node, "enable", "--saved-copy", str(copy), status=2)
+    assert "Encryption is off" in encryption(node, "status")
+    assert identity(node)["version"] == 1
+
+
+def test_a_key_number_of_the_directory_is_not_reused(start_daemon, saved):
+    """The metadata may be older than the directory, and know nothing of its key."""
+    node = start_daemon()
+    install_keys(keygen(saved), node)
+    (node.root / "identity.json").write_text(
+        json.dumps(identity(node) | {"version": 2, "fingerprints": {"1": "a"}})
+    )
+    assert "a different key 1" in encryption(node, "enable", "--saved-copy", str(saved), status=1)
+    assert "Encryption is off" in encryption(node, "status")
+
+
+def schema_version(node):
+    store = node.settings["metadata_store"]
+    if store.get("type") == "postgres":
+        with psycopg.connect(store["dsn"]) as connection:
+            return connection.execute("SELECT max(number) FROM callfs_migrations").fetchone()[0]
+    if store.get("type") == "redis":
+        host, _, port = store["redis_addr"].partition(":")
+        script = "return redis.call('HGET', redis.call('KEYS', '*store')[1], 'format')"
+        return int(subprocess.check_output(["redis-cli", "-h", host, "-p", port, "EVAL", script, "0"]))
+    with closing(sqlite3.connect(node.database)) as database:
+        return database.execute("PRAGMA user_version").fetchone()[0]
+
+
+def test_enabling_raises_the_schema_version(start_daemon, small_files, saved):
+    node = start_daemon(small_files)
+    before = schema_version(node)
+    enable(saved, node)
+    node.client().stored("/file", b"small")
+    assert node.restart().client().content("/file") == b"small"
+    assert node.terminate() == 0
+    assert schema_version(node) > before
+
+
+@pytest.fixture
+def bucket():
+    s3 = shared_server()
+    names = {"bucket_name": s3.bucket, "key_prefix": new_prefix(), "endpoint": s3.endpoint, "addressing": "path"}
+    names |= {"access_key": s3.access_key, "secret_key": s3.secret_key}
+    return {f"s3_{name}": value for name, value in names.items()}
+
+
+def objects(bucket):
+    s3 = shared_server()
+    with closing(s3.client()) as client:
+        return {
+            key.removeprefix(bucket["s3_key_prefix"]): client.get_object(Bucket=s3.bucket, Key=key)["Body"].read()
+            for key in s3.keys(bucket["s3_key_prefix"])
+        }
+
+
+@pytest.mark.moto
+def test_the_bucket_is_marked_and_converted(start_daemon, bucket, saved, tmp_path):
+    settings = {"backend": bucket | {"default_backend": "s3", "garbage_delay": 0, "inline_max_size": 0}}
+    node, content = start_daemon(settings), MARKER * 20
+    node.client().stored("/old", content)
+    enable(saved, node, options=["--except-disks"])
+    marker = json.loads(objects(bucket)["callfs-store"])
+    assert (marker["version"], marker["fingerprints"]) == (2, identity(node)["fingerprints"])
+    assert node.client().request("COPY", "/dav/old", headers={"Destination": "/dav/copy"}).status == 201
+    assert "Not converted in the bucket: 1 replaced" in encryption(node, "rewrite")
+    assert sum(MARKER in each for each in objects(bucket).values()) == 1
+    assert "Deleted 1 object" in encryption(node, "rewrite", "--keep-old", "0")
+    assert sorted(map(len, objects(bucket).values()))[1:] == [len(content) + 56 + 38 * 16] * 2
+    assert [node.client().content(path) for path in ("/old", "/copy")] == [content] * 2
+
+    with closing(shared_server().client()) as client:
+        changed = json.dumps(marker | {"fingerprints": {"2": "another"}})
+        client.put_object(
+            Bucket=bucket["s3_bucket_name"], Key=f"{bucket['s3_key_prefix']}callfs-store", Body=changed
+        )
+    install_keys(keygen(saved), node)
+    assert "the bucket has objects under a different key 2" in encryption(
+        node, "enable", "--saved-copy", str(saved), status=1
+    )
+    node.restart()
+    assert json.loads(objects(bucket)["callfs-store"])["fingerprints"].keys() == {"1", "2"}
+
+
+@pytest.mark.full
+def test_the_last_release_refuses_an_encrypted_store(start_daemon, small_files, saved, tmp_path):
+    """This needs the Git history."""
+    (code := tmp_path / "released").mkdir()
+    archive = subprocess.check_output(["git", "archive", "8672942f", "callfs"], cwd=Path(__file__).parents[2])
+    subprocess.run(["tar", "-x", "-C", str(code)], input=archive, check=True)
+    node = start_daemon(small_files)
+    enable(saved, node)
+    node.client().stored("/file", MARKER)
+    assert node.terminate() == 0
+    blobs = node.blobs()
+    del node.settings["encryption"]
+    (empty := tmp_path / "empty").mkdir()
+    for root in (node.root, empty):
+        node.write_config({"backend": {"localfs_root_path": str(root)}})
+        for command in (["server"], ["fsck", "--remove-lost"]):
+            arguments = [sys.executable, "-m", "callfs", *command, "-c", str(node.config_path)]
+            result = subprocess.run(arguments, cwd=code, capture_output=True, text=True, timeout=30, check=False)
+            text = result.stdout + result.stderr
+            assert result.returncode == 1, text
+            assert any(each in text for each in ("layout version 2", "newer CallFS", "has format '5'")), text
+    assert node.blobs() == blobs
