@@ -144,7 +144,7 @@ class BadYear:
         node = cluster.nodes[holder_of(piece)]
         cluster.log(f"let {piece.id} rot on {node.id}, which restarts every {_UPTIME} s")
         self._properties.note_damage([piece.id])
-        node.disk.overwrite(piece.id, bytes(each ^ 1 for each in intact_data(piece, disks)))
+        node.disk.overwrite(piece.id, bytes(each ^ 1 for each in disks[node.id][piece.id]))
         blobs = await cluster.store.list_blobs("", 10_000)
         rate = sum(scrubber._ROW_BYTES + blob.size for blob, _ in blobs) // (2 * _UPTIME)
         cluster.scrub_settings = replace(cluster.scrub_settings, rate_bytes=rate, interval_seconds=20 * _UPTIME)

@@ -97,7 +97,7 @@ class Clients:
         """Run a request that must succeed."""
         assert not isinstance(await self._result(_start(work)), Exception)
 
-    def _in_background(self, node, work):
+    def in_background(self, node, work):
         self._tasks.append((node.server, _start(work)))
 
     async def finish_tasks(self):
@@ -337,7 +337,7 @@ class Clients:
 
     async def read_in_background(self):
         node = self._node()
-        self._in_background(node, self._read(node, self._path()))
+        self.in_background(node, self._read(node, self._path()))
 
     async def drain(self):
         if self.draining:
@@ -346,7 +346,7 @@ class Clients:
         force = self._random.random() < 0.2
         self._cluster.log(f"drain {drained} through {node.id}, force {force}")
         self.draining.add(drained)
-        self._in_background(node, self._drain(node.server.filesystem, drained, force))
+        self.in_background(node, self._drain(node.server.filesystem, drained, force))
 
     async def _drain(self, filesystem, drained, force):
         for _ in range(2):

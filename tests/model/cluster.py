@@ -10,7 +10,9 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import deferLater
 from zope.interface import directlyProvides, implementer, providedBy
 
+from callfs.backends.encrypted.backend import encrypted_backend
 from callfs.backends.interfaces import IBlobReader, IPartialUpload, IPeers, IStagedBlob
+from callfs.encryption.keys import Keyring
 from callfs.jobs.clock import ClockWatch
 from callfs.jobs.heartbeat import Heartbeat
 from callfs.jobs.maintenance.janitor import Janitor
@@ -20,10 +22,12 @@ from callfs.locks.local import LocalLocks
 from callfs.metadata.interfaces import StoredFile
 from callfs.metadata.storage.topology import NodeReport
 from callfs.runtime.clock import NodeClock
+from callfs.runtime.threads import SynchronousRunner
 from callfs.storage.context import StorageContext
 from callfs.storage.settings import EngineSettings, ErasureSettings, JanitorSettings
 from tests.model.disks import Disk, PartialUploads
 from tests.model.scheduler import Scheduler, State
+from tests.support.encryption import confirmed_keyring
 from tests.support.engine import START_AT, USERS, build_filesystem
 from tests.support.nodes import FAST_SCRUB
 
@@ -32,7 +36,7 @@ THRESHOLD = 8192
 PROFILES = ((2, 1), (4, 2), (2, 2), (3, 2))
 REPAIR_DELAY_SECONDS = 30.0
 _CAPACITY = 1 << 30
-_SYNCHRONOUS = ("supports", "close", "abort", "fileno", "start_hashing")
+_SYNCHRONOUS = ("supports", "close", "abort", "fileno", "start_hashing", "read_cached")
 
 
 class _Scheduled:
@@ -94,7 +98,9 @@ class _Peers:
 
     def blobs(self, instance_id):
         node = self._cluster.all_nodes[instance_id]
-        return succeed(_Scheduled(node.disk, partial(self._submit, node, node.server)))
+        return succeed(
+            _Scheduled(self._cluster.backends_of(node)["localfs"], partial(self._submit, node, node.server))
+        )
 
     def inline_content(self, instance_id, blob_id):
         node = self._cluster.all_nodes[instance_id]
@@ -144,7 +150,7 @@ class Process:
         self.parts = cluster.parts_of(node) | {
             "metadata": self.scheduled(_Replica(cluster.observed_store, node)),
             "backends": {
-                name: self.scheduled(disk, cluster.bucket_server if disk is cluster.bucket else None)
+                name: self.scheduled(disk, cluster.bucket_server if name == "s3" else None)
                 for name, disk in cluster.backends_of(node).items()
             },
             "peers": _Peers(cluster, self),
@@ -248,7 +254,8 @@ class Cluster:
     :ivar events: the history so far, for the report of a failure.
     """
 
-    def __init__(self, store, seed):
+    def __init__(self, store, seed, has_keys=False):
+        self.keys = confirmed_keyring() if has_keys else Keyring()
         self.random = random = Random(seed)
         self.store = self.observed_store = store
         self.scheduler = Scheduler(Random(random.random()))
@@ -301,7 +308,8 @@ class Cluster:
         return [node for node in self.nodes.values() if node.is_up]
 
     def backends_of(self, node):
-        return {"localfs": node.disk} | ({} if self.bucket is None else {"s3": self.bucket})
+        disks = {"localfs": node.disk} | ({} if self.bucket is None else {"s3": self.bucket})
+        return {name: encrypted_backend(disk, self.keys, SynchronousRunner()) for name, disk in disks.items()}
 
     def parts_of(self, node):
         return {
@@ -310,6 +318,7 @@ class Cluster:
             "clock": self.clock,
             "token_bytes": self._ids.randbytes,
             "metrics": _NoMetrics(),
+            "keys": self.keys,
         }
 
     def inspector(self):

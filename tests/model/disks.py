@@ -10,6 +10,7 @@ from zope.interface import implementer
 from callfs.backends.interfaces import CommittedBlob, IPartialUpload, IPartialUploadStore, ISidecarBackend
 from callfs.backends.localfs.disk import no_space_error
 from callfs.backends.sidecars import BlobHasher
+from callfs.ids import key_number
 from tests.support.memory_backend import MemoryBackend
 
 
@@ -115,6 +116,8 @@ class _PartialUpload:
         return succeed(hashlib.sha256(self._data).digest())
 
     def as_blob(self, blob_id):
+        if key_number(blob_id):
+            return succeed(None)
         self._disk.publish(blob_id, self._data)
         return succeed(CommittedBlob(size=self.size, sha256=hashlib.sha256(self._data).digest()))
 

@@ -117,7 +117,8 @@ class Faults:
         if not pieces:
             return None
         inode, piece = random.choices(pieces, [1 / len(pieces_of(each.blob)) for each, _ in pieces])[0]
-        holder, data = holder_of(piece), intact_data(piece, disks)
+        holder = holder_of(piece)
+        data = disks[holder][piece.id]
         at = random.randrange(len(data))
         damaged = {
             "delete": None,

@@ -5,6 +5,7 @@ from __future__ import annotations
 from tests.model.bad_year import BadYear
 from tests.model.clients import Clients
 from tests.model.cluster import REPAIR_DELAY_SECONDS, Cluster
+from tests.model.encryption import EncryptionSteps
 from tests.model.faults import Faults
 from tests.model.properties import Properties
 
@@ -20,10 +21,11 @@ class History:
 
     :param store: an open and empty metadata store.
     :param directory: an empty directory for backups.
+    :param has_keys: whether the history also enables, rotates and disables encryption, and rewrites content.
     """
 
-    def __init__(self, store, seed, directory):
-        self.cluster = cluster = Cluster(store, seed)
+    def __init__(self, store, seed, directory, has_keys=False):
+        self.cluster = cluster = Cluster(store, seed, has_keys)
         self._properties = cluster.observed_store = Properties(cluster)
         self._faults = faults = Faults(cluster, self._properties)
         self._clients = clients = Clients(cluster, self._properties, faults, directory)
@@ -64,6 +66,10 @@ class History:
             self._add_node: 1,
             self._let_time_pass: 8,
         }
+        self._encryption = encryption = EncryptionSteps(cluster, self._properties, faults, clients)
+        self._has_keys = has_keys
+        if has_keys:
+            self._weights |= {encryption.change_key: 8, encryption.rewrite: 8, encryption.rewrite_with_crash: 4}
 
     async def run(self):
         cluster, clients, faults = self.cluster, self._clients, self._faults
@@ -83,11 +89,15 @@ class History:
             await self._settle()
             self._properties.tampered.clear()
             await self._bad_year.check_periods()
+            if self._has_keys:
+                await self._encryption.rewrite_all()
             for path in clients.contents:
                 await clients.read(path)
-        await clients.back_up_while_the_backup_rots()
+        if not self._has_keys:
+            await clients.back_up_while_the_backup_rots()
         await self._bad_year.restart_often_while_a_disk_rots()
-        await clients.back_up_by_calendar_with_a_wrong_clock()
+        if not self._has_keys:
+            await clients.back_up_by_calendar_with_a_wrong_clock()
         assert list(await cluster.store.verify()) == []
 
     async def _episode(self):

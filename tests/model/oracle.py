@@ -11,6 +11,10 @@ from functools import lru_cache
 from itertools import combinations
 
 import zfec
+from cryptography.cobblestone import Cobblestone256Decryptor
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
 
 UNREADABLE = -1
 ALL_ZONES = 255
@@ -34,11 +38,13 @@ def pieces_of(blob):
 
 def intact_data(piece, disks):
     """
-    Return the data of a copy or shard, or ``None`` if it is missing or damaged.
+    Return the plaintext of a copy or shard, or ``None`` if it is missing or damaged.
 
     :param disks: the data of each blob, by holder. An unavailable node is absent.
     """
     data = disks.get(holder_of(piece), {}).get(piece.id)
+    if data is not None and piece.id[0] != "0":
+        data = _decrypted(piece.id, data)
     return data if data is not None and _sha256(data) == piece.sha256 else None
 
 
@@ -82,6 +88,21 @@ def _decoded_digest(shards, parity_shards, chunk_size, size):
         chunks = [data[start : start + chunk_size] for _, data in shards]
         content += b"".join(decoder.decode(chunks, [index for index, _ in shards]))
     return hashlib.sha256(content[:size]).digest()
+
+
+def key_of(blob_id):
+    return "0123456789abcdefghjkmnpqrstvwxyz".index(blob_id[0])
+
+
+@lru_cache(maxsize=1024)
+def _decrypted(blob_id, data):
+    """Decrypt a blob under one of the test keys, whose secrets repeat their numbers."""
+    key = HKDFExpand(SHA256(), 32, b"callfs message key").derive(bytes([key_of(blob_id)]) * 32)
+    decryptor = Cobblestone256Decryptor(key, f"callfs blob {blob_id}".encode())
+    try:
+        return decryptor.update(data) + decryptor.finalize()
+    except InvalidTag:
+        return None
 
 
 @lru_cache(maxsize=1024)

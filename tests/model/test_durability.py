@@ -9,6 +9,7 @@ from __future__ import annotations
 from twisted.internet import reactor
 from twisted.trial.unittest import TestCase
 
+from callfs.jobs.encryption import rewrite
 from callfs.jobs.redundancy import reconciler, walker
 from callfs.metadata.sqlite.store import SqliteStore
 from tests.metadata.ondisk import OnDisk
@@ -27,15 +28,18 @@ class Histories(OnDisk):
 
     base_folder = FAST_FOLDER
 
-    def __init_subclass__(cls, seeds):
+    def __init_subclass__(cls, seeds, encrypted):
         for seed in chosen_seeds(seeds):
             setattr(cls, f"test_seed_{seed}", lambda self, seed=seed: self.run_history(seed))
+        for seed in chosen_seeds(encrypted):
+            setattr(cls, f"test_encrypted_seed_{seed}", lambda self, seed=seed: self.run_history(seed, True))
 
-    async def run_history(self, seed):
+    async def run_history(self, seed, has_keys=False):
         # With few files, only small pages exercise the cursors.
         self.patch(walker, "PAGE_SIZE", 2)
         self.patch(reconciler, "PAGE_SIZE", 2)
-        history = History(await self.open_store(), seed, self.folder())
+        self.patch(rewrite, "_PAGE_SIZE", 3)
+        history = History(await self.open_store(), seed, self.folder(), has_keys)
         try:
             await history.run()
         finally:
@@ -43,7 +47,8 @@ class Histories(OnDisk):
             await history.cluster.stop()
 
 
-class SqliteTests(Histories, TestCase, seeds=(*range(sized(12, 70)), 14)):  # 14 needs the scrubber's marks
+# Seed 14 needs the scrubber's marks.
+class SqliteTests(Histories, TestCase, seeds=(*range(sized(12, 70)), 14), encrypted=range(500, 500 + sized(5, 30))):
     async def open_store(self):
         path, ids = self.folder() / "metadata.sqlite3", Commands().token_bytes
         store = SqliteStore(path, reactor=reactor, pool=self.pool(), token_bytes=ids, op_timeout_seconds=30.0)
@@ -52,13 +57,13 @@ class SqliteTests(Histories, TestCase, seeds=(*range(sized(12, 70)), 14)):  # 14
         return store
 
 
-class RaftTests(SingleLogBinding, Histories, TestCase, seeds=range(1000, 1000 + sized(1, 4))):
+class RaftTests(SingleLogBinding, Histories, TestCase, seeds=range(1000, 1000 + sized(1, 4)), encrypted=[1500]):
     pass
 
 
-class PostgresTests(PostgresBinding, Histories, TestCase, seeds=range(2000, 2000 + sized(1, 4))):
+class PostgresTests(PostgresBinding, Histories, TestCase, seeds=range(2000, 2000 + sized(1, 4)), encrypted=[2500]):
     pass
 
 
-class RedisTests(RedisBinding, Histories, TestCase, seeds=range(3000, 3000 + sized(1, 4))):
+class RedisTests(RedisBinding, Histories, TestCase, seeds=range(3000, 3000 + sized(1, 4)), encrypted=[3500]):
     pass
