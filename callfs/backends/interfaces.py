@@ -392,6 +392,14 @@ class IPartialUpload(Interface):
     written_bytes: int = Attribute("The number of bytes written, durable or not.")
     changed_at: int = Attribute("The timestamp at which the content last grew.")
 
+    def open() -> Deferred[None]:
+        """
+        Prepare an upload from ``load_unfinished``. Until this succeeds, its note and its sizes are unknown.
+
+        :raises callfs.errors.KeyUnavailable: the upload's key is missing.
+        :raises callfs.errors.ContentLost: the upload fails to decrypt.
+        """
+
     def write(data: bytes, hashers: Sequence[Hasher] = ()) -> Deferred[None]:
         """
         Append ``data``. It is not durable until :meth:`checkpoint`.
@@ -422,21 +430,25 @@ class IPartialUpload(Interface):
         """
 
     def read(offset: int, length: int) -> Deferred[bytes]:
-        """Read ``length`` bytes of durable content, or fewer if the content ends first."""
+        """
+        Read up to ``length`` bytes of durable content. The result is empty only at its end.
+
+        :raises callfs.errors.ContentLost: the content fails to decrypt.
+        """
 
     def start_hashing() -> None:
         """
         Start hashing in the background any content that this process has not hashed, to speed up :meth:`sha256`.
         """
 
-    def sha256() -> Deferred[bytes]:
-        """Return the SHA-256 digest of the durable content."""
+    def sha256() -> Deferred[bytes | None]:
+        """Return the SHA-256 digest of the durable content, or ``None`` if :meth:`read` verifies it instead."""
 
     def as_blob(blob_id: str) -> Deferred[CommittedBlob | None]:
         """
         Turn the durable content into a committed blob without copying it. No writes are allowed afterwards.
 
-        :return: ``None`` if the file system does not support this.
+        :return: ``None`` if the file system does not support this, or if the upload or the blob is encrypted.
         """
 
     def finish(result: bytes) -> Deferred[None]:
@@ -451,7 +463,7 @@ class IPartialUploadStore(Interface):
 
     def create(content_id: str, note: bytes, size: int | None) -> Deferred[IPartialUpload]:
         """
-        Create an empty upload.
+        Create an empty upload. The key number in its ID decides its encryption.
 
         :param note: a single line of text that identifies the upload. It is durable when the Deferred fires.
         :param size: the final size, for which space is reserved. If ``None``, space is reserved as data arrives.
@@ -471,7 +483,7 @@ class IPartialUploadStore(Interface):
         """
 
     def load_unfinished() -> Deferred[list[IPartialUpload]]:
-        """Open all unfinished uploads. Call this once, before any other method."""
+        """Return all unfinished uploads. Call this once, before any other method."""
 
     def result(content_id: str) -> Deferred[bytes | None]:
         """Return the stored result of a finished upload, or ``None`` if it is unknown or has been purged."""

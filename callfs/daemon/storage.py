@@ -15,6 +15,7 @@ from twisted.internet.defer import Deferred
 from twisted.python.threadpool import ThreadPool
 
 from callfs.backends.encrypted.backend import encrypted_backend
+from callfs.backends.encrypted.partial_uploads import EncryptedPartialUploadStore
 from callfs.backends.instrumented import instrumented_backend
 from callfs.backends.interfaces import IBlobBackend, IPartialUploadStore
 from callfs.backends.localfs.backend import LocalBackend
@@ -148,7 +149,7 @@ def build_local_disk(
         presence=DiskPresence(root, ThreadRunner(reactor, queries)),
         raw_backend=blobs,
         blobs=instrumented_backend(encrypted, metrics.backend_operation, time.monotonic),
-        growing=blobs.partial_uploads,
+        growing=EncryptedPartialUploadStore(blobs.partial_uploads, keys, ThreadRunner(reactor, pool)),
         watch=DiskWatch(
             blobs.space,
             jobs=ThreadRunner(reactor, queries),

@@ -85,6 +85,9 @@ class _PartialUpload:
     def written_bytes(self):
         return len(self._data)
 
+    def open(self):
+        return succeed(None)
+
     def write(self, data, hashers=()):
         self._disk.check_room(len(data))
         self._data += data

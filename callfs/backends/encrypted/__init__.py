@@ -7,4 +7,5 @@ shards, so peers exchange plaintext. An encrypted blob authenticates every chunk
 - ``backend``: the wrapper, which passes blobs without a key number through
 - ``upload``: encrypts a staged blob in a thread
 - ``reader``: decrypts ranges
+- ``partial_uploads``: a second wrapper, for resumable uploads
 """

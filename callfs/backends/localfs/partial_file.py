@@ -4,6 +4,8 @@ The files of a resumable upload: the data in ``uploads/<id>`` and its log in ``u
 The first line of the log holds the declared length (``-`` if unknown) and the owner's note. Each further line
 records the size of the data at a checkpoint. After a crash, the last complete line is authoritative, and any data
 beyond that size is ignored. Everything in this module blocks and must run in a thread.
+
+The length of an encrypted upload is only an estimate, because its overhead depends on the number of checkpoints.
 """
 
 from __future__ import annotations
@@ -55,6 +57,7 @@ class PartialFile:
         self.reserves_in_steps = False
         self.space = disk.space
         self._disk = disk
+        self._is_encrypted = bool(key_number(content_id))
         self._length: int | None = 0
         self._written = 0
         self._reserved_bytes = 0
@@ -96,6 +99,7 @@ class PartialFile:
         self._length = None if length == _UNKNOWN_LENGTH else int(length)
         self.durable_bytes = self._written = int(lines[-2]) if len(lines) > 2 else 0
         size = os.stat(self.path).st_size
+        self._outgrow_estimate(self.durable_bytes)
         if self.durable_bytes > (size if self._length is None else min(self._length, size)):
             return False
         with _opened(self.log_path, _OPEN_FLAGS) as fd:
@@ -105,6 +109,11 @@ class PartialFile:
                 os.ftruncate(fd, status.st_size - len(lines[-1]))
         self.release_space()
         return True
+
+    def _outgrow_estimate(self, size: int) -> None:
+        """Treat the length of an encrypted upload as unknown once its data exceeds it."""
+        if self._is_encrypted and self._length is not None and size > self._length:
+            self._length, self.reserves_in_steps = None, True
 
     def adopt(self) -> bool:
         """Take a complete file without a log as the data, and return whether it can become a blob."""
@@ -159,6 +168,7 @@ class PartialFile:
 
     def append(self, data: bytes, hashers: Sequence[Hasher]) -> None:
         """Append ``data`` to the data written so far."""
+        self._outgrow_estimate(self._written + len(data))
         if self._length is not None and self._written + len(data) > self._length:
             raise InternalError("the data exceeds the declared length of the upload")
         if not self.reserve_ahead(len(data)):
@@ -173,7 +183,7 @@ class PartialFile:
         for hasher in hashers:
             hasher.update(data)
         with self._hash_lock:
-            if self._hashed == self._written:
+            if self._hashed == self._written and not self._is_encrypted:
                 self._hasher.update(data)
                 self._hashed += len(data)
             self._written += len(data)
@@ -252,8 +262,6 @@ class PartialFile:
         """
         Hard-link the data as a committed blob. Return ``None`` if the file system does not support hard links.
         """
-        if key_number(blob_id):
-            return None  # the data is not a message for this ID
         digest = self.sha256()
         with _opened(self.path, _OPEN_FLAGS) as fd:
             if os.fstat(fd).st_size != self.durable_bytes:

@@ -9,7 +9,7 @@ from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
-from twisted.internet.defer import Deferred, DeferredLock
+from twisted.internet.defer import Deferred, DeferredLock, succeed
 from twisted.logger import Logger
 from zope.interface import implementer
 
@@ -19,7 +19,7 @@ from callfs.backends.localfs.labels import current_file
 from callfs.backends.localfs.partial_file import PartialFile
 from callfs.backends.localfs.staged_file import Disk
 from callfs.errors import BadRequest
-from callfs.ids import is_blob_id
+from callfs.ids import is_blob_id, key_number
 from callfs.runtime.deferreds import returns_deferred, shielded
 from callfs.runtime.durable_files import make_directory, replace_durably
 from callfs.runtime.threads import ThreadRunner
@@ -78,7 +78,7 @@ class LocalPartialUploadStore:
         """See :meth:`IPartialUploadStore.adopt`."""
         file = PartialFile(self._disk, self._disk.layout.staging, blob_id)
         content = LocalPartialUpload(blob_id, file, self._jobs, self._results)
-        if not (is_blob_id(blob_id) and await content.run(file.adopt)):
+        if not is_blob_id(blob_id) or key_number(blob_id) or not await content.run(file.adopt):
             raise BadRequest("the staging directory has no such clone; check that the node uses this configuration")
         return content
 
@@ -206,6 +206,10 @@ class LocalPartialUpload:
         finally:
             self._lock.release()
 
+    def open(self) -> Deferred[None]:
+        """See :meth:`IPartialUpload.open`."""
+        return succeed(None)
+
     def write(self, data: bytes, hashers: Sequence[Hasher] = ()) -> Deferred[None]:
         """See :meth:`IPartialUpload.write`."""
         return self.run(self._file.append, data, hashers)
@@ -271,7 +275,7 @@ class LocalPartialUpload:
             pass
 
     @returns_deferred
-    async def sha256(self) -> bytes:
+    async def sha256(self) -> bytes | None:
         """See :meth:`IPartialUpload.sha256`."""
         await self._hash()
         return await self.run(self._file.sha256)
@@ -279,6 +283,8 @@ class LocalPartialUpload:
     @returns_deferred
     async def as_blob(self, blob_id: str) -> CommittedBlob | None:
         """See :meth:`IPartialUpload.as_blob`."""
+        if key_number(self.id) or key_number(blob_id):
+            return None  # the data is not a message for this ID
         await self._hash()
         return await self.run(self._file.link, blob_id, current_file())
 

@@ -15,7 +15,7 @@ from callfs.fs.write.spec import ExpectedDigest, Source, WriteSpec
 from callfs.fs.write_locks import locks_at
 from callfs.metadata.commands import Written
 from callfs.model import BlobRef, LocalPlacement, Principal
-from callfs.storage.content.copy_blob import NewContent, iter_chunks
+from callfs.storage.content.copy_blob import NewContent, begin_blob, iter_chunks
 
 
 async def check_upload(context: FileContext, principal: Principal, plan: UploadPlan) -> UploadPlan:
@@ -40,7 +40,7 @@ async def publish_staged(
     context: FileContext, principal: Principal, path: str, spec: WriteSpec, content: IPartialUpload
 ) -> Written:
     """
-    Publish a complete file. If a copy belongs on this node's disk, the data is linked instead of copied.
+    Publish a complete file. If a plaintext copy belongs on this node's disk, plaintext data is linked to it.
 
     This must not be cancelled. With a ``content_id``, it may be repeated if its outcome is unknown.
 
@@ -58,5 +58,22 @@ async def publish_staged(
 
     if (written := await Write(context, principal, path, spec).adopt(link)) is not None:
         return written
-    spec = replace(spec, digests=(*spec.digests, ExpectedDigest("sha256", await content.sha256())))
+    if (sha256 := await content.sha256()) is not None:
+        spec = replace(spec, digests=(*spec.digests, ExpectedDigest("sha256", sha256)))
     return await Write(context, principal, path, spec).store(Source(iter_chunks(content), content.size))
+
+
+async def to_local_blob(context: FileContext, content: IPartialUpload) -> str:
+    """Link or copy a complete upload to a new blob on this node's disk, and return the blob's ID."""
+    here = LocalPlacement(context.settings.instance_id)
+    blob_id = await context.new_blob_id(here)
+    if await content.as_blob(blob_id) is None:
+        staged = await begin_blob(context, blob_id, here, content.size)
+        try:
+            async for chunk in iter_chunks(content):
+                await staged.write(chunk)
+            await staged.commit()
+        except Exception:
+            await context.background.shield(staged.abort())
+            raise
+    return blob_id

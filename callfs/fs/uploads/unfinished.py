@@ -23,11 +23,12 @@ from callfs.errors import (
     BadRequest,
     CallFSError,
     Conflict,
+    ContentLost,
     FileNotFound,
     InsufficientStorage,
     InternalError,
+    KeyUnavailable,
     OutcomeUnknown,
-    PeerUnavailable,
     PermissionDenied,
     QuotaExceeded,
     RateLimited,
@@ -44,12 +45,12 @@ from callfs.fs.uploads.errors import (
 )
 from callfs.fs.uploads.intake import Source, append_body
 from callfs.fs.uploads.plan import Part, Progress, StoredFile, UploadPlan, with_length
-from callfs.fs.uploads.publish import check_upload, publish_staged
+from callfs.fs.uploads.publish import check_upload, publish_staged, to_local_blob
 from callfs.fs.uploads.reservations import Reservation
 from callfs.fs.uploads.takeover_lock import TAKEOVER_TIMEOUT_SECONDS, TakeoverLock
 from callfs.fs.write.spec import ExpectedDigest
-from callfs.ids import new_blob_id
-from callfs.model import Level, Principal
+from callfs.ids import with_key_number
+from callfs.model import Level, LocalPlacement, Principal
 from callfs.runtime.deferreds import Signal, returns_deferred, with_timeout
 from callfs.runtime.periodic_job import PeriodicJob
 from callfs.storage.content.copy_blob import iter_chunks
@@ -109,6 +110,7 @@ class UnfinishedUploads:
         self._contents = contents
         self._expiry = microseconds(expiry_seconds)
         self._open: dict[str, _Upload] = {}
+        self._unreadable: dict[str, IPartialUpload] = {}
         self._being_created: Counter[str] = Counter()
         self._expiry_job = PeriodicJob(
             "uploads",
@@ -125,15 +127,31 @@ class UnfinishedUploads:
         if self._contents is None:
             return
         for content in await self._contents.load_unfinished():
+            self._unreadable[content.id] = content
             try:
-                self._add(content, msgspec.json.decode(content.note, type=UploadPlan))
+                await self._load(content)
+            except CallFSError as error:
+                _log.error(
+                    "upload {id} can't be read: {reason}",
+                    event="upload_unreadable",
+                    id=content.id,
+                    reason=error.message,
+                )
             except msgspec.MsgspecError:
                 _log.failure(
                     "the stored state of upload {id} cannot be decoded", event="upload_unreadable", id=content.id
                 )
+                del self._unreadable[content.id]
                 if content.changed_at + self._expiry < self.context.earliest():
                     await content.remove()
         self._expiry_job.start(immediately=True)
+
+    async def _load(self, content: IPartialUpload) -> None:
+        """Make an upload from an earlier run usable. Raises the errors of :meth:`IPartialUpload.open`."""
+        await content.open()
+        if content.id in self._unreadable:  # a concurrent request may have been first
+            self._add(content, msgspec.json.decode(content.note, type=UploadPlan))
+            del self._unreadable[content.id]
 
     def stop(self) -> Deferred[None]:
         """Stop the expiry job and the idle timers."""
@@ -144,7 +162,7 @@ class UnfinishedUploads:
     @property
     def ids(self) -> list[str]:
         """The IDs of all unfinished uploads on this node."""
-        return list(self._open)
+        return [*self._open, *self._unreadable]
 
     def remove_expired_soon(self) -> None:
         """Run the expiry job ahead of its schedule, because a user was removed."""
@@ -168,7 +186,7 @@ class UnfinishedUploads:
         if of_everyone and not principal.is_admin:
             raise PermissionDenied("only administrators can list the uploads of all users")
         account = await self._account(principal)
-        uploads = (upload for _, upload in sorted(self._open.items()))
+        uploads = sorted(self._open.values(), key=lambda upload: with_key_number(upload.content.id, 0))
         return [self._progress(each) for each in uploads if of_everyone or each.plan.is_open_to(principal, account)]
 
     async def create(self, principal: Principal, plan: UploadPlan) -> Progress:
@@ -192,13 +210,13 @@ class UnfinishedUploads:
             except (Conflict, ResourceLocked) as error:
                 raise to_precondition_failed(error) from error
         await self._reservation(principal, plan).check(0 if plan.deferred else plan.length)
+        context = self.context
+        upload_id = await context.new_blob_id(LocalPlacement(context.settings.instance_id))
         open_count = sum(upload.plan.user == principal.user for upload in self._open.values())
         if open_count + self._being_created[principal.user] >= MAX_OPEN_UPLOADS:
             raise RateLimited(
                 f"you have {MAX_OPEN_UPLOADS} unfinished uploads on this node; finish or delete some first", 60
             )
-        context = self.context
-        upload_id = new_blob_id(context.now(), context.token_bytes)
         self._being_created[principal.user] += 1
         try:
             # Register the upload even if the client disconnects, or its reserved space would never be released.
@@ -295,6 +313,9 @@ class UnfinishedUploads:
         :raises callfs.errors.FileNotFound: the upload does not exist.
         :raises callfs.errors.ResourceLocked: the upload is being published.
         """
+        if principal.is_admin and upload_id in self._unreadable:
+            await self._unreadable.pop(upload_id).remove()
+            return
         upload = self._open.get(upload_id) if principal.is_admin else await self._find(principal, upload_id)
         if upload is None:
             await self._finished_progress(principal, upload_id)
@@ -308,6 +329,11 @@ class UnfinishedUploads:
     async def _find(self, principal: Principal, upload_id: str) -> _Upload | None:
         """Return an unfinished upload. One that the principal may not use is reported as not found."""
         account = await self._account(principal)
+        if upload_id in self._unreadable:
+            try:
+                await self._load(self._unreadable[upload_id])
+            except ContentLost as error:
+                raise FileNotFound(error.message) from None  # clients start a new upload only after this status
         upload = self._open.get(upload_id)
         if upload is not None and not upload.plan.is_open_to(principal, account):
             raise upload_not_found()
@@ -383,25 +409,19 @@ class UnfinishedUploads:
 
         :raises callfs.errors.BadRequest: the part does not exist or is unfinished.
         """
-        account = await self._account(principal)
-        upload = self._open.get(upload_id)
-        if upload is None or not upload.plan.is_open_to(principal, account) or not upload.plan.is_part:
+        upload = None
+        with suppress(FileNotFound):
+            upload = await self._find(principal, upload_id)
+        if upload is None or not upload.plan.is_part:
             raise BadRequest("the part does not exist or has expired")
         if not upload.is_complete:
             raise BadRequest(f"a part isn't finished: it is at byte {upload.content.size}")
         return upload.content
 
     async def part_as_blob(self, principal: Principal, upload_id: str) -> tuple[str, int]:
-        """
-        Turn a finished part into a blob that another node can read, and return the blob's ID and size.
-
-        :raises callfs.errors.PeerUnavailable: this node's disk does not support that.
-        """
-        blob_id = new_blob_id(self.context.now(), self.context.token_bytes)
-        committed = await (await self._part(principal, upload_id)).as_blob(blob_id)
-        if committed is None:
-            raise PeerUnavailable("a part cannot be transferred to another node")
-        return blob_id, committed.size
+        """Turn a finished part into a blob that another node can read, and return the blob's ID and size."""
+        content = await self._part(principal, upload_id)
+        return await to_local_blob(self.context, content), content.size
 
     @returns_deferred
     async def _create(self, upload_id: str, plan: UploadPlan) -> _Upload:
@@ -553,6 +573,16 @@ class UnfinishedUploads:
             ):
                 _log.info("an upload of {path} has expired", event="upload_expired", path=upload.plan.path)
                 await self._delete(upload)
+        for content in list(self._unreadable.values()):
+            if content.changed_at + self._expiry < now:
+                # Nothing is deleted while its key is missing. An upload that loads is left to the next run.
+                try:
+                    await self._load(content)
+                except KeyUnavailable:
+                    continue
+                except (CallFSError, msgspec.MsgspecError):
+                    self._unreadable.pop(content.id, None)
+                    await content.remove()
         await self._contents.purge_results(now - microseconds(_RESULT_RETENTION_SECONDS))
 
     async def _is_orphaned(self, plan: UploadPlan) -> bool:

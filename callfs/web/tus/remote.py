@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import AsyncIterator, Mapping
 from urllib.parse import unquote
 
 from callfs.backends.interfaces import ForwardedResponse, IRequestForwarder
-from callfs.errors import BadRequest, FileNotFound, ServiceUnavailable
+from callfs.errors import BadRequest, FileNotFound, InsufficientStorage, ServiceUnavailable
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.uploads.plan import Part
 from callfs.ids import is_blob_id
@@ -74,6 +74,10 @@ class RemoteUploads:
         :raises callfs.errors.BadRequest: the partial upload is incomplete or does not exist.
         """
         reply = await self._forward(request, "POST", upload, {})
+        if reply.status == 507:
+            raise InsufficientStorage(f"the node of {upload[:100]} has too little free space to transfer it")
+        if reply.status >= 500:
+            raise BadRequest(f"{upload[:100]} cannot be read on its node; upload that part again")
         if reply.status != 200:
             raise BadRequest(f"{upload[:100]} is not a completed partial upload")
         size, blob_id = int(reply.headers["upload-length"]), reply.headers[BLOB_HEADER.lower()]
@@ -88,15 +92,24 @@ class RemoteUploads:
             raise FileNotFound("the upload does not exist or has expired; start a new one")
         admin_header = {ADMIN_HEADER: "true"} if request.principal.is_admin else {}
         key_header = {} if request.principal.key_id is None else {KEY_HEADER: request.principal.key_id}
-        has_body = method == "PATCH"
+        chunks: AsyncIterator[bytes] | None = None
+        length = None
+        if method == "PATCH":
+            chunks, length = aiter(request.body), request.body.declared_length
+        elif method == "POST":  # the node may have to copy the part, and only a request with a body has no timeout
+            chunks, length = _empty_body(), 0
         reply = await self._forwarder.forward(
             instance_id,
             method,
             f"/v1/internal/uploads/{upload}",
             {**headers, **admin_header, **key_header},
-            aiter(request.body) if has_body else None,
-            request.body.declared_length if has_body else None,
+            chunks,
+            length,
         )
         if reply.status in _TRANSIENT_STATUSES or (method == "HEAD" and reply.status >= 500):
             raise ServiceUnavailable(f"node {instance_id} cannot continue this upload right now")
         return reply
+
+
+async def _empty_body() -> AsyncIterator[bytes]:
+    yield b""
