@@ -111,6 +111,11 @@ class NodeKeys:
             if not self._bucket.gate.is_open:
                 raise PeerUnavailable("S3 has not responded since this node started")
             await self._bucket.bucket.mark_encrypted(recorded, candidate)
+        await self.notify()
+
+    @returns_deferred
+    async def notify(self) -> None:
+        """Run the listeners. Call this at startup too, because the key may have changed while the node was down."""
         for listener in self.listeners:
             await listener()
 

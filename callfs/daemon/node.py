@@ -467,6 +467,7 @@ def build(
     trimmer = FeedTrimmer(store, max_entries, max_bytes, CLOCK.earliest, reactor, metrics, recent)
     queries = ThreadRunner(reactor, pools.queries)
     thumbnail_cache = build_thumbnail_cache(config)
+    node_keys.listeners.append(partial(discard_outdated_thumbnails, thumbnail_cache, file_context, queries))
     early_purge: EarlyPurge = build_early_purge(
         config, storage, filesystem.users, raw_store, disk, queries, trimmer.trim, thumbnail_cache
     )
@@ -716,4 +717,10 @@ def build_generator(cache: Cache, reactor: Any, filesystem: Filesystem) -> Gener
     pool = ResilientThreadPool(2 * count + 1, "callfs-thumbnails")
     threads = ThreadRunner(reactor, pool)
     decoders = [Decoder(threads, reactor) for _ in range(count)]
-    return Generator(filesystem.open_by_id, decoders, cache, threads, pool, reactor)
+    return Generator(filesystem.open_by_id, decoders, cache, threads, pool, reactor, filesystem.context.disk_key)
+
+
+async def discard_outdated_thumbnails(cache: Cache, context: FileContext, jobs: ThreadRunner) -> None:
+    """Delete the cache unless it was written under the current key for the disks."""
+    cache.encryption_key = await context.disk_key()
+    await jobs.run(cache.discard_outdated)

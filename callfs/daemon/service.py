@@ -203,6 +203,7 @@ class NodeService(Service):
         await self._retry_until_available(self._register)
         # A concurrent "callfs encryption enable" has either seen this node by now, or recorded its key.
         await self._retry_until_available(node.encryption.confirm)
+        await self._retry_until_available(node.encryption.notify)
         await self._retry_until_available(self._identity_checks.check_advertised_url)
         await self._retry_until_available(self._node.clock_watch.check)
         await self._retry_until_available(lambda: check_root_user(config.auth, node.filesystem.users))

@@ -12,7 +12,7 @@ from twisted.internet.defer import Deferred, DeferredSemaphore, fail, succeed
 from twisted.internet.interfaces import IReactorTime
 
 from callfs.backends.interfaces import IBlobBackend, IPeers
-from callfs.encryption.keys import Keyring
+from callfs.encryption.keys import Key, Keyring
 from callfs.errors import BadRequest, PeerUnavailable
 from callfs.ids import TokenBytes, new_blob_id, new_small_blob_id, with_key_number
 from callfs.metadata.interfaces import IMetadataStore
@@ -176,6 +176,11 @@ class StorageContext:
             if seconds >= cache.encryption_seconds:  # a later read may have finished first
                 cache.encryption, cache.encryption_seconds = encryption_of(root), seconds
         return cache.encryption
+
+    async def disk_key(self) -> Key | None:
+        """Return the key for new data on the disks, or ``None`` if that is plaintext."""
+        number = (await self.encryption()).on_disks
+        return await self.keys.require(number) if number else None
 
     async def new_blob_id(self, placement: Placement, is_small: bool = False) -> str:
         """

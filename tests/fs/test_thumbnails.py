@@ -35,8 +35,9 @@ class TestGenerator(EngineCase):
         self.decoder = decoder.Decoder(ThreadRunner(reactor, self.pool), reactor)
         cache = Cache(None, 1 << 20, lambda _: 0)
         self.queue_clock = Clock()
+        threads = SynchronousRunner(), ThreadPool(0, 1)
         queue = generator.Generator(
-            self.open_file, [self.decoder], cache, SynchronousRunner(), ThreadPool(0, 1), self.queue_clock
+            self.open_file, [self.decoder], cache, *threads, self.queue_clock, self.filesystem.context.disk_key
         )
         self.addCleanup(queue.stop)
         self.thumbnails = Thumbnails(queue, lambda _, handler: lambda request: shielded(handler(request)))

@@ -3,20 +3,27 @@ The cache of thumbnails: an SQLite database, whose size is limited by evicting t
 
 The cache is optional. An error makes it miss, and a damaged database is replaced. All methods block, and are
 thread-safe.
+
+While the disks are encrypted, each value is a message that is bound to its name. The database's ``user_version`` is
+the key number, and a database with another number is replaced.
 """
 
 from __future__ import annotations
 
+import hmac
 import os
 import shutil
 import sqlite3
 import threading
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import TypeVar
 
 from twisted.logger import Logger
+
+from callfs.encryption.keys import Key
+from callfs.encryption.messages import MessageDamaged, context_of, decrypt, encrypt
 
 T = TypeVar("T")
 
@@ -51,6 +58,7 @@ class Cache:
     :param directory: the data directory, or ``None`` to cache in memory.
     :param max_bytes: the size limit of the database. 0 disables the cache.
     :param min_free_bytes: returns, for the size of a volume, the free space that the cache must leave.
+    :ivar encryption_key: the key for the disks, or ``None`` for plaintext. Set it before each use.
     """
 
     def __init__(self, directory: Path | None, max_bytes: int, min_free_bytes: Callable[[int], int]) -> None:
@@ -60,15 +68,25 @@ class Cache:
         self._lock = threading.Lock()
         self._connection: sqlite3.Connection | None = None
         self._is_failing = False
+        self.encryption_key: Key | None = None
+        self._key: Key | None = None  # the key of the open database
 
     def get(self, key: str) -> bytes | None:
         """Return the value of a key, or ``None`` if it is not cached."""
 
         def read(connection: sqlite3.Connection) -> bytes | None:
-            row = connection.execute("SELECT value FROM entries WHERE key = ?", (key,)).fetchone()
-            if row is not None and self._has_space():
-                connection.execute(_TOUCH, (key,))
-            return None if row is None else bytes(row[0])
+            name = self._name(key)
+            row = connection.execute("SELECT value FROM entries WHERE key = ?", (name,)).fetchone()
+            if row is None:
+                return None
+            if self._has_space():
+                connection.execute(_TOUCH, (name,))
+            if self._key is None:
+                return bytes(row[0])
+            try:
+                return decrypt(self._key, context_of("thumbnail", key), row[0])
+            except MessageDamaged:
+                return None
 
         return self._in_transaction(read)
 
@@ -77,8 +95,10 @@ class Cache:
 
         def write(connection: sqlite3.Connection) -> None:
             if self._has_space():
-                connection.execute("INSERT OR REPLACE INTO entries VALUES (?, ?)", (key, value))
-                connection.execute(_TOUCH, (key,))
+                name = self._name(key)
+                stored = value if self._key is None else encrypt(self._key, context_of("thumbnail", key), value)
+                connection.execute("INSERT OR REPLACE INTO entries VALUES (?, ?)", (name, stored))
+                connection.execute(_TOUCH, (name,))
             while connection.execute(_USED_BYTES).fetchone()[0] > self._max_bytes:
                 if (oldest := connection.execute(_OLDEST).fetchone()) is None:
                     break
@@ -87,6 +107,29 @@ class Cache:
             self._is_failing = False
 
         self._in_transaction(write)
+
+    def discard_outdated(self) -> None:
+        """Delete the database if it was written under another key, even if the cache is disabled."""
+        with self._lock:
+            self._disconnect()  # it stays closed, because workers are forked after the call at startup
+            with suppress(sqlite3.Error, OSError):
+                if self._stored_key_number() == _number(self.encryption_key):
+                    return
+            self._delete()
+
+    def _stored_key_number(self) -> int | None:
+        """Return the key number of the closed database, or ``None`` if it has no file."""
+        if self._path is None or not self._path.exists():
+            return None
+        with closing(sqlite3.connect(self._path, timeout=0)) as connection:
+            connection.execute("PRAGMA locking_mode = EXCLUSIVE")
+            return int(connection.execute("PRAGMA user_version").fetchone()[0])
+
+    def _name(self, key: str) -> str:
+        """Return the name of a key's row, which in an encrypted cache does not reveal the file."""
+        if self._key is None:
+            return key
+        return hmac.digest(self._key.naming_key, context_of("thumbnail", key), "sha256")[:16].hex()
 
     def release_space(self, is_urgent: bool) -> None:
         """Delete the database if the disk is short of space, or if a write has already been refused."""
@@ -125,13 +168,17 @@ class Cache:
                 return None
 
     def _connect(self) -> sqlite3.Connection:
-        if self._path is not None and not self._path.exists():
-            self._disconnect()  # an operator may have deleted the file
-            self._delete()
-            os.close(os.open(self._path, os.O_CREAT | os.O_WRONLY, 0o600))
+        key = self.encryption_key  # another thread sets it
+        # An operator may have deleted the file.
+        if _number(key) != _number(self._key) or (self._path is not None and not self._path.exists()):
+            self._disconnect()
         if self._connection is None:
+            if self._path is not None and self._stored_key_number() != _number(key):
+                self._delete()
+                os.close(os.open(self._path, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600))
             self._connection = sqlite3.connect(self._path or ":memory:", timeout=0, check_same_thread=False)
-            self._connection.executescript(_SCHEMA)
+            self._connection.executescript(f"{_SCHEMA}PRAGMA user_version = {_number(key)};")
+            self._key = key
         return self._connection
 
     def _disconnect(self) -> None:
@@ -143,3 +190,7 @@ class Cache:
         for suffix in ("-wal", "") if self._path else ():
             with suppress(OSError):
                 os.unlink(f"{self._path}{suffix}")
+
+
+def _number(key: Key | None) -> int:
+    return 0 if key is None else key.number

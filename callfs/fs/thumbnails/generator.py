@@ -12,6 +12,7 @@ from twisted.logger import Logger
 from twisted.python.threadpool import ThreadPool
 
 from callfs.backends.interfaces import prepare_read
+from callfs.encryption.keys import Key
 from callfs.errors import CallFSError, ContentLost
 from callfs.fs.thumbnails.cache import Cache
 from callfs.fs.thumbnails.decoder import Decoder
@@ -50,6 +51,7 @@ class Generator:
     :param decoders: the decoders, each of which handles one job at a time.
     :param threads: the runner for the cache.
     :param pool: the pool of that runner and of the decoders. It is started on first use.
+    :param disk_key: returns the encryption key for the disks, if any.
     """
 
     def __init__(
@@ -60,7 +62,9 @@ class Generator:
         threads: JobRunner,
         pool: ThreadPool,
         clock: IReactorTime,
+        disk_key: Callable[[], Awaitable[Key | None]],
     ) -> None:
+        self._disk_key = disk_key
         self._pool = pool
         self._open_file = open_file
         self._decoders = decoders
@@ -82,7 +86,7 @@ class Generator:
         if not self._pool.started and not self._pool.joined:
             self._pool.start()
         key = order.key
-        if (cached := await self._threads.run(self._cache.get, key)) is not None:
+        if (cached := await self._use_cache(self._cache.get, key)) is not None:
             result = decode_result(cached)
             if isinstance(result, Thumbnail) or self._clock.seconds() < result.expires_seconds:
                 return cached
@@ -110,6 +114,14 @@ class Generator:
         await DeferredList([decoder.stop() for decoder in self._decoders])
         await self._threads.run(self._cache.close)
         self._pool.stop()
+
+    async def _use_cache(self, method: Callable[..., bytes | None], *args: object) -> bytes | None:
+        """Call a method of the cache under the current key. Skip it if that key is unknown or missing."""
+        try:
+            self._cache.encryption_key = await self._disk_key()
+        except CallFSError:
+            return None
+        return await self._threads.run(method, *args)
 
     def _leave(self, job: _Job, waiter: Deferred[bytes]) -> None:
         job.waiters.remove(waiter)
@@ -149,7 +161,7 @@ class Generator:
             result = NoThumbnail(result.kind, result.reason, self._clock.seconds() + FAILURE_SECONDS)
         encoded = encode(result)
         if isinstance(result, Thumbnail) or result.kind == "unsupported":
-            await self._threads.run(self._cache.put, job.order.key, encoded)
+            await self._use_cache(self._cache.put, job.order.key, encoded)
         del self._started[job.order.key]
         while job.waiters:
             job.waiters.pop(0).callback(encoded)
