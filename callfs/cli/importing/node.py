@@ -17,7 +17,7 @@ import msgspec
 from msgspec.structs import replace
 
 from callfs.cli.connect import administrator_connections
-from callfs.client import AuthenticationFailed, CallFSError, ConnectionFailed, NotFound
+from callfs.client import AuthenticationFailed, CallFSError, Conflict, ConnectionFailed, NotFound
 from callfs.client.bodies import EMPTY, Body
 from callfs.client.connections import Request
 from callfs.client.errors import parse_error_response
@@ -90,8 +90,12 @@ class Node:
             return None
         name = new_blob_id(time.time_ns() // 1000, secrets.token_bytes)
         try:
-            if not (self._root / "staging").exists():
-                self._post("staging", EMPTY, msgspec.msgpack.Decoder(None))
+            # Ask every time, because encryption can be enabled during an import.
+            self._post("staging", EMPTY, msgspec.msgpack.Decoder(None))
+        except Conflict:
+            self._devices_without_clones.add(device)
+            return None
+        try:
             # The directory belongs to the service's user, and this process may be root.
             staging = os.open(self._root / "staging", os.O_DIRECTORY | os.O_NOFOLLOW)
             cleanup.callback(os.close, staging)

@@ -113,7 +113,13 @@ class Imports:
         return _describe(await self._store(operation, body, sha256))
 
     async def prepare_staging(self) -> None:
-        """Create the staging directory, which otherwise appears only with the first blob."""
+        """
+        Create the staging directory, which otherwise appears only with the first blob.
+
+        :raises callfs.errors.Conflict: the disks are encrypted, so the directory must not receive a clone.
+        """
+        if (await self._context.encryption()).on_disks:
+            raise Conflict("the disks are encrypted, so files cannot be cloned; send their content instead")
         await self._disk().prepare_staging()
 
     def _disk(self) -> IPartialUploadStore:

@@ -54,7 +54,7 @@ class ImportResource:
 
     @route(router, "/v1/internal/import/staging", methods=("POST",), access=Access.INTERNAL)
     async def staging(self, request: Request) -> Response:
-        """Create the directory that receives clones."""
+        """Create the directory that receives clones, or respond with 409 if they are not allowed."""
         await self._imports.prepare_staging()
         return _response(None)
 

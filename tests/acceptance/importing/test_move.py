@@ -23,6 +23,7 @@ from tests.acceptance.importing.conftest import (
 from tests.acceptance.test_changes import requests_in_flight
 from tests.support.daemon import callfs
 from tests.support.damage import flip
+from tests.support.encryption import enable, files_with
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.slow
@@ -286,3 +287,16 @@ def test_the_early_purge_knows_what_a_clone_shares(xfs):
     assert shared_bytes(str(clone), size) == size
     os.truncate(source, size // 4)
     assert shared_bytes(str(clone), size) == size // 4
+
+
+def test_nothing_is_cloned_onto_encrypted_disks(xfs, start_daemon, tmp_path):
+    (inside, disk), content = xfs, os.urandom(2_000_000)
+    backend = {"localfs_root_path": str(tmp_path / "disk/data")}
+    daemon = start_daemon({"backend": backend, "server": {"min_free_bytes": 0}}, wrapper=inside)
+    enable(tmp_path / "saved.keys", daemon)
+    write_tree(disk / "source", {"a": content, "b": content})
+    no_clones = hooked("import fcntl; fcntl.ioctl = lambda *_: os._exit(9)")
+    importing(daemon, "--move", tmp_path / "disk/source", "/d", before=inside, program=no_clones)
+    with client_of(daemon) as client:
+        assert client.read("/d/a") == client.read("/d/b") == content
+    assert files_with(content[:40], disk) == []
