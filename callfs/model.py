@@ -176,6 +176,11 @@ class BlobRef(msgspec.Struct, omit_defaults=True, frozen=True):
         """Return this blob's ID, then those of its replicas or shards. Any relocation changes the result."""
         return (self.id, *(replica.id for replica in self.replicas), *(shard.id for shard in self.shards))
 
+    def is_encrypted(self) -> bool:
+        """Return whether the inline content, or every copy or shard, is encrypted."""
+        ids = self.ids()
+        return all(map(key_number, ids[1:] if self.shards else ids))  # an erasure coding's ID has no key number
+
     @property
     def metadata_bytes(self) -> int | None:
         """

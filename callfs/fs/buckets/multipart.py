@@ -104,6 +104,9 @@ class _PartWrite(Write):
         self.check_options()
         return await self._admit(self.size or 0)
 
+    def final_path(self) -> str:
+        return self.upload.path
+
     def guard(self, size: int, /) -> Guard | None:
         # Other parts may have been stored while this one arrived.
         return Guard(self._accounts, partial(self._admit, size)) if self._accounts else None
@@ -241,6 +244,8 @@ class MultipartUploads:
         """Add or replace a part. See :class:`PutPart`."""
         require_part_mode(self._context.metadata, spec.mode)
         path = paths.join(upload.item.path, part_name(number))
+        if upload.state.must_encrypt:
+            spec = replace(spec, must_encrypt=True)
         write = _PartWrite(self._context, principal, path, spec)
         write.upload, write.max_total, write.expiry_seconds = upload, max_total, expiry_seconds
         if isinstance(source.body, bytes):
@@ -256,11 +261,13 @@ class MultipartUploads:
         parts: Sequence[Inode],
         headers: dict[str, str],
         preconditions: Preconditions,
+        must_encrypt: bool = False,
     ) -> Inode:
         """
         Join parts into the upload's object, and remove the upload. After a failure the upload is unchanged.
 
         :param headers: stored headers in addition to those of the upload.
+        :param must_encrypt: whether to demand encryption even if the upload does not.
         :raises callfs.errors.BadRequest: a part has been replaced or lost.
         :raises callfs.errors.PeerUnavailable: a part is on a node that is unavailable.
         """
@@ -274,6 +281,7 @@ class MultipartUploads:
             # A part is private if it was copied from a private file.
             mode=next((part.mode for part in parts if not part.mode & OTHERS_MAY_READ), None),
             content_id=_content_id(upload.id),
+            must_encrypt=must_encrypt or state.must_encrypt,
         )
         write = _Completion(context, principal, upload.path, spec)
         write.upload = upload

@@ -28,6 +28,7 @@ from callfs.fs.buckets.versions import Versions
 from callfs.fs.context import FileContext
 from callfs.fs.listing import open_listing
 from callfs.fs.open_multipart import UnfinishedMultipart
+from callfs.fs.write.encryption import encryption_unavailable
 from callfs.grants import ANYONE, settings_of
 from callfs.metadata.buckets.directories import (
     CreateBucket,
@@ -181,6 +182,15 @@ class Buckets:
         """Apply :class:`callfs.metadata.buckets.settings.SetBucketSetting`."""
         command = SetBucketSetting(at=self._context.now(), principal=principal, path=path, name=name, value=value)
         await self._context.background.shield(self._context.metadata.apply(command))
+
+    async def is_encrypting(self) -> bool:
+        """Return whether all new content is encrypted, wherever it is placed."""
+        return bool((await self._context.encryption()).on_disks)
+
+    async def require_encryption(self) -> None:
+        """Raise :class:`callfs.errors.BadRequest` unless :meth:`is_encrypting`."""
+        if not await self.is_encrypting():
+            raise encryption_unavailable()
 
     async def put_marker(
         self, principal: Principal, path: str, headers: dict[str, str], preconditions: Preconditions

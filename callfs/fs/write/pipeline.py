@@ -46,6 +46,7 @@ from callfs.fs.context import FileContext, locked
 from callfs.fs.namespace import set_attributes
 from callfs.fs.quotas import Guard, apply_with_usage, check_size
 from callfs.fs.types import OpenFile
+from callfs.fs.write.encryption import refuse_plaintext
 from callfs.fs.write.spec import CHECKSUMS_HEADER, ExpectedDigest, Source, WriteSpec
 from callfs.ids import key_number, new_content_id
 from callfs.metadata.commands import AttributeChanges, CreateFile, PutFile, Written
@@ -143,6 +144,8 @@ class Write:
         self.spec = spec
         self.size = spec.size
         self._recheck = recheck
+        # Without a key file, nothing is encrypted and no bucket demands it.
+        self._may_be_plaintext = context.keys.path is None and not spec.must_encrypt
         self._hashers: dict[str, Hasher] = {}
 
     async def store(self, source: Source) -> Written:
@@ -166,6 +169,8 @@ class Write:
         ):
             try:
                 self.check_options()
+                if not self._may_be_plaintext:
+                    await self._check_encryption()
                 written = await context.background.run(
                     self._store_inline(body) if is_inline else self._store_guess(body)
                 )
@@ -194,6 +199,7 @@ class Write:
     async def check(self) -> BlobPlan | None:
         """Admit and place the write without content. Return its plan, or ``None`` if it would be stored inline."""
         chain, existing, _ = await self.admit()
+        await self._check_encryption()
         request = self._placement_request()
         if fits_inline(self.context, request, existing) and self.context.has_inline_space():
             return None
@@ -237,6 +243,22 @@ class Write:
             if digest.algorithm not in _DIGEST_ALGORITHMS:
                 raise BadRequest(f"unsupported digest algorithm {digest.algorithm!r}")
 
+    async def _check_encryption(self, blob: BlobRef | None = None) -> None:
+        """
+        Refuse plaintext if the write or its bucket demands encryption.
+
+        :param blob: the content, if it is stored. Encryption may have been disabled since the write was admitted.
+        """
+        if self._may_be_plaintext:
+            return
+        if not ((await self.context.encryption()).on_disks if blob is None else blob.is_encrypted()):
+            await refuse_plaintext(self.context, self.final_path(), self.spec.must_encrypt)
+            self._may_be_plaintext = True
+
+    def final_path(self) -> str:
+        """Return the path of the file that the content is for."""
+        return self.path
+
     def check_quotas(self, chain: Sequence[Inode], existing: Inode | None, size: int) -> Awaitable[int | None]:
         """See :func:`callfs.fs.quotas.check_size`."""
         return check_size(self.context, self.principal, chain, existing, size, path=self.path)
@@ -272,6 +294,7 @@ class Write:
         """
         context = self.context
         admission = chain, existing, _ = await self.admit()
+        await self._check_encryption()
         if not isinstance(self._source.body, bytes):
             self._source = replace(self._source, body=self._receive(self._source.body, admission))
         request = self._placement_request()
@@ -531,6 +554,8 @@ class Write:
         """
         context = self.context
         try:
+            if not self._may_be_plaintext:
+                await self._check_encryption(blob)
             if needs_lock:
                 async with locked(context, self.path):
                     written = await self._apply(blob, content, goal, is_guess)

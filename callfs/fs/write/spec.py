@@ -37,6 +37,7 @@ class WriteSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     :param coding: the erasure coding options for a new file, or ``None`` to follow the configuration.
     :param content_id: the entity tag of the new content, or ``None`` to generate one.
     :param succeeds: the ID of a file whose links pass to the written file. They stay during a rolling upgrade.
+    :param must_encrypt: whether to refuse the write unless all copies of the content are encrypted.
     """
 
     create_only: bool = False
@@ -52,6 +53,7 @@ class WriteSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     coding: Coding | None = None
     content_id: str | None = None
     succeeds: str | None = None
+    must_encrypt: bool = False
 
 
 class Source(msgspec.Struct, frozen=True):

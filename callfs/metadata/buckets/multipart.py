@@ -39,6 +39,7 @@ class UploadState(msgspec.Struct, frozen=True, omit_defaults=True):
     :param key_id: the stored key that began the upload.
     :param inside: the ID of the object's nearest closed ancestor, which the completion must not recreate as open.
     :param parts: the number and total size of the parts.
+    :param must_encrypt: whether the client demanded encryption, which requires that all nodes are upgraded.
     """
 
     content_type: str | None = None
@@ -48,6 +49,7 @@ class UploadState(msgspec.Struct, frozen=True, omit_defaults=True):
     key_id: str | None = None
     inside: str | None = None
     parts: Totals = NOTHING
+    must_encrypt: bool = False
 
     def encode(self) -> str:
         """Return the text of the attribute."""

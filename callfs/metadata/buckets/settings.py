@@ -1,5 +1,5 @@
 """
-The settings of a bucket that only some requests need: CORS rules, lifecycle rules and tags.
+The settings of a bucket that only some requests need: CORS rules, lifecycle rules, tags and default encryption.
 
 Each is a record, so that it is not read with every path. The bucket's ``:settings`` attribute lists their names.
 """
@@ -15,6 +15,9 @@ from callfs.model import Inode, Principal
 BUCKET_SETTINGS = RecordKind("bucket", bytes)
 """The encoded settings, named by :func:`record_name`."""
 
+DEFAULT_ENCRYPTION = "encryption"
+"""The setting that demands encryption. It can be set only after ``SetEncryption``, so no older node meets it."""
+
 
 def record_name(name: str, bucket_id: str) -> str:
     """Return the name of a setting's record."""
@@ -24,6 +27,11 @@ def record_name(name: str, bucket_id: str) -> str:
 def setting_names(bucket: Inode) -> list[str]:
     """Return the names of the settings that a bucket has."""
     return bucket.headers.get(SETTINGS, "").split() if bucket.headers else []
+
+
+def has_default_encryption(bucket: Inode) -> bool:
+    """Return whether a bucket demands that new content be encrypted."""
+    return DEFAULT_ENCRYPTION in setting_names(bucket)
 
 
 class SetBucketSetting(Command[None], frozen=True, kw_only=True, tag="set_bucket_setting"):

@@ -16,6 +16,7 @@ Preconditions accept both the S3 and the REST entity tag, so the transaction dec
 - ``keys``, ``lookup``: maps keys to paths, and finds the objects
 - ``attributes``, ``content``, ``checksums``: the headers and the verified body of an object
 - ``buckets``, ``acl``, ``cors``, ``lifecycle``, ``tagging``: buckets and settings
+- ``encryption``: the header that demands or reports encryption, and a bucket's default
 - ``public_access``, ``policy_documents``: bucket policies, the public access block and the object ownership
 - ``objects``, ``copies``, ``deletes``, ``listing``: the operations on objects
 - ``multipart``, ``completion``: multipart uploads

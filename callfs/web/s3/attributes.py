@@ -14,7 +14,7 @@ from callfs.metadata import user_attributes
 from callfs.metadata.buckets.objects import etag_of
 from callfs.metadata.system_attributes import ETAG
 from callfs.model import DEFAULT_CONTENT_TYPE, IN_BUCKET, Inode, Preconditions
-from callfs.web.s3 import acl, object_lock
+from callfs.web.s3 import acl, encryption, object_lock
 from callfs.web.s3.errors import S3Error, invalid_argument, not_implemented
 from callfs.web.s3.request import S3Request
 from callfs.web.semantics import conditional, representation
@@ -46,11 +46,14 @@ class ObjectAttributes(NamedTuple):
     headers: dict[str, str]
 
 
-def check_supported(headers: Mapping[str, str]) -> None:
-    """Refuse the headers of features that CallFS lacks, whatever the operation."""
+def check_supported(headers: Mapping[str, str], operation: str) -> None:
+    """Refuse the headers of features that CallFS lacks, or that the named operation does."""
     if not _UNSUPPORTED.isdisjoint(headers):
         for name in sorted(_UNSUPPORTED.intersection(headers)):
-            if not (name.endswith("-bucket-key-enabled") and headers[name].lower() == "false"):
+            if name == encryption.HEADER:
+                if operation not in encryption.WRITES:
+                    raise not_implemented(f"the header {name} for this operation")
+            elif not (name.endswith("-bucket-key-enabled") and headers[name].lower() == "false"):
                 raise not_implemented(f"the header {name}")
 
 
@@ -152,6 +155,7 @@ def object_headers(inode: Inode) -> dict[str, str]:
     }
     headers |= {_STORED_NAMES[name]: value for name, value in stored.items() if name in _STORED_NAMES}
     headers |= {_METADATA_PREFIX + key: value for key, value in user_attributes.metadata_in(stored).items()}
+    headers |= encryption.headers_of(inode)
     if tags := user_attributes.tags_in(stored):
         headers["x-amz-tagging-count"] = str(len(tags))
     return headers

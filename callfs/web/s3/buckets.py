@@ -182,7 +182,6 @@ def _add_default_setting(name: str, subresource: str, root: str, content: Conten
         return xml_response(root, content)
 
 
-_add_missing_setting("BucketEncryption", "encryption", "ServerSideEncryptionConfigurationNotFoundError")
 _add_missing_setting("BucketReplication", "replication", "ReplicationConfigurationNotFoundError")
 _add_missing_setting("BucketWebsite", "website", "NoSuchWebsiteConfiguration")
 _add_default_setting("BucketAccelerateConfiguration", "accelerate", "AccelerateConfiguration")

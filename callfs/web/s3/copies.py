@@ -11,6 +11,7 @@ from callfs.fs.types import OpenFile
 from callfs.fs.write.spec import ExpectedDigest, Source, WriteSpec
 from callfs.metadata import user_attributes
 from callfs.metadata.buckets.objects import etag_of
+from callfs.metadata.buckets.settings import has_default_encryption
 from callfs.metadata.commands import AttributeChanges
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.metadata.system_attributes import CHECKSUM, ETAG, PARTS, PUBLIC, RETENTION
@@ -18,7 +19,7 @@ from callfs.model import DEFAULT_CONTENT_TYPE, IN_BUCKET, Inode
 from callfs.permissions import PRIVATE_FILE_MODE
 from callfs.web import write_options
 from callfs.web.messages import Response
-from callfs.web.s3 import acl, attributes, checksums, keys, lifecycle, versioning
+from callfs.web.s3 import acl, attributes, checksums, encryption, keys, lifecycle, versioning
 from callfs.web.s3.attributes import ObjectAttributes
 from callfs.web.s3.content import Digests
 from callfs.web.s3.errors import S3Error, invalid_argument
@@ -85,6 +86,7 @@ async def copy_object(request: S3Request) -> Response:
 
 
 async def _copy(request: S3Request, path: str) -> Response:
+    must_encrypt = await encryption.is_requested(request)
     given = await attributes.attributes_from(request, path, request.headers)
     requested = request.headers.get("x-amz-checksum-algorithm")
     algorithm = None if requested is None else checksums.parse_algorithm(requested)
@@ -93,13 +95,14 @@ async def _copy(request: S3Request, path: str) -> Response:
         source = opened.inode
         new = _attributes_of_copy(request, source, given)
         is_in_place = name == ObjectName(request.bucket, request.key) and algorithm is None
-        if is_in_place and not _replaces(request, "metadata") and "x-amz-storage-class" not in request.headers:
+        changes_storage = must_encrypt or "x-amz-storage-class" in request.headers
+        if is_in_place and not _replaces(request, "metadata") and not changes_storage:
             raise S3Error("InvalidRequest", "copying an object to itself needs x-amz-metadata-directive: REPLACE")
         if request.key.endswith("/"):
             if source.size:
                 raise S3Error("InvalidRequest", "a key that ends with '/' is a directory, and cannot have content")
             inode = await put_directory(request, path, new)
-        elif is_in_place and not _needs_new_content(source, new) and not await _is_versioned(request):
+        elif is_in_place and not await _needs_new_content(request, source, new):
             inode = await _replace_attributes(request, source, new)
         else:
             inode = await _copy_content(request, path, name, opened, new, algorithm)
@@ -109,17 +112,20 @@ async def _copy(request: S3Request, path: str) -> Response:
         element("LastModified", timestamp(attributes.last_modified(inode))),
         element("ETag", etag_of(inode)),
         checksum and checksum.elements(),
-        headers=source_headers(name, source) | versioning.version_headers(inode) | expiration,
+        headers=source_headers(name, source)
+        | versioning.version_headers(inode)
+        | encryption.headers_of(inode)
+        | expiration,
     )
 
 
-def _needs_new_content(source: Inode, new: ObjectAttributes) -> bool:
-    """Return whether a copy in place sets a lock or changes the ACL, which only a write can."""
-    return RETENTION in new.headers or PUBLIC in new.headers or PUBLIC in (source.headers or ())
-
-
-async def _is_versioned(request: S3Request) -> bool:
-    return versioning.is_versioned(await request.fs.buckets.find(request.principal, request.bucket_path))
+async def _needs_new_content(request: S3Request, source: Inode, new: ObjectAttributes) -> bool:
+    """Return whether a copy in place needs a write: for a lock, an ACL, a version or encryption."""
+    if RETENTION in new.headers or PUBLIC in new.headers or PUBLIC in (source.headers or ()):
+        return True
+    bucket = await request.fs.buckets.find(request.principal, request.bucket_path)
+    must_encrypt = encryption.HEADER in request.headers or has_default_encryption(bucket)
+    return versioning.is_versioned(bucket) or (must_encrypt and not encryption.headers_of(source))
 
 
 def _replaces(request: S3Request, subject: str) -> bool:
@@ -171,6 +177,7 @@ async def _copy_content(
         content_type=new.content_type,
         headers=new.headers,
         mode=await mode_of_copy(request, name, source, path),
+        must_encrypt=encryption.HEADER in request.headers,
     )
     if (stored := _stored_digests(source, algorithm)) is not None:
         spec = replace(spec, headers=new.headers | stored)

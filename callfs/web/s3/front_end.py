@@ -17,6 +17,7 @@ from callfs.web.s3 import (
     copies,
     cors,
     deletes,
+    encryption,
     health,
     keys,
     lifecycle,
@@ -44,7 +45,7 @@ Authenticate = Callable[[Incoming, keys.Address], Awaitable[Caller]]
 
 _MODULES = (acl, buckets, copies, cors, deletes, lifecycle, listing, multipart, object_lock, objects, post_form)
 OPERATIONS = Operations(
-    module.OPERATIONS for module in (*_MODULES, public_access, tagging, version_listing, versioning)
+    module.OPERATIONS for module in (*_MODULES, encryption, public_access, tagging, version_listing, versioning)
 )
 
 
@@ -141,7 +142,7 @@ class S3FrontEnd(FrontEnd):
             is_virtual_host=address.is_virtual_host,
             authenticate_form=authenticate_form,
         )
-        check_supported(headers)
+        check_supported(headers, operation.name)
         if "x-amz-expected-bucket-owner" in headers and address.bucket:
             await acl.check_owner(request, address.bucket, headers["x-amz-expected-bucket-owner"])
         return await operation.handle(request)

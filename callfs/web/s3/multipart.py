@@ -18,7 +18,7 @@ from callfs.metadata.buckets.objects import etag_of
 from callfs.model import IN_BUCKET, ByteRange, Inode
 from callfs.web import write_options
 from callfs.web.messages import Response
-from callfs.web.s3 import checksums, completion, copies, keys, lifecycle, listing, versioning
+from callfs.web.s3 import checksums, completion, copies, encryption, keys, lifecycle, listing, versioning
 from callfs.web.s3.acl import owner_element
 from callfs.web.s3.attributes import attributes_from, last_modified, refuse_conditions, write_conditions
 from callfs.web.s3.checksums import checksum_of
@@ -58,17 +58,16 @@ async def create_multipart_upload(request: S3Request) -> Response:
     refuse_conditions(request.headers, "if-match", "if-none-match", "if-unmodified-since")
     algorithm, kind = completion.checksum_options(request.headers)
     content_type, headers = await attributes_from(request, path, request.headers)
-    state = UploadState(content_type, headers, algorithm, kind)
+    state = UploadState(content_type, headers, algorithm, kind, must_encrypt=await encryption.is_requested(request))
     expiry_seconds = request.services.settings.upload_expiry_seconds
     upload = await request.fs.buckets.multipart.begin(request.principal, path, state, expiry_seconds)
+    described = {"x-amz-checksum-algorithm": algorithm, "x-amz-checksum-type": kind} if algorithm and kind else {}
     return xml_response(
         "InitiateMultipartUploadResult",
         element("Bucket", request.bucket),
         element("Key", request.key),
         element("UploadId", upload.id),
-        headers={"x-amz-checksum-algorithm": algorithm, "x-amz-checksum-type": kind}
-        if algorithm and kind
-        else None,
+        headers=described | {encryption.HEADER: encryption.AES256} if state.must_encrypt else described,
     )
 
 
@@ -82,6 +81,8 @@ async def _put_part(
     request: S3Request, upload: MultipartUpload, number: int, spec: WriteSpec, source: Source
 ) -> Inode:
     settings = request.services.settings
+    if await encryption.is_requested(request):
+        spec = replace(spec, must_encrypt=True)
     return await request.fs.buckets.multipart.put_part(
         request.principal, upload, number, spec, source, settings.max_upload_bytes, settings.upload_expiry_seconds
     )
@@ -104,7 +105,7 @@ async def upload_part(request: S3Request) -> Response:
     spec = write_options.S3_OBJECT.parse({**request.headers, "content-range": ""})
     spec, source = await receive(request, digests, replace(spec, preconditions=IN_BUCKET))
     part = await _put_part(request, upload, number, spec, source)
-    headers = {"ETag": etag_of(part)}
+    headers = {"ETag": etag_of(part), **encryption.headers_of(part)}
     if (checksum := checksum_of(part)) is not None:
         headers[checksums.header_name(checksum.algorithm)] = checksum.value
     return Response(headers=headers)
@@ -128,7 +129,8 @@ async def _copy_part(request: S3Request, upload: MultipartUpload, number: int) -
             )
             spec = WriteSpec(mode=await copies.mode_of_copy(request, name, source.inode, upload.path))
             part = await _put_part(request, upload, number, spec, content)
-    return xml_response("CopyPartResult", _part_elements(part), headers=copies.source_headers(name, source.inode))
+    headers = copies.source_headers(name, source.inode) | encryption.headers_of(part)
+    return xml_response("CopyPartResult", _part_elements(part), headers=headers)
 
 
 def _copy_range(request: S3Request, size: int) -> ByteRange:
@@ -177,11 +179,13 @@ async def _earlier_result(request: S3Request) -> Inode | None:
 
 async def _complete(request: S3Request, listed: Sequence[completion.ListedPart]) -> Response:
     uploads, principal = request.fs.buckets.multipart, request.principal
+    must_encrypt = await encryption.is_requested(request)
     try:
         upload = await _resume(request)
         parts = completion.select_parts(listed, await uploads.parts(upload), upload.state)
         attributes = completion.object_attributes(listed, parts, upload.state, request.headers)
-        inode = await uploads.complete(principal, upload, parts, attributes, write_conditions(request.headers))
+        conditions = write_conditions(request.headers)
+        inode = await uploads.complete(principal, upload, parts, attributes, conditions, must_encrypt)
     except CallFSError:
         # An earlier or concurrent request with the same parts may have succeeded.
         result = await _earlier_result(request)
@@ -189,7 +193,7 @@ async def _complete(request: S3Request, listed: Sequence[completion.ListedPart])
             raise
         inode = result
     origin = f"{'https' if request.secure else 'http'}://{request.host}"
-    checksum = checksum_of(inode)
+    checksum, expiration = checksum_of(inode), await lifecycle.expiration_headers(request, inode)
     return xml_response(
         "CompleteMultipartUploadResult",
         element("Location", origin + quote("/" + request.key if request.is_virtual_host else inode.path)),
@@ -197,7 +201,7 @@ async def _complete(request: S3Request, listed: Sequence[completion.ListedPart])
         element("Key", request.key),
         element("ETag", etag_of(inode)),
         checksum and checksum.elements(),
-        headers=versioning.version_headers(inode) | await lifecycle.expiration_headers(request, inode),
+        headers=versioning.version_headers(inode) | encryption.headers_of(inode) | expiration,
     )
 
 

@@ -16,7 +16,7 @@ from callfs.metadata.user_attributes import encode_tags, tags_in
 from callfs.model import ByteRange, Inode
 from callfs.web import write_options
 from callfs.web.messages import BlobBody, Policy, Response
-from callfs.web.s3 import attributes, content, keys, lifecycle, versioning
+from callfs.web.s3 import attributes, content, encryption, keys, lifecycle, versioning
 from callfs.web.s3.checksums import checksum_of, part_checksums
 from callfs.web.s3.errors import S3Error, invalid_argument
 from callfs.web.s3.lookup import find_object, open_object, stat_object
@@ -41,6 +41,8 @@ async def put_object(request: S3Request) -> Response:
     """Store an object, or create a directory if the key ends with a slash."""
     path = keys.path_for_writing(request.bucket, request.key)
     spec = write_options.S3_OBJECT.parse(request.headers)
+    if await encryption.is_requested(request):
+        spec = replace(spec, must_encrypt=True)
     content_type, headers = await attributes.attributes_from(request, path, request.headers)
     conditions = attributes.write_conditions(request.headers)
     spec = replace(spec, preconditions=conditions, content_type=content_type, headers=headers)
@@ -53,7 +55,7 @@ async def put_object(request: S3Request) -> Response:
     else:
         inode = (await request.session.write(path, spec, source)).inode
     checksum = digests.checksum
-    described = {"ETag": etag_of(inode), **versioning.version_headers(inode)}
+    described = {"ETag": etag_of(inode), **versioning.version_headers(inode), **encryption.headers_of(inode)}
     described |= await lifecycle.expiration_headers(request, inode)
     return Response(headers=described if checksum is None else described | checksum.headers())
 

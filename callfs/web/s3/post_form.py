@@ -79,7 +79,7 @@ async def post_object(request: S3Request) -> Response:
     request.audit.path = f"/{request.bucket}/{key}".removesuffix("/")
     if not key:
         raise S3Error("InvalidArgument", "the key is empty, because the file has no name", ArgumentName="key")
-    check_supported(headers)
+    check_supported(headers, "PutObject")
     upload = replace(request, principal=principal, key=key, headers=headers, payload=_FilePayload(form, policy))
     return _success(upload, fields, (await put_object(upload)).headers)
 

@@ -157,6 +157,7 @@ def operations(s3, name):
             lambda: s3.put_bucket_acl(**bucket, ACL="private"),
             lambda: s3.delete_bucket_tagging(**bucket),
             lambda: s3.delete_bucket_policy(**bucket),
+            lambda: s3.delete_bucket_encryption(**bucket),
         ],
     }
 
