@@ -9,17 +9,17 @@ from tests.support.s3_api import RawS3, error_of, refused, s3_client
 DENIED = (403, "AccessDenied")
 
 
-@pytest.mark.parametrize("setting", ["acl", "encryption", "lifecycle", "requestPayment", "tagging"])
+@pytest.mark.parametrize("setting", ["acl", "encryption", "lifecycle", "requestPayment", "tagging", "website"])
 def test_a_stranger_cannot_read_a_setting(daemon, bucket, setting):
     assert error_of(RawS3(daemon, "bob")("GET", f"/{bucket}?{setting}")) == DENIED
 
 
-@pytest.mark.parametrize("setting", ["cors", "lifecycle", "object-lock", "versioning"])
+@pytest.mark.parametrize("setting", ["cors", "encryption", "lifecycle", "object-lock", "versioning"])
 def test_a_strangers_setting_is_refused_before_it_is_parsed(daemon, bucket, setting):
     assert error_of(RawS3(daemon, "bob")("PUT", f"/{bucket}?{setting}", b"<")) == DENIED
 
 
-@pytest.mark.parametrize("setting", ["cors", "lifecycle"])
+@pytest.mark.parametrize("setting", ["cors", "encryption", "lifecycle", "website"])
 def test_a_stranger_cannot_delete_a_setting(daemon, bucket, setting):
     assert error_of(RawS3(daemon, "bob")("DELETE", f"/{bucket}?{setting}")) == DENIED
 
