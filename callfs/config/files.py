@@ -16,6 +16,8 @@ from callfs.config.sources import ConfigurationError, Problem, UnreadableFile, t
 
 DEFAULT_FILE_NAMES = ("config.yaml", "config.yml", "config.json")
 SYSTEM_FILE = Path("/etc/callfs/config.yaml")
+HIDDEN_DIRECTORIES = ("/home", "/root", "/run/user", "/tmp", "/var/tmp", "/dev", "/proc", "/sys")  # noqa: S108  # nosec B108
+"""The directories that the sandbox of the systemd units hides or replaces."""
 MAX_FILE_BYTES = 1024 * 1024
 
 

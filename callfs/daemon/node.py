@@ -533,7 +533,7 @@ def build(
     resources.append(InlineContentResource(store, instance_id))
     resources.append(RedundancyResource(storage, monitor, reconciler, scrubber))
     resources.append(
-        ClusterResource(membership.raft, membership.tick_seconds) if membership else ClusterResource(None)
+        ClusterResource(membership.raft, membership.tick_seconds, keyring) if membership else ClusterResource(None)
     )
     enrollment = EnrollmentResource(config, wall_clock)
     resources.append(enrollment)

@@ -54,7 +54,7 @@ class TestJoin:
         assert (status, err) == (0, "")
         assert out.startswith("Node n3 has joined the cluster led by node n1. ")
         joining = {"node_id": "n3", "raft_addr": "10.0.0.3:7000", "api_endpoint": "http://n3.example:8443"}
-        assert leader.asked[1:] == [Asked("POST", JOIN, f"Bearer {SECRET}", joining)]
+        assert leader.asked[2:] == [Asked("POST", JOIN, f"Bearer {SECRET}", joining)]
 
     def test_what_is_given_wins(self, tmp_path: Path) -> None:
         """Every option."""
@@ -69,7 +69,7 @@ class TestJoin:
             status, out, _ = run(as_node(tmp_path), "cluster", "join", "--leader", leader.url, *arguments)
         assert status == 0
         assert out.startswith("Node n4 has joined the cluster led by a node that is still being elected.")
-        _, asked = leader.asked
+        *_, asked = leader.asked
         assert asked.authorization == "Bearer another-internal-secret"
         assert list(asked.body.values()) == list(given.values())[:3]
 

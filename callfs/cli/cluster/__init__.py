@@ -8,6 +8,7 @@ CA. It receives the CA's key and the settings in :mod:`callfs.config.shared`, an
 - ``setup``: ``init``, and ``join`` with a token
 - ``credentials``: ``token`` and ``renew``
 - ``enrollment``: fetches the cluster's secrets from a member
+- ``keys``: checks that a new node has the encryption keys
 - ``identity``, ``node_files``, ``unused_store``, ``startup``, ``failure``: the steps of setting up a node
 - ``commands``: shows and changes the membership
 - ``status``: merges the views of all nodes for ``callfs cluster status``

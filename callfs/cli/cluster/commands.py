@@ -13,7 +13,9 @@ import msgspec
 
 from callfs.cli.cluster.credentials import TOKEN_VARIABLE, renew_command, token_command
 from callfs.cli.cluster.enrollment import ROUTES
+from callfs.cli.cluster.failure import reporting
 from callfs.cli.cluster.identity import NodeOptions
+from callfs.cli.cluster.keys import request_join
 from callfs.cli.cluster.recover import recover
 from callfs.cli.cluster.setup import init_command, join_with_token, node_options
 from callfs.cli.cluster.status import MemberView, NodeView, gather_view, parse_node_view, render_view
@@ -64,6 +66,12 @@ for _command in (init_command, token_command, renew_command, recover):
 @click.option("--replace", is_flag=True, help="Take the place of the node with this ID, whose disk is lost.")
 @click.option("--force", is_flag=True, help="With --replace: give up the files that have no other copy.")
 @node_options
+@click.option(
+    "--key-file",
+    type=click.Path(dir_okay=False, readable=False, path_type=Path),
+    metavar="PATH",
+    help="This machine's copy of the cluster's encryption key file. Defaults to encryption.key_file.",
+)
 @click.option("--leader", metavar="URL", help="Add a manually configured node through the member at this URL.")
 @click.option(
     "--raft-addr",
@@ -90,6 +98,7 @@ def join_command(
     directory: Path | None,
     data: Path | None,
     no_start: bool,
+    key_file: Path | None,
     leader: str | None,
     raft_addr: str | None,
     api_endpoint: str | None,
@@ -107,15 +116,17 @@ def join_command(
     running with Raft metadata, an empty raft.data_dir and raft.bootstrap off. The node first replicates the log and
     becomes a voter once it has caught up. A repeated or rejected join changes nothing.
 
+    Encryption keys are never transferred. If the cluster is encrypted, copy its key file to this machine first.
+
     Exit status: 0 if the node is a member, 1 if the join was rejected or failed, 2 on a usage or configuration
-    error.
+    error or if an encryption key is missing or wrong.
     """
     if force and not replace:
         raise click.UsageError("--force requires --replace.")
     if url is not None:
         if any((leader, raft_addr, api_endpoint, internal_secret)):
             raise click.UsageError("--leader, --raft-addr, --api-endpoint and --internal-secret do not take URL.")
-        options = NodeOptions(address, raft_port, node_id, data, zone)
+        options = NodeOptions(address, raft_port, node_id, data, zone, key_file and key_file.absolute())
         join_with_token(
             url,
             options,
@@ -126,7 +137,9 @@ def join_command(
             force=force,
             no_start=no_start,
         )
-    elif leader is None or any((token, token_file, replace, address, raft_port, zone, directory, data, no_start)):
+    elif leader is None or any(
+        (token, token_file, replace, address, raft_port, zone, directory, data, no_start, key_file)
+    ):
         raise click.UsageError(
             "Specify the URL of a member, as in the command that 'callfs cluster token' prints. Use --leader only "
             "for a manually configured node, and without the options that set up a node."
@@ -145,10 +158,11 @@ def _join_configured_node(
         "api_endpoint": api_endpoint or config.advertise_url,
     }
 
-    def job() -> None:
+    with reporting("join"):
         client = connect(config, leader, CHANGE_TIMEOUT_SECONDS, internal_secret)
         replica_bytes = _replica_bytes(client, config, node_id)
-        response = client.post(f"{ROUTES}/join", payload)
+        node_url = None if payload["node_id"] == config.raft_node_id else payload["api_endpoint"]
+        response = request_join(client, payload, partial(connect, config, node_url, secret=internal_secret))
         click.echo(
             f"Node {payload['node_id']} has joined the cluster led by {_leader(response)}. It becomes a voter once "
             "it has caught up with the log; 'callfs cluster status' shows its progress."
@@ -158,8 +172,6 @@ def _join_configured_node(
                 f"Existing files now get a replica, which needs up to {size_text(replica_bytes)}; 'callfs "
                 "redundancy status' shows the progress."
             )
-
-    run_or_exit("cluster join", job)
 
 
 def _replica_bytes(client: DaemonClient, config: Config, node_id: str | None) -> int:

@@ -138,6 +138,11 @@ def member_client(
     return DaemonClient(url, secret, timeout, context)
 
 
+def required_keys(status: dict[str, Any]) -> dict[int, str]:
+    """Return the fingerprints of the cluster's encryption keys from a member's status."""
+    return {int(number): each for number, each in status.get("required_keys", {}).items()}
+
+
 class KnownNodes:
     """
     The node IDs that a cluster already uses.
@@ -145,6 +150,7 @@ class KnownNodes:
     :param url: the URL of a member.
     :ivar running: the IDs of the members that are connected to that one.
     :ivar registered: the API URLs of the nodes that have served requests, by ID.
+    :ivar required_keys: the fingerprints of the encryption keys that every node needs.
     """
 
     def __init__(self, url: str, ca: x509.Certificate, secret: str) -> None:
@@ -153,6 +159,7 @@ class KnownNodes:
         # This request waits until the member is ready, so it must be the first.
         self.registered = {each["instance_id"]: each["url"] for each in member.get("/v1/internal/nodes")["nodes"]}
         status = member.get(f"{ROUTES}/status")
+        self.required_keys = required_keys(status)
         view = parse_node_view(status)
         self._members = {each.node_id for each in view.members}
         self.running = {view.node_id, *status["connected"]} & self._members

@@ -15,7 +15,7 @@ from callfs.cli.options import USAGE_STATUS
 from callfs.cli.output import os_error_text
 from callfs.client.daemon import DaemonFailure
 from callfs.config.sources import ConfigurationError
-from callfs.errors import StartupError
+from callfs.errors import KeysUnusable, StartupError
 
 
 class SetupFailed(Exception):
@@ -29,6 +29,8 @@ def reporting(command: str) -> Iterator[None]:
     try:
         yield
         return
+    except KeysUnusable as error:
+        message, status = str(error), USAGE_STATUS
     except (SetupFailed, DaemonFailure, StartupError) as error:
         message = str(error)
     except ConfigurationError as error:

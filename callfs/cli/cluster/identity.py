@@ -25,13 +25,14 @@ _MAX_ID_LENGTH = 64
 
 @dataclass(frozen=True)
 class NodeOptions:
-    """The options that ``init`` and ``join`` share. ``None`` means that an option was not given."""
+    """The options that ``init`` and ``join`` configure a node with. ``None`` means that an option was not given."""
 
     address: HostPort | None
     raft_port: int | None
     node_id: str | None
     data: Path | None
     zone: str | None = None
+    key_file: Path | None = None
 
     def match(self, config: Config) -> bool:
         """Return whether a configuration has the values of all options that were given."""
@@ -40,6 +41,7 @@ class NodeOptions:
             and (self.raft_port is None or config.raft_advertise_addr.endswith(f":{self.raft_port}"))
             and self.node_id in (None, config.raft_node_id)
             and self.zone in (None, config.instance_discovery.zone)
+            and self.key_file in (None, config.encryption.key_file)
             and (self.data is None or self.data.absolute() == config.backend.localfs_root_path)
         )
 

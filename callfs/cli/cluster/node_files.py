@@ -73,12 +73,19 @@ class NodeFiles:
         config = self.existing
         return config if config is not None and config.raft.tls_ca_key_file is not None else None
 
-    def plan(self, identity: NodeIdentity, data: Path | None, shared: Mapping[str, Any] | None = None) -> NodePlan:
+    def plan(
+        self,
+        identity: NodeIdentity,
+        data: Path | None,
+        shared: Mapping[str, Any] | None = None,
+        key_file: Path | None = None,
+    ) -> NodePlan:
         """
         Prepare the node's configuration, keeping unrelated existing settings. Nothing is changed.
 
         :param data: the value of ``--data``.
         :param shared: the settings from the cluster, by full key, or ``None`` for the first node.
+        :param key_file: the encryption key file, or ``None`` to keep the setting.
         :raises SetupFailed: the node has data, or its configuration cannot be converted.
         :raises ConfigurationError: the result is invalid.
         """
@@ -112,6 +119,7 @@ class NodeFiles:
             "raft.tls_ca_file": f"{prefix}-ca.crt",
             "raft.tls_ca_key_file": f"{prefix}-ca.key",
             **({} if shared is None else {key: shared.get(key) for key in SHARED_KEYS}),
+            **({} if key_file is None else {"encryption.key_file": str(key_file)}),
         }
         for key, value in settings.items():
             _set(tree, key, value)

@@ -19,7 +19,7 @@ from cryptography import x509
 from callfs.backends.localfs.root import DataDirectory
 from callfs.cli.cluster.credentials import TOKEN_VARIABLE, hide_token, issue_token, read_token, token_options
 from callfs.cli.cluster.data_owner import acting_as_owner
-from callfs.cli.cluster.enrollment import ROUTES, KnownNodes, enroll, fetch_ca, member_client, wait_for_member
+from callfs.cli.cluster.enrollment import KnownNodes, enroll, fetch_ca, member_client, wait_for_member
 from callfs.cli.cluster.failure import SetupFailed, reporting
 from callfs.cli.cluster.identity import (
     API_PORT,
@@ -29,6 +29,7 @@ from callfs.cli.cluster.identity import (
     default_node_id,
     only_address,
 )
+from callfs.cli.cluster.keys import request_join, require_keys
 from callfs.cli.cluster.node_files import NodeFiles, locked_data_directory, read_certificate
 from callfs.cli.cluster.startup import Daemon
 from callfs.cli.cluster.status import NodeView
@@ -39,6 +40,7 @@ from callfs.cli.cluster.unused_store import (
     remove_unjoined_log,
     require_mounted,
 )
+from callfs.cli.connect import connect
 from callfs.cli.options import config_option, config_path
 from callfs.cli.output import os_error_text
 from callfs.client.daemon import DaemonFailure
@@ -237,8 +239,11 @@ def join_with_token(
             config = None
         if config is None:
             config = _configure_joiner(files, options, daemon, member_url, given, replaces, force)
-        elif not (is_member or replaces or no_start) and is_unadopted(config):
-            _require_disk_not_lost(config, _known_nodes(config, member_url))
+        elif not (is_member or replaces or no_start):
+            known = _known_nodes(config, member_url)
+            require_keys(daemon.load_keys(config), known.required_keys)
+            if is_unadopted(config):
+                _require_disk_not_lost(config, known)
         if no_start:
             click.echo("The node was not started. To finish, run this command again without --no-start.")
             return
@@ -285,8 +290,9 @@ def _configure_joiner(
     identity = _identity(options, options.address or HostPort(enrollment.local_host, API_PORT))
     if options.node_id is None and identity.node_id in known.running:
         identity = replace(identity, node_id=default_node_id(identity.address))
-    plan = files.plan(identity, options.data, enrollment.settings)
+    plan = files.plan(identity, options.data, enrollment.settings, options.key_file)
     config = plan.config
+    require_keys(daemon.load_keys(config), known.required_keys)
     known.check(config.raft_node_id, replaces)
     if replaces and not force:
         known.require_other_copies(config.raft_node_id)
@@ -322,6 +328,7 @@ def _replace_lost_node(config: Config, daemon: Daemon, url: str, force: bool) ->
     """Remove the lost node from the membership, and let a new data directory take the place of its own."""
     assert config.backend.localfs_root_path is not None
     require_mounted(config)
+    require_keys(daemon.load_keys(config), _known_nodes(config, url).required_keys)
     daemon.stop()
     known, is_new = _known_nodes(config, url), is_unadopted(config)
     with locked_data_directory(config), acting_as_owner(*config.data_paths()):
@@ -343,7 +350,7 @@ def _request_join(config: Config, url: str) -> None:
         "api_endpoint": config.advertise_url,
     }
     try:
-        member_client(url, *_credentials(config)).post(f"{ROUTES}/join", node)
+        request_join(member_client(url, *_credentials(config)), node, partial(connect, config))
     except DaemonFailure as failure:
         raise SetupFailed(
             f"{failure}\nThe node has not joined. Check that the other nodes can reach "
@@ -387,6 +394,8 @@ def _reusable_config(files: NodeFiles, options: NodeOptions) -> Config | None:
         return config if options.match(config) and not files.pending.exists() else None
     if not options.match(config) and replace(options, zone=None).match(config):
         raise SetupFailed(f"to change a member's zone, set instance_discovery.zone in {files.path} and restart it")
+    if not options.match(config) and replace(options, key_file=None).match(config):
+        raise SetupFailed(f"to change a member's key file, set encryption.key_file in {files.path} and restart it")
     if not options.match(config):
         raise SetupFailed(
             f"this machine is already node {config.raft_node_id} at {config.advertise_url}, and the options differ "

@@ -16,15 +16,18 @@ from threading import Event, Thread
 
 import click
 
-from callfs.cli.cluster.data_owner import become_owner
+from callfs.cli.cluster.data_owner import acting_as_owner, become_owner
 from callfs.cli.cluster.enrollment import ROUTES
 from callfs.cli.cluster.failure import SetupFailed, reporting
 from callfs.cli.cluster.status import NodeView, parse_node_view
 from callfs.cli.connect import FAILURE_STATUS, connect
 from callfs.cli.running_daemon import running_pid
 from callfs.client.daemon import DaemonFailure
-from callfs.config.files import SYSTEM_FILE
+from callfs.config.files import HIDDEN_DIRECTORIES, SYSTEM_FILE
 from callfs.config.schema import Config
+from callfs.encryption.key_file import load_keyring
+from callfs.encryption.keys import Keyring
+from callfs.errors import KeysUnusable
 from callfs.raft.membership import NO_DISK
 
 _UNIT_DIRECTORIES = ("/etc/systemd/system", "/lib/systemd/system", "/usr/lib/systemd/system")
@@ -73,6 +76,29 @@ class Daemon:
             "Add these lines with 'systemctl edit callfs', and run this command again:\n\n"
             f"    [Unit]\n    RequiresMountsFor={quoted}\n    [Service]\n    ReadWritePaths={quoted}"
         )
+
+    def load_keys(self, config: Config) -> Keyring:
+        """
+        Return the keys in the key file.
+
+        :raises KeysUnusable: the file is damaged, or the daemon could not read it.
+        """
+        if (path := config.encryption.key_file) is None:
+            return Keyring()
+        if self.is_service:
+            if "CALLFS_ENCRYPTION__KEY_FILE=" in _systemctl("show", "--value", "--property=Environment"):
+                return load_keyring(path)  # systemd passes it as a credential
+            if any(each.is_relative_to(hidden) for each in (path, path.resolve()) for hidden in HIDDEN_DIRECTORIES):
+                raise KeysUnusable(f"the service's sandbox hides {path}; move it to /etc/callfs")
+        keys = load_keyring(path)
+        try:
+            with acting_as_owner(*config.data_paths()):
+                load_keyring(path)
+        except KeysUnusable:
+            raise KeysUnusable(
+                f"the owner of the data directory cannot read {path}; give the file that user's group and mode 640"
+            ) from None
+        return keys
 
     def stop(self) -> None:
         """Stop the service, if there is one. If the command ends without starting it again, report that."""

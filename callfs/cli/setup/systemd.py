@@ -14,8 +14,6 @@ from callfs.offline.reporting import CommandFailed
 
 SERVICE, BACKUP, TIMER = "callfs.service", "callfs-backup.service", "callfs-backup.timer"
 DROP_IN = Path(f"/etc/systemd/system/{BACKUP}.d/setup.conf")
-HIDDEN_DIRECTORIES = ("/home", "/root", "/run/user", "/tmp", "/var/tmp", "/dev", "/proc", "/sys")  # noqa: S108  # nosec B108
-"""The directories that the units' sandbox hides or replaces."""
 
 _TIMEOUT_SECONDS = 120.0
 _PROPERTIES = (

@@ -10,6 +10,7 @@ from klein import Klein
 
 from callfs.cluster.interfaces import ChangeRefused, ClusterStatus, IReplicator
 from callfs.config.addresses import base_url, parse_host_port
+from callfs.encryption.keys import Fingerprints, Keyring
 from callfs.errors import BadRequest, Conflict, NotFound
 from callfs.raft.membership import Member
 from callfs.raft.types import PeerStatus
@@ -33,6 +34,7 @@ class _MemberBody(JsonBody, frozen=True):
 class _JoinBody(_MemberBody, frozen=True):
     raft_addr: str
     api_endpoint: str = ""
+    loaded_keys: dict[int, str] = {}
 
 
 class ClusterResource:
@@ -42,11 +44,15 @@ class ClusterResource:
     :param replicator: this node's Raft member, or ``None`` if the node uses another metadata store.
     :param tick_seconds: the length of a Raft tick, the unit in which time since last contact is counted
         (:attr:`callfs.cluster.settings.ClusterSettings.tick_seconds`).
+    :param keys: this node's encryption keys.
     """
 
     router = Klein()
 
-    def __init__(self, replicator: IReplicator | None, tick_seconds: float = 0.0) -> None:
+    def __init__(
+        self, replicator: IReplicator | None, tick_seconds: float = 0.0, keys: Keyring | None = None
+    ) -> None:
+        self._keys = keys or Keyring()
         self._replicator = replicator
         self._tick_seconds = tick_seconds
 
@@ -56,6 +62,14 @@ class ClusterResource:
         replicator = self._require_replicator()
         body = await read_json(request, _JoinBody)
         address, endpoint = _raft_address(body.raft_addr), _endpoint(body.api_endpoint)
+        if self._keys.loaded and self._keys.refresh is not None:
+            await self._keys.refresh()
+        if not self._required_keys().items() <= body.loaded_keys.items():
+            # The node would count toward the quorum, and then exit.
+            raise Conflict(
+                "the cluster is encrypted; give the node the key file, and add it with 'callfs cluster join'",
+                reason="encryption_keys",
+            )
         await _await_change(replicator.join(_node_id(body.node_id), address, endpoint))
         return json_response(request, {"status": "joined", "leader_id": replicator.status().raft.leader})
 
@@ -63,6 +77,9 @@ class ClusterResource:
     async def status(self, request: Request) -> Response:
         """Return this node's view of the cluster. No other node is contacted, so this works without a quorum."""
         found = status_as_json(self._require_replicator().status(), self._tick_seconds)
+        for name, keys in (("loaded_keys", self._keys.fingerprints), ("required_keys", self._required_keys())):
+            if keys:
+                found[name] = {str(number): fingerprint for number, fingerprint in keys.items()}
         return json_response(request, found, headers=NO_STORE)
 
     @route(router, "/v1/internal/raft/remove", methods=("POST",), access=Access.INTERNAL)
@@ -82,6 +99,9 @@ class ClusterResource:
         body = await read_json(request, _MemberBody)
         await _await_change(replicator.transfer(_node_id(body.node_id)))
         return json_response(request, {"status": "transferred", "leader_id": body.node_id})
+
+    def _required_keys(self) -> Fingerprints:
+        return {number: key.fingerprint for number, key in self._keys.confirmed.items()}
 
     def _require_replicator(self) -> IReplicator:
         if self._replicator is None:
