@@ -50,7 +50,7 @@ def test_home_server(machine, pebble, backup_disk):
     assert len("".join(commands).splitlines()) <= 5
     assert all(re.fullmatch(r"callfs [^;&|<>]+\n", each) for each in commands)
     setup, add_people, share = commands
-    answers = ["files.example.org", "acme", "admin@example.org", PASSWORD, PASSWORD, "/mnt/backup/callfs", "y"]
+    answers = ["files.example.org", "acme", "admin@example.org", PASSWORD, PASSWORD, "/mnt/backup/callfs", "n", "y"]
     session = node.run(f"on-terminal {setup}", typed="\n".join(answers))
     expected = ".*".join(map(re.escape, shown("home-server", setup).split("...\n")))
     assert re.fullmatch(expected, re.sub(r" +\n", "\n", session), re.DOTALL), session
@@ -132,7 +132,7 @@ def test_scripted_setup(node, backup_disk):
     assert node.run(state) == before
 
     node.write("/etc/systemd/system/callfs-backup.service.d/override.conf", block("backup", "BACKUP_KEEP"))
-    session = node.run(f"on-terminal {block('backup', 'callfs setup')}", typed="\n\n\n\ny\n")
+    session = node.run(f"on-terminal {block('backup', 'callfs setup')}", typed="\n\n\n\n\ny\n")
     assert "Warning: /backup is not on a separate disk" in session
     assert "the service" not in session.partition("Changes:")[2]
     assert '"monthly": 24' in node.run("cat /backup/*/backup.json")

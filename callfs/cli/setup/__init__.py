@@ -9,6 +9,7 @@
 - ``plan``: lists the changes, and applies them or rolls them back
 - ``listener``: examines the running node through its listener
 - ``backups``: hands over the backup directory, and previews the retention
+- ``encryption``: provides the key file and its saved copy, and enables encryption
 - ``logins``: saves the administrator's login
 - ``systemd``: controls the units, and writes their drop-in file
 """

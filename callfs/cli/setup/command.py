@@ -24,6 +24,7 @@ from callfs.cli.setup.questions import Interview, Options
 from callfs.cli.setup.settings import ACME, FILES, SELF_SIGNED, Answers
 from callfs.cli.setup.systemd import BACKUP, read_unit
 from callfs.cli.store_job import TERMINAL, format_error
+from callfs.errors import KeysUnusable
 from callfs.offline.reporting import CommandFailed
 
 _LOCK = "/run/callfs-setup.lock"
@@ -46,6 +47,12 @@ _LOCK = "/run/callfs-setup.lock"
 @click.option("--password-file", metavar="PATH", help="File with the administrator's password, or - for stdin.")
 @click.option("--backup-dir", metavar="DIR", help="Directory for nightly backups, on another disk.")
 @click.option("--no-backup", is_flag=True, help="Make no nightly backups.")
+@click.option("--encrypt", is_flag=True, help="Encrypt new and existing files, and the backups.")
+@click.option(
+    "--saved-copy",
+    metavar="FILE",
+    help="Where to save a copy of the encryption key file, away from the data and the backups. Implies --encrypt.",
+)
 @click.option(
     "-y",
     "--yes",
@@ -59,12 +66,12 @@ def setup(**given: Any) -> None:
 
     Run the command as root. It asks for the answers that no option gives, and shows its changes before it makes
     them. It also restricts new users to their own and shared directories, keeps versions of overwritten files, and
-    saves the administrator's login.
+    saves the administrator's login. Encryption is off unless you choose it.
 
-    Run it again to change an answer. Keys, data and other settings are kept. If the service does not start or the
-    CA refuses, the previous configuration is restored.
+    Run it again to change an answer. Keys, data and other settings are kept, and encryption is never disabled. If
+    the service does not start or the CA refuses, the previous configuration is restored.
 
-    Exit status: 0 on success, 1 on failure, 2 on a wrong or missing answer or a configuration error.
+    Exit status: 0 on success, 1 on failure, 2 on a wrong or missing answer or key, or a configuration error.
     """
     interruption = signal.SIGINT.value
 
@@ -81,6 +88,8 @@ def setup(**given: Any) -> None:
             _set_up(Options(**given))
     except (KeyboardInterrupt, click.Abort) as error:
         _fail("interrupted", error, 128 + interruption)
+    except KeysUnusable as error:
+        _fail(str(error), error, USAGE_STATUS)
     except (CommandFailed, *EXPECTED_ERRORS) as error:
         _fail(format_error(error), error, USAGE_STATUS if isinstance(error, UsageFailure) else FAILURE_STATUS)
 
@@ -145,6 +154,9 @@ def _summary(installation: Installation, answers: Answers, plan: Plan) -> Iterat
         yield f"Devices warn about the certificate until you install {plan.config.server.cert_file} on them."
     if plan.login_name != DEFAULT_NAME:
         yield f"For the administrator's login to this server, use --server {plan.login_name}."
+    if answers.keys is not None:
+        yield f"Encryption is on. Keep {answers.keys[1]} away from this machine and from the backups."
+        yield "Without it or the key file, nobody can recover the files or the backups."
     if answers.backup_directory is None:
         yield "There are no nightly backups. To start them, run 'callfs setup --backup-dir DIR'."
     else:

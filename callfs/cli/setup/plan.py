@@ -3,7 +3,7 @@ Lists the changes that the answers of ``callfs setup`` need, and applies them.
 
 The steps that can break the service come first, and are rolled back together if one fails or is interrupted. Each
 file is replaced atomically and the configuration last, so even a killed command leaves a valid configuration. The
-other steps only add to a working node. A second run skips the steps that are done.
+other steps only add to a working node. A second run skips the steps that are done. A key file is never rolled back.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Any
 
 from callfs.cli.files.failures import EXPECTED_ERRORS, format_error
-from callfs.cli.setup import checks, systemd
+from callfs.cli.setup import checks, encryption, systemd
 from callfs.cli.setup.backups import Retention, hand_over, has_backup
 from callfs.cli.setup.installation import Installation, is_password, local_client, value_text
 from callfs.cli.setup.listener import VERIFIABLE_KEYS, is_in_effect
@@ -83,8 +83,11 @@ class Plan:
         stores = login_stores(os.environ)
         self._logins = {store: store.name_for(self.config, installation.administrator) for store in stores}
         self.login_name = self._logins[stores[0]]
-        self._critical = [*self._directory_steps(), *self._service_steps()]
-        self._additional = [*self._node_steps(), *self._login_steps(), *self._backup_steps()]
+        self._new_key_files = [each for each in answers.keys or () if not each.exists()]
+        self._unconverted: dict[str, str] = {}
+        self._encryption = list(self._encryption_steps())
+        self._critical = [*self._directory_steps(), *self._key_steps(), *self._service_steps()]
+        self._additional = [*self._node_steps(), *self._login_steps(), *self._encryption, *self._backup_steps()]
 
     @property
     def steps(self) -> list[Step]:
@@ -104,8 +107,13 @@ class Plan:
         before, directory = self._before, self._answers.backup_directory
         if before.config.server.trusted_proxies and not before.config.tls:
             yield "the node is configured for a reverse proxy, which will have to connect with HTTPS"
+        if self._answers.keys is not None:
+            key_file, copy = self._answers.keys
+            yield from encryption.saved_copy_warnings(copy, key_file, before.data_directories, directory)
         if directory is None:
             return
+        if self._encryption and has_backup(self.config, directory):
+            yield f"the existing backups in {directory} are not converted, and may hold plaintext until they expire"
         if not is_on_other_disk(directory if directory.exists() else directory.parent, before.config.data_paths()):
             yield f"{directory} is not on a separate disk, so one disk failure can destroy both data and backups"
         own = before.backup.environment
@@ -128,6 +136,8 @@ class Plan:
             for number in SIGNALS:
                 signal.signal(number, signal.SIG_IGN)
             error.add_note(self._roll_back())
+            if kept := [str(each) for each in self._new_key_files if each.exists()]:
+                error.add_note(f"Only the new key remains, in {' and '.join(kept)}. The next run uses it.")
             raise
         finally:
             self._descriptors.close()
@@ -138,6 +148,11 @@ class Plan:
         except BaseException as error:
             error.add_note(f"The server runs at {self.config.external_url}. Run 'callfs setup' again to finish.")
             raise
+        if self._unconverted:
+            failure = CommandFailed("these files were not encrypted; correct that, and run 'callfs setup' again")
+            for path, reason in self._unconverted.items():
+                failure.add_note(f"  {path}: {reason}")
+            raise failure
 
     def _roll_back(self) -> str:
         """Undo the critical steps, and return a sentence on the result."""
@@ -172,6 +187,16 @@ class Plan:
                 f"the service's user {account.pw_name} cannot write to {directory}; check its mode, or mount the "
                 f"disk with the option uid={account.pw_uid}"
             )
+
+    def _key_steps(self) -> Iterator[Step]:
+        if self._answers.keys is None:
+            return
+        (key_file, copy), account = self._answers.keys, self._before.account
+        if "encryption.key_file" in self.settings and not checks.may_access(account, "-r", key_file):
+            text = f"Let the user {account.pw_name} read" if key_file.exists() else "Create the encryption key file"
+            yield Step(f"{text} {key_file}", partial(encryption.provide_key_file, key_file, account.pw_gid))
+        if not copy.exists():
+            yield Step(f"Save a copy of the key file as {copy}", partial(encryption.save_copy, key_file, copy))
 
     def _service_steps(self) -> Iterator[Step]:
         before, server = self._before, self.config.server
@@ -317,6 +342,18 @@ class Plan:
                 "'callfs setup' again."
             )
 
+    def _encryption_steps(self) -> Iterator[Step]:
+        keys, is_active = self._answers.keys, encryption.is_active(self._before.config)
+        if keys is not None and not is_active:
+            text = "Enable encryption; from then on, the service needs the key file and cannot be downgraded"
+            yield Step(text, partial(encryption.enable, self.config, keys[1]))
+        elif not (is_active and encryption.has_plaintext(self._before.config)):
+            return
+        yield Step("Encrypt the existing files; they stay available meanwhile", self._convert)
+
+    def _convert(self) -> None:
+        self._unconverted = encryption.convert(self.config)
+
     def _backup_steps(self) -> Iterator[Step]:
         before, directory = self._before, self._answers.backup_directory
         content = systemd.drop_in_text(directory, before.config_file, before.data_directories).encode()
@@ -336,7 +373,7 @@ class Plan:
             if removed:
                 text += f"\n  Remove {removed} of the {total} backups in {directory} after the next backup"
             yield Step(text, partial(systemctl, "enable", "--now", TIMER))
-        if not before.backup.is_running and not has_backup(self.config, directory):
+        if not before.backup.is_running and (self._encryption or not has_backup(self.config, directory)):
             yield Step(f"Back up to {directory} now", self._back_up)
 
     def _back_up(self) -> None:

@@ -14,7 +14,7 @@ import click
 from callfs.cli.files.common import printable
 from callfs.cli.files.failures import UsageFailure
 from callfs.cli.files.servers import read_secret
-from callfs.cli.setup import checks, systemd
+from callfs.cli.setup import checks, encryption, systemd
 from callfs.cli.setup.checks import WrongAnswer
 from callfs.cli.setup.installation import Installation
 from callfs.cli.setup.settings import (
@@ -41,6 +41,9 @@ The certificate can be:
   {ACME}         automatic, from Let's Encrypt. The Internet must reach this machine's port 80 under that name.
   {SELF_SIGNED}  for a private network. Each device must be told to trust it.
   {FILES}        a certificate and a key that you already have."""
+_ENCRYPTION = """\
+Encryption protects the content of files if a disk or a backup is stolen without the key file. If the key file and
+its saved copy are lost, so are all files and backups."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -58,6 +61,8 @@ class Options:
     password_file: str | None
     backup_dir: str | None
     no_backup: bool
+    encrypt: bool
+    saved_copy: str | None
     yes: bool
     dry_run: bool
 
@@ -110,14 +115,18 @@ class Interview:
         host = self._ask("Host name", "--host NAME", options.host, present_host(self._config), checks.check_host)
         port = self._port(host)
         certificate, files = self._certificate(host)
+        acme = self._acme() if certificate == ACME else {}
+        password = self._password()
+        backup_directory = self._backup_directory()
         return Answers(
             host=host,
             port=port,
             certificate=certificate,
             files=files,
-            acme=self._acme() if certificate == ACME else {},
-            password=self._password(),
-            backup_directory=self._backup_directory(),
+            acme=acme,
+            password=password,
+            backup_directory=backup_directory,
+            keys=self._keys(backup_directory),
         )
 
     def _ask(
@@ -258,6 +267,27 @@ class Interview:
         )
         question = f"Directory for nightly backups, on another disk (or {NONE})"
         return self._ask(question, "--backup-dir DIR or --no-backup", given, present, check)
+
+    def _keys(self, backup_directory: Path | None) -> tuple[Path, Path] | None:
+        options = self._options
+        if options.saved_copy is None:
+            is_active = encryption.is_active(self._config)
+            if options.encrypt:
+                if is_active:
+                    return None
+            elif is_active is not False or not self._has_terminal or options.yes:
+                return None
+            else:
+                click.echo(_ENCRYPTION, err=True)
+                if not click.confirm("Encrypt the files and backups?", err=True):
+                    return None
+        key_file = encryption.choose_key_file(self._installation)
+
+        def check(text: str) -> Path:
+            return encryption.check_saved_copy(Path(text), key_file, self._installation, backup_directory)
+
+        question = "File for the saved copy of the key, such as on a USB stick"
+        return key_file, self._ask(question, "--saved-copy FILE", options.saved_copy, None, check)
 
 
 def _until_valid(ask: Callable[[], T]) -> T:

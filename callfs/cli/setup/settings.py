@@ -26,6 +26,7 @@ class Answers:
     :param acme: the ``server.acme_`` settings that were given, by full key.
     :param password: the administrator's password, or ``None`` to leave it as it is.
     :param backup_directory: ``None`` for no backups.
+    :param keys: the encryption key file and its saved copy, or ``None`` to leave encryption as it is.
     """
 
     host: str
@@ -35,6 +36,7 @@ class Answers:
     acme: Mapping[str, Any] = field(default_factory=dict)
     password: str | None = field(default=None, repr=False)
     backup_directory: Path | None = None
+    keys: tuple[Path, Path] | None = None
 
 
 def present_host(config: Config) -> str | None:
@@ -86,6 +88,8 @@ def changed_settings(config: Config, answers: Answers) -> dict[str, Any]:
     if answers.certificate == ACME:
         wanted["server.acme_domains"] = server.acme_domains if host in server.acme_domains else (host,)
         wanted |= answers.acme
+    if answers.keys is not None:
+        wanted["encryption.key_file"] = answers.keys[0]
     wanted |= {"auth.restrict_new_users": True, "limits.protect_fresh_history": True}
     present, defaults = dict(config.items()), dict(Config().items())
     changed = {key: value for key, value in wanted.items() if value != present[key]}

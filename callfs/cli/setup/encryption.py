@@ -1,0 +1,134 @@
+"""Provides the key file and its saved copy, and enables encryption. No key is ever replaced or deleted."""
+
+from __future__ import annotations
+
+import os
+import secrets
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+from callfs.cli.connect import connect
+from callfs.cli.encryption import activation
+from callfs.cli.encryption.nodes import ROUTES
+from callfs.cli.encryption.report import count_usage
+from callfs.cli.encryption.rewriting import Rewrite
+from callfs.cli.node import BATCH_TIMEOUT_SECONDS
+from callfs.cli.setup.checks import WrongAnswer
+from callfs.cli.setup.installation import Installation
+from callfs.client.daemon import DaemonFailure
+from callfs.config.schema import Config
+from callfs.encryption.key_file import add_key, load_keyring
+from callfs.errors import KeysUnusable
+from callfs.jobs.health.arrays import is_on_other_disk
+from callfs.offline.generation import NoBackup, read_identity
+from callfs.runtime.durable_files import sync_directory
+from callfs.runtime.mounts import missing_mount
+
+_KEEP_OLD_SECONDS = 30 * 86_400
+
+
+def is_active(config: Config) -> bool | None:
+    """Return whether the node encrypts new content, or ``None`` if it may but does not respond."""
+    try:
+        return bool(connect(config).get(ROUTES)["active"])
+    except DaemonFailure:
+        return None if _recorded_fingerprints(config) else False
+
+
+def _recorded_fingerprints(config: Config) -> dict[int, str]:
+    if config.backend.localfs_root_path is not None:
+        with suppress(NoBackup, OSError):
+            return read_identity(config.backend.localfs_root_path).fingerprints
+    return {}
+
+
+def has_plaintext(config: Config) -> bool:
+    """Return whether a responding node has plaintext content that should be encrypted."""
+    usage = count_usage(connect(config, None, BATCH_TIMEOUT_SECONDS))
+    return any(each["is_outdated"] and not each["key"] for each in usage)
+
+
+def choose_key_file(installation: Installation) -> Path:
+    """
+    Return the key file, which is missing only if it is safe to create.
+
+    :raises WrongAnswer: it is in the data directory.
+    :raises KeysUnusable: it is damaged, or lacks a key that the data needs.
+    """
+    configured = installation.config.encryption.key_file
+    path = configured or installation.config_file.with_name("encryption.keys")
+    for data in installation.data_directories:
+        if path.resolve().is_relative_to(data.resolve()):
+            raise WrongAnswer(f"the key file {path} is in the data directory; set encryption.key_file to another")
+    recorded = _recorded_fingerprints(installation.config)
+    if configured or recorded or os.path.lexists(path):
+        load_keyring(path).check(recorded, "the data directory")
+    return path
+
+
+def check_saved_copy(given: Path, key_file: Path, installation: Installation, backups: Path | None) -> Path:
+    """Return the real path for the saved copy. The file is missing, or has the same keys as the key file."""
+    path = Path(os.path.realpath(given.expanduser()))
+    if mount_point := missing_mount([path]):
+        raise WrongAnswer(f"{mount_point} is in /etc/fstab but is not mounted; mount it")
+    for directory in filter(None, (*installation.data_directories, backups)):
+        if path.is_relative_to(directory.resolve()):
+            raise WrongAnswer(f"{path} is in {directory}, beside the content that it protects; choose another disk")
+    if not path.parent.is_dir():
+        raise WrongAnswer(f"{path.parent} does not exist; check that its disk is mounted, or create it")
+    if path.is_dir():
+        raise WrongAnswer(f"{path} is a directory; name a file, such as {path / 'callfs.keys'}")
+    if path == key_file.resolve() or (path.exists() and key_file.exists() and path.samefile(key_file)):
+        raise WrongAnswer(f"{path} is the key file itself; choose a file on another disk")
+    if not os.path.lexists(path):
+        return path
+    with suppress(KeysUnusable):
+        if load_keyring(path).fingerprints == load_keyring(key_file).fingerprints:
+            return path
+    raise WrongAnswer(f"{path} exists, and is not a copy of {key_file}; choose another name")
+
+
+def saved_copy_warnings(copy: Path, key_file: Path, data: list[Path], backups: Path | None) -> Iterator[str]:
+    """Yield the risks of the place of the saved copy."""
+    if not is_on_other_disk(copy.parent, [key_file.parent, *data]):
+        yield f"{copy} is not on a separate disk, so it can be lost together with the key file or the data"
+    if backups is not None and not is_on_other_disk(copy.parent, [backups if backups.exists() else backups.parent]):
+        yield f"{copy} may be on the same disk as the backups, so anyone who has that disk can read them"
+
+
+def provide_key_file(path: Path, group: int) -> None:
+    """Create the key file if it is missing, and let only root and a group read it."""
+    if not path.exists():
+        add_key(path, secrets.token_bytes)
+    os.chown(path, 0, group)
+    path.chmod(0o640)
+
+
+def save_copy(key_file: Path, copy: Path) -> None:
+    """Copy the key file durably to a new file. This also works on a file system without owners, such as FAT."""
+    content = key_file.read_bytes()
+    fd = os.open(copy, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+    try:
+        with open(fd, "wb") as file:
+            file.write(content)
+            file.flush()
+            os.fsync(fd)
+        sync_directory(str(copy.parent))
+    except BaseException:
+        copy.unlink()
+        raise
+
+
+def enable(config: Config, saved_copy: Path) -> None:
+    """Enable encryption unless it is active, in which case enabling it again might rotate the key."""
+    client = connect(config)
+    if not client.get(ROUTES)["active"]:
+        activation.enable(config, client, saved_copy, except_disks=False)
+
+
+def convert(config: Config) -> dict[str, str]:
+    """Encrypt existing content, and return the reason for each file that was skipped, by path."""
+    rewrite = Rewrite(config, connect(config, None, BATCH_TIMEOUT_SECONDS), _KEEP_OLD_SECONDS)
+    rewrite.run()
+    return rewrite.failed
