@@ -38,6 +38,9 @@ _TAIL = r""".SH FILES
 .I /etc/callfs/config.yaml
 The configuration.
 .TP
+.I /etc/callfs/encryption.keys
+The encryption keys, if callfs setup has created them.
+.TP
 .I /var/lib/callfs
 The data directory.
 .SH SEE ALSO
