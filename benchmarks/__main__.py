@@ -13,6 +13,7 @@ from benchmarks import (
     changes,
     cluster,
     deep_trees,
+    encryption,
     erasure,
     grants,
     healthcheck,
@@ -52,6 +53,7 @@ _PACKAGES = {"nginx": "nginx-light libnginx-mod-http-dav-ext", "wrk": "wrk", "h2
 _BENCHMARKS: Mapping[str, Callable[[Path, Scale], Iterator[Figure]]] = {
     "large": large.measure,
     "integrity": integrity.measure,
+    "encryption": encryption.measure,
     "tls": tls.measure,
     "http3": http3.measure,
     "get": small.measure_gets,

@@ -34,17 +34,17 @@ def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
             return get_rate(server, names, scale.seconds, connections=8) * MIB / GIB
 
         for server in servers.values():
-            _curl(server, "1.1", source)
+            curl(server, "1.1", source)
             server.store(names, os.urandom(MIB))
-        yield from compare("large GET over TLS", partial(_curl, version="1.1"))
+        yield from compare("large GET over TLS", partial(curl, version="1.1"))
         yield from compare("1 MiB GETs over TLS, 8 connections", medium)
-        yield from compare("large PUT over TLS", partial(_curl, version="1.1", source=source))
+        yield from compare("large PUT over TLS", partial(curl, version="1.1", source=source))
         servers.pop(MINIO, None)  # It prefers HTTP/1.1.
-        yield from compare("large GET over HTTP/2", partial(_curl, version="2"))
-        yield from compare("large PUT over HTTP/2", partial(_curl, version="2", source=source))
+        yield from compare("large GET over HTTP/2", partial(curl, version="2"))
+        yield from compare("large PUT over HTTP/2", partial(curl, version="2", source=source))
 
 
-def _curl(server: Subject, version: str, source: Path | None = None) -> float:
+def curl(server: Subject, version: str, source: Path | None = None) -> float:
     """Download the large file, or upload ``source`` in its place. Return the throughput in GiB/s."""
     command = ["curl", "-sSf", "--cacert", str(server.ca_file), "--tls13-ciphers", _CIPHER, "-o", os.devnull]
     command += [f"--http{version}", *server.header_options, f"{server.url}/big"]

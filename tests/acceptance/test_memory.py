@@ -9,6 +9,7 @@ import pytest
 
 from tests.acceptance.conftest import StartDaemon
 from tests.support.daemon import Daemon
+from tests.support.encryption import enable
 from tests.tiers import sized
 
 pytestmark = pytest.mark.slow
@@ -42,13 +43,17 @@ def download(daemon: Daemon, number: int) -> str:
     return digest.hexdigest()
 
 
-@pytest.mark.parametrize("coded", [False, True])
-def test_large_transfers_at_once(start_daemon: StartDaemon, coded: bool) -> None:
+@pytest.mark.full_if(kind="coded and encrypted")
+@pytest.mark.parametrize("kind", ["plain", "coded", "encrypted", "coded and encrypted"])
+def test_large_transfers_at_once(start_daemon: StartDaemon, kind: str, tmp_path) -> None:
     """
     Eight large uploads and then eight downloads at once cost less than 100 MiB of resident memory (of a fresh
-    interpreter: all its pages are its own), also when the files are kept in shards.
+    interpreter: all its pages are its own), also when the files are kept in shards or encrypted.
     """
+    coded = "coded" in kind
     daemon = start_daemon({"erasure": {"enabled": coded, "automatic": coded}}, fresh=True)
+    if "encrypted" in kind:
+        enable(tmp_path / "saved.keys", daemon)
     daemon.client().stored("/warm", PIECE)
     daemon.client().content("/warm")
     daemon.forget_peak()
