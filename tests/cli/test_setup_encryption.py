@@ -1,0 +1,39 @@
+"""The saved copy of the key file that ``callfs setup`` writes."""
+
+import errno
+import os
+
+import pytest
+
+from callfs.cli.setup.encryption import save_copy
+from tests.support.disk_calls import DiskCalls
+
+
+@pytest.fixture
+def key_file(tmp_path):
+    (path := tmp_path / "keys").write_text("the keys")
+    return path
+
+
+def test_the_copy_is_private_and_durable(key_file, tmp_path):
+    with DiskCalls(tmp_path) as calls:
+        save_copy(key_file, copy := tmp_path / "copy")
+    assert calls.seen == [("fsync", "copy"), ("fsync", ".")]
+    assert (copy.read_text(), copy.stat().st_mode & 0o777) == ("the keys", 0o600)
+
+
+def test_a_file_that_has_appeared_is_kept(key_file, tmp_path):
+    (copy := tmp_path / "copy").write_text("other keys")
+    with pytest.raises(FileExistsError):
+        save_copy(key_file, copy)
+    assert copy.read_text() == "other keys"
+
+
+def test_a_failed_copy_is_removed(key_file, tmp_path, monkeypatch):
+    def fail(_fd):
+        raise OSError(errno.ENOSPC, "the disk is full")
+
+    monkeypatch.setattr(os, "fsync", fail)
+    with pytest.raises(OSError, match="the disk is full"):
+        save_copy(key_file, tmp_path / "copy")
+    assert list(tmp_path.iterdir()) == [key_file]
