@@ -26,7 +26,7 @@ def derived(secret, info):
 
 def test_the_script_decrypts_the_blobs_of_a_node(start_daemon, tmp_path):
     node, key_file, script = start_daemon(), tmp_path / "saved.keys", tmp_path / "decrypt.py"
-    script.write_text(WITHOUT_CALLFS + block("formats", "Cobblestone256Decryptor"))
+    script.write_text(WITHOUT_CALLFS + block("formats", section="Encrypted content"))
     files = {}
     for number, size in ((1, 3_000_001), (2, 4 * 16384)):
         enable(key_file, node)

@@ -2,10 +2,14 @@
 
 import errno
 import os
+import shutil
+from types import SimpleNamespace
 
 import pytest
 
-from callfs.cli.setup.encryption import save_copy
+from callfs.cli.setup.checks import WrongAnswer
+from callfs.cli.setup.encryption import check_saved_copy, save_copy
+from callfs.encryption.key_file import add_key
 from tests.support.disk_calls import DiskCalls
 
 
@@ -27,6 +31,16 @@ def test_a_file_that_has_appeared_is_kept(key_file, tmp_path):
     with pytest.raises(FileExistsError):
         save_copy(key_file, copy)
     assert copy.read_text() == "other keys"
+
+
+def test_an_existing_copy_must_have_every_key(tmp_path):
+    key_file, copy, installation = tmp_path / "keys", tmp_path / "copy", SimpleNamespace(data_directories=[])
+    add_key(key_file, os.urandom)
+    shutil.copy(key_file, copy)
+    assert check_saved_copy(copy, key_file, installation, None) == copy
+    add_key(key_file, os.urandom)
+    with pytest.raises(WrongAnswer, match="is not a copy of"):
+        check_saved_copy(copy, key_file, installation, None)
 
 
 def test_a_failed_copy_is_removed(key_file, tmp_path, monkeypatch):
