@@ -30,6 +30,7 @@ from callfs.config.schema import Config
 from callfs.daemon.foreign_files import bucket_notice, data_directory_notice
 from callfs.daemon.process import wall_clock
 from callfs.daemon.storage import build_shared_bucket
+from callfs.encryption.keys import Keyring
 from callfs.errors import CallFSError, StartupError
 from callfs.jobs.health.encryption import check_encryption
 from callfs.jobs.health.machine import check_machine
@@ -108,7 +109,8 @@ def doctor() -> None:
         notices = [] if is_go_server else [data_directory_notice(loaded)]
         show(_to_findings(f"metadata store ({config.metadata_store.type})", warnings))
         with _capture_warnings() as warnings:
-            if bucket := build_shared_bucket(config, reactor, pool, Metrics(), wall_clock):
+            # No content is read, and a missing key is one of the findings.
+            if bucket := build_shared_bucket(config, reactor, pool, Metrics(), wall_clock, keys=Keyring()):
                 try:
                     await bucket.bucket.check()
                     notices += [] if is_go_server else [await bucket_notice(loaded, bucket)]

@@ -18,7 +18,8 @@ from twisted.python.threadpool import ThreadPool
 from callfs.cli.files.common import printable
 from callfs.cli.interrupt import exit_on_signals
 from callfs.cli.json_report import record_error
-from callfs.cli.options import config_path, load_configuration
+from callfs.cli.keys import KEY_ERRORS
+from callfs.cli.options import USAGE_STATUS, config_path, load_configuration
 from callfs.cli.output import os_error_text
 from callfs.config.schema import Config
 from callfs.daemon.metadata import tool_store
@@ -116,10 +117,15 @@ async def _run_job(command: str, reactor: Any, config: Config, job: Job, read_on
     except (CallFSError, StartupError, ExportUnreadable, ImportMismatch, CommandFailed, NoBackup, OSError) as error:
         click.echo(f"callfs {command}: {format_error(error)}", err=True)
         record_error(format_error(error))
-        sys.exit(FAILURE_STATUS)
+        sys.exit(status_for(error))
     finally:
         await store.close()
         pool.stop()
+
+
+def status_for(error: Exception) -> int:
+    """Return the exit status for a job's error."""
+    return USAGE_STATUS if isinstance(error, KEY_ERRORS) else FAILURE_STATUS
 
 
 def format_error(error: Exception) -> str:

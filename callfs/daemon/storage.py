@@ -159,6 +159,14 @@ def build_local_disk(
     )
 
 
+def build_command_disk(
+    root: Path, reactor: Any, pool: ThreadPool, now: Callable[[], int], keys: Keyring
+) -> IBlobBackend:
+    """Build the blobs of a data directory for a command, which neither reserves space nor records metrics."""
+    blobs = LocalBackend(root, reactor=reactor, pool=pool, now=now, min_free_bytes=0, keys=keys)
+    return encrypted_backend(blobs, keys, ThreadRunner(reactor, pool))
+
+
 def build_shared_bucket(
     config: Config,
     reactor: Any,

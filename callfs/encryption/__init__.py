@@ -8,5 +8,6 @@ so a message that fails to decrypt is damaged, and a wrong key is never mistaken
 - ``keys``: a key, and the keyring that confirms keys
 - ``key_file``: reads and extends the key file
 - ``messages``: encrypts and decrypts Cobblestone-256 messages, whole or in ranges
+- ``files``: blocking readers and writers of encrypted files, for commands
 - ``inline``: the stored form of inline content
 """

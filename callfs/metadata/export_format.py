@@ -31,6 +31,8 @@ from callfs.runtime.background_hash import BackgroundSha256
 
 FORMAT = "callfs-metadata"
 VERSION = 5
+ENCRYPTED_VERSION = 6
+"""The version of the export of a store with encryption keys. Older programs would take its content for damaged."""
 OLDEST_VERSION = 1
 """
 The oldest readable format version. Version 2 added the replication queue, version 3 inline content, version 4

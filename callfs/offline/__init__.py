@@ -6,6 +6,7 @@ Backup, restore, export and salvage. They read metadata and content directly, an
 - ``tree_writer``: writes a catalog as ordinary files
 - ``generation``: the on-disk layout of one backup, and the choice among several
 - ``blob_tree``: a directory of hard-linked or copied blobs
+- ``keys``: confirms a command's encryption keys
 - ``durability``: flushes a tree of new files to disk
 - ``store_files``: the local files of a SQLite or Raft store
 - ``new_store``: fills an empty metadata store

@@ -12,19 +12,28 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO, NamedTuple
 
-from callfs.backends.localfs.system_calls import READ_FLAGS
-from callfs.ids import is_blob_id
-from callfs.model import BlobRef, Shard
+from callfs.backends.labels import ShardLabel
+from callfs.backends.localfs.labels import read_label, write_label, write_shard_label
+from callfs.encryption.files import blob_writer, digest_name, key_of, name_in, open_blob_file
+from callfs.encryption.keys import Keyring
+from callfs.encryption.messages import plaintext_size
+from callfs.ids import is_blob_id, with_key_number
+from callfs.model import BlobRef, Shard, encrypted_size
 from callfs.runtime.file_owner import copy_owner
+from callfs.runtime.written_file import WrittenFile
 
 _COPY_SUFFIX = ".copy"
 _DAMAGED_SUFFIX = ".damaged"
 _READ_BYTES = 1 << 16
-_HEX_DIGEST = re.compile(r"[0-9a-f]{64}")
+_HEX_DIGEST = re.compile(r"[1-9a-hjkmnp-tv-z]?[0-9a-f]{64}")
 
 
 class Digest(NamedTuple):
-    """A blob of a cluster backup, whose ID is its SHA-256 in hex."""
+    """
+    A blob of a cluster backup, whose ID is its SHA-256 in hex.
+
+    In a listing of encrypted blobs, the ID is the stored name and ``sha256`` is empty.
+    """
 
     id: str
     sha256: bytes
@@ -39,12 +48,26 @@ class BlobTree:
     """
     A directory of blobs. Its methods block.
 
+    Methods take the ID or the stored name of a blob. Sizes and digests are those of the plaintext.
+
     :param directory: the top of the tree. It is created when the first blob is added.
+    :param keys: the confirmed keys.
+    :param key: the number of the key with which a backup encrypts the blobs that have none, or 0.
     """
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, keys: Keyring | None = None, key: int = 0) -> None:
         self.directory = directory
+        self.keys = keys or Keyring()
+        self.key = key
         self._created: set[str] = set()
+
+    def name_of(self, blob_id: str) -> str:
+        """Return the name under which a blob is stored."""
+        if not self.key or key_of(blob_id):
+            return blob_id
+        if is_blob_id(blob_id):
+            return with_key_number(blob_id, self.key)
+        return digest_name(self.keys.key(self.key), bytes.fromhex(blob_id))
 
     def path(self, blob_id: str) -> Path:
         """Return the path of a blob, whether or not it exists."""
@@ -52,7 +75,8 @@ class BlobTree:
 
     def location(self, blob_id: str) -> str:
         """Return :meth:`path` as a string. Building a ``Path`` costs more than a system call on a small blob."""
-        return f"{self.directory}/{blob_id[-2:]}/{blob_id}"
+        name = self.name_of(blob_id)
+        return f"{self.directory}/{name[-2:]}/{name}"
 
     def names(self, after: str = "") -> Iterator[str]:
         """Yield the IDs and digests of the blobs that follow ``after``, by subdirectory and then by name."""
@@ -70,7 +94,14 @@ class BlobTree:
 
     def digests(self) -> Iterator[Digest]:
         """Yield the blobs that are named by digest."""
-        return (Digest(name, bytes.fromhex(name)) for name in self.names() if not is_blob_id(name))
+        names = (name for name in self.names() if not is_blob_id(name))
+        return (Digest(name, b"" if key_of(name) else bytes.fromhex(name)) for name in names)
+
+    def size(self, blob_id: str) -> int:
+        """Return the size of a blob, or that of its file if no encrypted blob can have it."""
+        stored = os.lstat(self.location(blob_id)).st_size
+        size = plaintext_size(stored) if self.key or key_of(blob_id) else None
+        return stored if size is None else size
 
     def has(self, blob_id: str, size: int) -> bool:
         """Return whether a blob is a regular file with the given size."""
@@ -78,7 +109,14 @@ class BlobTree:
             status = os.lstat(self.location(blob_id))
         except OSError:
             return False
-        return status.st_size == size and stat.S_ISREG(status.st_mode)
+        stored = encrypted_size(size) if self.key or key_of(blob_id) else size
+        return status.st_size == stored and stat.S_ISREG(status.st_mode)
+
+    def is_intact(self, blob: BlobRef | Digest, path: Path | str | None = None) -> bool:
+        """Return whether a blob's file, or the one at ``path``, is readable and has the blob's content."""
+        if (found := _sha256(path or self.location(blob.id), self.keys)) is None or blob.sha256:
+            return found == blob.sha256
+        return digest_name(self.keys.key(key_of(blob.id)), found) == blob.id
 
     def describe_loss(self, blob_id: str) -> str:
         """Describe a blob that is not intact, including the location of any damaged content."""
@@ -98,7 +136,7 @@ class BlobTree:
         """
         for source in sources:
             if temporary := self._stage(blob.id, source):
-                if is_intact(temporary, blob):
+                if self.is_intact(blob, temporary):
                     temporary.rename(self.path(blob.id))
                     return source
                 temporary.unlink()
@@ -123,6 +161,8 @@ class BlobTree:
 
     def link(self, blob_id: str, source: Path | str) -> bool:
         """Add a new blob as a hard link, and return whether that was possible."""
+        if self._needs_conversion(blob_id, source):
+            return False
         self._make_directory(blob_id)
         try:
             os.link(source, self.location(blob_id), follow_symlinks=False)
@@ -132,7 +172,7 @@ class BlobTree:
 
     def adopt(self, blob: BlobRef | Digest, source: Path | str) -> bool:
         """Move a file on the same disk here if it has the content of a blob, and return whether it has."""
-        if not is_intact(source, blob):
+        if not self.is_intact(blob, source):
             return False
         self._make_directory(blob.id)
         os.rename(source, self.location(blob.id))
@@ -148,62 +188,96 @@ class BlobTree:
 
     @contextmanager
     def creating(self, blob_id: str) -> Iterator[BinaryIO]:
-        """Open a temporary file for a blob. It is removed after the block, unless it was adopted."""
-        self._make_directory(blob_id)
-        temporary = self.path(blob_id).with_suffix(_COPY_SUFFIX)
-        temporary.unlink(missing_ok=True)
+        """Open a temporary file for a blob's plaintext. It is removed after the block, unless it was adopted."""
+        temporary = self._temporary(blob_id)
         try:
-            with open(temporary, "xb", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
-                copy_owner(temporary, temporary.parent)
+            with self._create(temporary) as file:
                 yield file
         finally:
             temporary.unlink(missing_ok=True)
+
+    def _temporary(self, blob_id: str) -> Path:
+        self._make_directory(blob_id)
+        temporary = self.path(blob_id).with_suffix(_COPY_SUFFIX)
+        # An existing entry with this name could be a link, which a copy would follow.
+        temporary.unlink(missing_ok=True)
+        return temporary
+
+    @contextmanager
+    def _create(self, path: Path) -> Iterator[BinaryIO]:
+        with open(path, "xb", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
+            copy_owner(path, path.parent)
+            with blob_writer(file, name_in(path), self.keys) as plaintext:
+                yield plaintext
+
+    def _needs_conversion(self, blob_id: str, source: Path | str) -> bool:
+        """Return whether a file cannot be used as it is, because a message is bound to its name."""
+        name, other = self.name_of(blob_id), name_in(source)
+        return name != other and bool(key_of(name) or key_of(other))
+
+    def _convert(self, source: Path, target: Path) -> None:
+        """Copy the plaintext, the label and the time of a blob's file to a file with another key."""
+        name, hasher = name_in(target), hashlib.sha256()
+        with self._create(target) as file:
+            for chunk in _chunks(source, self.keys):
+                file.write(chunk)
+                if not key_of(name):
+                    hasher.update(chunk)
+            label = read_label(str(source), self.keys) if is_blob_id(name) else None
+            if isinstance(label, ShardLabel):
+                write_shard_label(file.fileno(), name, self.keys, label)
+            elif label is not None:
+                origin = WrittenFile(label.path, label.user, label.written_at)
+                write_label(file.fileno(), name, self.keys, origin, b"" if key_of(name) else hasher.digest())
+        status = os.lstat(source)
+        os.utime(target, ns=(status.st_atime_ns, status.st_mtime_ns))
 
     def _stage(self, blob_id: str, source: Path) -> Path | None:
         """Link or copy a source to a temporary name and return it, or ``None`` if the source is unreadable."""
         if not os.path.isfile(source):
             return None
-        self._make_directory(blob_id)
-        temporary = self.path(blob_id).with_suffix(_COPY_SUFFIX)
-        # An existing entry with this name could be a link, which the copy would follow.
-        temporary.unlink(missing_ok=True)
+        temporary = self._temporary(blob_id)
         try:
-            _link_or_copy(source, temporary)
+            (self._convert if self._needs_conversion(blob_id, source) else _link_or_copy)(source, temporary)
         except OSError:
             temporary.unlink(missing_ok=True)
             # A bad sector in one source must not stop the command, but a failure of the target must.
-            if _sha256(source) is not None:
+            if _sha256(source, self.keys) is not None:
                 raise
             return None
         return temporary
 
     def _make_directory(self, blob_id: str) -> None:
-        if blob_id[-2:] not in self._created:
+        if (shard := self.name_of(blob_id)[-2:]) not in self._created:
             for directory in (self.directory, self.path(blob_id).parent):
                 with suppress(FileExistsError):
                     directory.mkdir(mode=0o700, parents=True)
                     copy_owner(directory, directory.parent)
-            self._created.add(blob_id[-2:])
+            self._created.add(shard)
 
 
-def is_intact(path: Path | str, blob: BlobRef | Digest) -> bool:
-    """Return whether a file is readable and has the content of a blob."""
-    return _sha256(path) == blob.sha256
+def hash_blob_file(path: Path | str, keys: Keyring) -> bytes:
+    """Return the SHA-256 of the plaintext in a blob's file, or raise ``OSError``."""
+    hasher = hashlib.sha256()
+    for chunk in _chunks(path, keys):
+        hasher.update(chunk)
+    return hasher.digest()
 
 
-def _sha256(path: Path | str) -> bytes | None:
-    """Return the digest of a regular file, or ``None`` if there is none or it cannot be read."""
-    with suppress(OSError):
-        descriptor = os.open(path, READ_FLAGS)
-        try:
-            if stat.S_ISREG(os.fstat(descriptor).st_mode):
-                hasher = hashlib.sha256()
-                while chunk := os.read(descriptor, _READ_BYTES):
-                    hasher.update(chunk)
-                return hasher.digest()
-        finally:
-            os.close(descriptor)
-    return None
+def _sha256(path: Path | str, keys: Keyring) -> bytes | None:
+    """Return the digest of a regular file, or ``None`` if there is none, or it cannot be read or decrypted."""
+    try:
+        return hash_blob_file(path, keys) if stat.S_ISREG(os.lstat(path).st_mode) else None
+    except OSError:
+        return None
+
+
+def _chunks(path: Path | str, keys: Keyring) -> Iterator[bytes]:
+    with open_blob_file(path, keys) as read:
+        offset = 0
+        while chunk := read(offset, _READ_BYTES):
+            offset += len(chunk)
+            yield chunk
 
 
 def _link_or_copy(source: Path, target: Path) -> None:

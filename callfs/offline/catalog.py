@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+import hashlib
 import io
-import os
 import sqlite3
 import threading
 from collections.abc import Callable, Iterator
@@ -15,6 +15,10 @@ import msgspec
 
 from callfs import paths
 from callfs.backends.sidecars import crc32
+from callfs.encryption.files import FileDamaged, ReadAt
+from callfs.encryption.inline import from_stored
+from callfs.encryption.keys import Keyring
+from callfs.ids import key_number
 from callfs.metadata.export.reader import MAX_LINE_BYTES, ExportReader, ExportUnreadable
 from callfs.metadata.export_format import InodeRecord, InstanceRecord, Record, has_damaged_content
 from callfs.metadata.interfaces import IMetadataStore
@@ -30,6 +34,7 @@ from callfs.model import (
     S3Placement,
 )
 from callfs.offline.generation import CLUSTER, METADATA, NoBackup
+from callfs.offline.keys import BackupKeys
 from callfs.offline.reporting import Total
 from callfs.runtime.deferreds import returns_deferred
 from callfs.storage.display import ExportedPaths, displayed
@@ -38,6 +43,7 @@ _PAGE_SIZE = 128
 _BLOCK_BYTES = 1 << 20
 INLINE_TEXT = b'"placement":' + msgspec.json.encode(INLINE)
 """Marks the line of an inline file. A user's text cannot contain it, because JSON escapes the quotes."""
+_FAILS_TO_DECRYPT = "it is damaged, and fails to decrypt with the correct key"
 _decode = msgspec.json.Decoder(InodeRecord).decode
 
 
@@ -89,6 +95,15 @@ def needs_bucket(content: BlobRef) -> bool:
     return on_disks < min(len(stored), blobs_needed(content))
 
 
+def is_damaged_inline(record: InodeRecord, keys: Keyring) -> bool:
+    """Return whether a record is an inline file whose content does not match its digest after any decryption."""
+    blob = record.inode.blob
+    if blob is None or not key_number(blob.id) or blob.placement != INLINE:
+        return has_damaged_content(record)
+    content = from_stored(keys, blob.id, record.content)
+    return content is None or hashlib.sha256(content).digest() != blob.sha256
+
+
 def read_records(export: BinaryIO, reader: ExportReader) -> Iterator[Record]:
     """
     Yield the records of an export, and then verify its checksum.
@@ -115,8 +130,9 @@ class FileFinder:
     :ivar damaged: the paths of the inline files whose content is damaged.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, keys: Keyring) -> None:
         self.damaged: list[str] = []
+        self._keys = keys
         self._paths = ExportedPaths()
 
     def file_of(self, record: Record) -> File | None:
@@ -124,7 +140,7 @@ class FileFinder:
         if not isinstance(record, InodeRecord):
             return None
         file = File(record.inode, self._paths.former(record.inode), record.content)
-        if has_damaged_content(record):
+        if is_damaged_inline(record, self._keys):
             self.damaged.append(file.path)
         return None if record.inode.blob is None else file
 
@@ -154,9 +170,13 @@ class Inventory(FileFinder):
     """
 
     def __init__(
-        self, generation: Path, instance_id: str, open_export: Callable[[], BinaryIO] | None = None
+        self,
+        generation: Path,
+        instance_id: str,
+        keys: BackupKeys,
+        open_export: Callable[[], BinaryIO] | None = None,
     ) -> None:
-        super().__init__()
+        super().__init__(keys.keyring)
         self.earlier_check: Callable[[], IntactExport | None] = lambda: None
         self.files = Total("file")
         self.in_s3 = 0
@@ -166,7 +186,7 @@ class Inventory(FileFinder):
         self.reader = ExportReader()
         self.crc32 = 0
         self._export = generation / METADATA
-        self._open = open_export or (lambda: self._export.open("rb"))
+        self._open = open_export or (lambda: keys.open(self._export))
         self._placement = LocalPlacement(instance_id)
 
     def own_blobs(self, file: File) -> list[BlobRef]:
@@ -212,7 +232,7 @@ class Inventory(FileFinder):
         """Count a record and return false if it is an intact inline file."""
         if not isinstance(record, InodeRecord) or (blob := record.inode.blob) is None:
             return True
-        if not isinstance(blob.placement, InlinePlacement) or has_damaged_content(record):
+        if not isinstance(blob.placement, InlinePlacement) or is_damaged_inline(record, self._keys):
             return True
         self.files.add(blob.size)
         return False
@@ -251,6 +271,8 @@ class Inventory(FileFinder):
                 self.reader.end()
         except ExportUnreadable as error:
             raise NoBackup(f"the metadata in {self._export} is unusable: {error}") from error
+        except FileDamaged as error:
+            raise NoBackup(f"the metadata in {self._export} is unusable: {_FAILS_TO_DECRYPT}") from error
         except OSError as error:
             raise NoBackup(f"cannot read {self._export}: {error.strerror}") from error
 
@@ -312,9 +334,10 @@ class BackupCatalog:
     The export is verified and indexed in one pass. The index is a temporary database of line positions.
     """
 
-    def __init__(self, export: BinaryIO, index: sqlite3.Connection, path: str) -> None:
+    def __init__(self, export: BinaryIO, read_at: ReadAt, index: sqlite3.Connection, path: str) -> None:
         self.chain: list[InodeRecord] = []
         self._export = export
+        self._read_at = read_at
         self._index = index
         self._lock = threading.Lock()
         # A directory with the ID of its ancestor would make the tree endless.
@@ -338,13 +361,13 @@ class BackupCatalog:
             with self._lock:
                 page = self._index.execute(query, (directory.id, start, _PAGE_SIZE)).fetchall()
             for start, length in page:
-                yield _decode(os.pread(self._export.fileno(), length, start))
+                yield _decode(self._read_at(start, length))
             if len(page) < _PAGE_SIZE:
                 return
 
 
 @contextmanager
-def open_backup(generation: Path, path: str) -> Iterator[BackupCatalog]:
+def open_backup(generation: Path, keys: BackupKeys, path: str) -> Iterator[BackupCatalog]:
     """
     Open the catalog of a backup.
 
@@ -352,14 +375,17 @@ def open_backup(generation: Path, path: str) -> Iterator[BackupCatalog]:
     :raises OSError: the metadata cannot be read or indexed.
     """
     with ExitStack() as stack:
-        export = stack.enter_context(open(generation / METADATA, "rb"))
+        file = generation / METADATA
         index = stack.enter_context(closing(sqlite3.connect("", check_same_thread=False)))
         try:
-            catalog = BackupCatalog(export, index, path)
+            export = stack.enter_context(keys.open(file))
+            catalog = BackupCatalog(export, keys.read_at(file, export.fileno()), index, path)
+        except FileDamaged as error:
+            raise NoBackup(f"the metadata in {file} is unusable: {_FAILS_TO_DECRYPT}") from error
         except ExportUnreadable as error:
-            raise NoBackup(f"the metadata in {export.name} is unusable: {error}") from error
+            raise NoBackup(f"the metadata in {file} is unusable: {error}") from error
         except sqlite3.IntegrityError as error:
-            raise NoBackup(f"the metadata in {export.name} is unusable: two directories have one ID") from error
+            raise NoBackup(f"the metadata in {file} is unusable: two directories have one ID") from error
         except sqlite3.Error as error:
             raise index_error(error) from error
         yield catalog

@@ -6,12 +6,16 @@ import hashlib
 import os
 from collections import deque
 from collections.abc import Callable, Generator, Iterator, Sequence
-from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
+from contextlib import AbstractContextManager, ExitStack, closing
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
-from callfs.backends.localfs.system_calls import READ_FLAGS
+from callfs.encryption.files import ReadAt as ReadAt
+from callfs.encryption.files import digest_name, open_blob_file
+from callfs.encryption.inline import from_stored
+from callfs.encryption.keys import Keyring
+from callfs.ids import key_number, with_key_number
 from callfs.metadata.export_format import InodeRecord
 from callfs.model import BlobRef, ErasurePlacement, InlinePlacement, LocalPlacement, Placement
 from callfs.offline.catalog import blobs_needed
@@ -19,8 +23,6 @@ from callfs.storage.erasure.codec import decode, encode
 from callfs.storage.erasure.stripes import ChunkChecksums, Stripes, StripeSplitter
 
 Chunks = Generator[bytes, None, None]
-ReadAt = Callable[[int, int], bytes]
-"""A function that takes an offset and a length, and returns that part of a blob. It raises ``OSError``."""
 
 _READ_BYTES = 1 << 20
 
@@ -53,9 +55,17 @@ class ContentReader:
     :param directories: data directories and backups, which are searched before any server is asked.
     :param services: the clients for the bucket and the other nodes.
     :param hint: a sentence for the error about content that cannot be read.
+    :param keys: the confirmed keys of the content and of all the directories.
     """
 
-    def __init__(self, directories: Sequence[Path], services: RemoteBlobs | None = None, hint: str = "") -> None:
+    def __init__(
+        self,
+        directories: Sequence[Path],
+        services: RemoteBlobs | None = None,
+        hint: str = "",
+        keys: Keyring | None = None,
+    ) -> None:
+        self._keys = keys or Keyring()
         self._hint = hint and f". {hint}"
         self._directories = [str(each) for each in directories]
         self._services = services
@@ -72,7 +82,7 @@ class ContentReader:
             found.add(number)
             if len(found) >= needed:
                 return True
-        return any(self._files(_digest_name(content)))
+        return any(self._files(*self._digest_names(content)))
 
     def can_read(self, file: InodeRecord) -> bool:
         """Read a file, and return whether it is intact."""
@@ -108,14 +118,14 @@ class ContentReader:
         self, content: BlobRef, inline_data: bytes, problems: list[str]
     ) -> Iterator[tuple[str, Callable[[], Chunks]]]:
         if isinstance(content.placement, InlinePlacement):
-            yield "in the metadata", lambda: (each for each in [inline_data])
+            yield "in the metadata", partial(self._read_inline, content.id, inline_data)
         elif isinstance(content.placement, ErasurePlacement):
             yield (
                 "shards",
                 partial(self._decode, content, inline_data, partial(self._pieces, content, problems), problems),
             )
             # A cluster backup stores equal content only once, which may be as the copy of another file.
-            for piece in self._files(_digest_name(content)):
+            for piece in self._files(*self._digest_names(content)):
                 yield piece.place, partial(_read_copy, piece, content.size)
             # The chunk checksums may be what is damaged.
             if self.has_pieces(content):
@@ -132,7 +142,7 @@ class ContentReader:
         blobs, found = content.stored_blobs(), set()
         for number, blob in enumerate(blobs):
             # The orphan sweep may have quarantined a blob.
-            for piece in self._files(f"blobs/{blob.id[-2:]}/{blob.id}", _digest_name(blob), f"aside/{blob.id}"):
+            for piece in self._files(*self._id_names(blob), *self._digest_names(blob), f"aside/{blob.id}"):
                 found.add(number)
                 yield number, piece
         for number, blob in enumerate(blobs):
@@ -147,12 +157,27 @@ class ContentReader:
             elif number not in found:
                 problems.append(f"{place}: not searched, so select a configuration that has the bucket with -c")
 
+    def _read_inline(self, blob_id: str, stored: bytes) -> Chunks:
+        if (content := from_stored(self._keys, blob_id, stored)) is None:
+            raise OSError("damaged")
+        yield content
+
+    def _id_names(self, blob: BlobRef) -> list[str]:
+        """Return the possible names of a blob in a data directory or a node backup, which may have encrypted it."""
+        numbers = () if key_number(blob.id) else self._keys.confirmed
+        return [_in_tree(blob.id), *(_in_tree(with_key_number(blob.id, number)) for number in numbers)]
+
+    def _digest_names(self, blob: BlobRef) -> list[str]:
+        """Return the possible names of a blob in a cluster backup."""
+        keys = self._keys.confirmed.values()
+        return [_in_tree(blob.sha256.hex()), *(_in_tree(digest_name(key, blob.sha256)) for key in keys)]
+
     def _files(self, *names: str) -> Iterator[_Piece]:
         """Yield the files that have one of these names in one of the directories."""
         for directory in self._directories:
             for name in names:
                 if _may_exist(path := f"{directory}/{name}"):
-                    yield _Piece(path, partial(_open_file, path))
+                    yield _Piece(path, partial(open_blob_file, path, self._keys))
 
     def _decode(
         self,
@@ -228,10 +253,8 @@ def _is_whole(piece: _Piece, blob: BlobRef) -> bool:
     return True
 
 
-def _digest_name(blob: BlobRef) -> str:
-    """Return the name of a blob in a cluster backup."""
-    digest = blob.sha256.hex()
-    return f"blobs/{digest[-2:]}/{digest}"
+def _in_tree(name: str) -> str:
+    return f"blobs/{name[-2:]}/{name}"
 
 
 def _verified(produce: Callable[[], Chunks], content: BlobRef) -> Chunks:
@@ -263,15 +286,6 @@ def _may_exist(path: str) -> bool:
     except OSError as error:
         return not isinstance(error, FileNotFoundError)
     return True
-
-
-@contextmanager
-def _open_file(path: str) -> Iterator[ReadAt]:
-    descriptor = os.open(path, READ_FLAGS)
-    try:
-        yield lambda offset, length: os.pread(descriptor, length, offset)
-    finally:
-        os.close(descriptor)
 
 
 def _reason(error: OSError) -> str:

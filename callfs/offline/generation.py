@@ -12,6 +12,8 @@ The on-disk layout of one backup: a self-contained directory with all data of a 
         blobs/<2>/<id>    the content; unchanged blobs are hard links into the previous backup
 
 A cluster backup has no ``identity.json``, and its blobs are named by their SHA-256 in hex.
+A backup of a store with an active key encrypts the metadata, the secrets and all blobs, which changes their names;
+see :meth:`callfs.offline.blob_tree.BlobTree.name_of`.
 
 While the backup is in progress, the directory is named ``unfinished``.
 """
@@ -44,6 +46,8 @@ CLUSTER = "*"
 """The node ID in the manifest of a cluster backup."""
 NODE_VERSION = 1
 CLUSTER_VERSION = 2
+ENCRYPTED_VERSION = 3
+"""The version of a node's or cluster's backup that needs keys."""
 OLDER_BACKUP_HINT = "To restore an older backup instead, specify its directory"
 
 
@@ -57,6 +61,20 @@ class Periods(msgspec.Struct, frozen=True, omit_defaults=True):
     daily: int = 0
     weekly: int = 0
     monthly: int = 0
+
+
+class BackupEncryption(msgspec.Struct, frozen=True):
+    """
+    The part of a manifest that describes the keys.
+
+    :param fingerprints: the fingerprints of all keys that the store had used.
+    :param key: the number of the key that was active, or 0 if encryption had been disabled.
+    :param entries: the number of files and directories, by which backups are compared without their keys.
+    """
+
+    fingerprints: dict[int, str]
+    key: int
+    entries: int
 
 
 class About(msgspec.Struct, frozen=True, kw_only=True):
@@ -85,6 +103,17 @@ class About(msgspec.Struct, frozen=True, kw_only=True):
     version: int = NODE_VERSION
     metadata_crc32: int | None = None
     periods: Periods = Periods()
+    encryption: BackupEncryption | msgspec.UnsetType = msgspec.UNSET
+
+    @property
+    def fingerprints(self) -> dict[int, str]:
+        """The fingerprints of the keys that the backup needs."""
+        return self.encryption.fingerprints if self.encryption else {}
+
+    @property
+    def key(self) -> int:
+        """The number of the key that encrypts the backup, or 0."""
+        return self.encryption.key if self.encryption else 0
 
 
 def name_for(at: int) -> str:
@@ -200,11 +229,9 @@ def select_backup(directory: Path, instance_id: str, now: int, store_id: str | N
 def _describe_size(generation: Path) -> str:
     """Describe the size of a backup, from the last line of its metadata."""
     try:
+        about = read_manifest(generation)
         with open(generation / METADATA, "rb") as export:
-            if (
-                msgspec.json.decode(export.readline(4096), type=Header).store_id
-                != read_manifest(generation).store_id
-            ):
+            if not about.key and msgspec.json.decode(export.readline(4096), type=Header).store_id != about.store_id:
                 return f"{MANIFEST} does not match {METADATA}"
     except (OSError, IndexError, ValueError, msgspec.DecodeError):
         return "damaged"
@@ -212,6 +239,8 @@ def _describe_size(generation: Path) -> str:
 
 
 def _entry_count(generation: Path) -> int | None:
+    if encryption := read_manifest(generation).encryption:
+        return encryption.entries
     with (
         suppress(OSError, IndexError, ValueError, msgspec.DecodeError),
         open(generation / METADATA, "rb") as export,
@@ -234,9 +263,17 @@ def read_manifest(generation: Path) -> About:
         raise NoBackup(f"{generation} {problem}") from error
     except (OSError, msgspec.DecodeError) as error:
         raise NoBackup(f"{generation} is not a backup: {error}") from error
-    if manifest.version != (CLUSTER_VERSION if manifest.instance_id == CLUSTER else NODE_VERSION):
+    if manifest.version not in (version_for(manifest.instance_id, False), ENCRYPTED_VERSION):
         raise NoBackup(f"{generation} was created by a newer version of CallFS; upgrade this installation")
+    keys = manifest.fingerprints
+    if manifest.version != version_for(manifest.instance_id, bool(keys)) or manifest.key not in (0, *keys):
+        raise NoBackup(f"{generation / MANIFEST} is damaged: its keys do not match its version")
     return manifest
+
+
+def version_for(instance_id: str, needs_keys: bool) -> int:
+    """Return the version of a manifest."""
+    return ENCRYPTED_VERSION if needs_keys else CLUSTER_VERSION if instance_id == CLUSTER else NODE_VERSION
 
 
 def read_identity(generation: Path) -> Identity:

@@ -26,6 +26,7 @@ from callfs.metadata.export_format import LinkRecord
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.offline.catalog import Inventory
 from callfs.offline.generation import CLUSTER, SECRETS
+from callfs.offline.keys import NO_KEYS, BackupKeys
 from callfs.offline.reporting import CommandFailed, Reporter
 from callfs.runtime.durable_files import replace_durably
 from callfs.runtime.quantities import count_text
@@ -55,21 +56,22 @@ def secrets_of(config: Config, includes_values: bool) -> SavedSecrets:
     return SavedSecrets(links, keys, fingerprints) if includes_values else SavedSecrets((), (), fingerprints)
 
 
-def read_secrets(generation: Path) -> SavedSecrets | None:
+def read_secrets(generation: Path, keys: BackupKeys) -> SavedSecrets | None:
     """Return the secrets in a backup, or ``None`` if it has none that can be read."""
     try:
-        return msgspec.json.decode((generation / SECRETS).read_bytes(), type=SavedSecrets)
+        with keys.open(generation / SECRETS) as file:
+            return msgspec.json.decode(file.read(), type=SavedSecrets)
     except (OSError, ValueError, msgspec.DecodeError):
         return None
 
 
-def add_secrets(loaded: LoadedConfig, generation: Path, report: Reporter) -> Config:
+def add_secrets(loaded: LoadedConfig, generation: Path, report: Reporter, keys: BackupKeys = NO_KEYS) -> Config:
     """
     Add a backup's secrets to the configuration file, after its own, and return the resulting configuration.
 
     :raises CommandFailed: the file cannot be changed.
     """
-    saved = read_secrets(generation)
+    saved = read_secrets(generation, keys)
     if saved is None or not (missing := saved.missing_in(loaded.config)):
         return loaded.config
     names = " and ".join(f"auth.{name}" for name in missing)
@@ -90,27 +92,33 @@ def add_secrets(loaded: LoadedConfig, generation: Path, report: Reporter) -> Con
         owner = status.st_uid, status.st_gid
         replace_durably(loaded.path.resolve(), text.encode(), stat.S_IMODE(status.st_mode), owner)
     except (OSError, CannotEdit, ConfigurationError) as error:
+        by_hand = "" if keys.number else f"add the values in {generation / SECRETS} yourself, "
         raise CommandFailed(
-            f"cannot add the backup's {names} to the configuration ({error}). Run the command as root, add the "
-            f"values in {generation / SECRETS} yourself, or pass --no-secrets. Nothing was restored"
+            f"cannot add the backup's {names} to the configuration ({error}). Run the command as root, "
+            f"{by_hand}or pass --no-secrets. Nothing was restored"
         ) from error
     report.say(f"Added the backup's {names} to {loaded.path}.")
     return config
 
 
-def _usable_links(generation: Path, now: int) -> int:
-    links = (each.link for each in Inventory(generation, CLUSTER).records() if isinstance(each, LinkRecord))
+def _usable_links(generation: Path, keys: BackupKeys, now: int) -> int:
+    links = (each.link for each in Inventory(generation, CLUSTER, keys).records() if isinstance(each, LinkRecord))
     return sum(link.used_at is None and link.expires_at > now for link in links)
 
 
-async def secret_problems(store: IMetadataStore, config: Config, generation: Path, now: int) -> list[str]:
+async def secret_problems(
+    store: IMetadataStore, config: Config, generation: Path, keys: BackupKeys, now: int
+) -> list[str]:
     """Return which links and S3 keys of a restored store are known not to work with a configuration."""
-    problems, saved = [], read_secrets(generation) or SavedSecrets()
+    problems, saved = [], read_secrets(generation, keys) or SavedSecrets()
     lacks_secret = set(saved.link_fingerprints) - set(secrets_of(config, False).link_fingerprints)
-    if lacks_secret and (links := _usable_links(generation, now)):
+    if lacks_secret and (links := _usable_links(generation, keys, now)):
+        place = (
+            "'callfs restore --secrets' takes from the backup" if keys.number else f"is in {generation / SECRETS}"
+        )
         problems.append(
             f"{count_text(links, 'link')} may not work until you add the original auth.single_use_link_secret"
-            + (f", which is in {generation / SECRETS}" if saved.single_use_link_secret else "")
+            + (f", which {place}" if saved.single_use_link_secret else "")
         )
     masters, broken = [each.reveal().encode() for each in config.auth.key_secret], 0
     async for key in KEYS.read_all(store):

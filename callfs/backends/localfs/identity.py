@@ -37,6 +37,13 @@ class Identity(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         """Return whether another identity has the same IDs. Enabling encryption changes the other fields."""
         return other is not None and (self.store_id, self.root_id) == (other.store_id, other.root_id)
 
+    def with_keys(self, fingerprints: Mapping[int, str]) -> Identity:
+        """Return the identity with these fingerprints too, and with the version that they require."""
+        if not fingerprints:
+            return self
+        merged = {**fingerprints, **self.fingerprints}
+        return msgspec.structs.replace(self, version=ENCRYPTED_VERSION, fingerprints=merged)
+
 
 class UnreadableIdentity(Exception):
     """The identity file cannot be parsed. The message is intended for the operator."""

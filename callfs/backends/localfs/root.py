@@ -105,16 +105,21 @@ class DataDirectory:
         except OSError as error:
             self._raise_unusable(error)
 
-    def adopt(self, store_id: str, root_id: str | None = None) -> Identity:
+    def adopt(
+        self, store_id: str, root_id: str | None = None, fingerprints: Mapping[int, str] | None = None
+    ) -> Identity:
         """
         Durably mark the directory as belonging to a metadata store.
 
         :param root_id: the existing directory ID to keep, or ``None`` to generate a new one.
+        :param fingerprints: the keys that the directory's blobs may be encrypted with.
         :raises RootUnusable: the identity file cannot be written.
         """
         assert self._lock_fd is not None, "lock the directory first"
         root_id = root_id or new_store_id(self._token_bytes)
-        return self._write(Identity(store_id=store_id, root_id=root_id, version=VERSION))
+        return self._write(
+            Identity(store_id=store_id, root_id=root_id, version=VERSION).with_keys(fingerprints or {})
+        )
 
     def mark_encrypted(self, fingerprints: Mapping[int, str]) -> None:
         """

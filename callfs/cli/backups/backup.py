@@ -17,7 +17,6 @@ from twisted.internet.threads import deferToThreadPool
 from twisted.python.threadpool import ThreadPool
 
 from callfs.backends.interfaces import IBlobBackend
-from callfs.backends.localfs.backend import LocalBackend
 from callfs.backends.localfs.backup_hold import BackupInProgress, hold_deleted_blobs
 from callfs.backends.localfs.root import DataDirectory
 from callfs.backends.peer.tls import UnusableCertificates
@@ -25,16 +24,18 @@ from callfs.cli.connect import connect
 from callfs.cli.exporting.services import Services
 from callfs.cli.files.common import F
 from callfs.cli.json_report import json_report, record, record_error, record_item
+from callfs.cli.keys import command_keys, key_file_option
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.output import count_text, os_error_text
-from callfs.cli.store_job import FAILURE_STATUS, TERMINAL, format_error, run_with_store
+from callfs.cli.store_job import FAILURE_STATUS, TERMINAL, format_error, run_with_store, status_for
 from callfs.client.daemon import DaemonFailure
 from callfs.config.loader import load
 from callfs.config.schema import Config
 from callfs.config.sources import ConfigurationError
 from callfs.daemon.process import wall_clock
-from callfs.daemon.storage import build_peer_clients, build_shared_bucket
-from callfs.errors import ServiceUnavailable
+from callfs.daemon.storage import build_command_disk, build_peer_clients, build_shared_bucket
+from callfs.encryption.keys import Keyring
+from callfs.errors import KeysUnusable, ServiceUnavailable
 from callfs.jobs.backup_lease import RENEW_SECONDS
 from callfs.jobs.health.last_backup import LastBackup, read_backups, record_backup, record_failure
 from callfs.metadata.interfaces import IMetadataStore
@@ -44,20 +45,20 @@ from callfs.offline.backup.node import BackupBuilder
 from callfs.offline.backup.rotation import prune_backups
 from callfs.offline.backup.unfinished import UnfinishedBackup
 from callfs.offline.backup.verify import verify_backups
-from callfs.offline.blob_tree import BlobTree
 from callfs.offline.catalog import Inventory
 from callfs.offline.generation import (
-    BLOBS,
     CLUSTER,
     DAMAGE_MARK,
     NoBackup,
     Periods,
     future_date_warnings,
+    generations,
     larger_predecessor,
     other_store_warnings,
     read_identity,
     read_manifest,
 )
+from callfs.offline.keys import confirm_directory
 from callfs.offline.reporting import CommandFailed, Total
 from callfs.offline.saved_secrets import SavedSecrets, secrets_of
 from callfs.runtime.threads import ThreadRunner
@@ -83,6 +84,7 @@ class _Order:
     verify_every: int
     include_s3: bool | None
     secrets: SavedSecrets
+    keys: Keyring
 
     def configure(self, builder: UnfinishedBackup) -> None:
         builder.secrets, builder.verify_every, builder.periods = self.secrets, self.verify_every, self.periods
@@ -131,6 +133,7 @@ def _calendar_option(name: str, periods: str) -> Callable[[F], F]:
     help="Save the secrets that links, S3 keys and webhooks need. A reader of the backup can then access the "
     "running server as its users.",
 )
+@key_file_option
 @json_report()
 @click.argument("folder", metavar="DIR", type=click.Path(file_okay=False, path_type=Path))
 def backup(
@@ -164,7 +167,9 @@ def backup(
     the previous backup in DIR still apply. An old backup is also kept while it is the last one that has a file
     intact. Backups of other metadata stores are never removed.
 
-    Run the command as the daemon's user. --verify needs no node or configuration.
+    While encryption is enabled, all content and metadata in the backup are encrypted. The key file is never saved.
+
+    Run the command as the daemon's user. --verify needs no node or configuration, only any keys of the backups.
 
     Exit status: 0 on success, 1 on failure or if the content of some files is missing or damaged, 2 on a usage or
     configuration error.
@@ -195,6 +200,7 @@ def backup(
         verify_every=verify_every,
         include_s3=include_s3,
         secrets=secrets_of(config, include_secrets),
+        keys=command_keys(config),
     )
 
     async def job(store: IMetadataStore, reactor: Any, pool: ThreadPool) -> None:
@@ -213,10 +219,11 @@ def backup(
         instance_id = config.instance_discovery.instance_id
         builder = BackupBuilder(folder, root, instance_id)
         order.configure(builder)
+        await builder.confirm_keys(store, order.keys)
 
         def collect_from_bucket() -> None:
             with ExitStack() as stack:
-                builder.collect_from_bucket(Services(config, reactor, pool, stack))
+                builder.collect_from_bucket(Services(config, reactor, pool, stack, order.keys))
 
         try:
             await in_thread(builder.prefetch)
@@ -232,6 +239,7 @@ def backup(
             raise CommandFailed(str(error)) from error
         except NoBackup as error:
             raise CommandFailed(f"{error}. Nothing was backed up; run 'callfs fsck --deep'") from error
+        await builder.check_encryption(store)
         generation = await in_thread(builder.finish, store.store_id, identity, at)
         _report(builder, generation)
         if not (lost := {each.path for each in builder.lost}.union(builder.inventory.damaged)):
@@ -247,6 +255,7 @@ def backup(
 
     async def recording_failure(store: IMetadataStore, reactor: Any, pool: ThreadPool) -> None:
         try:
+            confirm_directory(order.keys, config.backend.localfs_root_path)
             await (_back_up_cluster(store, reactor, pool, config, order) if cluster else job(store, reactor, pool))
         except Exception as error:
             if not isinstance(error.__cause__, BackupInProgress):
@@ -260,11 +269,35 @@ def backup(
 def _rotate(created: Path, instance_id: str, order: _Order) -> None:
     excludes_s3 = order.include_s3 is False
     pruned = prune_backups(
-        created.parent, order.keep, instance_id, created=created, excludes_s3=excludes_s3, report=TERMINAL
+        created.parent,
+        order.keep,
+        instance_id,
+        created=created,
+        excludes_s3=excludes_s3,
+        report=TERMINAL,
+        keys=order.keys,
     )
     record(removed_backups=pruned)
     if pruned:
         click.echo(f"Removed {pruned} older backup(s).")
+    if read_manifest(created).key:
+        _report_exposures(created.parent, order.keys)
+
+
+def _report_exposures(directory: Path, keys: Keyring) -> None:
+    """Report what undermines the encryption of the backups in a directory."""
+    plaintext = []
+    for generation in generations(directory):
+        with suppress(NoBackup):
+            plaintext += [] if read_manifest(generation).key else [generation.name]
+    if plaintext:
+        click.echo(
+            f"Note: {directory} also has {count_text(len(plaintext), 'unencrypted backup')}, up to "
+            f"{plaintext[-1]}. Such backups stay valid and readable until the rotation or you remove them.",
+            err=True,
+        )
+    if keys.path is not None and keys.path.resolve().is_relative_to(directory.resolve()):
+        click.echo(f"Warning: the key file {keys.path} is stored with the backups; move it elsewhere.", err=True)
 
 
 def _record(config: Config, generation: Path, inventory: Inventory) -> None:
@@ -341,7 +374,7 @@ def _report(builder: BackupBuilder, generation: Path) -> None:
         click.echo("Older backups keep that damage. 'callfs backup --verify' shows which.", err=True)
     for path in sorted(set(builder.inventory.marked) - {each.path for each in builder.lost}):
         click.echo(f"Warning: intact in the backup, but marked as damaged on this node: {path}", err=True)
-    tree = BlobTree(generation / BLOBS)
+    tree = builder.keys.blobs(generation)
     for path, blob in builder.lost:
         is_rescued = blob.id in builder.rescued
         state = "intact copy kept from an earlier backup" if is_rescued else tree.describe_loss(blob.id)
@@ -362,18 +395,19 @@ def _verify(directory: Path) -> int:
         show(generation, is_intact=True)
         _record_if_newest(config, generation, inventory)
 
+    status = FAILURE_STATUS
     try:
-        if verify_backups(directory, wall_clock(), TERMINAL, on_intact, show):
+        if verify_backups(directory, wall_clock(), TERMINAL, on_intact, show, command_keys(config)):
             return 0
         problem = "the problems listed above were found; check the disk, restore any files that the server "
         problem += "has lost from an older backup, and create a new backup"
-    except NoBackup as error:
-        problem = str(error)
+    except (NoBackup, KeysUnusable) as error:
+        problem, status = str(error), status_for(error)
     except OSError as error:
         problem = os_error_text(error)
     click.echo(f"callfs backup: {problem}", err=True)
     record_error(problem)
-    return FAILURE_STATUS
+    return status
 
 
 async def _back_up_cluster(
@@ -394,8 +428,8 @@ async def _back_up_cluster(
     await store.open()
     backends: dict[str, IBlobBackend] = {}
     if root is not None:
-        backends[LOCAL_BACKEND] = LocalBackend(root, reactor=reactor, pool=pool, now=wall_clock, min_free_bytes=0)
-    if (bucket := build_shared_bucket(config, reactor, pool, metrics, wall_clock)) is not None:
+        backends[LOCAL_BACKEND] = build_command_disk(root, reactor, pool, wall_clock, order.keys)
+    if (bucket := build_shared_bucket(config, reactor, pool, metrics, wall_clock, keys=order.keys)) is not None:
         bucket.gate.open_gate()  # the bucket is only read, and everything that is read is verified
         backends[S3_BACKEND] = bucket.blobs
     clients = build_peer_clients(config, reactor, pool, metrics, store.instances)
@@ -409,6 +443,7 @@ async def _back_up_cluster(
         token_bytes=secrets.token_bytes,
         metrics=metrics,
         jobs=jobs,
+        keys=order.keys,
     )
     builder = ClusterBackup(context, order.directory, set_lease, bool(order.include_s3))
     order.configure(builder)

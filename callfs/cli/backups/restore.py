@@ -17,14 +17,22 @@ from callfs.cli.exporting.command import data_dir_option, path_option
 from callfs.cli.exporting.from_backup import restore_path
 from callfs.cli.fsck.command import Options, check_all, list_unclaimed, select_storage
 from callfs.cli.json_report import json_report, record
+from callfs.cli.keys import command_keys, key_file_option
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.running_daemon import running_pid
 from callfs.cli.store_job import TERMINAL, job_environment, run_with_store
 from callfs.config.schema import Config
 from callfs.daemon.process import wall_clock
+from callfs.encryption.key_file import load_keyring
+from callfs.encryption.keys import Fingerprints, Keyring
+from callfs.errors import KeysUnusable
+from callfs.ids import key_number
 from callfs.metadata.interfaces import IMetadataStore
+from callfs.offline.blob_tree import BlobTree
 from callfs.offline.generation import (
+    BLOBS,
     CLUSTER,
+    About,
     NoBackup,
     future_date_warnings,
     other_store_warnings,
@@ -32,8 +40,9 @@ from callfs.offline.generation import (
     read_manifest,
     select_backup,
 )
+from callfs.offline.keys import confirm_directory
 from callfs.offline.reporting import CommandFailed
-from callfs.offline.restore.base import RestoreOptions
+from callfs.offline.restore.base import Restore, RestoreOptions
 from callfs.offline.restore.cluster import ClusterRestore
 from callfs.offline.restore.node import NodeRestore
 from callfs.offline.salvage.survey import locked_disk
@@ -61,6 +70,7 @@ _CHECK_ONLY = Options(deep=False, repair=False, remove_lost=False, adopt_root=Fa
     help="With --path: replace files in the node that differ from the backup.",
 )
 @data_dir_option
+@key_file_option
 @click.option(
     "--nodes",
     metavar="ID,...",
@@ -122,6 +132,7 @@ def restore(
         raise click.UsageError("--data-dir requires --path or --to")
     loaded = load_configuration(config_path(), warn=False)
     options = RestoreOptions(deep, frozenset(() if nodes is None else nodes.split(",")), bucket_lost)
+    keys = command_keys(loaded.config)
 
     async def job(store: IMetadataStore, reactor: Any, pool: ThreadPool) -> None:
         config: Config = loaded.config
@@ -139,29 +150,69 @@ def restore(
             )
         is_cluster = manifest.instance_id == CLUSTER
         operation = (ClusterRestore if is_cluster else NodeRestore)(
-            store, job_environment(reactor, pool), config, generation, options
+            store, job_environment(reactor, pool), config, generation, options, keys
         )
+        _confirm_target(config, manifest, keys)
         await operation.verify()
         if with_secrets or (with_secrets is None and is_made_by_init(config) and is_unstarted_cluster(config)):
-            if (saved := read_secrets(generation)) is None or not saved.single_use_link_secret:
+            if (
+                saved := read_secrets(generation, operation.backup_keys)
+            ) is None or not saved.single_use_link_secret:
                 TERMINAL.warn("Warning: the backup has no secrets, so its links need the original configuration.")
-            config = add_secrets(loaded, generation, TERMINAL)
+            config = add_secrets(loaded, generation, TERMINAL, operation.backup_keys)
         _remove_unused_store(config, manifest.store_id)
         await operation.run()
+        _report_encryption(config, operation, {number: key.fingerprint for number, key in keys.confirmed.items()})
         problems = operation.problems
         if config.backend.localfs_root_path is not None and not has_not_joined(config):
-            storage = select_storage(reactor, pool, config, _CHECK_ONLY)
+            storage = select_storage(reactor, pool, config, _CHECK_ONLY, keys)
             if not (is_cluster or problems):
                 if not await check_all(store, storage, config, replace(_CHECK_ONLY, deep=deep)):
                     problems.append("the final check found the problems listed above")
             else:
                 await list_unclaimed(store, storage, config)
         if operation.has_imported and with_secrets is not False:
-            problems += await secret_problems(store, config, generation, wall_clock())
+            problems += await secret_problems(store, config, generation, operation.backup_keys, wall_clock())
         if problems:
             raise CommandFailed(". Also, ".join(problems))
 
     run_with_store("restore", job, read_only=False)
+
+
+def _confirm_target(config: Config, backup: About, keys: Keyring) -> None:
+    """Confirm the keys of a data directory that has survived. The daemon cannot use it without them."""
+    if (root := config.backend.localfs_root_path) is None:
+        return
+    try:
+        with suppress(NoBackup):
+            if read_identity(root).store_id == backup.store_id:
+                confirm_directory(keys, root)
+    except KeysUnusable as error:
+        if backup.fingerprints:
+            raise
+        raise KeysUnusable(
+            f"{error}. This backup needs no key if the data directory and the store are empty"
+        ) from None
+
+
+def _report_encryption(config: Config, operation: Restore, needed: Fingerprints) -> None:
+    """Report what the restored node needs before it can start, and whether it encrypts."""
+    key_file, root = config.encryption.key_file, config.backend.localfs_root_path
+    if operation.has_imported and not operation.encryption.active and (needed or key_file is not None):
+        TERMINAL.warn(
+            "Warning: encryption was not enabled when this backup was made, so the restored store is not "
+            "encrypted. Start the node, and run 'callfs encryption enable' and 'callfs encryption rewrite'."
+        )
+    elif operation.encryption.on_disks and root and not all(map(key_number, BlobTree(root / BLOBS).ids())):
+        TERMINAL.warn(
+            "Warning: some content is not encrypted yet. Run 'callfs encryption rewrite' when the node is up."
+        )
+    try:
+        load_keyring(key_file).check(needed, "this node")
+    except KeysUnusable as error:
+        advice = "Copy the key file to this machine, and set encryption.key_file to it"
+        advice += "" if needed else ", or remove that setting"
+        TERMINAL.warn(f"Warning: the daemon cannot start yet: {error}. {advice}.")
 
 
 def _remove_unused_store(config: Config, store_id: str) -> None:

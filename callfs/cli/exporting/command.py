@@ -19,13 +19,16 @@ from callfs.cli.files.failures import Failures, UsageFailure, continuing, report
 from callfs.cli.files.progress import ProgressMeter
 from callfs.cli.interrupt import cleanup_on_signal, exit_on_signals
 from callfs.cli.json_report import json_report, record
+from callfs.cli.keys import command_keys, key_file_option, keys_as_usage
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.running_daemon import running_pid
 from callfs.config.schema import Config
 from callfs.errors import InvalidPath
+from callfs.metadata.storage.encryption import encryption_of
 from callfs.offline.catalog import Catalog, StoreCatalog
 from callfs.offline.content import ContentReader
 from callfs.offline.generation import BLOBS, IDENTITY, MANIFEST
+from callfs.offline.keys import confirm_directory
 from callfs.offline.tree_writer import TreeWriter
 
 
@@ -63,6 +66,7 @@ data_dir_option = click.option(
 @config_option
 @path_option
 @data_dir_option
+@key_file_option
 @click.argument("directory", type=click.Path(file_okay=False, readable=False, path_type=Path))
 @json_report()
 def export(directory: Path, path: str | None, data_dirs: Sequence[Path]) -> None:
@@ -79,19 +83,23 @@ def export(directory: Path, path: str | None, data_dirs: Sequence[Path]) -> None
     config: Config = load_configuration(config_path(), warn=False).config
     path, root = path or paths.ROOT, config.backend.localfs_root_path
     exit_on_signals("export")
-    with report_failures("export") as failures:
+    with report_failures("export") as failures, keys_as_usage():
         refuse_overlap(directory, [*config.data_paths(), *data_dirs])
+        keys = command_keys(config)
+        for each in (root, *data_dirs):
+            confirm_directory(keys, each)
         if running_pid(config) is not None:
             failures.note("the daemon is running, so files that change during the export may be left out")
-        with running_services(config) as services:
+        with running_services(config, keys) as services:
             identity = None if root is None else services.call(DataDirectory(root, secrets.token_bytes).identity)
             store = services.open_store(None if identity is None else identity.store_id)
             if not config.raft_metadata and len(services.call(store.instances)) > 1:
                 failures.note("other nodes share the metadata; files that they change meanwhile may be left out")
             catalog = StoreCatalog(services.call, store, path)
+            keys.confirm(encryption_of(catalog.chain[0].inode).fingerprints)
             if catalog.chain[-1].inode.path != path:
                 raise FileNotFoundError(f"{path} does not exist")
-            reader = ContentReader([*filter(None, [root]), *data_dirs], services)
+            reader = ContentReader([*filter(None, [root]), *data_dirs], services, keys=keys)
             write_tree(catalog, reader, directory, failures)
 
 

@@ -15,6 +15,7 @@ from callfs.cli.exporting.services import running_services
 from callfs.cli.files.failures import report_failures
 from callfs.cli.interrupt import exit_on_signals
 from callfs.cli.json_report import record
+from callfs.cli.keys import command_keys, keys_as_usage
 from callfs.cli.options import config_path, load_configuration
 from callfs.config.schema import Config
 from callfs.offline.catalog import open_backup
@@ -30,6 +31,7 @@ from callfs.offline.generation import (
     read_manifest,
     select_backup,
 )
+from callfs.offline.keys import confirm_backup, confirm_directory
 
 
 def restore_path(backups: Path, path: str, to: Path | None, overwrite: bool, data_dirs: Sequence[Path]) -> None:
@@ -44,25 +46,28 @@ def restore_path(backups: Path, path: str, to: Path | None, overwrite: bool, dat
     if to is None or config_path() is not None:
         config = load_configuration(config_path(), warn=False).config
     exit_on_signals("restore")
-    with report_failures("restore") as failures, ExitStack() as stack:
+    with report_failures("restore") as failures, keys_as_usage(), ExitStack() as stack:
         if to is not None:
             refuse_overlap(to, [backups, *data_dirs, *(config.data_paths() if config else ())])
         try:
             generation = _select(backups, config, to is None)
+            backup_keys = confirm_backup(keys := command_keys(config), generation)
         except NoBackup as error:
             raise OSError(str(error)) from error
+        for each in data_dirs:
+            confirm_directory(keys, each)
         record(backup=str(generation))
         click.echo(f"Restoring {path} from {generation}.")
         try:
-            catalog = stack.enter_context(open_backup(generation, path))
+            catalog = stack.enter_context(open_backup(generation, backup_keys, path))
         except NoBackup as error:
             raise OSError(f"{error}. {OLDER_BACKUP_HINT}") from error
         if catalog.chain[-1].inode.path != path:
             raise FileNotFoundError(f"{path} is not in {generation}; to use another backup, specify its directory")
         # Other nodes are never asked, because their addresses would come from the backup.
         has_bucket = config is not None and config.backend.s3_bucket_name is not None
-        services = stack.enter_context(running_services(config)) if config and has_bucket else None
-        reader = ContentReader([generation, *data_dirs], services, OLDER_BACKUP_HINT)
+        services = stack.enter_context(running_services(config, keys)) if config and has_bucket else None
+        reader = ContentReader([generation, *data_dirs], services, OLDER_BACKUP_HINT, keys)
         if to is not None:
             write_tree(catalog, reader, to, failures)
         else:

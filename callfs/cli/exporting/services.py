@@ -21,6 +21,7 @@ from callfs.config.schema import Config
 from callfs.daemon.metadata import tool_store
 from callfs.daemon.process import wall_clock
 from callfs.daemon.storage import build_peer_clients, build_shared_bucket
+from callfs.encryption.keys import Keyring
 from callfs.errors import CallFSError, PeerUnavailable, StartupError
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import BlobRef, LocalPlacement, Placement
@@ -38,7 +39,7 @@ _PAUSE_SECONDS = 60
 class Services:
     """The clients of a configuration. The methods raise ``OSError``, and several threads may call them."""
 
-    def __init__(self, config: Config, reactor: Any, pool: ThreadPool, stack: ExitStack) -> None:
+    def __init__(self, config: Config, reactor: Any, pool: ThreadPool, stack: ExitStack, keys: Keyring) -> None:
         self._config = config
         self._reactor = reactor
         self._pool = pool
@@ -48,7 +49,8 @@ class Services:
         self._bucket: IBlobBackend | None = None
         self._failures = Counter[Placement]()
         self._paused_until: dict[Placement, float] = {}
-        if (bucket := self.call(build_shared_bucket, config, reactor, pool, Metrics(), wall_clock)) is not None:
+        bucket = self.call(lambda: build_shared_bucket(config, reactor, pool, Metrics(), wall_clock, keys=keys))
+        if bucket is not None:
             self.call(bucket.gate.open_gate)  # the bucket is only read, and everything that is read is verified
             self._bucket = bucket.blobs
             stack.callback(self.call, bucket.blobs.close)
@@ -112,7 +114,7 @@ class Services:
 
 
 @contextmanager
-def running_services(config: Config) -> Iterator[Services]:
+def running_services(config: Config, keys: Keyring) -> Iterator[Services]:
     """Run the reactor for the duration of a block. A process can do this only once."""
     from twisted.internet import reactor as installed
 
@@ -125,4 +127,4 @@ def running_services(config: Config) -> Iterator[Services]:
         stack.callback(reactor.callFromThread, reactor.stop)
         pool.start()
         stack.callback(pool.stop)
-        yield Services(config, reactor, pool, stack)
+        yield Services(config, reactor, pool, stack, keys)

@@ -13,6 +13,7 @@ from callfs.errors import StartupError
 from callfs.metadata.commands import RegisterInstance
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import Instance
+from callfs.offline.keys import read_encryption
 
 _HEARTBEAT_TIMEOUT_MICROSECONDS = 60_000_000
 _PROBE_TIMEOUT_SECONDS = 5.0
@@ -56,11 +57,12 @@ async def adopt(
                 "different node, give it a different instance_discovery.instance_id. If this node replaces that "
                 "one, stop that one first" + (" and wait a minute" if config.server.acme_domains else "")
             )
+    fingerprints = (await read_encryption(store)).fingerprints
     await store.apply(
         RegisterInstance(
             at=now,
             instance_id=instance_id,
-            root_id=(identity or root.adopt(store.store_id)).root_id,
+            root_id=(identity or root.adopt(store.store_id, None, fingerprints)).root_id,
             api_endpoint=config.advertise_url,
             replace_root=True,
         )

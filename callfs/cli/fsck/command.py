@@ -18,7 +18,6 @@ from twisted.internet.task import react
 from twisted.python.threadpool import ThreadPool
 
 from callfs.backends.interfaces import IBlobBackend
-from callfs.backends.localfs.backend import LocalBackend
 from callfs.backends.localfs.identity import Verdict, check_identity
 from callfs.backends.localfs.labels import read_label
 from callfs.backends.localfs.root import DataDirectory, RootUnusable
@@ -26,19 +25,23 @@ from callfs.cli.connect import connect, run_or_exit
 from callfs.cli.fsck.adoption import adopt, adopt_at_first_start
 from callfs.cli.interrupt import exit_on_signals
 from callfs.cli.json_report import is_recording, json_report, record, record_error, record_item
+from callfs.cli.keys import command_keys, has_key_file_option, key_file_option
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.output import count_text, os_error_text, size_text
+from callfs.cli.store_job import status_for
 from callfs.config.schema import Config
 from callfs.daemon.metadata import tool_store
 from callfs.daemon.process import wall_clock
-from callfs.daemon.storage import SharedBucket, build_shared_bucket
-from callfs.errors import BadRequest, CallFSError, PeerUnavailable, S3Unusable, StartupError
+from callfs.daemon.storage import SharedBucket, build_command_disk, build_shared_bucket
+from callfs.encryption.keys import Keyring
+from callfs.errors import BadRequest, CallFSError, KeyUnavailable, PeerUnavailable, S3Unusable, StartupError
 from callfs.jobs.maintenance.fsck import ConsistencyCheck, Finding, FindingKind, Progress, Report
 from callfs.jobs.maintenance.fsck_repair import Removed, Repair, TooManyOrphans
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import INLINE
 from callfs.offline.blob_tree import BlobTree
 from callfs.offline.generation import BLOBS
+from callfs.offline.keys import confirm_directory, confirm_store
 from callfs.offline.store_files import has_not_joined
 from callfs.runtime.file_owner import preserve_ownership
 from callfs.runtime.threads import ResilientThreadPool
@@ -83,15 +86,16 @@ class Disk:
     """The local disk to check."""
 
     root: DataDirectory
-    blobs: LocalBackend
+    blobs: IBlobBackend
 
 
 @dataclass(frozen=True)
 class Storage:
-    """The disk and the bucket to check."""
+    """The disk and the bucket to check, and the keys with which they are read."""
 
     disk: Disk | None
     bucket: SharedBucket | None
+    keys: Keyring = field(default_factory=Keyring)
 
     def backends(self) -> dict[str, IBlobBackend]:
         """Return the backends by name."""
@@ -103,7 +107,7 @@ class Storage:
         return found
 
 
-def select_storage(reactor: Any, pool: ThreadPool, config: Config, options: Options) -> Storage:
+def select_storage(reactor: Any, pool: ThreadPool, config: Config, options: Options, keys: Keyring) -> Storage:
     """
     Return the disk and the bucket that the options select.
 
@@ -114,10 +118,10 @@ def select_storage(reactor: Any, pool: ThreadPool, config: Config, options: Opti
     root_path = config.backend.localfs_root_path
     disk = bucket = None
     if options.includes(LOCAL_BACKEND) and root_path is not None:
-        blobs = LocalBackend(root_path, reactor=reactor, pool=pool, now=wall_clock, min_free_bytes=0)
+        blobs = build_command_disk(root_path, reactor, pool, wall_clock, keys)
         disk = Disk(DataDirectory(root_path, secrets.token_bytes), blobs)
     if options.includes(S3_BACKEND):
-        bucket = build_shared_bucket(config, reactor, pool, Metrics(), wall_clock)
+        bucket = build_shared_bucket(config, reactor, pool, Metrics(), wall_clock, keys=keys)
     if options.backend == S3_BACKEND and bucket is None:
         raise S3Unusable("backend.s3_bucket_name is empty, so this node has no bucket to check")
     if disk is None and (bucket is None or options.repair or options.adopt_root):
@@ -129,7 +133,7 @@ def select_storage(reactor: Any, pool: ThreadPool, config: Config, options: Opti
             "backend.localfs_root_path is empty, so this node has no local disk to check; run the command on a "
             "node that has one"
         )
-    return Storage(disk, bucket)
+    return Storage(disk, bucket, keys)
 
 
 async def check_disk(store: IMetadataStore, root: DataDirectory, config: Config, options: Options) -> None:
@@ -271,6 +275,7 @@ class Findings:
     is_flag=True,
     help="Instead of a check, count the usage of all directories and users again. The daemon must be running.",
 )
+@key_file_option
 @json_report("findings")
 def fsck(
     deep: bool,
@@ -314,29 +319,30 @@ def fsck(
         )
     if serve_disk and is_recording():
         raise click.UsageError("--serve-disk has no result, and cannot be combined with --json")
-    if recount and (modes or any(astuple(options))):
+    if recount and (modes or any(astuple(options)) or has_key_file_option()):
         raise click.UsageError("--recount cannot be combined with other options")
     config: Config = load_configuration(config_path()).config
     if recount:
         recount_usage(config)
         return
+    keys = command_keys(config)
     if modes:
         from callfs.cli.fsck import rebuild
 
         if salvage:
-            rebuild.salvage(config, nodes, backups, force)
+            rebuild.salvage(config, keys, nodes, backups, force)
         elif rebuild_metadata:
-            rebuild.rebuild(config, nodes)
+            rebuild.rebuild(config, keys, nodes)
         elif adopt_unclaimed:
-            rebuild.adopt_blobs(config, nodes)
+            rebuild.adopt_blobs(config, keys, nodes)
         elif discard_unclaimed:
-            rebuild.discard_blobs(config)
+            rebuild.discard_blobs(config, keys)
         else:
-            rebuild.serve(config)
+            rebuild.serve(config, keys)
         return
     exit_on_signals("fsck")
     with preserve_ownership(config.data_paths() if options.modifies else ()):
-        react(lambda reactor: Deferred.fromCoroutine(_run_and_exit(_run(reactor, config, options))))
+        react(lambda reactor: Deferred.fromCoroutine(_run_and_exit(_run(reactor, config, options, keys))))
 
 
 async def _run_and_exit(run: Coroutine[Deferred[Any], Any, bool]) -> None:
@@ -346,7 +352,7 @@ async def _run_and_exit(run: Coroutine[Deferred[Any], Any, bool]) -> None:
     except (StartupError, TooManyOrphans, CallFSError) as error:
         click.echo(f"callfs fsck: {error}", err=True)
         record_error(str(error))
-        clean = False
+        sys.exit(status_for(error))
     except OSError as error:
         click.echo(f"callfs fsck: {os_error_text(error)}", err=True)
         record_error(os_error_text(error))
@@ -354,9 +360,10 @@ async def _run_and_exit(run: Coroutine[Deferred[Any], Any, bool]) -> None:
     sys.exit(0 if clean else FAILURE_STATUS)
 
 
-async def _run(reactor: Any, config: Config, options: Options) -> bool:
+async def _run(reactor: Any, config: Config, options: Options, keys: Keyring) -> bool:
     pool = ResilientThreadPool(_THREADS, "callfs-fsck")
-    storage = select_storage(reactor, pool, config, options)
+    storage = select_storage(reactor, pool, config, options, keys)
+    confirm_directory(keys, config.backend.localfs_root_path)
     store = tool_store(config, reactor, pool, read_only=not options.modifies)
     try:
         pool.start()
@@ -369,6 +376,9 @@ async def _run(reactor: Any, config: Config, options: Options) -> bool:
             return True
         identity = None if storage.disk is None else storage.disk.root.identity()
         await store.open(expected_id=None if identity is None else identity.store_id)
+        # The check reports a database that is too damaged for this. It stops at any key that is not confirmed.
+        with suppress(CallFSError):
+            await confirm_store(keys, store)
         if storage.disk is not None:
             await check_disk(store, storage.disk.root, config, options)
         if storage.bucket is not None:
@@ -398,6 +408,7 @@ async def check_all(store: IMetadataStore, storage: Storage, config: Config, opt
             instance_id=config.instance_discovery.instance_id,
             now=wall_clock,
             deep=options.deep,
+            keys=storage.keys,
         )
 
     results, backends = Findings(), storage.backends()
@@ -535,8 +546,8 @@ def _print_findings(findings: list[Finding], storage: Storage) -> None:
     for finding in findings:
         path = finding.path
         if finding.kind is FindingKind.UNCLAIMED_BLOB and storage.disk is not None and finding.blob_id:
-            with suppress(OSError):
-                label = read_label(str(BlobTree(storage.disk.root.path / BLOBS).path(finding.blob_id)))
+            with suppress(OSError, KeyUnavailable):
+                label = read_label(BlobTree(storage.disk.root.path / BLOBS).location(finding.blob_id), storage.keys)
                 path = None if label is None else label.path
         record_item("findings", **asdict(finding) | {"kind": finding.kind.value, "path": path})
         where = "" if path is None else f"{path}: "

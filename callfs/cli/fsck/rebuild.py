@@ -19,14 +19,16 @@ from callfs.cli.fsck.remote_disk import RemoteDisk, serve_disk
 from callfs.cli.interrupt import exit_on_signals
 from callfs.cli.json_report import record
 from callfs.cli.output import count_text, size_text
-from callfs.cli.store_job import FAILURE_STATUS, job_environment, run_with_store
+from callfs.cli.store_job import job_environment, run_with_store, status_for
 from callfs.config.schema import Config
 from callfs.daemon.process import wall_clock
+from callfs.encryption.keys import Keyring
 from callfs.errors import StartupError
 from callfs.jobs.maintenance.fsck_hold import release_hold
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.offline.catalog import index_error
 from callfs.offline.generation import read_identity
+from callfs.offline.keys import confirm_directory, confirm_store
 from callfs.offline.reporting import CommandFailed, Environment
 from callfs.offline.salvage.recovered_tree import RECOVERED, RecoveredTree
 from callfs.offline.salvage.run import Salvage
@@ -35,7 +37,7 @@ from callfs.offline.salvage.unclaimed import adopt_unclaimed
 from callfs.runtime.file_owner import preserve_ownership
 
 
-def rebuild(config: Config, urls: Sequence[str]) -> None:
+def rebuild(config: Config, keys: Keyring, urls: Sequence[str]) -> None:
     """
     Fill an empty metadata store with entries for the blobs on the disks, then exit.
 
@@ -44,7 +46,7 @@ def rebuild(config: Config, urls: Sequence[str]) -> None:
 
     async def job(store: IMetadataStore, reactor: Any, pool: ThreadPool) -> None:
         environment = job_environment(reactor, pool)
-        async with _disks(config, urls, environment) as (own, others):
+        async with _disks(config, keys, urls, environment) as (own, others):
             operation = Salvage(store, environment, config, own, others)
             tree = await operation.rebuild()
         _report(tree, operation.files, config.inline_max_bytes)
@@ -52,12 +54,12 @@ def rebuild(config: Config, urls: Sequence[str]) -> None:
     run_with_store("fsck --rebuild-metadata", job, read_only=False)
 
 
-def salvage(config: Config, urls: Sequence[str], backups: Path | None, force: bool) -> None:
+def salvage(config: Config, keys: Keyring, urls: Sequence[str], backups: Path | None, force: bool) -> None:
     """Replace a damaged metadata store, then exit."""
 
     async def job(store: IMetadataStore, reactor: Any, pool: ThreadPool) -> None:
         environment = job_environment(reactor, pool)
-        async with _disks(config, urls, environment) as (own, others):
+        async with _disks(config, keys, urls, environment) as (own, others):
             operation = Salvage(store, environment, config, own, others)
             if not await operation.salvage(backups, force, _write_first_log_entry):
                 click.echo("The database is intact, so nothing was changed. 'callfs fsck' checks the content.")
@@ -72,13 +74,14 @@ def salvage(config: Config, urls: Sequence[str], backups: Path | None, force: bo
     run_with_store("fsck --salvage", job, read_only=False)
 
 
-def adopt_blobs(config: Config, urls: Sequence[str]) -> None:
+def adopt_blobs(config: Config, keys: Keyring, urls: Sequence[str]) -> None:
     """Turn the unclaimed blobs into files, then exit."""
 
     async def job(store: IMetadataStore, reactor: Any, pool: ThreadPool) -> None:
         environment = job_environment(reactor, pool)
-        async with _disks(config, urls, environment) as (own, others):
+        async with _disks(config, keys, urls, environment) as (own, others):
             await store.open(expected_id=read_identity(own.root.path).store_id)
+            await confirm_store(keys, store)
             disks, registered = [own, *others], {(each.id, each.root_id) for each in await store.instances()}
             for disk in disks:
                 if (disk.instance.id, disk.instance.root_id) not in registered:
@@ -98,12 +101,14 @@ def adopt_blobs(config: Config, urls: Sequence[str]) -> None:
     run_with_store("fsck --adopt-unclaimed", job, read_only=False)
 
 
-def discard_blobs(config: Config) -> None:
+def discard_blobs(config: Config, keys: Keyring) -> None:
     """Turn the unclaimed blobs into orphans, then exit."""
 
     async def job(store: IMetadataStore, _reactor: Any, _pool: ThreadPool) -> None:
         root = config.backend.localfs_root_path
+        confirm_directory(keys, root)
         await store.open(expected_id=None if root is None else read_identity(root).store_id)
+        await confirm_store(keys, store)
         if await release_hold(store, wall_clock()):
             click.echo("The unclaimed blobs of all nodes and the bucket now count as orphaned, and may be deleted.")
         else:
@@ -114,12 +119,14 @@ def discard_blobs(config: Config) -> None:
 
 @asynccontextmanager
 async def _disks(
-    config: Config, urls: Sequence[str], environment: Environment
+    config: Config, keys: Keyring, urls: Sequence[str], environment: Environment
 ) -> AsyncIterator[tuple[LocalDisk, list[NodeDisk]]]:
     """Provide this node's disk and those that other nodes serve. Their servers end if the block succeeds."""
-    with locked_disk(config, wall_clock()) as own:
+    with locked_disk(config, wall_clock(), keys) as own:
         others: list[NodeDisk] = [await environment.in_thread(RemoteDisk, config, url) for url in urls]
         _check_distinct([own, *others])
+        for disk in others:
+            keys.confirm(await environment.in_thread(disk.fingerprints), f"the disk of {disk.instance.id}")
         try:
             yield own, others
         except sqlite3.OperationalError as error:
@@ -130,15 +137,15 @@ async def _disks(
                 await environment.in_thread(disk.finish)
 
 
-def serve(config: Config) -> None:
+def serve(config: Config, keys: Keyring) -> None:
     """Serve this node's disk to a rebuild on another node. Exit if that fails."""
     exit_on_signals("fsck --serve-disk")
     try:
-        with preserve_ownership(config.data_paths()), locked_disk(config, wall_clock()) as disk:
+        with preserve_ownership(config.data_paths()), locked_disk(config, wall_clock(), keys) as disk:
             serve_disk(config, disk)
     except (CommandFailed, StartupError) as error:
         click.echo(f"callfs fsck --serve-disk: {error}", err=True)
-        sys.exit(FAILURE_STATUS)
+        sys.exit(status_for(error))
     click.echo("The metadata was rebuilt. This node's data directory now belongs to the new store.")
 
 

@@ -22,7 +22,8 @@ from callfs.cli.connect import connect
 from callfs.client.daemon import DaemonFailure
 from callfs.config.addresses import tcp_address
 from callfs.config.schema import Config
-from callfs.errors import StartupError
+from callfs.encryption.keys import Fingerprints
+from callfs.errors import KeyUnavailable, StartupError
 from callfs.jobs.health.acme import ISSUED_FILE
 from callfs.model import Instance
 from callfs.offline.reporting import CommandFailed
@@ -67,6 +68,9 @@ class RemoteDisk:
 
     def read(self, blob_id: str, offset: int, length: int) -> bytes:
         return self._call(bytes, method="read", blob_id=blob_id, offset=offset, length=length)
+
+    def fingerprints(self) -> Fingerprints:
+        return dict(self._call(list[tuple[int, str]], method="fingerprints"))
 
     def adopt(self, store_id: str) -> None:
         self._call(type(None), method="adopt", store_id=store_id)
@@ -134,6 +138,7 @@ def _execute(disk: LocalDisk, body: bytes) -> tuple[int, object]:
             "instance": lambda: disk.instance,
             "survey": lambda: disk.survey(request.blob_id),
             "read": lambda: disk.read(request.blob_id, request.offset, request.length),
+            "fingerprints": lambda: list(disk.fingerprints().items()),
             "finish": disk.finish,
         }
         if (store_id := request.store_id) is not None:
@@ -143,7 +148,7 @@ def _execute(disk: LocalDisk, body: bytes) -> tuple[int, object]:
         return 200, methods[request.method]()
     except msgspec.DecodeError as error:
         return 400, {"code": "BAD_REQUEST", "message": f"{error}; use the same version of CallFS on all nodes"}
-    except (OSError, StartupError) as error:
+    except (OSError, StartupError, KeyUnavailable) as error:
         return 500, {"code": "INTERNAL_ERROR", "message": str(error)}
 
 

@@ -18,17 +18,20 @@ from twisted.internet.threads import deferToThreadPool
 from twisted.python.threadpool import ThreadPool
 
 from callfs.cli.interrupt import cleanup_on_signal
+from callfs.cli.keys import command_keys
 from callfs.cli.options import config_option
 from callfs.cli.output import count_text
 from callfs.cli.store_job import TERMINAL, job_environment, run_with_store
 from callfs.daemon.process import wall_clock
 from callfs.ids import is_blob_id
-from callfs.metadata.export.copy_store import export_metadata
+from callfs.metadata.export.copy_store import encryption_in, export_metadata
 from callfs.metadata.export.reader import ExportReader
-from callfs.metadata.export_format import Counts, Record, batch_records
+from callfs.metadata.export_format import Counts, InodeRecord, Record, batch_records
 from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore
+from callfs.model import ROOT_INODE_ID
 from callfs.offline.catalog import FileFinder, read_records
+from callfs.offline.keys import confirm_store
 from callfs.offline.new_store import NewStore
 from callfs.offline.reporting import CommandFailed
 from callfs.runtime.durable_files import sync_directory
@@ -63,18 +66,28 @@ def export_command(file: str) -> None:
     copy and this node's copy is exported: stop all writes, run the export on the leader while its daemon is
     running, and then stop the daemons.
 
+    The export is not encrypted, even if the store's content is. Use 'callfs backup' for an encrypted copy.
+
     Exit status: 0 on success, 1 on failure or if a file is damaged, 2 on a usage or configuration error.
     """
 
+    keys = command_keys(None)
+
     async def job(store: IMetadataStore, reactor: Any, pool: ThreadPool) -> None:
         await store.open()
+        encryption = await confirm_store(keys, store)
         statistics = await store.statistics()
         total = statistics.files + statistics.directories + statistics.links
         total += statistics.garbage + statistics.replications
-        finder = FileFinder()
+        finder = FileFinder(keys)
         with open_output(file) as stream, TERMINAL.progress("Exporting", total) as advance:
             counts = await export_metadata(store, stream.write, wall_clock(), advance, finder.file_of)
         click.echo(f"Exported {_format_counts(counts)}.", err=True)
+        if encryption.fingerprints:
+            TERMINAL.warn(
+                "The export is not encrypted: names, owners and digests are in the clear, and inline files are as "
+                "they are stored. Importing it needs the key file."
+            )
         _fail_if_damaged(finder, "The export is complete and can be imported")
 
     run_with_store("metadata export", job, read_only=True)
@@ -96,6 +109,8 @@ def import_command(file: str, again: bool) -> None:
     Exit status: 0 on success, 1 on failure or if a file is damaged, 2 on a usage or configuration error.
     """
 
+    keys = command_keys(None)
+
     async def job(store: IMetadataStore, reactor: Any, pool: ThreadPool) -> None:
         with open_input(file) as stream:
             supports_all = store.supports(Feature.FORMAT_3)
@@ -105,16 +120,18 @@ def import_command(file: str, again: bool) -> None:
                 stream = await deferToThreadPool(reactor, pool, spool, stream)
             is_seekable = file != STDIO or not supports_all
             prescanned = await deferToThreadPool(reactor, pool, validate_export, stream) if is_seekable else None
-            await store.open(importing=True)
-            reader, finder, environment = ExportReader(), FileFinder(), job_environment(reactor, pool)
+            reader, finder, environment = ExportReader(), FileFinder(keys), job_environment(reactor, pool)
 
             def checked(record: Record) -> Record:
+                if isinstance(record, InodeRecord) and record.inode.id == ROOT_INODE_ID:
+                    keys.confirm(encryption_in([record]).fingerprints, "the export")
                 finder.file_of(record)
                 return record
 
             batches = batch_records(map(checked, read_records(stream, reader)))
             # Read the first batch before starting, so that input that is not an export leaves the store untouched.
             first = await environment.in_thread(next, batches, ())
+            await store.open(importing=True)
             new = NewStore(store, environment, "callfs metadata import --again")
             await new.begin(again, Feature.FORMAT_1 if prescanned is None else prescanned.required_feature)
             total = None if prescanned is None else prescanned.counts.all

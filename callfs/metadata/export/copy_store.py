@@ -13,9 +13,19 @@ from contextlib import suppress
 from callfs.errors import OutcomeUnknown
 from callfs.ids import TokenBytes
 from callfs.metadata.commands import BeginImport, ClearImport, FinishImport, ImportRecords
-from callfs.metadata.export_format import Counts, ExportWriter, Header, Record, Tally
+from callfs.metadata.export_format import (
+    ENCRYPTED_VERSION,
+    VERSION,
+    Counts,
+    ExportWriter,
+    Header,
+    InodeRecord,
+    Record,
+    Tally,
+)
 from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore
+from callfs.metadata.storage.encryption import NO_ENCRYPTION, Encryption, encryption_of
 
 Progress = Callable[[int], None]
 """A callback that receives the number of records processed since its previous call."""
@@ -33,6 +43,7 @@ async def export_metadata(
     at: int,
     progress: Progress,
     observe: Callable[[Record], object] | None = None,
+    check_encryption: Callable[[Encryption], object] = lambda _: None,
 ) -> Counts:
     """
     Write an entire store as JSON Lines.
@@ -41,22 +52,38 @@ async def export_metadata(
     :param write: called with one or more complete lines, on any thread. An exception aborts the export.
     :param at: the timestamp of the export.
     :param observe: called with each record, on any thread.
+    :param check_encryption: called with the exported state before anything is written, on any thread.
     :return: the record counts.
     :raises callfs.errors.MetadataUnavailable: see :meth:`IMetadataStore.export`.
     """
-    writer = ExportWriter(Header(store_id=store.store_id, at=at))
-    write(writer.begin())
+    writer: ExportWriter | None = None
+
+    def begun(records: Sequence[Record]) -> ExportWriter:
+        # The version depends on the root, which is the first record.
+        nonlocal writer
+        if writer is None:
+            check_encryption(encryption := encryption_in(records))
+            version = ENCRYPTED_VERSION if encryption.fingerprints else VERSION
+            writer = ExportWriter(Header(store_id=store.store_id, at=at, version=version))
+            write(writer.begin())
+        return writer
 
     def consume(records: Sequence[Record]) -> None:
-        write(writer.records(records))
+        if records:
+            write(begun(records).records(records))
         if observe is not None:
             for record in records:
                 observe(record)
         progress(len(records))
 
     await store.export(consume)
-    write(writer.end())
-    return writer.counts
+    write((finished := begun(())).end())
+    return finished.counts
+
+
+def encryption_in(first: Sequence[Record]) -> Encryption:
+    """Return the state of encryption, given the first records of an export."""
+    return encryption_of(first[0].inode) if first and isinstance(first[0], InodeRecord) else NO_ENCRYPTION
 
 
 class Import:

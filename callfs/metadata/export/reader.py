@@ -13,10 +13,10 @@ from callfs import paths
 from callfs.errors import InvalidPath
 from callfs.ids import is_blob_id
 from callfs.metadata.export_format import (
+    ENCRYPTED_VERSION,
     FORMAT,
     GROUPS,
     OLDEST_VERSION,
-    VERSION,
     CondemnedRecord,
     Counts,
     End,
@@ -192,10 +192,10 @@ class ExportReader:
             probe = _FormatProbe()
         if probe.format != FORMAT:
             raise ExportUnreadable("it isn't an export of CallFS metadata")
-        if not OLDEST_VERSION <= probe.version <= VERSION:
+        if not OLDEST_VERSION <= probe.version <= ENCRYPTED_VERSION:
             raise ExportUnreadable(
                 f"it uses format version {probe.version}, but this program supports {OLDEST_VERSION} to "
-                f"{VERSION}; use the version of CallFS that wrote it"
+                f"{ENCRYPTED_VERSION}; use the version of CallFS that wrote it"
             )
         value = self._decode_line(line)
         if not isinstance(value, Header) or not _is_id(value.store_id):

@@ -3,7 +3,7 @@
 
 A lease pauses garbage collection from before the metadata export until the content has been fetched. The backup has
 one copy of each replicated file and k shards of each erasure-coded file. Blobs are named by their SHA-256, so
-relocating a file does not make the next backup fetch it again.
+relocating a file does not make the next backup fetch it again. An encrypted backup uses an HMAC of it instead.
 """
 
 from __future__ import annotations
@@ -21,13 +21,13 @@ from twisted.internet.defer import Deferred, DeferredList, DeferredLock
 from twisted.internet.task import LoopingCall
 from twisted.python.failure import Failure
 
-from callfs.backends.interfaces import BlobMissing
+from callfs.backends.interfaces import BlobDamaged, BlobMissing
 from callfs.errors import CallFSError, ContentLost
 from callfs.jobs.backup_lease import BACKUP_LEASES, RENEW_SECONDS, release_lease, renew_lease
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import BlobRef, Inode, LocalPlacement, Placement
 from callfs.offline.backup.unfinished import UnfinishedBackup
-from callfs.offline.blob_tree import BlobTree, Digest, by_digest, is_intact
+from callfs.offline.blob_tree import BlobTree, Digest, by_digest
 from callfs.offline.catalog import File, blobs_needed
 from callfs.offline.generation import CLUSTER
 from callfs.offline.reporting import CommandFailed
@@ -79,9 +79,11 @@ class ClusterBackup(UnfinishedBackup):
         :raises callfs.backends.localfs.backup_hold.BackupInProgress: another process uses the directory.
         :raises CommandFailed: the directory is unusable, or the store does not have the lease.
         :raises callfs.errors.CallFSError: the lease cannot be acquired, or the store is unavailable.
+        :raises callfs.errors.KeysUnusable: the context lacks a key of the store.
         :raises OSError: the backup cannot be written.
         """
         context = self._context
+        await self.confirm_keys(context.metadata, context.keys)
         with closing(self):
             # This can take hours, during which the nodes must be able to free space.
             await context.jobs.run(self._reuse_previous)
@@ -92,6 +94,7 @@ class ClusterBackup(UnfinishedBackup):
                 while page := await context.jobs.run(lambda: list(islice(files, _PAGE_SIZE))):
                     await self._add_files(page)
             self.lost += self.inventory.damaged
+            await self.check_encryption(context.metadata)
             path: Path = await context.jobs.run(self._publish, context.metadata.store_id, at)
             return path
 
@@ -100,13 +103,17 @@ class ClusterBackup(UnfinishedBackup):
         self._begin()
         for digest in self._prefetched.digests():
             leftover = self._prefetched.path(digest.id)
-            is_inherited = not self._schedule.is_due(digest.id) and self._earlier[0].path(digest.id).exists()
-            if is_inherited or not is_intact(leftover, digest):
+            is_inherited = not self._is_due(digest.id) and self._earlier[0].path(digest.id).exists()
+            if is_inherited or not self._prefetched.is_intact(digest):
                 leftover.unlink()
-        for previous in self._earlier[:1]:
+        for previous in self._earlier[: self._has_same_key()]:
             for digest in previous.digests():
                 if self._schedule.is_due(digest.id) and not self._prefetched.path(digest.id).exists():
                     self._verify_previous(digest, self._prefetched)
+
+    def _has_same_key(self) -> bool:
+        """Return whether there is a previous backup whose blobs have the names that they get in this one."""
+        return bool(self._earlier) and self._earlier[0].key == self.keys.number
 
     def _verify_previous(self, digest: Digest, target: BlobTree) -> bool:
         """Add a blob of the previous backup to a tree if it is intact, and return whether it is."""
@@ -191,7 +198,7 @@ class ClusterBackup(UnfinishedBackup):
         def take() -> bool:
             if self._blobs.move_from(self._prefetched, digest.id):
                 return True
-            if self._schedule.is_due(digest.id) or not os.path.lexists(self._earlier[0].location(digest.id)):
+            if self._is_due(digest.id) or not os.path.lexists(self._earlier[0].location(digest.id)):
                 return False
             is_inherited = not is_endangered and self._inherit(digest.id, blob.size)
             return is_inherited or self._verify_previous(digest, self._blobs)
@@ -200,7 +207,7 @@ class ClusterBackup(UnfinishedBackup):
         return is_taken
 
     async def _take_earlier(self, _path: str, blob: BlobRef) -> bool:
-        sources = [tree.path(blob.sha256.hex()) for tree in self._earlier[1:]]
+        sources = [tree.path(blob.sha256.hex()) for tree in self._earlier[self._has_same_key() :]]
         return await self._context.jobs.run(self._blobs.add_verified, by_digest(blob), sources) is not None
 
     async def _fetch(self, path: str, blob: BlobRef) -> bool:
@@ -209,12 +216,14 @@ class ClusterBackup(UnfinishedBackup):
         try:
             with self._blobs.creating(blob.sha256.hex()) as file:
                 with closing(await (await self._context.backend_at(blob.placement)).open(blob.id)) as reader:
-                    while file.tell() < reader.size and (chunk := await reader.read(file.tell(), _CHUNK_BYTES)):
+                    offset = 0
+                    while offset < reader.size and (chunk := await reader.read(offset, _CHUNK_BYTES)):
+                        offset += len(chunk)
                         await jobs.run(file.write, chunk)
                 await jobs.run(file.close)
                 if await jobs.run(self._blobs.adopt, by_digest(blob), Path(file.name)):
                     return True
-        except (BlobMissing, ContentLost):
+        except (BlobMissing, BlobDamaged, ContentLost):
             pass
         except CallFSError:
             self.unreachable.add(blob.placement)

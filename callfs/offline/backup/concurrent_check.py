@@ -2,6 +2,7 @@
 Verifies a large export in a second process while it is being written, because both steps are limited by Python.
 
 The process only saves time. If it finds any problem or fails, the backup verifies the export itself and reports it.
+It has no encryption keys, so it is not used for a store that has any.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ import msgspec
 
 from callfs.offline.catalog import INLINE_TEXT, IntactExport, Inventory
 from callfs.offline.generation import CLUSTER, METADATA
+from callfs.offline.keys import NO_KEYS
 from callfs.runtime.imports import frozen_imports
 
 MIN_INLINE_FILES = 20_000
@@ -79,7 +81,9 @@ class _GrowingFile(io.FileIO):
 
 def _main(generation: Path) -> None:
     with frozen_imports():
-        inventory = Inventory(generation, CLUSTER, lambda: io.BufferedReader(_GrowingFile(generation / METADATA)))
+        inventory = Inventory(
+            generation, CLUSTER, NO_KEYS, lambda: io.BufferedReader(_GrowingFile(generation / METADATA))
+        )
     deque(inventory.blob_files(), 0)
     if not inventory.damaged:
         sys.stdout.buffer.write(msgspec.json.encode(IntactExport(inventory.crc32, inventory.files)))

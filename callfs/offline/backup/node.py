@@ -14,7 +14,7 @@ from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import BlobRef
 from callfs.offline.backup.unfinished import UnfinishedBackup
 from callfs.offline.backup.verify import is_disk_of
-from callfs.offline.blob_tree import BlobTree, Digest, by_digest, is_intact
+from callfs.offline.blob_tree import BlobTree, Digest, by_digest
 from callfs.offline.catalog import File, FileBlob, Inventory
 from callfs.offline.content import Chunks, ContentReader, ContentUnreadable, RemoteBlobs
 from callfs.offline.generation import BLOBS, IDENTITY
@@ -28,7 +28,9 @@ class BackupBuilder(UnfinishedBackup):
     """
     The builder of one node's backup. Its methods block.
 
-    Call :meth:`prefetch`, export the metadata, and then call :meth:`retain`, :meth:`collect` and :meth:`finish`.
+    Call :meth:`confirm_keys`, :meth:`prefetch`, :meth:`export`, :meth:`retain`, :meth:`collect`,
+    :meth:`check_encryption` and :meth:`finish`. Encrypted blobs are saved as they are. If the store has an active
+    key, the others are encrypted with it before they reach the backup's directory.
 
     :param directory: the directory that contains all backups.
     :param root: the data directory, or ``None`` on a node without a local disk.
@@ -57,7 +59,9 @@ class BackupBuilder(UnfinishedBackup):
         live = BlobTree(self._root / BLOBS)
         previous = self._earlier[:1]
         for blob_id in live.ids():
-            self._prefetched.add_unverified(blob_id, [tree.location(blob_id) for tree in (*previous, live)])
+            name = self._prefetched.name_of(blob_id)
+            trees = (*(tree for tree in previous if tree.name_of(blob_id) == name), live)
+            self._prefetched.add_unverified(blob_id, [tree.location(blob_id) for tree in trees])
 
     def retain(self, held: Path) -> None:
         """
@@ -68,7 +72,7 @@ class BackupBuilder(UnfinishedBackup):
         """
         assert self._root is not None
         live = BlobTree(self._root / BLOBS)
-        inventory = Inventory(self.unfinished, self._instance_id)
+        inventory = Inventory(self.unfinished, self._instance_id, self.keys)
         for file in inventory.skim():
             for blob in inventory.own_blobs(file):
                 self._prefetched.add_unverified(blob.id, [live.location(blob.id), f"{held}/{blob.id}"])
@@ -93,7 +97,7 @@ class BackupBuilder(UnfinishedBackup):
 
     def _inherit_own(self, file: File, blob: BlobRef) -> bool:
         """Add a blob without reading it, if it is not due and the node has neither lost it nor found it damaged."""
-        if self._schedule.is_due(blob.id) or blob.id in damaged_ids(file.inode):
+        if self._is_due(blob.id) or blob.id in damaged_ids(file.inode):
             return False
         return self._prefetched.has(blob.id, blob.size) and self._inherit(blob.id, blob.size)
 
@@ -119,16 +123,18 @@ class BackupBuilder(UnfinishedBackup):
 
     def _check_previous(self, blob: BlobRef | Digest) -> bool:
         """Return whether the previous backup has a damaged copy of a blob, and record it if so."""
-        copies = [tree.location(blob.id) for tree in self._earlier[:1]]
-        if is_damaged := any(os.path.lexists(each) and not is_intact(each, blob) for each in copies):
+        trees = self._earlier[:1]
+        if is_damaged := any(
+            os.path.lexists(each.location(blob.id)) and not each.is_intact(blob) for each in trees
+        ):
             self._schedule.note_damage()
         return is_damaged
 
     def collect_from_bucket(self, bucket: RemoteBlobs) -> None:
         """Add the whole content of the files that are only in S3. Call this right after the export."""
         self.includes_s3 = True
-        reader = ContentReader([] if self._root is None else [self._root], bucket)
-        inventory = Inventory(self.unfinished, self._instance_id)
+        reader = ContentReader([] if self._root is None else [self._root], bucket, keys=self.keys.keyring)
+        inventory = Inventory(self.unfinished, self._instance_id, self.keys)
         files = filter(inventory.is_only_in_s3, inventory.skim())
 
         def is_saved(file: File) -> bool:
@@ -186,5 +192,7 @@ class BackupBuilder(UnfinishedBackup):
                 "configuration and environment, including instance_discovery.instance_id. Nothing was backed up"
             )
         if identity is not None:
-            (self.unfinished / IDENTITY).write_bytes(format_identity(identity))
+            (self.unfinished / IDENTITY).write_bytes(
+                format_identity(identity.with_keys(self._encryption.fingerprints))
+            )
         return self._publish(store_id, at)

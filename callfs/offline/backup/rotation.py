@@ -3,7 +3,8 @@ Removal of old backups.
 
 The backups of one node, or of the cluster, and of one metadata store form a series. Their sequence numbers order
 it, and ``retention`` selects the ones to keep among those with usable metadata. Any other backup is removed, unless
-it is the last one with intact content for a file that the selected ones list.
+it is the last one with intact content for a file that the selected ones list. Content is compared by digest, so
+neither a backup's key nor new blob IDs matter. A backup whose keys are unavailable is left alone.
 """
 
 from __future__ import annotations
@@ -17,6 +18,8 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from callfs.encryption.keys import Keyring
+from callfs.errors import KeysUnusable
 from callfs.metadata.export_format import InodeRecord
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import INLINE
@@ -25,6 +28,7 @@ from callfs.offline.backup.verify import check_origin
 from callfs.offline.catalog import Inventory, blobs_needed
 from callfs.offline.content import ContentReader
 from callfs.offline.generation import CLUSTER, About, NoBackup, history
+from callfs.offline.keys import BackupKeys, confirm_backup
 from callfs.offline.reporting import SILENT, Reporter
 from callfs.runtime.durable_files import sync_directory
 from callfs.runtime.quantities import count_text
@@ -108,6 +112,7 @@ def prune_backups(
     created: Path | None = None,
     excludes_s3: bool = False,
     report: Reporter = SILENT,
+    keys: Keyring | None = None,
 ) -> int:
     """
     Remove the old backups in the series of a node's latest backup, and return their number. This call blocks.
@@ -124,7 +129,14 @@ def prune_backups(
     if not (found := history(directory, instance_id)):
         return 0
     store_id = list(found.values())[-1].store_id
-    series = {each: about for each, about in found.items() if about.store_id == store_id}
+    series, keys_of = {}, {}
+    for generation in (each for each, about in found.items() if about.store_id == store_id):
+        try:
+            keys_of[generation], series[generation] = confirm_backup(keys, generation), found[generation]
+        except KeysUnusable as error:
+            report.warn(f"Warning: {error}. That backup is never removed automatically.")
+    if not series:
+        return 0
     # With tiering, every backup is the last one with some file, so none would ever be removed.
     excludes_s3 = excludes_s3 or not any(each.includes_s3 for each in series.values())
 
@@ -134,7 +146,8 @@ def prune_backups(
         # A blob is read only in the newest backup that has it.
         known = [generation] if generation == created else [] if wanted else surveyed[-1:]
         try:
-            holdings = _holdings(generation, found[generation], wanted, ContentReader(known), excludes_s3)
+            reader = ContentReader(known, keys=keys)
+            holdings = _holdings(generation, found[generation], keys_of[generation], wanted, reader, excludes_s3)
         except NoBackup as error:
             report.warn(f"Warning: {generation} does not count as a backup: {error}")
             return None
@@ -155,10 +168,16 @@ def prune_backups(
 
 
 def _holdings(
-    generation: Path, about: About, wanted: Collection[bytes], known: ContentReader, excludes_s3: bool
+    generation: Path,
+    about: About,
+    keys: BackupKeys,
+    wanted: Collection[bytes],
+    known: ContentReader,
+    excludes_s3: bool,
 ) -> Holdings:
     """See :data:`Examine`. Content that ``known`` has is not read."""
-    inventory, reader = Inventory(generation, about.instance_id), ContentReader([generation])
+    inventory = Inventory(generation, about.instance_id, keys)
+    reader = ContentReader([generation], keys=keys.keyring)
     intact, lacking = set(), {}
     if wanted:
         files = inventory.all_files()

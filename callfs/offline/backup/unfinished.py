@@ -7,36 +7,38 @@ import os
 import shutil
 import threading
 from contextlib import suppress
-from functools import cached_property, partial
+from functools import cached_property
 from pathlib import Path
-from typing import BinaryIO
 
 import msgspec
 
 from callfs.backends.localfs.backup_hold import BackupInProgress
+from callfs.encryption.files import key_of, name_in
+from callfs.encryption.keys import Keyring
+from callfs.errors import CallFSError, KeysUnusable
 from callfs.metadata.export.copy_store import export_metadata
 from callfs.metadata.interfaces import IMetadataStore
+from callfs.metadata.storage.encryption import NO_ENCRYPTION, Encryption
 from callfs.offline.backup.concurrent_check import ConcurrentCheck
 from callfs.offline.backup.schedule import VerificationSchedule
 from callfs.offline.blob_tree import BlobTree
 from callfs.offline.catalog import Inventory
 from callfs.offline.durability import sync_tree
 from callfs.offline.generation import (
-    BLOBS,
-    CLUSTER,
-    CLUSTER_VERSION,
     IDENTITY,
     MANIFEST,
     METADATA,
-    NODE_VERSION,
     SECRETS,
     UNFINISHED,
     About,
+    BackupEncryption,
     Periods,
     generations,
     history,
     name_for,
+    version_for,
 )
+from callfs.offline.keys import NO_KEYS, BackupKeys, confirm_backup, confirm_store, read_encryption
 from callfs.offline.reporting import CommandFailed, Total
 from callfs.offline.saved_secrets import SavedSecrets
 from callfs.runtime.durable_files import make_directories, sync_directory
@@ -51,12 +53,13 @@ _LOCK = f"{UNFINISHED}.lock"
 
 class UnfinishedBackup:
     """
-    The base class of the builders of backups. Its methods block, except :meth:`export`.
+    The base class of the builders of backups. Its methods block, except the coroutines.
 
     :param directory: the directory that contains all backups.
     :param root: the data directory, or ``None`` if there is none.
     :param instance_id: this node's ID, or :data:`callfs.offline.generation.CLUSTER`.
     :ivar inventory: the files in the exported metadata. A subclass must scan it completely.
+    :ivar keys: the keys of the backup, from :meth:`confirm_keys`.
     :ivar saved: the distinct blobs in the backup.
     :ivar unread: those among them that were linked from the previous backup after checking only their size.
     :ivar verify_every: the number of backups that together read all unchanged blobs.
@@ -68,7 +71,6 @@ class UnfinishedBackup:
     def __init__(self, directory: Path, root: Path | None, instance_id: str) -> None:
         self.unfinished = directory / UNFINISHED
         self.metadata_file = self.unfinished / METADATA
-        self.inventory = Inventory(self.unfinished, instance_id)
         self.saved = Total("blob")
         self.unread = Total("unchanged blob")
         self.verify_every = 1
@@ -77,23 +79,60 @@ class UnfinishedBackup:
         self.periods: Periods | None = None
         self._lock: int | None = None
         self._check = ConcurrentCheck(self.unfinished)
-        self.inventory.earlier_check = self._check.result
         self._counting = threading.Lock()
         self._directory = directory
         self._root = root
         self._instance_id = instance_id
-        self._blobs = BlobTree(self.unfinished / BLOBS)
-        self._prefetched = BlobTree(self.unfinished / _PREFETCH_DIRECTORY)
+        self._use(NO_ENCRYPTION, NO_KEYS)
+
+    def _use(self, encryption: Encryption, keys: BackupKeys) -> None:
+        self._encryption, self.keys = encryption, keys
+        self.inventory = Inventory(self.unfinished, self._instance_id, keys)
+        self.inventory.earlier_check = self._check.result
+        self._blobs = keys.blobs(self.unfinished)
+        self._prefetched = keys.blobs(self.unfinished, _PREFETCH_DIRECTORY)
+
+    async def confirm_keys(self, store: IMetadataStore, keys: Keyring) -> None:
+        """
+        Encrypt the backup with the store's active key, if it has one. Call this first.
+
+        :raises KeysUnusable: a key of the store is missing or wrong.
+        """
+        encryption = await confirm_store(keys, store)
+        self._use(encryption, BackupKeys(keys, encryption.active))
 
     async def export(self, store: IMetadataStore, at: int) -> None:
-        """Export the metadata."""
-        with _create_private(self.metadata_file) as stream:
+        """
+        Export the metadata.
+
+        :raises CommandFailed: the store's keys have changed since :meth:`confirm_keys`.
+        """
+
+        def check(exported: Encryption) -> None:
+            if exported != self._encryption:
+                self._abandon()
+
+        with self.keys.create(self.metadata_file) as stream:
 
             def write(lines: bytes) -> None:
                 stream.write(lines)
-                self._check.observe(lines)
+                if not self._encryption.fingerprints:
+                    self._check.observe(lines)
 
-            await export_metadata(store, write, at, lambda _count: None)
+            await export_metadata(store, write, at, lambda _count: None, check_encryption=check)
+
+    async def check_encryption(self, store: IMetadataStore) -> None:
+        """Raise :class:`CommandFailed` if this backup is plaintext, but encryption has been enabled meanwhile."""
+        with suppress(CallFSError):  # the backup is true to its export, and must not depend on the store any longer
+            if not self.keys.number and (await read_encryption(store)).active:
+                self._abandon()
+
+    def _abandon(self) -> None:
+        if not self.keys.number:
+            shutil.rmtree(self.unfinished, ignore_errors=True)
+        raise CommandFailed(
+            "the store's encryption was changed during the backup; run it again. Nothing was backed up"
+        )
 
     def close(self) -> None:
         """Release the lock on the backup directory."""
@@ -106,11 +145,22 @@ class UnfinishedBackup:
     @cached_property
     def _earlier(self) -> list[BlobTree]:
         """The blob trees of the earlier backups of this node or cluster, newest first."""
-        return [BlobTree(each / BLOBS) for each in reversed(history(self._directory, self._instance_id))]
+        return list(map(self._tree_of, reversed(history(self._directory, self._instance_id))))
+
+    def _tree_of(self, generation: Path) -> BlobTree:
+        try:
+            return confirm_backup(self.keys.keyring, generation).blobs(generation)
+        except KeysUnusable:
+            return BlobTree(self.unfinished / "empty")  # its blobs would seem damaged, or be inherited unread
+
+    def _is_due(self, name: str) -> bool:
+        """Return whether a blob must be read, because of the schedule or because its key has changed."""
+        stored = self._blobs.name_of(name)
+        return self._schedule.is_due(stored) or self._earlier[0].name_of(name) != stored
 
     def _inherit(self, name: str, size: int) -> bool:
         """Link a blob from the previous backup without reading it, unless it is due or has the wrong size."""
-        if self._schedule.is_due(name) or not self._earlier[0].has(name, size):
+        if self._is_due(name) or not self._earlier[0].has(name, size):
             return False
         if is_linked := self._blobs.link(name, self._earlier[0].location(name)):
             with self._counting:
@@ -159,6 +209,10 @@ class UnfinishedBackup:
                 leftover.unlink()
             elif leftover != self._prefetched.directory:
                 shutil.rmtree(leftover)
+        usable = {*self.keys.keyring.confirmed, self.keys.number}  # plaintext only in a plaintext backup
+        for leftover in self._prefetched.directory.glob("*/*"):
+            if key_of(name_in(leftover)) not in usable and not leftover.is_dir():
+                leftover.unlink()
         self._schedule = VerificationSchedule(self._directory, self._instance_id, self.verify_every)
 
     def _publish(self, store_id: str, at: int) -> Path:
@@ -167,6 +221,7 @@ class UnfinishedBackup:
         self._schedule.finish()
         earlier = history(self._directory, self._instance_id).values()
         inherited = next((each.periods for each in reversed(earlier) if each.store_id == store_id), Periods())
+        fingerprints, entries = self._encryption.fingerprints, self.inventory.reader.counts.inodes
         about = About(
             instance_id=self._instance_id,
             store_id=store_id,
@@ -174,13 +229,14 @@ class UnfinishedBackup:
             sequence=1 + max((each.sequence for each in earlier), default=0),
             follows_at=max((each.at for each in earlier), default=0),
             includes_s3=self.includes_s3,
-            version=CLUSTER_VERSION if self._instance_id == CLUSTER else NODE_VERSION,
+            version=version_for(self._instance_id, bool(fingerprints)),
             metadata_crc32=None if self.inventory.damaged else self.inventory.crc32,
             periods=self.periods or inherited,
+            encryption=BackupEncryption(fingerprints, self.keys.number, entries) if fingerprints else msgspec.UNSET,
         )
         (self.unfinished / MANIFEST).write_bytes(msgspec.json.format(msgspec.json.encode(about)) + b"\n")
         if self.secrets is not None:
-            with _create_private(self.unfinished / SECRETS) as file:
+            with self.keys.create(self.unfinished / SECRETS) as file:
                 file.write(msgspec.json.encode(self.secrets) + b"\n")
         for filename in (SECRETS, MANIFEST, IDENTITY, METADATA):
             with suppress(FileNotFoundError):
@@ -196,10 +252,6 @@ class UnfinishedBackup:
         sync_directory(os.path.realpath(self._directory))
         self.close()
         return self._directory / final
-
-
-def _create_private(path: Path) -> BinaryIO:
-    return open(path, "xb", opener=partial(os.open, mode=0o600))
 
 
 def _try_lock(descriptor: int, path: Path) -> bool:

@@ -10,9 +10,10 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from callfs.backends.localfs.identity import Identity
+from callfs.encryption.keys import Keyring
 from callfs.model import BlobRef
 from callfs.offline.backup.schedule import mark_damaged
-from callfs.offline.blob_tree import BlobTree, Digest, is_intact
+from callfs.offline.blob_tree import BlobTree, Digest
 from callfs.offline.catalog import Inventory, blobs_needed
 from callfs.offline.generation import (
     BLOBS,
@@ -28,6 +29,7 @@ from callfs.offline.generation import (
     read_identity,
     read_manifest,
 )
+from callfs.offline.keys import confirm_backup
 from callfs.offline.reporting import SILENT, Reporter, Total
 from callfs.runtime.quantities import count_text
 
@@ -66,6 +68,7 @@ def verify_backups(
     report: Reporter = SILENT,
     on_intact: Callable[[Path, Inventory], None] = lambda *_: None,
     on_damaged: Callable[[Path], None] = lambda _: None,
+    keys: Keyring | None = None,
 ) -> bool:
     """
     Verify one backup, or all backups in a directory, and report the results.
@@ -74,14 +77,18 @@ def verify_backups(
     :param on_damaged: called for each of the others.
     :return: whether all of them are intact.
     :raises NoBackup: there is no backup.
+    :raises callfs.errors.KeysUnusable: a key of one of the backups is missing or wrong. None was verified.
     """
     is_single = (directory / MANIFEST).exists() or (directory / METADATA).exists()
     found = [directory] if is_single else generations(directory)
     if not found:
         raise NoBackup(f"there is no completed backup in {directory}")
+    for generation in found:
+        with suppress(NoBackup):
+            confirm_backup(keys, generation)
     for warning in future_date_warnings(directory, now):
         report.warn(warning)
-    verifier = _Verifier(report, on_intact)
+    verifier = _Verifier(report, on_intact, keys)
     damaged = [generation for generation in found if not verifier.verify(generation)]
     for generation in damaged:
         on_damaged(generation)
@@ -91,7 +98,10 @@ def verify_backups(
 class _Verifier:
     """A verifier of successive backups. It reads a blob only once if they share it through a hard link."""
 
-    def __init__(self, report: Reporter, on_intact: Callable[[Path, Inventory], None]) -> None:
+    def __init__(
+        self, report: Reporter, on_intact: Callable[[Path, Inventory], None], keys: Keyring | None
+    ) -> None:
+        self._keys = keys
         self._report = report
         self._on_intact = on_intact
         self._previous: BlobTree | None = None
@@ -99,10 +109,11 @@ class _Verifier:
 
     def verify(self, generation: Path) -> bool:
         """Verify a backup, report the result, and return whether it is intact."""
-        tree, intact, manifest = BlobTree(generation / BLOBS), Total("blob"), None
+        intact, manifest = Total("blob"), None
         try:
             manifest = read_manifest(generation)
-            inventory = Inventory(generation, manifest.instance_id)
+            keys = confirm_backup(self._keys, generation)
+            tree, inventory = keys.blobs(generation), Inventory(generation, manifest.instance_id, keys)
             verify = self._verify_cluster if manifest.instance_id == CLUSTER else self._verify_node
             failed = verify(tree, inventory, intact, manifest.includes_s3)
             check_origin(generation, manifest, inventory)
@@ -159,13 +170,13 @@ class _Verifier:
         failed = set()
         for digest in tree.digests():
             if self._is_intact(tree, digest):
-                intact.add(tree.path(digest.id).stat().st_size)
+                intact.add(tree.size(digest.id))
             else:
                 failed.add(digest.id)
         for file in inventory.stored_files(includes_s3):
             inode = file.inode
             assert inode.blob is not None
-            names = [each.sha256.hex() for each in inode.blob.stored_blobs()]
+            names = [tree.name_of(each.sha256.hex()) for each in inode.blob.stored_blobs()]
             unusable = [name for name in names if name in failed or not tree.path(name).exists()]
             if shortfall := max(0, blobs_needed(inode.blob) - len(names) + len(unusable)):
                 unusable.sort(key=lambda name: name not in failed)
@@ -175,7 +186,7 @@ class _Verifier:
         return failed
 
     def _is_intact(self, tree: BlobTree, blob: BlobRef | Digest) -> bool:
-        return self._is_already_verified(tree, blob.id) or is_intact(tree.path(blob.id), blob)
+        return self._is_already_verified(tree, blob.id) or tree.is_intact(blob)
 
     def _is_already_verified(self, tree: BlobTree, blob_id: str) -> bool:
         if self._previous is not None and blob_id not in self._failed_in_previous:

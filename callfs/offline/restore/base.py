@@ -3,23 +3,27 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 from callfs.config.schema import Config
-from callfs.errors import Conflict
+from callfs.encryption.keys import Keyring
+from callfs.errors import Conflict, KeysUnusable
 from callfs.metadata.interfaces import IMetadataStore
+from callfs.metadata.storage.encryption import NO_ENCRYPTION
 from callfs.model import BlobRef, Instance, LocalPlacement, S3Placement
 from callfs.offline.backup.verify import check_origin
 from callfs.offline.catalog import File, Inventory
 from callfs.offline.generation import OLDER_BACKUP_HINT, NoBackup, read_manifest
+from callfs.offline.keys import confirm_backup, confirm_store
 from callfs.offline.new_store import NewStore, with_hold
 from callfs.offline.reporting import CommandFailed, Environment
 from callfs.offline.restore.cluster_content import ClusterContent
 from callfs.offline.restore.placement import NewPlacement
 from callfs.offline.restore.target import PAGE_SIZE, UNRELATED_METADATA, RestoreTarget
 from callfs.runtime.quantities import count_text
+from callfs.storage.display import former_path
 
 
 @dataclass(frozen=True)
@@ -41,6 +45,10 @@ class Restore:
     """
     The base class for the restore of one stopped node.
 
+    :param keys: the command's keys.
+    :raises KeysUnusable: a key of the backup is missing or wrong.
+    :ivar backup_keys: the confirmed keys of the backup.
+    :ivar encryption: the state of the restored store, once that is known.
     :ivar has_imported: whether the metadata was restored, as opposed to kept.
     :ivar problems: why the result is incomplete. The details have been reported.
     """
@@ -52,7 +60,11 @@ class Restore:
         config: Config,
         generation: Path,
         options: RestoreOptions,
+        keys: Keyring | None = None,
     ) -> None:
+        self._keys = keys or Keyring()
+        self.backup_keys = confirm_backup(self._keys, generation)
+        self.encryption = NO_ENCRYPTION
         self.has_imported = False
         self.problems: list[str] = []
         self._store = store
@@ -65,13 +77,13 @@ class Restore:
         self._manifest = read_manifest(generation)
         self._inventory = self._scan()
         self._instance_id = config.instance_discovery.instance_id
-        self._content = ClusterContent(generation)
+        self._content = ClusterContent(generation, self._keys)
         self._has_bucket = config.backend.s3_bucket_name is not None
         self._is_bucket_lost = options.is_bucket_lost or (self._manifest.includes_s3 and not self._has_bucket)
         self._placement: NewPlacement | None = None
 
     def _scan(self) -> Inventory:
-        return Inventory(self._generation, self._manifest.instance_id)
+        return Inventory(self._generation, self._manifest.instance_id, self.backup_keys)
 
     async def verify(self) -> None:
         """
@@ -101,17 +113,33 @@ class Restore:
                 if blob.placement == LocalPlacement(self._instance_id):
                     yield file, blob
 
+    async def _live_blobs(self) -> AsyncIterator[list[tuple[File, BlobRef]]]:
+        """Yield pages of the blobs that belong on this node's disk according to the open store."""
+        after = ""
+        while listed := await self._store.list_blobs(after, PAGE_SIZE, self._instance_id):
+            files = [(await self._store.get_by_blob(blob.id), blob) for blob, path in listed if path]
+            yield [
+                (File(inode, await former_path(self._store, inode.path)), blob) for inode, blob in files if inode
+            ]
+            after = listed[-1][0].id
+
+    async def _mark_encrypted(self, target: RestoreTarget) -> None:
+        await self._in_thread(target.mark_encrypted, self._manifest.fingerprints | self.encryption.fingerprints)
+
     async def _restore_metadata(self, target: RestoreTarget | None) -> None:
         """Import the metadata, unless the open store already has it."""
         new = NewStore(self._store, self._environment, f"callfs restore {self._generation}")
         try:
             if self._store.store_id == self._manifest.store_id:
+                self.encryption = await confirm_store(self._keys, self._store)
                 await self._check_live_store()
                 return
             await new.begin(required_feature=self._inventory.reader.required_feature)
-        except (Conflict, CommandFailed) as error:
+        except (Conflict, CommandFailed, KeysUnusable) as error:
             if target is not None:
                 target.abandon()
+            if isinstance(error, KeysUnusable):
+                raise
             raise CommandFailed(UNRELATED_METADATA if isinstance(error, Conflict) else str(error)) from error
         records = self._scan().records()
         if self._placement is not None:
@@ -121,6 +149,7 @@ class Restore:
             records = with_hold(records, self._environment.now(), self._config.backend.localfs_root_path)
         await new.fill(records, self._inventory.reader.counts.all)
         await new.finish(self._manifest.store_id)
+        self.encryption = await confirm_store(self._keys, self._store)
         self.has_imported = True
         self._report_metadata()
 

@@ -17,7 +17,6 @@ from callfs.offline.restore.base import Restore
 from callfs.offline.restore.target import PAGE_SIZE, RestoreTarget
 from callfs.offline.store_files import has_not_joined, is_made_by_init, move_stale_wal_aside
 from callfs.runtime.quantities import count_text
-from callfs.storage.display import former_path
 
 
 class ClusterRestore(Restore):
@@ -47,6 +46,7 @@ class ClusterRestore(Restore):
             if not is_offline:
                 await self._restore_metadata(target)
             if target is not None:
+                await self._mark_encrypted(target)
                 async for page in self._needed_blobs():
                     failed += await self._in_thread(target.restore_from_cluster, page, self._content, deep, {})
                 # A file may have been recoded since the backup. Finding its earlier form takes another scan.
@@ -119,7 +119,8 @@ class ClusterRestore(Restore):
             return None
         if root is None:
             raise NoBackup(f"node {self._instance_id} had a data directory, but backend.localfs_root_path is empty")
-        return RestoreTarget(root, Identity(store_id=self._manifest.store_id, root_id=root_id, version=VERSION))
+        identity = Identity(store_id=self._manifest.store_id, root_id=root_id, version=VERSION)
+        return RestoreTarget(root, identity, self._keys)
 
     async def _needed_blobs(self) -> AsyncIterator[list[tuple[File, BlobRef]]]:
         if not self._is_live:
@@ -127,13 +128,8 @@ class ClusterRestore(Restore):
             while page := await self._in_thread(list, islice(entries, PAGE_SIZE)):
                 yield page
             return
-        after = ""
-        while listed := await self._store.list_blobs(after, PAGE_SIZE, self._instance_id):
-            files = [(await self._store.get_by_blob(blob.id), blob) for blob, path in listed if path]
-            yield [
-                (File(inode, await former_path(self._store, inode.path)), blob) for inode, blob in files if inode
-            ]
-            after = listed[-1][0].id
+        async for page in self._live_blobs():
+            yield page
 
     def _report_failed(self, failed: list[tuple[File, BlobRef]], backed_up: Container[bytes]) -> None:
         """

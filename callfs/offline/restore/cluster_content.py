@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from callfs.backends.localfs.labels import write_label, write_shard_label
 from callfs.encryption.keys import Keyring
+from callfs.ids import key_number
 from callfs.metadata.export_format import InodeRecord
 from callfs.metadata.storage.stored import written_at
 from callfs.model import BlobRef, LocalPlacement
@@ -17,6 +18,7 @@ from callfs.offline.blob_tree import BlobTree
 from callfs.offline.catalog import File, Inventory
 from callfs.offline.content import Chunks, ContentReader, ContentUnreadable, encode_stripes
 from callfs.offline.generation import CLUSTER
+from callfs.offline.keys import confirm_backup
 from callfs.runtime.written_file import WrittenFile
 from callfs.storage.shards.labels import label_of
 
@@ -26,15 +28,17 @@ class ClusterContent:
     The content of a backup. Its methods block.
 
     :param generation: the directory of the backup.
+    :raises callfs.errors.KeysUnusable: a key of the backup is missing or wrong.
     """
 
-    def __init__(self, generation: Path) -> None:
+    def __init__(self, generation: Path, keys: Keyring | None = None) -> None:
         self._generation = generation
-        self._reader = ContentReader([generation])
+        self._keys = confirm_backup(keys, generation)
+        self._reader = ContentReader([generation], keys=self._keys.keyring)
 
     def files_on(self, instance_id: str) -> Iterator[tuple[File, BlobRef]]:
         """Yield the blobs that were on a node's disk, each with its file."""
-        for file in Inventory(self._generation, CLUSTER).all_files():
+        for file in Inventory(self._generation, CLUSTER, self._keys).all_files():
             for blob in file.content.stored_blobs():
                 if blob.placement == LocalPlacement(instance_id):
                     yield file, blob
@@ -43,7 +47,7 @@ class ClusterContent:
         """Return how the backup's files with these digests were stored, whether or not their content is intact."""
         wanted = set(digests)
         forms: dict[bytes, list[InodeRecord]] = {}
-        for file in Inventory(self._generation, CLUSTER).all_files() if wanted else ():
+        for file in Inventory(self._generation, CLUSTER, self._keys).all_files() if wanted else ():
             if file.content.sha256 in wanted:
                 forms.setdefault(file.content.sha256, []).append(file.record)
         return forms
@@ -60,31 +64,32 @@ class ClusterContent:
         """
         inode, label_path, _ = owner
         shard = next((each for each in owner.content.shards if each.id == blob.id), None)
-        with target.creating(blob.id) as file:
+        is_added = False
 
-            def write(buffers: Iterable[bytes]) -> None:
-                file.seek(0)
+        def write(buffers: Iterable[bytes]) -> None:
+            # Each attempt starts a new file, because an encrypted one must never reuse its salt.
+            nonlocal is_added
+            with target.creating(blob.id) as file:
                 file.writelines(buffers)
-                file.truncate()
-
-            def convert(buffers: Chunks) -> None:
                 if shard is None:
-                    write(buffers)
+                    origin = WrittenFile(label_path, inode.owner, written_at(inode))
+                    sha256 = b"" if key_number(blob.id) else blob.sha256
+                    write_label(file.fileno(), blob.id, target.keys, origin, sha256)
                 else:
-                    write(chunk for (chunk,) in encode_stripes(buffers, owner.content, [shard.index]))
+                    with suppress(OSError):
+                        write_shard_label(file.fileno(), blob.id, target.keys, label_of(inode, shard, label_path))
+                file.close()
+                is_added = target.adopt(blob, Path(file.name))
 
-            itself = InodeRecord(inode=replace(inode, blob=blob))
-            for source in (itself, owner.record, *forms):
-                with suppress(ContentUnreadable):
-                    self._reader.read(source, write if source is itself else convert)
-                    break
-            else:
-                return False
+        def convert(buffers: Chunks) -> None:
             if shard is None:
-                origin = WrittenFile(label_path, inode.owner, written_at(inode))
-                write_label(file.fileno(), blob.id, Keyring(), origin, blob.sha256)
+                write(buffers)
             else:
-                with suppress(OSError):
-                    write_shard_label(file.fileno(), blob.id, Keyring(), label_of(inode, shard, label_path))
-            file.close()
-            return target.adopt(blob, Path(file.name))
+                write(chunk for (chunk,) in encode_stripes(buffers, owner.content, [shard.index]))
+
+        itself = InodeRecord(inode=replace(inode, blob=blob))
+        for source in (itself, owner.record, *forms):
+            with suppress(ContentUnreadable):
+                self._reader.read(source, write if source is itself else convert)
+                break
+        return is_added

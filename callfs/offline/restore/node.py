@@ -7,8 +7,8 @@ from itertools import islice
 from pathlib import Path
 
 from callfs.config.schema import Config
-from callfs.model import BlobRef
-from callfs.offline.blob_tree import BlobTree
+from callfs.encryption.keys import Keyring
+from callfs.model import BlobRef, LocalPlacement
 from callfs.offline.catalog import File, FileBlob
 from callfs.offline.generation import BLOBS, About, NoBackup, read_identity
 from callfs.offline.reporting import CommandFailed
@@ -31,7 +31,7 @@ class NodeRestore(Restore):
             raise CommandFailed(f"--nodes needs a cluster backup, but {self._generation} is that of one node")
         if self._is_bucket_lost and sum(bool(each.root_id) for each in self._inventory.instances) > 1:
             raise CommandFailed("only a cluster backup can restore the bucket's content to several nodes")
-        target = _target(self._config, self._generation, self._manifest)
+        target = _target(self._config, self._generation, self._manifest, self._keys)
         self._place_on(self._inventory.instances)
         with nullcontext() if target is None else closing(target):
             if target is not None:
@@ -40,12 +40,9 @@ class NodeRestore(Restore):
             await self._store.open(importing=True)
             await self._restore_metadata(target)
             if target is not None:
-                entries = self._own_blobs()
-                while page := await self._in_thread(list, islice(entries, PAGE_SIZE)):
-                    referenced = await self._store.named_blobs([blob.id for _, blob in page])
-                    await self._in_thread(
-                        self._restore_blobs, target, [each for each in page if each[1].id in referenced]
-                    )
+                await self._mark_encrypted(target)
+                may_be_rewritten = self.encryption.fingerprints and not self.has_imported
+                await (self._restore_by_digest if may_be_rewritten else self._restore_by_id)(target)
                 await self._in_thread(target.finish)
                 self._report_result(target)
             elif self.has_imported:
@@ -54,8 +51,36 @@ class NodeRestore(Restore):
             else:
                 raise self._nothing_restored()
 
-    def _restore_blobs(self, target: RestoreTarget, entries: list[tuple[File, BlobRef]]) -> None:
-        source, deep, known = BlobTree(self._generation / BLOBS), self._options.deep, len(target.lost)
+    async def _restore_by_id(self, target: RestoreTarget) -> None:
+        """Restore the backup's blobs that the store references."""
+        entries = self._own_blobs()
+        while page := await self._in_thread(list, islice(entries, PAGE_SIZE)):
+            referenced = await self._store.named_blobs([blob.id for _, blob in page])
+            await self._in_thread(self._restore_blobs, target, [each for each in page if each[1].id in referenced])
+
+    async def _restore_by_digest(self, target: RestoreTarget) -> None:
+        """Restore the store's blobs whose content the backup has, possibly under the IDs from before a rewrite."""
+        failed: list[tuple[File, BlobRef]] = []
+        async for page in self._live_blobs():
+            failed += await self._in_thread(self._restore_blobs, target, page)
+        forms = await self._in_thread(self._content.forms_of, [file.content.sha256 for file, _ in failed])
+        failed = await self._in_thread(
+            target.restore_from_cluster, failed, self._content, self._options.deep, forms
+        )
+        own = LocalPlacement(self._instance_id)
+        saved = {
+            digest
+            for digest, records in forms.items()
+            if any(blob.placement == own for each in records for blob in each.inode.blob.stored_blobs())
+        }
+        # The final check reports the content that this backup never had.
+        target.lost[:] = [FileBlob(file.path, blob) for file, blob in failed if file.content.sha256 in saved]
+
+    def _restore_blobs(
+        self, target: RestoreTarget, entries: list[tuple[File, BlobRef]]
+    ) -> list[tuple[File, BlobRef]]:
+        """Restore some blobs, and return those that the backup cannot provide."""
+        source, deep, known = self.backup_keys.blobs(self._generation), self._options.deep, len(target.lost)
         target.restore_blobs([FileBlob(file.path, blob) for file, blob in entries], source, deep)
         # The backup may have the others in another form: as other shards, or as content from the bucket.
         lost = {each.blob.id for each in target.lost[known:]}
@@ -63,6 +88,7 @@ class NodeRestore(Restore):
             [each for each in entries if each[1].id in lost], self._content, deep, {}
         )
         target.lost[known:] = [FileBlob(file.path, blob) for file, blob in failed]
+        return failed
 
     def _nothing_restored(self) -> CommandFailed:
         if self._options.deep:
@@ -83,7 +109,7 @@ class NodeRestore(Restore):
             say("The metadata store already has its metadata, which is kept. Deleted files were not restored.")
             say(f"Recovered and verified {target.restored}.")
         for path, blob in target.lost:
-            self._report.warn(f"{BlobTree(generation / BLOBS).describe_loss(blob.id)}: {path}")
+            self._report.warn(f"{self.backup_keys.blobs(generation).describe_loss(blob.id)}: {path}")
         if target.lost:
             files = count_text(len({each.path for each in target.lost}), "file")
             self.problems.append(
@@ -92,7 +118,7 @@ class NodeRestore(Restore):
             )
 
 
-def _target(config: Config, generation: Path, manifest: About) -> RestoreTarget | None:
+def _target(config: Config, generation: Path, manifest: About, keys: Keyring) -> RestoreTarget | None:
     """Return the data directory to restore to, or ``None`` for a node without one."""
     instance_id = config.instance_discovery.instance_id
     if manifest.instance_id != instance_id:
@@ -108,4 +134,4 @@ def _target(config: Config, generation: Path, manifest: About) -> RestoreTarget 
             f"{generation} contains files, but backend.localfs_root_path is empty, so there is no data directory "
             "to restore them to"
         )
-    return RestoreTarget(root, read_identity(generation))
+    return RestoreTarget(root, read_identity(generation), keys)

@@ -7,11 +7,12 @@ import secrets
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
-from callfs.backends.localfs.identity import Identity, format_identity
+from callfs.backends.localfs.identity import Identity, UnreadableIdentity, format_identity, parse_identity
 from callfs.backends.localfs.root import DataDirectory
+from callfs.encryption.keys import Fingerprints, Keyring
 from callfs.metadata.export_format import InodeRecord
 from callfs.model import BlobRef
-from callfs.offline.blob_tree import BlobTree, is_intact
+from callfs.offline.blob_tree import BlobTree
 from callfs.offline.catalog import File, FileBlob
 from callfs.offline.durability import sync_tree
 from callfs.offline.generation import BLOBS
@@ -39,12 +40,13 @@ class RestoreTarget:
 
     :param path: the path of the data directory.
     :param identity: the identity that the directory had at backup time and will have again.
+    :param keys: the confirmed keys of the blobs to restore.
     :ivar is_new: whether the directory had no identity, because it was empty or its restore was interrupted.
     :ivar restored: the blobs that were restored.
     :ivar lost: the blobs that are needed, but are missing or damaged in the backup.
     """
 
-    def __init__(self, path: Path, identity: Identity) -> None:
+    def __init__(self, path: Path, identity: Identity, keys: Keyring | None = None) -> None:
         self.root = DataDirectory(path, secrets.token_bytes)
         self.is_new = False
         self.restored = Total("blob")
@@ -52,7 +54,7 @@ class RestoreTarget:
         self._path = Path(os.path.realpath(path))
         self._marker = self._path / _MARKER
         self._identity = identity
-        self._blobs = BlobTree(self._path / BLOBS)
+        self._blobs = BlobTree(self._path / BLOBS, keys)
         self._is_resumed = False
         self._descriptor: int | None = None
 
@@ -66,14 +68,32 @@ class RestoreTarget:
         self.root.lock()
         found = self.root.identity()
         self.is_new = found is None
-        self._is_resumed = self._marker.exists() and self._marker.read_bytes() == format_identity(self._identity)
-        if found != self._identity and (found is not None or (self.root.has_blobs() and not self._is_resumed)):
+        self._is_resumed = self._identity.is_same_directory(marked := self._read_marker())
+        is_same = self._identity.is_same_directory(found)
+        if not is_same and (found is not None or (self.root.has_blobs() and not self._is_resumed)):
             raise CommandFailed(
                 f"{self._path} already contains other files; move them away or set backend.localfs_root_path to "
                 "an empty directory. Nothing was changed"
             )
+        # The directory may hold blobs under keys that are newer than the backup.
+        for each in filter(None, (found, marked if self._is_resumed else None)):
+            self._identity = self._identity.with_keys(each.fingerprints)
         replace_durably(self._marker, format_identity(self._identity))
         self._descriptor = os.open(self._marker, os.O_RDONLY | os.O_CLOEXEC)
+
+    def _read_marker(self) -> Identity | None:
+        try:
+            return parse_identity(self._marker.read_bytes())
+        except (FileNotFoundError, UnreadableIdentity):
+            return None
+
+    def mark_encrypted(self, fingerprints: Fingerprints) -> None:
+        """Record the keys of the blobs to restore. Older versions refuse the directory before it gets any."""
+        if fingerprints:
+            self._identity = self._identity.with_keys(fingerprints)
+            replace_durably(self._marker, format_identity(self._identity))
+            if not self.is_new:
+                self.root.mark_encrypted(fingerprints)
 
     def abandon(self) -> None:
         """Leave the directory as it was found. No blobs have been restored yet."""
@@ -121,7 +141,7 @@ class RestoreTarget:
     def _has(self, blob: BlobRef, deep: bool) -> bool:
         # After a power failure, a blob from an interrupted restore can have the right size but no content.
         must_read = deep or self._is_resumed
-        return is_intact(self._blobs.path(blob.id), blob) if must_read else self._blobs.has(blob.id, blob.size)
+        return self._blobs.is_intact(blob) if must_read else self._blobs.has(blob.id, blob.size)
 
     def finish(self) -> None:
         """Make the data durable, then write the directory's identity. A daemon does not use it until then."""

@@ -9,9 +9,10 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from callfs.ids import is_blob_id
+from callfs.encryption.inline import from_stored, to_stored
+from callfs.ids import is_blob_id, key_number
 from callfs.metadata.export.reader import record_problem
-from callfs.metadata.export_format import InodeRecord, fitted, has_damaged_content
+from callfs.metadata.export_format import InodeRecord, fitted
 from callfs.metadata.sql.rows import ERASURE_KIND, INLINE_KIND, LOCAL_KIND, S3_KIND, placement
 from callfs.metadata.sqlite.rows import pack_id
 from callfs.metadata.storage.stored import damaged_ids, with_stored
@@ -29,7 +30,7 @@ from callfs.model import (
     S3Placement,
     Shard,
 )
-from callfs.offline.catalog import File, blobs_needed
+from callfs.offline.catalog import File, blobs_needed, is_damaged_inline
 from callfs.offline.restore.cluster_content import ClusterContent
 from callfs.offline.salvage.reassembly import reassemble
 from callfs.offline.salvage.recovered_tree import RecoveredTree
@@ -58,7 +59,8 @@ class ContentFinder:
         self._remains = remains
         self._own = own
         self._disks = {disk.instance.id: disk for disk in disks}
-        self._backup = backup
+        self._keys = own.blobs.keys
+        self._backup = None if backup is None else ClusterContent(backup, self._keys)
         self._database = scratch_database("CREATE TABLE used (id PRIMARY KEY) WITHOUT ROWID")
 
     def is_used(self, blob_id: str) -> bool:
@@ -138,10 +140,17 @@ class ContentFinder:
 
     def inline(self, blob_id: str) -> BlobRef | None:
         """Return a reference to inline data, with the digest that it has now."""
-        for _, _, data in self._remains.find("contents", blob_id):
-            if len(data) <= MAX_INLINE_BYTES and is_blob_id(blob_id):
+        for _, _, stored in self._remains.find("contents", blob_id):
+            data = self._decrypt(blob_id, stored)
+            if data is not None and len(data) <= MAX_INLINE_BYTES and is_blob_id(blob_id):
                 return BlobRef(blob_id, len(data), hashlib.sha256(data).digest(), INLINE)
         return None
+
+    def _decrypt(self, blob_id: str, stored: bytes) -> bytes | None:
+        # All keys of the store are confirmed, so any other number comes from a damaged row.
+        return (
+            from_stored(self._keys, blob_id, stored) if key_number(blob_id) in (0, *self._keys.confirmed) else None
+        )
 
     def complete(self, file: File) -> tuple[InodeRecord, bool]:
         """Fetch a file's inline data and its missing blobs. Return its record, and whether it can be read."""
@@ -149,12 +158,8 @@ class ContentFinder:
         if blob.metadata_bytes and not record.content:
             rows = self._remains.find("contents", blob.id)
             record = replace(record, content=rows[0][2] if rows else b"")
-        if has_damaged_content(record) and (saved := self._remains.saved("sha256", blob.sha256)) is not None:
-            record = replace(record, content=saved.content)
         if blob.placement == INLINE:
-            if damaged_ids(record.inode) and not has_damaged_content(record):
-                record = replace(record, inode=with_stored(record.inode, None))
-            return fitted(record), not has_damaged_content(record)
+            return self._complete_inline(record, blob)
         is_readable = sum(self._ensure(file, each) for each in blob.stored_blobs()) >= blobs_needed(blob)
         # The end of a long row is in a page of its own, whose loss leaves the row's structure intact.
         if blob.shards and (len(record.content) != blob.metadata_bytes or record.content.endswith(b"\0")):
@@ -166,17 +171,26 @@ class ContentFinder:
                 is_readable = False
         return fitted(record), is_readable
 
+    def _complete_inline(self, record: InodeRecord, blob: BlobRef) -> tuple[InodeRecord, bool]:
+        if key_number(blob.id) not in (0, *self._keys.confirmed):
+            return fitted(record), False
+        saved = self._remains.saved("sha256", blob.sha256) if is_damaged_inline(record, self._keys) else None
+        if saved is not None and saved.inode.blob is not None:
+            # The backup may have the content under another ID, to which a message is bound.
+            content = self._decrypt(saved.inode.blob.id, saved.content) or b""
+            record = replace(record, content=to_stored(self._keys, blob.id, content))
+        is_intact = not is_damaged_inline(record, self._keys)
+        if damaged_ids(record.inode) and is_intact:
+            record = replace(record, inode=with_stored(record.inode, None))
+        return fitted(record), is_intact
+
     def _ensure(self, file: File, blob: BlobRef) -> bool:
         """Restore a blob that this node's disk lacks. Return false if it is still missing."""
         tree = self._own.blobs
         if blob.placement != LocalPlacement(self._own.instance.id) or tree.has(blob.id, blob.size):
             return True
         saved = self._remains.saved("sha256", file.content.sha256)
-        if (
-            self._backup is None
-            or saved is None
-            or not ClusterContent(self._backup).restore(file, blob, tree, [saved])
-        ):
+        if self._backup is None or saved is None or not self._backup.restore(file, blob, tree, [saved]):
             return False
         for path in (tree.path(blob.id), *tree.path(blob.id).parents[:3]):
             sync_path(path)

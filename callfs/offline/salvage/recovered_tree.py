@@ -173,6 +173,9 @@ class RecoveredTree:
         else:
             # Keep the label's digest, so that damaged content is never served as intact.
             sha256 = (label.sha256 + found.sha256[len(label.sha256) :])[: len(found.sha256)]
+            if found.error and not label.sha256:
+                # The digest of a damaged encrypted blob is unknown. This one matches no other version.
+                sha256 = hashlib.sha256(found.id.encode()).digest()
             version = _Version(
                 BlobRef(found.id, found.size, sha256, LocalPlacement(node)),
                 label.user,
@@ -223,12 +226,12 @@ class RecoveredTree:
 
     def _merge(self, versions: list[_Version]) -> Iterator[_Version]:
         """Yield one version for each distinct content of a path, and discard the blobs that it does not need."""
-        intact = {version.blob.sha256 for version in versions if version.is_intact}
+        intact = [version for version in versions if version.is_intact]
 
         def content(version: _Version) -> bytes:
             if version.is_intact:
                 return version.blob.sha256
-            return next((each for each in intact if each.startswith(version.digest_prefix)), version.blob.sha256)
+            return next((each.blob.sha256 for each in intact if _is_copy(version, each)), version.blob.sha256)
 
         for _, group in groupby(sorted(versions, key=content), content):
             same = sorted(group, key=lambda version: (version.is_intact, version.blob.id))
@@ -316,6 +319,14 @@ class RecoveredTree:
 
 def _age(version: _Version) -> tuple[int, str]:
     return version.written_at, version.blob.id
+
+
+def _is_copy(damaged: _Version, intact: _Version) -> bool:
+    """Return whether a damaged version once had the content of an intact one with the same path."""
+    if damaged.digest_prefix:
+        return intact.blob.sha256.startswith(damaged.digest_prefix)
+    # An encrypted label has no digest. The time in a blob ID is in milliseconds.
+    return (damaged.blob.size, damaged.written_at // 1000) == (intact.blob.size, intact.written_at // 1000)
 
 
 def _owner(version: _Version) -> str:

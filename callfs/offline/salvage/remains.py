@@ -10,15 +10,16 @@ from typing import Any, Literal
 
 import msgspec
 
-from callfs.metadata.export_format import InodeRecord, TableRecord, has_damaged_content
+from callfs.metadata.export_format import InodeRecord, TableRecord
 from callfs.metadata.raft.state_files import state_schema
 from callfs.metadata.records import EXPORTED_RANGES
 from callfs.metadata.sqlite.activation import FORMAT_2
 from callfs.metadata.sqlite.database_file import schema
 from callfs.model import Inode, Instance
 from callfs.offline.backup.verify import check_origin
-from callfs.offline.catalog import Inventory
+from callfs.offline.catalog import Inventory, is_damaged_inline
 from callfs.offline.generation import read_manifest
+from callfs.offline.keys import BackupKeys
 from callfs.offline.reporting import CommandFailed
 from callfs.offline.salvage.pages import PageReader, Values
 from callfs.runtime.sqlite_wal import first_lost_frame
@@ -141,17 +142,17 @@ class Remains:
     def _put(self, name: str, key: object, part: int, row: Values) -> None:
         self._database.execute("INSERT OR IGNORE INTO rows VALUES (?, ?, ?, ?)", (name, key, part, _encode(row)))
 
-    def read_backup(self, generation: Path) -> None:
+    def read_backup(self, generation: Path, keys: BackupKeys) -> None:
         """
         Read the metadata of a backup. Its record table becomes the table ``saved_records``.
 
         :raises NoBackup: the backup is unusable.
         """
         manifest = read_manifest(generation)
-        inventory = Inventory(generation, manifest.instance_id)
+        inventory = Inventory(generation, manifest.instance_id, keys)
         for record in inventory.records():
             if isinstance(record, InodeRecord):
-                blob = None if has_damaged_content(record) else record.inode.blob
+                blob = None if is_damaged_inline(record, keys.keyring) else record.inode.blob
                 values = record.inode.id, blob and blob.id, blob and blob.sha256, _encode(record)
                 self._database.execute("INSERT OR IGNORE INTO saved VALUES (?, ?, ?, ?)", values)
             elif isinstance(record, TableRecord):

@@ -17,6 +17,7 @@ from callfs.metadata.export_format import InstanceRecord, Record
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.sql.rows import instance_from_row
 from callfs.offline.generation import read_identity, read_manifest, select_backup
+from callfs.offline.keys import confirm_backup
 from callfs.offline.new_store import NewStore, with_hold
 from callfs.offline.reporting import CommandFailed, Environment
 from callfs.offline.salvage.access import salvaged_links, salvaged_records
@@ -25,7 +26,8 @@ from callfs.offline.salvage.original import REPORT, Original
 from callfs.offline.salvage.recovered_tree import RecoveredTree
 from callfs.offline.salvage.remains import Remains
 from callfs.offline.salvage.survey import LocalDisk, NodeDisk
-from callfs.offline.salvage.tree import SalvagedTree
+from callfs.offline.salvage.tree import SalvagedTree, recorded_keys
+from callfs.offline.salvage.unclaimed import enabled_key_text
 from callfs.offline.store_files import log_has_cluster, move_stale_wal_aside
 
 
@@ -34,7 +36,7 @@ class Salvage:
     One salvage or rebuild. Every step can be interrupted and repeated.
 
     :param store: the configured store, not yet open.
-    :param others: the disks of the other nodes that take part.
+    :param others: the disks of the other nodes that take part. The keys of all disks are confirmed.
     :ivar losses: the number of losses that were reported.
     :ivar files: the number of files in the new store.
     """
@@ -53,6 +55,7 @@ class Salvage:
         self._config = config
         self._own = own
         self._disks: list[NodeDisk] = [own, *others]
+        self._keys = own.blobs.keys
         self._remains = Remains()
         self._report_file: TextIO | None = None
 
@@ -115,12 +118,13 @@ class Salvage:
             backup = select_backup(backups, self._own.instance.id, self._environment.now(), store_id)
             if read_manifest(backup).store_id != store_id:
                 raise CommandFailed(f"{backup} is a backup of another metadata store. Nothing was changed")
-            remains.read_backup(backup)
+            remains.read_backup(backup, confirm_backup(self._keys, backup))
             self._environment.report.say(f"Using the backup {backup}.")
         if original is not None and original.database is not None:
             remains.read_database(original.database)
             if any(row[0] != store_id for row in remains.rows("store")):
                 raise CommandFailed(f"{original.database} belongs to another data directory. Nothing was changed")
+            self._keys.confirm(recorded_keys(remains))
         known = {instance_from_row(row).root_id for row in remains.rows("instances")}
         for disk in () if "instances" in remains.incomplete else self._disks[1:]:
             if disk.instance.root_id not in known:
@@ -148,7 +152,8 @@ class Salvage:
         finder = ContentFinder(remains, self._own, self._disks, backup)
         tree = SalvagedTree(remains, finder, now, self._lose)
         initial_keep = math.ceil(self._config.metadata_store.initial_keep)
-        await self._environment.in_thread(tree.build, initial_keep, keeps_writers)
+        fingerprints = {number: key.fingerprint for number, key in self._keys.confirmed.items()}
+        await self._environment.in_thread(tree.build, initial_keep, keeps_writers, fingerprints)
         nodes = (
             *(remains.backup_nodes if "instances" in remains.incomplete else ()),
             *map(instance_from_row, remains.rows("instances")),
@@ -162,6 +167,8 @@ class Salvage:
         )
         await new.fill(with_hold(records, now, self._own.root.path))
         self.files = tree.files
+        if tree.enabled_key:
+            self._environment.report.warn(enabled_key_text(tree.enabled_key))
         for message in (*finder.labeled.warnings, *finder.labeled.problems):
             self._lose(message)
         if not keeps_writers:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import os
 import secrets
 import time
@@ -16,8 +15,11 @@ from callfs.backends.labels import ShardLabel
 from callfs.backends.localfs.labels import Label, read_label
 from callfs.backends.localfs.root import DataDirectory
 from callfs.config.schema import Config
+from callfs.encryption.files import open_blob_file
+from callfs.encryption.keys import Fingerprints, Keyring
 from callfs.model import Instance
-from callfs.offline.blob_tree import BlobTree
+from callfs.offline.blob_tree import BlobTree, hash_blob_file
+from callfs.offline.keys import confirm_directory
 from callfs.offline.reporting import CommandFailed
 
 MAX_READ_BYTES = 16 << 20
@@ -28,7 +30,7 @@ _PAGE_SECONDS = 5.0
 
 class FoundBlob(msgspec.Struct, frozen=True):
     """
-    A blob as it is on a disk.
+    The plaintext of a blob as it is on a disk.
 
     :param sha256: the digest of its current content, or zeros if it is unreadable.
     :param error: the reason why it is unreadable.
@@ -54,6 +56,9 @@ class NodeDisk(Protocol):
     def read(self, blob_id: str, offset: int, length: int) -> bytes:
         """Return a part of a blob."""
 
+    def fingerprints(self) -> Fingerprints:
+        """Return the keys that the blobs may be encrypted with."""
+
     def adopt(self, store_id: str) -> None:
         """Durably assign the data directory to a store."""
 
@@ -64,11 +69,11 @@ class NodeDisk(Protocol):
 class LocalDisk:
     """The :class:`NodeDisk` of this node."""
 
-    def __init__(self, root: DataDirectory, instance: Instance) -> None:
+    def __init__(self, root: DataDirectory, instance: Instance, keys: Keyring | None = None) -> None:
         self.instance = instance
         self.is_finished = False
         self.root = root
-        self.blobs = BlobTree(root.path / "blobs")
+        self.blobs = BlobTree(root.path / "blobs", keys)
 
     def survey(self, after: str, is_wanted: Callable[[str], bool] = bool) -> list[FoundBlob]:
         page, deadline = [], time.monotonic() + _PAGE_SECONDS
@@ -80,32 +85,35 @@ class LocalDisk:
 
     def _examine(self, blob_id: str) -> FoundBlob:
         path = self.blobs.path(blob_id)
-        status, label, error = os.lstat(path), read_label(str(path)), ""
+        status, label, error = os.lstat(path), read_label(str(path), self.blobs.keys), ""
         try:
-            with open(path, "rb") as file:
-                sha256 = hashlib.file_digest(file, "sha256").digest()
+            sha256 = hash_blob_file(path, self.blobs.keys)
         except OSError as failure:
             sha256, error = bytes(32), str(failure.strerror)
         whole, shard = (None, label) if isinstance(label, ShardLabel) else (label, None)
-        return FoundBlob(blob_id, status.st_size, status.st_mtime_ns // 1000, sha256, whole, shard, error)
+        return FoundBlob(blob_id, self.blobs.size(blob_id), status.st_mtime_ns // 1000, sha256, whole, shard, error)
 
     def read(self, blob_id: str, offset: int, length: int) -> bytes:
-        with open(self.blobs.path(blob_id), "rb") as file:
-            file.seek(offset)
-            return file.read(length)
+        with open_blob_file(self.blobs.path(blob_id), self.blobs.keys) as read:
+            return read(offset, length)
+
+    def fingerprints(self) -> Fingerprints:
+        return {} if (identity := self.root.identity()) is None else identity.fingerprints
 
     def adopt(self, store_id: str) -> None:
-        self.root.adopt(store_id, self.instance.root_id)
+        self.root.adopt(store_id, self.instance.root_id, self.fingerprints())
 
     def finish(self) -> None:
         self.is_finished = True
 
 
 @contextmanager
-def locked_disk(config: Config, now: int) -> Iterator[LocalDisk]:
+def locked_disk(config: Config, now: int, keys: Keyring | None = None) -> Iterator[LocalDisk]:
     """
     Lock this node's data directory for the duration of a block.
 
+    :param keys: the keys to confirm, which are needed to read the blobs.
+    :raises callfs.errors.KeysUnusable: a key of the directory is missing or wrong.
     :raises CommandFailed: there is no initialized data directory.
     :raises callfs.errors.StartupError: the directory is in use or unusable.
     """
@@ -114,9 +122,11 @@ def locked_disk(config: Config, now: int) -> Iterator[LocalDisk]:
     identity = None if root is None else root.identity()
     if root is None or identity is None:
         raise CommandFailed("there is no data directory with files; check backend.localfs_root_path")
+    if keys is not None:
+        confirm_directory(keys, path)
     root.lock()
     try:
         instance_id = config.instance_discovery.instance_id
-        yield LocalDisk(root, Instance(instance_id, identity.root_id, config.advertise_url, now))
+        yield LocalDisk(root, Instance(instance_id, identity.root_id, config.advertise_url, now), keys)
     finally:
         root.unlock()

@@ -16,11 +16,13 @@ import secrets
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from itertools import chain
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
 
 from callfs import paths
+from callfs.encryption.keys import Fingerprints
 from callfs.grants import ACCESS_ATTRIBUTE, DirectoryAccess, encode_settings, settings_of
 from callfs.ids import new_inode_id
 from callfs.metadata.buckets.versioning import VERSIONS
@@ -30,6 +32,8 @@ from callfs.metadata.history.items import HIDDEN_DIRECTORIES, Kind, index_name, 
 from callfs.metadata.history.policy import HistoryPolicy, own_history, with_history
 from callfs.metadata.sql.rows import inode_from_row
 from callfs.metadata.sql.walk import Entry, walk, walk_all
+from callfs.metadata.sqlite.rows import pack_id
+from callfs.metadata.storage.encryption import NO_ENCRYPTION, Encryption, encryption_of, with_encryption
 from callfs.metadata.storage.policy import NEW_STORE_POLICY, own_policy, with_policy
 from callfs.metadata.storage.stored import recorded
 from callfs.metadata.storage.topology import topology_of
@@ -97,6 +101,7 @@ class SalvagedTree:
     :param lose: called with a message for each loss.
     :ivar files: the number of files that were salvaged.
     :ivar has_gaps: whether entries may be lost without a trace.
+    :ivar enabled_key: the key that was made active because the store's own choice is lost, or 0.
     :ivar has_recovered: whether the directory for entries without a place was needed.
     """
 
@@ -104,6 +109,7 @@ class SalvagedTree:
         self.files = 0
         self.has_gaps = {"inodes", NAME_INDEX} <= remains.incomplete
         self.has_recovered = False
+        self.enabled_key = 0
         self._remains = remains
         self._finder = finder
         self._now = now
@@ -111,16 +117,19 @@ class SalvagedTree:
         self._execute = scratch_database(_TABLES).execute
         self._recovered_id = new_inode_id(now, secrets.token_bytes)
 
-    def build(self, initial_keep: int, keeps_writers: bool) -> None:
+    def build(self, initial_keep: int, keeps_writers: bool, fingerprints: Fingerprints) -> None:
         """
         Merge all sources.
 
         :param initial_keep: the root's ``keep`` in seconds, if its policy is lost.
         :param keeps_writers: whether a file that only a label describes belongs to its writer instead of root.
+        :param fingerprints: the keys that any of the sources has used.
         """
         self._add_known_entries()
         has_only_labels = not self._execute("SELECT 1 FROM entries LIMIT 1").fetchall()
+        root = self._get(ROOT_INODE_ID)
         self._add_top(initial_keep, has_only_labels)
+        self._record_keys(NO_ENCRYPTION if root is None else encryption_of(root.inode), fingerprints)
         self._attach_content()
         self._connect()
         self._check_items()
@@ -189,10 +198,10 @@ class SalvagedTree:
 
     def _add_known_entries(self) -> None:
         remains = self._remains
-        for parent, name, key, *columns, headers, _ in remains.rows("inodes"):
-            inode = None
+        for row in remains.rows("inodes"):
+            (parent, name, key), inode = row[:3], None
             with suppress(*_INVALID):
-                inode = inode_from_row((key, parent, name, *columns, *[None] * 6, headers, None), f"/{name}")
+                inode = _inode_of(row)
             if inode is None or "/" in name or not _is_valid(inode):
                 self.has_gaps |= NAME_INDEX in remains.incomplete and key.hex() != REMOVED_INODE_ID
                 continue
@@ -238,6 +247,14 @@ class SalvagedTree:
         for path, inode_id in HIDDEN_DIRECTORIES.items():
             if not self._is("entries", inode_id):
                 self._put(_Item(replace(ROOT_INODE, id=inode_id, path=path)))
+
+    def _record_keys(self, survived: Encryption, fingerprints: Fingerprints) -> None:
+        """Enable the newest key unless the root's state has survived, so that plaintext is never a surprise."""
+        if not fingerprints.keys() <= survived.fingerprints.keys():
+            root, self.enabled_key = self._get(ROOT_INODE_ID), max(fingerprints)
+            assert root is not None
+            encryption = Encryption(dict(sorted(fingerprints.items())), self.enabled_key)
+            self._put(replace(root, inode=with_encryption(root.inode, encryption)))
 
     def _attach_content(self) -> None:
         finder = self._finder
@@ -389,6 +406,19 @@ class SalvagedTree:
         yield from filter(self._finder.claim, chain(surplus, queued))
 
 
+def recorded_keys(remains: Remains) -> Fingerprints:
+    """Return the fingerprints in the root's row, if that is readable."""
+    for row in remains.find("inodes", pack_id(ROOT_INODE_ID)):
+        with suppress(*_INVALID):
+            return encryption_of(_inode_of(row)).fingerprints
+    return {}
+
+
+def _inode_of(row: list[Any]) -> Inode:
+    parent, name, key, *columns, headers, _ = row
+    return inode_from_row((key, parent, name, *columns, *[None] * 6, headers, None), f"/{name}")
+
+
 def _without_content(saved: Inode) -> Inode:
     return replace(saved, path=f"/{paths.name(saved.path)}", blob=None, content_id=None)
 
@@ -416,7 +446,7 @@ def _describe_grants(access: DirectoryAccess) -> str:
     return ", ".join(f"{subject} {level.label}" for subject, level in access.grants.items())
 
 
-_DECODERS = (settings_of, publication_of, own_history, own_policy, recorded, topology_of)
+_DECODERS = (settings_of, publication_of, own_history, own_policy, recorded, topology_of, encryption_of)
 
 
 def _is_valid(inode: Inode) -> bool:

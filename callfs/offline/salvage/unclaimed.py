@@ -18,11 +18,12 @@ from callfs.errors import (
 )
 from callfs.ids import new_content_id, new_inode_ids
 from callfs.jobs.maintenance.fsck_hold import held_blobs
-from callfs.metadata.commands import CreateDirectory, CreateFile
+from callfs.metadata.commands import CreateDirectory, CreateFile, SetEncryption
 from callfs.metadata.export_format import InodeRecord
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import ROOT_INODE_ID, ROOT_USER, Principal
 from callfs.offline.generation import name_for
+from callfs.offline.keys import read_encryption
 from callfs.offline.reporting import Environment
 from callfs.offline.salvage.recovered_tree import RECOVERED, RecoveredTree
 from callfs.offline.salvage.survey import NodeDisk
@@ -38,6 +39,7 @@ async def adopt_unclaimed(
 
     :param call: runs a function on the reactor thread, and waits for its result.
     """
+    await _record_keys(store, environment, disks)
     is_held, tree, now = await held_blobs(store), RecoveredTree(disks), environment.now()
     await environment.in_thread(
         tree.survey, lambda each: is_held(each) and not call(store.named_blobs, [each]), False
@@ -66,6 +68,25 @@ async def adopt_unclaimed(
     for problem in problems:
         environment.report.warn(problem)
     return adopted, len(problems)
+
+
+def enabled_key_text(number: int) -> str:
+    """Return the message for a store whose record of the keys was reconstructed."""
+    return (
+        f"The store's encryption settings were lost, so new content is now encrypted with key {number}, also on "
+        "the disks. To change that, run 'callfs encryption enable' or 'disable'."
+    )
+
+
+async def _record_keys(store: IMetadataStore, environment: Environment, disks: Sequence[NodeDisk]) -> None:
+    """Add the keys that the disks have used since the backup. No daemon could read the adopted files otherwise."""
+    keys = (recorded := (await read_encryption(store)).fingerprints).copy()
+    for disk in disks:
+        keys |= await environment.in_thread(disk.fingerprints)
+    if added := keys.keys() - recorded.keys():
+        for number in sorted({*added, max(keys)}):
+            await store.apply(SetEncryption(at=environment.now(), key_number=number, fingerprint=keys[number]))
+        environment.report.warn(enabled_key_text(max(keys)))
 
 
 async def _create_directory(store: IMetadataStore, path: str, owner: str, now: int) -> None:
