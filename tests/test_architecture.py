@@ -224,6 +224,17 @@ def test_adapters_are_known_by_their_interfaces() -> None:
     ]
 
 
+def test_content_is_reached_only_through_the_encrypting_wrapper() -> None:
+    """One module constructs the raw backends, and every user of the bucket passes its keys."""
+    assert {module for module, path in MODULES.items() if read(path)[0] & {"LocalBackend", "S3Backend"}} == {
+        "callfs.daemon.storage"
+    }
+    for module, path in MODULES.items():
+        for node in ast.walk(ast.parse(path.read_text())) if "build_shared_bucket" in read(path)[0] else ():
+            if isinstance(node, ast.Call) and getattr(node.func, "id", "") == "build_shared_bucket":
+                assert "keys" in {each.arg for each in node.keywords} or len(node.args) == 7, module
+
+
 def test_few_modules_know_the_upgrade_level() -> None:
     """Older nodes are handled by ``callfs.metadata.rolling_upgrade``, where a command enters the store."""
     asking = {

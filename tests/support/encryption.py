@@ -75,3 +75,13 @@ def files_with(needle, *directories):
         except FileNotFoundError:
             continue
     return found
+
+
+def flip_bit(path, offset=-1):
+    """Damage a file without changing the other names of a hard link."""
+    data, attributes = bytearray(path.read_bytes()), {name: os.getxattr(path, name) for name in os.listxattr(path)}
+    data[offset] ^= 1
+    path.unlink()
+    path.write_bytes(data)
+    for name, value in attributes.items():
+        os.setxattr(path, name, value)

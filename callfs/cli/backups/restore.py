@@ -17,7 +17,7 @@ from callfs.cli.exporting.command import data_dir_option, path_option
 from callfs.cli.exporting.from_backup import restore_path
 from callfs.cli.fsck.command import Options, check_all, list_unclaimed, select_storage
 from callfs.cli.json_report import json_report, record
-from callfs.cli.keys import command_keys, key_file_option
+from callfs.cli.keys import command_keys, has_key_file_option, key_file_option
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.running_daemon import running_pid
 from callfs.cli.store_job import TERMINAL, job_environment, run_with_store
@@ -198,7 +198,8 @@ def _confirm_target(config: Config, backup: About, keys: Keyring) -> None:
 def _report_encryption(config: Config, operation: Restore, needed: Fingerprints) -> None:
     """Report what the restored node needs before it can start, and whether it encrypts."""
     key_file, root = config.encryption.key_file, config.backend.localfs_root_path
-    if operation.has_imported and not operation.encryption.active and (needed or key_file is not None):
+    expects_encryption = needed or key_file is not None or has_key_file_option()
+    if operation.has_imported and not operation.encryption.active and expects_encryption:
         TERMINAL.warn(
             "Warning: encryption was not enabled when this backup was made, so the restored store is not "
             "encrypted. Start the node, and run 'callfs encryption enable' and 'callfs encryption rewrite'."
