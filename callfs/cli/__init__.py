@@ -15,6 +15,7 @@ daemon's imports.
 - ``verbs``, ``quantities``, ``json_report``: the synonyms, units and JSON reports that all commands share
 - ``connect``, ``administrator``, ``running_daemon``, ``store_job``: reach a daemon or its metadata store
 - ``options``, ``output``, ``interrupt``: configuration loading, formatting and signals
+- ``keys``: ``--key-file``, and the encryption keys of commands that work without a daemon
 """
 
 from __future__ import annotations

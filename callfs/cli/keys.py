@@ -19,9 +19,6 @@ from callfs.encryption.keys import Keyring
 from callfs.errors import KeysUnusable, KeyUnavailable
 from callfs.offline.keys import LazyKeyring
 
-KEY_ERRORS = (KeysUnusable, KeyUnavailable)
-"""The errors for which a command exits with status 2."""
-
 _OPTION = "callfs.key_file"
 
 
@@ -70,5 +67,5 @@ def keys_as_usage() -> Iterator[None]:
     """Turn a missing or wrong key into the error that :func:`callfs.cli.files.failures.report_failures` expects."""
     try:
         yield
-    except KEY_ERRORS as error:
+    except (KeysUnusable, KeyUnavailable) as error:
         raise UsageFailure(str(error)) from error

@@ -18,13 +18,12 @@ from twisted.python.threadpool import ThreadPool
 from callfs.cli.files.common import printable
 from callfs.cli.interrupt import exit_on_signals
 from callfs.cli.json_report import record_error
-from callfs.cli.keys import KEY_ERRORS
 from callfs.cli.options import USAGE_STATUS, config_path, load_configuration
 from callfs.cli.output import os_error_text
 from callfs.config.schema import Config
 from callfs.daemon.metadata import tool_store
 from callfs.daemon.process import wall_clock
-from callfs.errors import CallFSError, StartupError
+from callfs.errors import CallFSError, KeysUnusable, KeyUnavailable, StartupError
 from callfs.metadata.export.copy_store import ImportMismatch
 from callfs.metadata.export.reader import ExportUnreadable
 from callfs.metadata.interfaces import IMetadataStore, StoreUnusable
@@ -125,7 +124,7 @@ async def _run_job(command: str, reactor: Any, config: Config, job: Job, read_on
 
 def status_for(error: Exception) -> int:
     """Return the exit status for a job's error."""
-    return USAGE_STATUS if isinstance(error, KEY_ERRORS) else FAILURE_STATUS
+    return USAGE_STATUS if isinstance(error, KeysUnusable | KeyUnavailable) else FAILURE_STATUS
 
 
 def format_error(error: Exception) -> str:
