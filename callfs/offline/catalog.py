@@ -96,11 +96,15 @@ def needs_bucket(content: BlobRef) -> bool:
 
 
 def is_damaged_inline(record: InodeRecord, keys: Keyring) -> bool:
-    """Return whether a record is an inline file whose content does not match its digest after any decryption."""
+    """
+    Return whether a record is an inline file whose content does not match its digest after any decryption.
+
+    :param keys: has all keys of the record's store confirmed, so any other key number comes from a damaged ID.
+    """
     blob = record.inode.blob
     if blob is None or not key_number(blob.id) or blob.placement != INLINE:
         return has_damaged_content(record)
-    content = from_stored(keys, blob.id, record.content)
+    content = from_stored(keys, blob.id, record.content) if key_number(blob.id) in keys.confirmed else None
     return content is None or hashlib.sha256(content).digest() != blob.sha256
 
 

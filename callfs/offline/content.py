@@ -158,6 +158,8 @@ class ContentReader:
                 problems.append(f"{place}: not searched, so select a configuration that has the bucket with -c")
 
     def _read_inline(self, blob_id: str, stored: bytes) -> Chunks:
+        if (number := key_number(blob_id)) and number not in self._keys.confirmed:
+            raise OSError(f"its ID names the encryption key {number}, which the store had not used")
         if (content := from_stored(self._keys, blob_id, stored)) is None:
             raise OSError("damaged")
         yield content

@@ -28,6 +28,7 @@ from callfs.model import Level, Principal
 from callfs.offline.blob_tree import BlobTree
 from callfs.offline.catalog import File
 from callfs.offline.content import ContentReader
+from callfs.offline.keys import NO_KEYS
 from callfs.offline.salvage.file_content import ContentFinder
 from callfs.offline.salvage.original import Original
 from callfs.offline.salvage.pages import PageReader
@@ -380,7 +381,7 @@ def test_a_link_to_the_root_does_not_reach_recovered_content(team, damaged):
 
 def test_a_blob_from_the_backup_is_durable(team, damaged):
     node, remains, (backup,) = damaged([]), Remains(), (team.folder / "backups").iterdir()
-    remains.read_backup(backup)
+    remains.read_backup(backup, NO_KEYS)
     file = File(team.before.inodes["/open/0"], "/open/0")
     with locked_disk(load_configuration(node.config_path, warn=False).config, 0) as disk:
         (blob := disk.blobs.path(file.content.id)).unlink()

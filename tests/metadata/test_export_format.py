@@ -98,7 +98,7 @@ VERSION_1 = """\
 """
 """An export as the first version wrote it, but for its checksum."""
 BYTES = b"\0small"
-SMALL = BlobRef("3" * 26, len(BYTES), hashlib.sha256(BYTES).digest(), INLINE)
+SMALL = BlobRef("0" + "3" * 25, len(BYTES), hashlib.sha256(BYTES).digest(), INLINE)
 SMALL_FILE = msgspec.structs.replace(FILE, id="3" * 32, path="/d/small", blob=SMALL)
 RECORDS: list[Record] = [
     ROOT,

@@ -81,7 +81,14 @@ def export_command(file: str) -> None:
         total += statistics.garbage + statistics.replications
         finder = FileFinder(keys)
         with open_output(file) as stream, TERMINAL.progress("Exporting", total) as advance:
-            counts = await export_metadata(store, stream.write, wall_clock(), advance, finder.file_of)
+            counts = await export_metadata(
+                store,
+                stream.write,
+                wall_clock(),
+                advance,
+                finder.file_of,
+                lambda each: keys.confirm(each.fingerprints),
+            )
         click.echo(f"Exported {_format_counts(counts)}.", err=True)
         if encryption.fingerprints:
             TERMINAL.warn(
