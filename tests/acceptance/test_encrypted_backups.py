@@ -4,14 +4,11 @@ import base64
 import hashlib
 import json
 import os
-import re
 import shutil
 import signal
 import sqlite3
 import sys
-import textwrap
 from contextlib import closing
-from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -26,6 +23,7 @@ from tests.acceptance.test_format_3 import Installation, sha256
 from tests.cli.test_fsck_bucket import Bucket
 from tests.support.daemon import Daemon, callfs, callfs_begun, merged
 from tests.support.encryption import enable, encryption, files_with, flip_bit, keygen
+from tests.support.manual import block
 from tests.support.s3 import end_shared_servers
 from tests.support.waiting import eventually
 
@@ -168,10 +166,7 @@ def test_the_documented_format_decrypts_a_backup(mixed, kind):
     lines = (line.split() for line in mixed.keys.read_text().splitlines() if not line.startswith("#"))
     secrets = {int(number): bytes.fromhex(secret) for number, secret, _ in lines}
 
-    section = (
-        (Path(__file__).parents[2] / "docs/reference/formats.rst").read_text().partition("Encrypted backups")[2]
-    )
-    exec(textwrap.dedent(re.search(r"code-block:: python\n((?:\n|    .*\n)+)", section)[1]), code := {})
+    exec(block("formats", "def read_blob"), code := {})
     key, found = json.loads((backup / "backup.json").read_text())["encryption"]["key"], {}
     assert b"single_use_link_secret" in code["read_file"](backup, secrets, key, "secrets.json")
     for line in code["read_file"](backup, secrets, key, METADATA).splitlines():
@@ -295,6 +290,15 @@ def test_a_flipped_bit_is_damage_of_one_item(mixed, tmp_path, kind):
         assert (done.returncode, "metadata.jsonl is unusable: it is damaged" in done.stderr) == (1, True)
 
 
+def test_a_flipped_key_number_in_a_plaintext_backup_is_damage(mixed, tmp_path):
+    backup = shutil.copytree(mixed.backups["plain"], tmp_path / "backup")
+    (backup / METADATA).write_bytes(
+        (backup / METADATA).read_bytes().replace(b'"blob":{"id":"0', b'"blob":{"id":"1')
+    )
+    done = callfs("backup", "--verify", str(backup))
+    assert (done.returncode, "checksum doesn't match" in done.stderr) == (1, True)
+
+
 def test_damage_on_the_node_is_named_and_the_older_backup_is_kept(mixed, copy, tmp_path):
     backups = tmp_path / "backups"
     succeeds(copy, "backup", str(backups))
@@ -342,6 +346,15 @@ def test_backups_follow_a_rewrite_and_older_ones_still_repair(mixed, copy, tmp_p
     assert callfs("backup", "--verify", str(generations(backups)[-1])).returncode == 2
     succeeds(copy, "restore", str(backups), "--to", str(tmp_path / "tree"))
     assert tree_of(tmp_path / "tree") == mixed.files
+
+
+def test_a_repair_blames_the_backup_only_for_content_that_it_had(mixed, copy, tmp_path):
+    backup = shutil.copytree(mixed.backups["plain"], tmp_path / "backup")
+    flip_bit(max(backup.glob("blobs/*/*"), key=lambda each: each.stat().st_size))
+    for key in "01":
+        blob_at(copy, mixed.keys, f"/secret-name/{key}/whole").unlink()
+    done = command(copy, "restore", str(backup))
+    assert (done.returncode, [path for path in mixed.files if path in done.stderr]) == (1, ["/secret-name/0/whole"])
 
 
 def test_backups_during_a_rewrite_are_complete(mixed, copy, tmp_path):

@@ -68,16 +68,16 @@ class RestoreTarget:
         self.root.lock()
         found = self.root.identity()
         self.is_new = found is None
-        self._is_resumed = self._identity.is_same_directory(marked := self._read_marker())
+        self._is_resumed = self._identity.is_same_directory(self._read_marker())
         is_same = self._identity.is_same_directory(found)
         if not is_same and (found is not None or (self.root.has_blobs() and not self._is_resumed)):
             raise CommandFailed(
                 f"{self._path} already contains other files; move them away or set backend.localfs_root_path to "
                 "an empty directory. Nothing was changed"
             )
-        # The directory may hold blobs under keys that are newer than the backup.
-        for each in filter(None, (found, marked if self._is_resumed else None)):
-            self._identity = self._identity.with_keys(each.fingerprints)
+        if found is not None:
+            # The directory may hold blobs under keys that are newer than the backup.
+            self._identity = self._identity.with_keys(found.fingerprints)
         replace_durably(self._marker, format_identity(self._identity))
         self._descriptor = os.open(self._marker, os.O_RDONLY | os.O_CLOEXEC)
 
@@ -91,7 +91,6 @@ class RestoreTarget:
         """Record the keys of the blobs to restore. Older versions refuse the directory before it gets any."""
         if fingerprints:
             self._identity = self._identity.with_keys(fingerprints)
-            replace_durably(self._marker, format_identity(self._identity))
             if not self.is_new:
                 self.root.mark_encrypted(fingerprints)
 

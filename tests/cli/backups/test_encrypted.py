@@ -6,18 +6,22 @@ import os
 import tracemalloc
 
 import pytest
+from msgspec.structs import replace
 
 from callfs.backends.localfs.labels import Label, read_label, write_label
 from callfs.encryption.files import FileDamaged, digest_name, open_blob_file
+from callfs.encryption.inline import to_stored
 from callfs.encryption.keys import Key, Keyring
 from callfs.errors import KeysUnusable, KeyUnavailable
 from callfs.ids import with_key_number
 from callfs.metadata.commands import SetEncryption
-from callfs.model import INLINE, BlobRef
+from callfs.metadata.export_format import InodeRecord
+from callfs.model import INLINE, ROOT_INODE, BlobRef
 from callfs.offline.backup.cluster import ClusterBackup
 from callfs.offline.backup.rotation import prune_backups
 from callfs.offline.backup.verify import verify_backups
 from callfs.offline.blob_tree import BlobTree, Digest, hash_blob_file
+from callfs.offline.catalog import is_damaged_inline
 from callfs.offline.generation import CLUSTER, DAMAGE_MARK, MANIFEST, NoBackup, generations, read_manifest
 from callfs.offline.reporting import CommandFailed
 from callfs.runtime.written_file import WrittenFile
@@ -97,6 +101,13 @@ def test_a_listed_blob_must_have_the_content_that_its_name_stands_for(tmp_path):
         file.write(b"other")
         file.close()
         assert not tree.adopt(listed, file.name)
+
+
+def test_inline_content_must_decrypt_to_its_digest():
+    keys, blob = confirmed_keyring(), BlobRef(ID, 7, hashlib.sha256(b"content").digest(), INLINE)
+    for content in (b"content", b"CONTENT"):
+        record = InodeRecord(inode=replace(ROOT_INODE, blob=blob), content=to_stored(keys, ID, content))
+        assert is_damaged_inline(record, keys) == (content != b"content")
 
 
 class EncryptedClusterTests(ClusterCase):
