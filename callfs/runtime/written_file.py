@@ -14,6 +14,7 @@ from callfs.telemetry import tracing
 
 HEADER = "X-CallFS-Written-Path"
 TIME_HEADER = "X-CallFS-Written-At"
+USER_HEADER = "X-CallFS-Written-By"
 
 _MAX_HEADER_LENGTH = 4096
 _TIMESTAMP = re.compile(r"[0-9]{1,18}")
@@ -55,18 +56,19 @@ def current_file() -> WrittenFile | None:
 
 def headers() -> dict[str, str]:
     """Return the headers that pass the file to another node. A path that is too long for a header is omitted."""
-    path, written_at, _ = _file.get()
+    path, written_at, user = _file.get()
     quoted = quote(path or "")
     if not 0 < len(quoted) <= _MAX_HEADER_LENGTH:
         return {}
-    return {HEADER: quoted, TIME_HEADER: str(written_at)} if written_at else {HEADER: quoted}
+    optional = {TIME_HEADER: str(written_at or ""), USER_HEADER: quote(user)}
+    return {HEADER: quoted} | {name: value for name, value in optional.items() if value}
 
 
-def from_headers(given: Mapping[str, str]) -> tuple[str | None, int]:
+def from_headers(given: Mapping[str, str]) -> tuple[str | None, int, str]:
     """
     Return the arguments for :func:`set_written_path` that another node sent.
 
     :param given: the request headers, keyed by lowercase name.
     """
-    time = given.get(TIME_HEADER.lower(), "")
-    return unquote(given.get(HEADER.lower(), "")) or None, int(time) if _TIMESTAMP.fullmatch(time) else 0
+    path, time, user = (unquote(given.get(name.lower(), "")) for name in (HEADER, TIME_HEADER, USER_HEADER))
+    return path or None, int(time) if _TIMESTAMP.fullmatch(time) else 0, user

@@ -12,12 +12,14 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextvars import Context
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from callfs.backends.localfs.labels import Label, read_label
+from callfs.runtime import written_file
 from tests.acceptance.conftest import StartDaemon
 from tests.support.daemon import Daemon, callfs
 from tests.support.forking import run
@@ -389,6 +391,11 @@ def test_written_elsewhere(start_daemon: StartDaemon) -> None:
     assert client.request("PUT", f"/v1/internal/blobs/{blob_id}", b"content", told).status == 201
     label = read_label(str(daemon.root / "blobs" / "00" / blob_id))
     assert label == Label("/a b/ä", "bob", hashlib.sha256(b"content").digest(), 1234)
+    relocated = told | Context().run(
+        lambda: written_file.set_written_path("/f", 1234, "alice") or written_file.headers()
+    )
+    assert client.request("PUT", f"/v1/internal/blobs/01{blob_id[2:]}", b"content", relocated).status == 201
+    assert read_label(str(daemon.root / "blobs" / "00" / f"01{blob_id[2:]}")).user == "alice"
 
 
 def _rebuilt_in_vain(daemon: Daemon) -> str:

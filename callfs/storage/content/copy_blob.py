@@ -86,6 +86,7 @@ async def copy_blob(
     shard_targets: ShardTargets | None = None,
     written_at: int = 0,
     label_path: str | None = None,
+    owner: str = "",
 ) -> NewContent:
     """
     Copy a blob under a new ID and verify its digest. Each chunk comes from any copy in which it is intact.
@@ -95,6 +96,7 @@ async def copy_blob(
     :param shard_targets: the locations for the shards, if the target is erasure-coded.
     :param written_at: for a relocation, the time at which the content was first written.
     :param label_path: the path for the label, if it is not ``path``.
+    :param owner: for a relocation, the file's owner, whom the label names instead of the user who relocates it.
     :return: the durable copy, which the caller must publish or discard. Failure or cancellation leaves nothing
         behind.
     :raises callfs.storage.content.read.AllCopiesMissing: every copy is missing or damaged.
@@ -102,7 +104,7 @@ async def copy_blob(
     :raises callfs.errors.PeerUnavailable: the target is unreachable.
     :raises callfs.errors.InsufficientStorage: the target has too little free space.
     """
-    set_written_path(None if isinstance(target, ErasurePlacement) else label_path or path, written_at)
+    set_written_path(None if isinstance(target, ErasurePlacement) else label_path or path, written_at, owner)
     blob_id = await context.new_blob_id(target)
     with closing(await open_blob(context, path or "a shard", blob, marked, is_whole=True)) as reader:
         disk = context.own_backend(target) if isinstance(target, LocalPlacement) else None

@@ -209,6 +209,7 @@ class _Execution:
                 shard_targets=shard_targets,
                 written_at=written_at(inode),
                 label_path=self._label_path,
+                owner=inode.owner,
             )
         except CorruptSource:
             for piece in self._blob.stored_blobs():
@@ -270,7 +271,9 @@ class _Execution:
                 shards[shard.index] = shard
             elif self._change.cluster.is_up(location_of(piece)):
                 movable[shard.index] = piece
-        missing = [index for index in range(sum(layout.intact.values())) if index not in shards]
+        present = [shard.index for shard in self._blob.shards]  # a degraded file has gaps
+        indexes = present if self._change.replaced else range(sum(layout.intact.values()))
+        missing = [index for index in indexes if index not in shards]
         locations = [location_of(movable[index]) for index in missing if index in movable]
         targets = dict(zip(missing, locations if Counter(locations) == +free else free.elements(), strict=True))
         if movable.keys() == targets.keys():

@@ -117,7 +117,7 @@ class TestRedundancy(RetainedCase):
         await self.heartbeat()
         await drain_batch(self.nodes[SECOND].context, NODE, None, "", 100, force=True)
         (new,) = set((await self.store.get_by_id(old.id)).blob.ids()) - set(old.blob.ids())
-        assert (labels[new].path, labels[new].written_at) == ("/d/old", written_at(old))
+        assert labels[new] == ("/d/old", old.owner, written_at(old))
 
     async def test_a_drain_moves_them(self):
         assert (await drain_batch(self.nodes[SECOND].context, NODE, None, "", 100, force=True)).failed == ()
