@@ -34,7 +34,10 @@ def enable(config: Config, client: DaemonClient, saved_copy: Path, except_disks:
     number = max(fingerprints)
     key = {"key_number": number, "fingerprint": fingerprints[number]}
     if errors := ask_nodes(config, client, "mark", key)[1]:
-        raise DaemonFailure(f"encryption is unchanged, because not all nodes could be prepared:{describe(errors)}")
+        raise DaemonFailure(
+            "encryption is unchanged, because not all nodes could be prepared. Versions without encryption may "
+            f"already refuse the data directories and the bucket:{describe(errors)}"
+        )
     _change(config, client, key | {"except_disks": except_disks})
     return number
 

@@ -108,7 +108,8 @@ def disable(url: str | None) -> None:
     """
     Store new content and backups as plaintext. Existing content changes only with rewrite.
 
-    The nodes still need the key file to start.
+    The nodes still need the key file to start. An S3 bucket with default encryption refuses all writes until that
+    setting is deleted.
 
     Exit status: 0 on success, 1 on failure, 2 on a usage or configuration error.
     """

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from callfs.cli.encryption.nodes import ROUTES, ask_nodes
+from callfs.cli.encryption.nodes import ROUTES, Post, visit_nodes
 from callfs.cli.output import size_text, table
 from callfs.client.daemon import DaemonClient, DaemonFailure
 from callfs.config.schema import Config
-from callfs.jobs.encryption.survey import MAX_GARBAGE
+from callfs.jobs.encryption.survey import MAX_GARBAGE, Leftovers
 from callfs.runtime.quantities import count_text
 from callfs.storage.findings import time_text
 
@@ -32,16 +32,22 @@ def count_usage(client: DaemonClient) -> list[Usage]:
 
 def count_leftovers(config: Config, client: DaemonClient) -> tuple[list[dict[str, Any]], dict[str, str]]:
     """Return the outdated content that belongs to no file, and the error for each location that was not checked."""
-    responses, errors = ask_nodes(config, client, "leftovers", {"backend": "localfs"})
+    responses, errors = visit_nodes(config, client, lambda post: _leftovers_in("localfs", post))
     found = {f"on node {name}": each for name, each in responses.items()}
     unchecked = {f"node {name}": error for name, error in errors.items()}
     try:
-        found["in the bucket"] = client.post(f"{ROUTES}/leftovers", {"backend": "s3"})
+        found["in the bucket"] = _leftovers_in("s3", client.post)
     except DaemonFailure as failure:
         unchecked["the bucket"] = str(failure)
-    names = ("garbage", "garbage_until", "quarantined", "uploads")
-    leftovers = [{"location": where} | {name: each[name] for name in names} for where, each in found.items()]
-    return [each for each in leftovers if each["garbage"] or each["quarantined"] or each["uploads"]], unchecked
+    return [{"location": where} | each for where, each in found.items() if any(each.values())], unchecked
+
+
+def _leftovers_in(backend: str, post: Post) -> dict[str, Any]:
+    response, orphans, after = post(f"{ROUTES}/leftovers", {"backend": backend}), 0, ""
+    while after is not None:
+        page = post(f"{ROUTES}/orphans", {"backend": backend, "after": after})
+        orphans, after = orphans + page["count"], page["after"]
+    return {name: response[name] for name in Leftovers.__struct_fields__} | {"orphans": orphans}
 
 
 def state_line(state: dict[str, Any]) -> str:
@@ -75,6 +81,8 @@ def leftover_lines(leftovers: list[dict[str, Any]]) -> Iterator[str]:
         if count := each["garbage"]:
             amount = f"{'at least ' * (count == MAX_GARBAGE)}{count_text(count, 'replaced or deleted blob')}"
             yield f"{start} {amount}, to be deleted after {time_text(each['garbage_until'])}."
+        if count := each["orphans"]:
+            yield f"{start} {count_text(count, 'unreferenced blob')}; run callfs fsck for details."
         if count := each["quarantined"]:
             yield f"{start} {count_text(count, 'quarantined blob')}, until the orphan sweep empties the quarantine."
         if count := each["uploads"]:

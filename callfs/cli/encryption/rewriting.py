@@ -41,7 +41,7 @@ class Rewrite:
     def run(self) -> None:
         """Repeat passes until one changes nothing, because a repair can move a file behind the cursor."""
         for _ in range(_MAX_PASSES):
-            before, self.failed = self.files, {}
+            before, self.failed, self._unavailable = self.files, {}, set()
             if not (total := sum(each["blobs"] for each in count_usage(self.client) if each["is_outdated"])):
                 break
             self._run_pass(total)

@@ -107,7 +107,7 @@ class _Batch:
         self._may_wait = may_wait
         self._seen_files: set[str] = set()
         self._used: set[str] = set()
-        self._lacking: list[tuple[str, str]] = []
+        self._lacking: list[tuple[str, int, str]] = []
 
     async def run(self, after: str) -> None:
         context, state, progress = self._context, self._state, self.progress
@@ -144,8 +144,8 @@ class _Batch:
                 reason = _DAMAGED
             elif piece.placement == INLINE:
                 reason = await self._rewrite_inline(inode, piece)
-            elif (node := self._reserve(inode)) is not None:
-                self._lacking.append((node, path))
+            elif (shortage := self._reserve(inode)) is not None:
+                self._lacking.append((*shortage, path))
             elif (changed := await change_layout(context, inode, self._plan)) is not None:
                 self._count(changed.pieces, changed.bytes)
                 self._used.update(map(location_of, self._outdated(inode)))
@@ -172,8 +172,9 @@ class _Batch:
         content = await decrypt_inline(keys, blob.id, stored)
         if content is None or not await is_intact(context, stored, blob):
             return None if await context.metadata.get_by_blob(blob.id) is None else _DAMAGED
+        number = (await context.encryption()).on_disks  # it may have changed during the batch
         # Inline content is never an orphan, so its ID can keep the time at which it was written.
-        new_id = with_key_number(new_blob_id(blob_created_at(blob.id), context.token_bytes), self._state.on_disks)
+        new_id = with_key_number(new_blob_id(blob_created_at(blob.id), context.token_bytes), number)
         stored = await encrypt_inline(keys, new_id, content)
         if await decrypt_inline(keys, new_id, stored) != content:
             return "the new copy could not be read back"
@@ -188,33 +189,37 @@ class _Batch:
         pieces = require_blob(inode).stored_blobs()
         return [piece for piece in pieces if is_outdated(self._state, piece.id, piece.placement)]
 
-    def _reserve(self, inode: Inode) -> str | None:
-        """Take the space for a file's new pieces from the spare space, or return a node that lacks it."""
+    def _reserve(self, inode: Inode) -> tuple[str, int] | None:
+        """Take the space for a file's new pieces from the spare space, or return a node and the bytes it lacks."""
         needed = Counter[str]()
         for piece in self._outdated(inode):
-            needed[location_of(piece)] += encrypted_size(piece.size) + _OVERHEAD_BYTES
+            needed[location_of(piece)] += _space_for(piece)
         del needed[BUCKET]
         for node, size in needed.items():
-            if self._spare_bytes.get(node, 0) < size:
-                return node
+            if (lacking := size - self._spare_bytes.get(node, 0)) > 0:
+                return node, lacking
         for node, size in needed.items():
             self._spare_bytes[node] -= size
         return None
 
     async def _wait_or_skip(self) -> bool:
         """Return whether a file that did not fit may fit later. Otherwise record all such files as failed."""
-        context, lacking, self._lacking = self._context, self._lacking, []
-        due_at = context.garbage_not_before(context.now())
-        for node in {node for node, _ in lacking if node in self._spare_bytes}:
-            if node in self._used or (
-                self._may_wait and await context.metadata.garbage(due_at, LOCAL_BACKEND, node, 1)
-            ):
+        lacking, self._lacking = self._lacking, []
+        for node, size, _ in lacking:
+            if node in self._spare_bytes and (node in self._used or await self._will_free(node, size)):
                 self.progress.waits_for = node
                 return True
-        for node, path in lacking:
+        for node, _, path in lacking:
             reason = f"a second copy does not fit on node {node} without purging the history; free up space"
             await self._fail(path, reason if node in self._spare_bytes else f"node {node} is not available")
         return False
+
+    async def _will_free(self, node: str, size: int) -> bool:
+        """Return whether the garbage that a node deletes soon may have this size, and is worth waiting for."""
+        context = self._context
+        due_at = context.garbage_not_before(context.now())
+        rows = await context.metadata.garbage(due_at, LOCAL_BACKEND, node, _PAGE_SIZE) if self._may_wait else ()
+        return len(rows) == _PAGE_SIZE or sum(_space_for(row.blob) for row in rows) >= size
 
     async def _fail(self, path: str, reason: str) -> None:
         self.progress.failed.append((await display_path(self._context.metadata, path), reason))
@@ -231,6 +236,10 @@ class _Batch:
             replaced={piece.id for piece in outdated},
             keep_seconds=self._keep_seconds if is_in_bucket else 0,
         )
+
+
+def _space_for(piece: BlobRef) -> int:
+    return encrypted_size(piece.size) + _OVERHEAD_BYTES
 
 
 def _take_group(pieces: list[tuple[BlobRef, str]]) -> list[tuple[BlobRef, str]]:

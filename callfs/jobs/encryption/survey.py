@@ -8,6 +8,7 @@ from collections.abc import Iterable
 import msgspec
 
 from callfs.ids import key_number
+from callfs.jobs.maintenance.orphans import PAGE_SIZE, find_orphans
 from callfs.metadata.storage.encryption import Encryption, encryption_of
 from callfs.model import Garbage, LocalPlacement, Placement, S3Placement
 from callfs.storage.cluster_state import read_root
@@ -18,6 +19,7 @@ MAX_GARBAGE = 100_000
 """The number of entries of a garbage queue that are examined."""
 _PAGE_SIZE = 1000
 _PAGES_PER_BATCH = 50
+_LISTINGS_PER_BATCH = 10
 _END_OF_TIME = 1 << 62
 
 
@@ -91,6 +93,28 @@ async def outdated_garbage(context: StorageContext, state: Encryption, backend: 
     return [row for row in rows if is_outdated(state, row.blob.id, row.blob.placement)]
 
 
+async def count_orphans(context: StorageContext, backend: str, after: str) -> tuple[int, str | None]:
+    """
+    Count a batch of the outdated blobs on this node's disk or in the bucket that the metadata does not refer to.
+
+    :return: their number, and the cursor for the next batch or ``None`` after the last one.
+    """
+    state, count = encryption_of(await read_root(context)), 0
+    if backend not in context.backends or not state.fingerprints:
+        return 0, None
+    for _ in range(_LISTINGS_PER_BATCH):
+        if not (page := await context.backends[backend].list_blobs(after, PAGE_SIZE)):
+            return count, None
+        outdated = [blob.id for blob in page if is_outdated(state, blob.id, _placement(context, backend))]
+        count += len(await find_orphans(outdated, context.backends[backend], context.metadata))
+        after = page[-1].id
+    return count, after
+
+
+def _placement(context: StorageContext, backend: str) -> Placement:
+    return S3Placement() if backend == S3_BACKEND else LocalPlacement(context.settings.instance_id)
+
+
 async def count_leftovers(context: StorageContext, backend: str, upload_ids: Iterable[str]) -> Leftovers:
     """
     Count the leftovers on this node's disk or in the bucket.
@@ -100,7 +124,7 @@ async def count_leftovers(context: StorageContext, backend: str, upload_ids: Ite
     if backend not in context.backends:
         return Leftovers(0, None, 0, 0)
     state = encryption_of(await read_root(context))
-    placement = S3Placement() if backend == S3_BACKEND else LocalPlacement(context.settings.instance_id)
+    placement = _placement(context, backend)
     garbage = await outdated_garbage(context, state, backend)
     quarantined, after = 0, ""
     while page := await context.backends[backend].list_set_aside(after, _PAGE_SIZE):

@@ -66,6 +66,10 @@ class _LeftoversBody(JsonBody, frozen=True):
     backend: Literal["localfs", "s3"]
 
 
+class _OrphansBody(_LeftoversBody, frozen=True):
+    after: Annotated[str, msgspec.Meta(max_length=1024)] = ""
+
+
 class EncryptionResource:
     """Routes that change the key for new content, and that count and rewrite existing content."""
 
@@ -119,6 +123,12 @@ class EncryptionResource:
         """Count the outdated content that belongs to no file, on this node's disk or in the bucket."""
         found = await survey.count_leftovers(self._context, body.backend, self._filesystem.uploads.ids)
         return self._respond(request, **msgspec.structs.asdict(found))
+
+    @route(router, f"{_BASE}/orphans", methods=("POST",), access=Access.INTERNAL)
+    async def orphans(self, request: Request, body: _OrphansBody) -> Response:
+        """Count a batch of the outdated, unreferenced blobs. Pass ``after`` from the response to get the next."""
+        count, after = await survey.count_orphans(self._context, body.backend, body.after)
+        return self._respond(request, count=count, after=after)
 
     @route(router, f"{_BASE}/rewrite", methods=("POST",), access=Access.INTERNAL)
     async def rewrite(self, request: Request, body: _RewriteBody) -> Response:

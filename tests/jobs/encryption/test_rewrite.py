@@ -1,5 +1,7 @@
 """The rewrite, and the jobs that meet encrypted content, on three nodes and a bucket."""
 
+from msgspec.structs import replace
+
 from callfs.backends.encrypted import backend as wrapper
 from callfs.backends.encrypted.backend import encrypted_backend
 from callfs.encryption.keys import Keyring
@@ -7,12 +9,14 @@ from callfs.errors import Conflict, ContentLost, KeyUnavailable, RetryableError
 from callfs.fs.write.spec import Coding
 from callfs.ids import key_number
 from callfs.jobs.backup_lease import release_lease, renew_lease
+from callfs.jobs.encryption import survey
 from callfs.jobs.encryption.rewrite import delete_kept, rewrite_batch
 from callfs.jobs.encryption.survey import Leftovers, count_leftovers, count_usage
 from callfs.jobs.maintenance.fsck import ConsistencyCheck, Finding, FindingKind
-from callfs.metadata.commands import MarkDamaged, RepairInline, SetEncryption
+from callfs.metadata.commands import MarkDamaged, Relocate, RepairInline, SetEncryption
 from callfs.metadata.storage.stored import written_at
 from callfs.runtime.threads import SynchronousRunner
+from callfs.storage.content.executor import ROOT
 from callfs.storage.settings import ErasureSettings
 from tests.contract.backends import content, get
 from tests.support.encryption import KEYS, confirmed_keyring
@@ -142,10 +146,11 @@ class RewriteTests(EncryptedCase):
         for _ in range(2):
             progress = await self.rewrite(spare)
             assert (progress.files, progress.waits_for, progress.after, progress.failed) == (1, NODE, "", [])
-        assert (await self.rewrite(spare, may_wait=True)).waits_for == NODE
-        progress = await self.rewrite(spare)
-        assert (progress.after, [path for path, _ in progress.failed]) == (None, ["/huge"])
-        assert "without purging the history" in progress.failed[0][1]
+        enough_without_garbage = AMPLE | {NODE: 450_000}
+        assert (await self.rewrite(enough_without_garbage, may_wait=True)).waits_for == NODE
+        for progress in (await self.rewrite(enough_without_garbage), await self.rewrite(spare, may_wait=True)):
+            assert (progress.after, [path for path, _ in progress.failed]) == (None, ["/huge"])
+            assert "without purging the history" in progress.failed[0][1]
         assert (await self.rewrite({})).failed == [("/huge", "node node-1 is not available")]
 
     async def test_replaced_objects_stay_in_the_bucket_for_older_backups(self):
@@ -160,6 +165,39 @@ class RewriteTests(EncryptedCase):
         await release_lease(self.store, "a" * 32, self.now())
         assert [await delete_kept(context) for _ in range(2)] == [1, 0]
         assert await self.ids_at(self.s3) == [(await self.blob_of("/bucket")).id]
+
+    async def test_a_degraded_file_keeps_the_shards_that_it_has(self):
+        old = await self.put_at(NODE, "/f", content(100_000), coding=Coding(data_shards=2, parity_shards=1))
+        blob, lost = replace(old.blob, shards=old.blob.shards[::2]), old.blob.shards[1].placement.instance_id
+        fields = {"inode_id": old.id, "expected_blob_ids": old.blob.ids(), "garbage_not_before_at": 0}
+        await self.store.apply(Relocate(at=self.now(), principal=ROOT, blob=blob, gone_nodes=(lost,), **fields))
+        await self.use_key(1)
+        assert (await self.rewrite()).failed == []
+        assert [(each.index, key_number(each.id)) for each in (await self.blob_of("/f")).shards] == [(0, 1), (2, 1)]
+
+    async def test_a_batch_stores_no_plaintext_once_encryption_is_enabled_again(self):
+        await self.use_key(1)
+        await self.put_at(NODE, "/inline", b"content")
+        await self.use_key(0)
+        get_content = self.store.inner.get_content
+
+        async def enabling(blob_id):
+            await self.use_key(31)
+            return await get_content(blob_id)
+
+        self.patch(self.store.inner, "get_content", enabling)
+        await self.rewrite()
+        assert await self.keys_of("/inline") == {31}
+
+    async def test_unreferenced_blobs_are_counted_in_batches(self):
+        self.patch(survey, "PAGE_SIZE", 1)
+        await self.put_files()
+        await self.use_key(1)
+        for blob_id in ("1" * 26, *(f"{number:026}" for number in range(12))):
+            await self.backend.store(blob_id, b"orphan")
+        first, after = await survey.count_orphans(self.filesystem.context, "localfs", "")
+        rest, end = await survey.count_orphans(self.filesystem.context, "localfs", after)
+        assert (first + rest, end) == (12, None)
 
     async def test_quarantined_blobs_and_uploads_are_counted(self):
         await self.backend.store("0" * 26, b"orphan")
