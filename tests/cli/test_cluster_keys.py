@@ -45,6 +45,10 @@ def waiting_to_join(node, **variables):
         yield
 
 
+def test_init_warns_that_a_key_file_alone_encrypts_nothing(member):
+    assert "stores plaintext until you run callfs encryption enable" in member.log.read_text()
+
+
 def test_a_missing_or_wrong_key_changes_nothing(member, tmp_path):
     node, token, other = Node(tmp_path / "node"), member.token(), keygen(tmp_path / "other.keys")
     for options, message in (

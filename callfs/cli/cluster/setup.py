@@ -174,6 +174,8 @@ def _create_cluster(files: NodeFiles, options: NodeOptions, daemon: Daemon) -> C
     with plan.applying(CertificateAuthority.create()):
         _write_first_log_entry(config)
     click.echo(f"Wrote {files.path}.")
+    if config.encryption.key_file is not None:
+        click.echo("Warning: a new cluster stores plaintext until you run callfs encryption enable.", err=True)
     for user, keys in config.auth.keys_by_user().items():
         # A key from the environment or from another file is kept out of the output, which may be a log.
         if user in config.auth.admins and f'"{keys[0].reveal()}"' in files.path.read_text():
