@@ -100,7 +100,7 @@ def is_blob_id(text: str) -> bool:
 
 def key_number(blob_id: str) -> int:
     """Return the number of the key that encrypts a blob, or 0 if it is plaintext."""
-    return 0 if blob_id < "1" or not is_blob_id(blob_id) else _CROCKFORD.index(blob_id[0])
+    return 0 if blob_id < "1" or not _BLOB_ID.fullmatch(blob_id) else _CROCKFORD.index(blob_id[0])
 
 
 def with_key_number(blob_id: str, number: int) -> str:

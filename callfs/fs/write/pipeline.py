@@ -169,7 +169,7 @@ class Write:
         ):
             try:
                 self.check_options()
-                if not self._may_be_plaintext:
+                if not (self._may_be_plaintext or is_inline):  # inline content is checked when it is published
                     await self._check_encryption()
                 written = await context.background.run(
                     self._store_inline(body) if is_inline else self._store_guess(body)
@@ -554,7 +554,7 @@ class Write:
         """
         context = self.context
         try:
-            if not self._may_be_plaintext:
+            if not (self._may_be_plaintext or blob.is_encrypted()):
                 await self._check_encryption(blob)
             if needs_lock:
                 async with locked(context, self.path):

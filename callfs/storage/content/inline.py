@@ -10,6 +10,7 @@ from __future__ import annotations
 from callfs.backends.interfaces import BlobDamaged, BlobMissing, ContentReader, IBlobReader
 from callfs.encryption.inline import from_stored, to_stored
 from callfs.encryption.keys import Keyring
+from callfs.errors import KeyUnavailable
 from callfs.ids import key_number
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.runtime.deferreds import returns_deferred
@@ -24,9 +25,11 @@ async def decrypt_inline(keys: Keyring, blob_id: str, stored: bytes | None) -> b
 
 async def encrypt_inline(keys: Keyring, blob_id: str, content: bytes) -> bytes:
     """Like :func:`callfs.encryption.inline.to_stored`, but also find a key that has just been enabled."""
-    if number := key_number(blob_id):
-        await keys.require(number)
-    return to_stored(keys, blob_id, content)
+    try:
+        return to_stored(keys, blob_id, content)
+    except KeyUnavailable:
+        await keys.require(key_number(blob_id))
+        return to_stored(keys, blob_id, content)
 
 
 @returns_deferred

@@ -21,7 +21,7 @@ from callfs.backends.interfaces import (
 )
 from callfs.backends.sidecars import CHUNK_BYTES, Checksums
 from callfs.encryption.inline import from_stored
-from callfs.errors import PeerUnavailable
+from callfs.errors import KeyUnavailable, PeerUnavailable
 from callfs.ids import key_number
 from callfs.model import BlobRef, ErasurePlacement, InlinePlacement, LocalPlacement, S3Placement
 from callfs.runtime.deferreds import is_settled, release_if_cancelled, returns_deferred, with_timeout
@@ -122,9 +122,12 @@ def _is_intact(context: StorageContext, opened: object, copy: BlobRef) -> bool:
 
 def intact_inline(context: StorageContext, stored: bytes, blob: BlobRef) -> bytes | None:
     """Return inline content that was read with its inode, or ``None`` if it needs :func:`open_copy`."""
-    if not (number := key_number(blob.id)):
-        return stored if is_intact_content(context, stored, blob) else None
-    return from_stored(context.keys, blob.id, stored) if number in context.keys.confirmed else None
+    try:
+        content = from_stored(context.keys, blob.id, stored)
+    except KeyUnavailable:
+        return None
+    is_authenticated = content is not stored
+    return content if is_authenticated or is_intact_content(context, stored, blob) else None
 
 
 def is_intact_content(context: StorageContext, content: bytes, blob: BlobRef) -> bool:
