@@ -432,7 +432,7 @@ class Clients:
             backup._publish = lambda store_id, _at: publish(store_id, at)  # the clock is never right
             generation = await self._result(_start(backup.create()))
             assert not isinstance(generation, Exception)
-            prune_backups(directory, 1, CLUSTER, created=generation, excludes_s3=True)
+            prune_backups(directory, 1, CLUSTER, created=generation, excludes_s3=True, keys=self._cluster.keys)
             return generation, backup.lost
 
         generation, _ = await back_up()
@@ -465,7 +465,7 @@ class Clients:
             (made[-1] / MANIFEST).write_bytes(msgspec.json.encode(manifest))
             if number < first - 1:
                 continue
-            prune_backups(directory, 1, CLUSTER, created=made[-1], excludes_s3=True)
+            prune_backups(directory, 1, CLUSTER, created=made[-1], excludes_s3=True, keys=self._cluster.keys)
             for count, pattern in ((periods.daily, "%F"), (periods.weekly, "%G%V"), (periods.monthly, "%Y%m")):
                 last = {
                     time.strftime(pattern, time.localtime(times[each] // 10**6)): each for each in range(number + 1)
@@ -478,6 +478,6 @@ class Clients:
     def _rotate(self, created, needed):
         """Keep one backup, which must not cost any of the ``needed`` content."""
         before = set().union(*self._backups.values())
-        prune_backups(created.parent, 1, CLUSTER, created=created, excludes_s3=True)
+        prune_backups(created.parent, 1, CLUSTER, created=created, excludes_s3=True, keys=self._cluster.keys)
         self._backups = {path: digests for path, digests in self._backups.items() if path.exists()}
         assert before & needed <= set().union(*self._backups.values()), "rotation removed the last copy of a file"

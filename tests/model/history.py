@@ -93,11 +93,9 @@ class History:
                 await self._encryption.rewrite_all()
             for path in clients.contents:
                 await clients.read(path)
-        if not self._has_keys:
-            await clients.back_up_while_the_backup_rots()
+        await clients.back_up_while_the_backup_rots()
         await self._bad_year.restart_often_while_a_disk_rots()
-        if not self._has_keys:
-            await clients.back_up_by_calendar_with_a_wrong_clock()
+        await clients.back_up_by_calendar_with_a_wrong_clock()
         assert list(await cluster.store.verify()) == []
 
     async def _episode(self):

@@ -305,7 +305,7 @@ class Properties:
 
     def check_backup(self, generation, lost, directory):
         """Restore the disks of all nodes from a backup, and check every file that it does not list as lost."""
-        content, tree = ClusterContent(generation), BlobTree(directory)
+        content, tree = ClusterContent(generation, self._cluster.keys), BlobTree(directory, self._cluster.keys)
         disks = {node: {} for node in self._cluster.nodes}
         for node, blobs in disks.items():
             for inode, blob in content.files_on(node):
