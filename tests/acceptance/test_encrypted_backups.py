@@ -398,3 +398,28 @@ def test_content_in_the_bucket_with_unencrypted_disks(start_daemon, tmp_path, re
         new = start_daemon(with_key_file(saved), start=False)
         succeeds(new, "restore", str(tmp_path / name), "--deep")
         assert served(new.start(), files) == files
+
+
+@pytest.mark.moto
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_restore_reports_the_objects_that_a_rewrite_has_deleted(start_daemon, tmp_path, request, kind):
+    request.addfinalizer(end_shared_servers)
+    bucket, saved, backups = Bucket(f"rewritten-{kind}/"), tmp_path / "saved.keys", str(tmp_path / "backups")
+    node, files = start_daemon(merged(SETTINGS, bucket.settings())), {"/in-s3": marked(5000)}
+    node.client().put("/in-s3", files["/in-s3"])
+    succeeds(node, "backup", *KINDS[kind], "--include-s3", backups)
+    intact = start_daemon(merged(SETTINGS, bucket.settings()), start=False)
+    assert "S3" not in succeeds(intact, "restore", backups).stderr
+    (old,) = bucket.keys()
+    enable(saved, node)
+    encryption(node, "rewrite", "--keep-old", "0")
+    eventually(lambda: old not in bucket.keys(), what="the deletion of the old object")  # noqa: SIM118
+    node.terminate()
+
+    new = start_daemon(merged(with_key_file(saved), bucket.settings()), start=False)
+    done = command(new, "restore", backups)
+    assert (done.returncode, "in S3: /in-s3" in done.stderr, "--bucket-lost" in done.stderr) == (1, True, True)
+    for file in new.folder.glob("callfs.sqlite3*"):
+        file.unlink()
+    succeeds(new, "restore", backups, "--bucket-lost")
+    assert served(new.start(), files) == files

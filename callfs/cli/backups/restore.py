@@ -15,7 +15,7 @@ from callfs.cli.cluster.failure import SetupFailed
 from callfs.cli.cluster.unused_store import is_unstarted_cluster, remove_unused
 from callfs.cli.exporting.command import data_dir_option, path_option
 from callfs.cli.exporting.from_backup import restore_path
-from callfs.cli.fsck.command import Options, check_all, list_unclaimed, select_storage
+from callfs.cli.fsck.command import Options, Storage, check_all, list_unclaimed, select_storage
 from callfs.cli.json_report import json_report, record
 from callfs.cli.keys import command_keys, has_key_file_option, key_file_option
 from callfs.cli.options import config_option, config_path, load_configuration
@@ -25,8 +25,9 @@ from callfs.config.schema import Config
 from callfs.daemon.process import wall_clock
 from callfs.encryption.key_file import load_keyring
 from callfs.encryption.keys import Fingerprints, Keyring
-from callfs.errors import KeysUnusable
+from callfs.errors import CallFSError, KeysUnusable
 from callfs.ids import key_number
+from callfs.jobs.maintenance.fsck import ConsistencyCheck, Finding, FindingKind
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.offline.blob_tree import BlobTree
 from callfs.offline.generation import (
@@ -49,6 +50,8 @@ from callfs.offline.salvage.survey import locked_disk
 from callfs.offline.saved_secrets import add_secrets, read_secrets, secret_problems
 from callfs.offline.store_files import has_not_joined, is_made_by_init
 from callfs.paths import ROOT
+from callfs.runtime.quantities import count_text
+from callfs.storage.placement.rules import S3_BACKEND
 
 _CHECK_ONLY = Options(deep=False, repair=False, remove_lost=False, adopt_root=False, force=False, backend="localfs")
 
@@ -171,12 +174,55 @@ def restore(
                     problems.append("the final check found the problems listed above")
             else:
                 await list_unclaimed(store, storage, config)
+        if operation.left_in_s3 and config.backend.s3_bucket_name is not None and not has_not_joined(config):
+            storage = select_storage(reactor, pool, config, replace(_CHECK_ONLY, backend=S3_BACKEND), keys)
+            if lost := await _count_lost_in_bucket(store, storage, config):
+                problems.append(_bucket_problem(lost, manifest.includes_s3, operation.has_imported))
         if operation.has_imported and with_secrets is not False:
             problems += await secret_problems(store, config, generation, operation.backup_keys, wall_clock())
         if problems:
             raise CommandFailed(". Also, ".join(problems))
 
     run_with_store("restore", job, read_only=False)
+
+
+async def _count_lost_in_bucket(store: IMetadataStore, storage: Storage, config: Config) -> int:
+    """List and count the files that need an object which the bucket lacks. An unreachable bucket is no failure."""
+    assert storage.bucket is not None
+    storage.bucket.gate.open_gate()  # the bucket is only read, and one of another store lacks all objects
+    check = ConsistencyCheck(
+        metadata=store,
+        backends=storage.backends(),
+        instance_id=config.instance_discovery.instance_id,
+        now=wall_clock,
+        keys=storage.keys,
+    )
+    paths = set()
+    try:
+        async for step in check.check_files():
+            if not isinstance(step, Finding) or step.backend != S3_BACKEND or step.is_replaceable:
+                continue
+            if step.kind is not FindingKind.SET_ASIDE_BLOB:
+                paths.add(step.path)
+                TERMINAL.warn(f"{step.kind.value} in S3: {step.path}")
+    except CallFSError as error:
+        TERMINAL.warn(f"Warning: the content that is only in S3 was not checked ({error}). Run 'callfs fsck'.")
+    finally:
+        await storage.bucket.blobs.close()
+    return len(paths)
+
+
+def _bucket_problem(lost: int, is_in_backup: bool, has_imported: bool) -> str:
+    if not is_in_backup:
+        advice = "This backup does not have it; use a newer backup, or one that was made with --include-s3"
+    elif has_imported:
+        advice = "To take it from the backup, empty the metadata store and run the command again with --bucket-lost"
+    else:
+        advice = "To take it from the backup, start the node and use --path"
+    return (
+        f"the bucket lacks the content of {count_text(lost, 'file')}, as listed above. It may have been deleted or "
+        f"rewritten since the backup. {advice}"
+    )
 
 
 def _confirm_target(config: Config, backup: About, keys: Keyring) -> None:

@@ -82,6 +82,11 @@ class Restore:
         self._is_bucket_lost = options.is_bucket_lost or (self._manifest.includes_s3 and not self._has_bucket)
         self._placement: NewPlacement | None = None
 
+    @property
+    def left_in_s3(self) -> int:
+        """The number of the verified backup's files that are not restored, because the bucket should have them."""
+        return 0 if self._is_bucket_lost else self._inventory.in_s3
+
     def _scan(self) -> Inventory:
         return Inventory(self._generation, self._manifest.instance_id, self.backup_keys)
 
@@ -173,9 +178,8 @@ class Restore:
                 f"the content of {count_text(len(inventory.damaged), 'inline file')} is damaged in the backup, as "
                 "listed above. Start the node, and restore each from an older backup with --path"
             )
-        if inventory.in_s3 and not self._is_bucket_lost:
-            in_s3 = f"content of {count_text(inventory.in_s3, 'file')} is only in S3"
-            if self._has_bucket:
-                self._report.say(f"The {in_s3}, and was not checked. 'callfs fsck' checks the bucket.")
-            else:
-                self.problems.append(f"the {in_s3}, but no bucket is configured; set backend.s3_bucket_name")
+        if self.left_in_s3 and not self._has_bucket:
+            self.problems.append(
+                f"the content of {count_text(self.left_in_s3, 'file')} is only in S3, but no bucket is configured; "
+                "set backend.s3_bucket_name"
+            )
