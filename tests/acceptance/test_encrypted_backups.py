@@ -423,3 +423,18 @@ def test_a_restore_reports_the_objects_that_a_rewrite_has_deleted(start_daemon, 
         file.unlink()
     succeeds(new, "restore", backups, "--bucket-lost")
     assert served(new.start(), files) == files
+
+
+def test_a_restore_warns_that_it_undoes_a_key_rotation(mixed, start_daemon, tmp_path):
+    shutil.copy(mixed.keys, newer := tmp_path / "newer.keys")
+    for key_file in (mixed.keys, keygen(newer)):
+        node = start_daemon(with_key_file(key_file), start=False)
+        said = succeeds(node, "restore", str(mixed.backups["node"])).stderr
+        assert ("newer key" in said, "callfs encryption enable" in said) == (key_file == newer,) * 2
+
+
+def test_a_restore_reports_the_keys_that_only_the_data_directory_needs(mixed, start_daemon, tmp_path):
+    backup = shutil.copytree(mixed.backups["plain"], tmp_path / "backup")
+    shutil.copy(mixed.node.root / "identity.json", backup)
+    said = succeeds(start_daemon(SETTINGS, start=False), "restore", str(backup)).stderr
+    assert "cannot start yet: this node needs the encryption key 1" in said

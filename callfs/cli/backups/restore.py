@@ -24,7 +24,7 @@ from callfs.cli.store_job import TERMINAL, job_environment, run_with_store
 from callfs.config.schema import Config
 from callfs.daemon.process import wall_clock
 from callfs.encryption.key_file import load_keyring
-from callfs.encryption.keys import Fingerprints, Keyring
+from callfs.encryption.keys import Keyring
 from callfs.errors import CallFSError, KeysUnusable
 from callfs.ids import key_number
 from callfs.jobs.maintenance.fsck import ConsistencyCheck, Finding, FindingKind
@@ -165,7 +165,7 @@ def restore(
             config = add_secrets(loaded, generation, TERMINAL, operation.backup_keys)
         _remove_unused_store(config, manifest.store_id)
         await operation.run()
-        _report_encryption(config, operation, {number: key.fingerprint for number, key in keys.confirmed.items()})
+        _report_encryption(config, operation, keys)
         problems = operation.problems
         if config.backend.localfs_root_path is not None and not has_not_joined(config):
             storage = select_storage(reactor, pool, config, _CHECK_ONLY, keys)
@@ -241,9 +241,19 @@ def _confirm_target(config: Config, backup: About, keys: Keyring) -> None:
         ) from None
 
 
-def _report_encryption(config: Config, operation: Restore, needed: Fingerprints) -> None:
+def _report_encryption(config: Config, operation: Restore, keys: Keyring) -> None:
     """Report what the restored node needs before it can start, and whether it encrypts."""
     key_file, root = config.encryption.key_file, config.backend.localfs_root_path
+    needed = {number: key.fingerprint for number, key in keys.confirmed.items()}
+    with suppress(NoBackup):
+        needed |= {} if root is None else read_identity(root).fingerprints
+    if operation.has_imported and 0 < (active := operation.encryption.active) < (
+        newest := max(keys.loaded, default=0)
+    ):
+        TERMINAL.warn(
+            f"Warning: the restored store encrypts new content with key {active}, but the key file has the newer "
+            f"key {newest}. To use that one, start the node and run 'callfs encryption enable'."
+        )
     expects_encryption = needed or key_file is not None or has_key_file_option()
     if operation.has_imported and not operation.encryption.active and expects_encryption:
         TERMINAL.warn(
