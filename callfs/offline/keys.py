@@ -18,10 +18,12 @@ from callfs.encryption.key_file import load_keyring
 from callfs.encryption.keys import Fingerprints, Key, Keyring
 from callfs.encryption.messages import context_of
 from callfs.errors import KeysUnusable
+from callfs.ids import key_number
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.storage.encryption import Encryption, encryption_of
 from callfs.offline.blob_tree import BlobTree
 from callfs.offline.generation import BLOBS, MANIFEST, NoBackup, read_identity, read_manifest
+from callfs.offline.reporting import Reporter
 from callfs.paths import ROOT
 
 
@@ -117,3 +119,11 @@ async def confirm_store(keys: Keyring, store: IMetadataStore) -> Encryption:
     """Confirm the keys of an open store, and return its state."""
     keys.confirm((encryption := await read_encryption(store)).fingerprints)
     return encryption
+
+
+def warn_of_plaintext(encryption: Encryption, root: Path | None, report: Reporter) -> None:
+    """Warn if a data directory has plaintext blobs although its store encrypts them. This call blocks."""
+    if encryption.on_disks and root and not all(map(key_number, BlobTree(root / BLOBS).ids())):
+        report.warn(
+            "Warning: some content is not encrypted yet. Run 'callfs encryption rewrite' when the node is up."
+        )

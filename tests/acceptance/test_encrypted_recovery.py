@@ -16,6 +16,7 @@ from tests.acceptance.test_encrypted_backups import (
     blob_at,
     copy,  # noqa: F401
     mixed,  # noqa: F401
+    served,
     tree_of,
     with_key_file,
 )
@@ -145,3 +146,36 @@ def test_a_cluster_is_restored_and_then_rebuilt(tmp_path, kind):
             eventually(lambda: node.health() is None, what="the end of the server")  # noqa: B023
         site.start()
         site.check(CODED | PLAIN)
+
+
+def lose_database_after_rewrite(node, newer=()):
+    encryption(node.start(), "rewrite")
+    for path in newer:
+        node.client().put(path, b"newer" * 1000)
+    eventually(lambda: {blob.name[0] for blob in node.blobs()} == {"2"}, what="the deletion of the old blobs")
+    node.terminate()
+    for file in node.folder.glob("callfs.sqlite3*"):
+        file.unlink()
+
+
+def test_an_adoption_after_a_rewrite_skips_the_duplicates_of_intact_files(mixed, copy):
+    lose_database_after_rewrite(copy, newer := ["/secret-name/2/whole"])
+    succeeds(copy, "restore", str(mixed.backups["node"]))
+    said = succeeds(copy, "fsck", "--adopt-unclaimed").stdout
+    assert ("Skipped 4 duplicates" in said, "Adopted 1 file" in said, newer[0] in said) == (True, True, True)
+
+    for blob in copy.blobs():
+        if blob.name[0] == "0":
+            flip_bit(blob)
+    said = succeeds(copy, "fsck", "--adopt-unclaimed").stdout
+    assert "Skipped 2 duplicates" in said
+    adopted = {line.split()[1] for line in said.splitlines() if line.startswith("adopted: ")}
+    assert set(served(copy.start(), adopted).values()) == {
+        mixed.files[f"/secret-name/0/{name}"] for name in ("whole", "coded")
+    }
+
+
+def test_a_salvage_warns_that_it_has_written_plaintext_back(mixed, copy):
+    lose_database_after_rewrite(copy)
+    said = command(copy, "fsck", "--salvage", f"--backup={mixed.backups['node']}").stderr
+    assert "some content is not encrypted yet" in said

@@ -26,12 +26,9 @@ from callfs.daemon.process import wall_clock
 from callfs.encryption.key_file import load_keyring
 from callfs.encryption.keys import Keyring
 from callfs.errors import CallFSError, KeysUnusable
-from callfs.ids import key_number
 from callfs.jobs.maintenance.fsck import ConsistencyCheck, Finding, FindingKind
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.offline.blob_tree import BlobTree
 from callfs.offline.generation import (
-    BLOBS,
     CLUSTER,
     About,
     NoBackup,
@@ -41,7 +38,7 @@ from callfs.offline.generation import (
     read_manifest,
     select_backup,
 )
-from callfs.offline.keys import confirm_directory
+from callfs.offline.keys import confirm_directory, warn_of_plaintext
 from callfs.offline.reporting import CommandFailed
 from callfs.offline.restore.base import Restore, RestoreOptions
 from callfs.offline.restore.cluster import ClusterRestore
@@ -260,10 +257,7 @@ def _report_encryption(config: Config, operation: Restore, keys: Keyring) -> Non
             "Warning: encryption was not enabled when this backup was made, so the restored store is not "
             "encrypted. Start the node, and run 'callfs encryption enable' and 'callfs encryption rewrite'."
         )
-    elif operation.encryption.on_disks and root and not all(map(key_number, BlobTree(root / BLOBS).ids())):
-        TERMINAL.warn(
-            "Warning: some content is not encrypted yet. Run 'callfs encryption rewrite' when the node is up."
-        )
+    warn_of_plaintext(operation.encryption, root, TERMINAL)
     try:
         load_keyring(key_file).check(needed, "this node")
     except KeysUnusable as error:

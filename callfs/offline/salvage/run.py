@@ -17,7 +17,7 @@ from callfs.metadata.export_format import InstanceRecord, Record
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.sql.rows import instance_from_row
 from callfs.offline.generation import read_identity, read_manifest, select_backup
-from callfs.offline.keys import confirm_backup
+from callfs.offline.keys import confirm_backup, read_encryption, warn_of_plaintext
 from callfs.offline.new_store import NewStore, with_hold
 from callfs.offline.reporting import CommandFailed, Environment
 from callfs.offline.salvage.access import salvaged_links, salvaged_records
@@ -105,6 +105,7 @@ class Salvage:
             new = await self._begin("callfs fsck --salvage")
             await self._fill(new, backup, keeps_writers=False)
         await self._finish(new, store_id)
+        await in_thread(warn_of_plaintext, await read_encryption(self._store), self._own.root.path, report)
         if original is not None:
             report.say(f"The damaged database and {REPORT} are in {original.keep(now())}.")
         return True

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import hashlib
 import secrets
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -21,12 +22,14 @@ from callfs.jobs.maintenance.fsck_hold import held_blobs
 from callfs.metadata.commands import CreateDirectory, CreateFile, SetEncryption
 from callfs.metadata.export_format import InodeRecord
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.model import ROOT_INODE_ID, ROOT_USER, Principal
+from callfs.model import ROOT_INODE_ID, ROOT_USER, BlobRef, LocalPlacement, Principal
 from callfs.offline.generation import name_for
 from callfs.offline.keys import read_encryption
 from callfs.offline.reporting import Environment
+from callfs.offline.salvage.reassembly import reassemble
 from callfs.offline.salvage.recovered_tree import RECOVERED, RecoveredTree
-from callfs.offline.salvage.survey import NodeDisk
+from callfs.offline.salvage.survey import MAX_READ_BYTES, NodeDisk
+from callfs.runtime.quantities import count_text
 
 
 async def adopt_unclaimed(
@@ -36,6 +39,7 @@ async def adopt_unclaimed(
     Create a file for each unclaimed blob or set of shards. Return the numbers of files and of problems.
 
     A file is private to its writer. It gets the path in its label if that is free, and replaces nothing.
+    Content that the file at that path already has, as after a rewrite, stays unclaimed.
 
     :param call: runs a function on the reactor thread, and waits for its result.
     """
@@ -46,6 +50,7 @@ async def adopt_unclaimed(
     )
     await environment.in_thread(tree.arrange)
     adopted, problems = 0, [*tree.warnings, *tree.problems]
+    duplicates, by_node = 0, {disk.instance.id: disk for disk in disks}
     fallback = f"{RECOVERED}-{name_for(now)}"
     for record in tree.records(now):
         if not isinstance(record, InodeRecord) or (inode := record.inode).id == ROOT_INODE_ID:
@@ -58,6 +63,10 @@ async def adopt_unclaimed(
             try:
                 await _create_file(store, record, path := inode.path, now)
             except (FileAlreadyExists, ParentNotADirectory):
+                existing = await store.get(inode.path)
+                if existing and await environment.in_thread(_is_duplicate, inode.blob, existing.blob, by_node):
+                    duplicates += 1
+                    continue
                 await _create_directory(store, fallback, ROOT_USER, now)
                 await _create_file(store, record, path := fallback + inode.path, now)
         except (Conflict, BadRequest, InvalidPath, PermissionDenied) as error:
@@ -65,9 +74,31 @@ async def adopt_unclaimed(
         else:
             adopted += 1
             environment.report.say(f"adopted: {path}")
+    if duplicates:
+        environment.report.say(
+            f"Skipped {count_text(duplicates, 'duplicate')} of intact files at the same paths. Their blobs stay "
+            "unclaimed and take space until you run 'callfs fsck --discard-unclaimed'."
+        )
     for problem in problems:
         environment.report.warn(problem)
     return adopted, len(problems)
+
+
+def _is_duplicate(found: BlobRef, existing: BlobRef | None, disks: Mapping[str, NodeDisk]) -> bool:
+    """Return whether a file has the same content, and the disks prove that it is intact. This call blocks."""
+    if existing is None or existing.sha256 != found.sha256:
+        return False
+    if existing.shards:
+        return reassemble(existing, disks) is not None
+    for copy in existing.stored_blobs():
+        if isinstance(copy.placement, LocalPlacement) and (disk := disks.get(copy.placement.instance_id)):
+            with suppress(OSError):
+                hasher = hashlib.sha256()
+                for offset in range(0, copy.size or 1, MAX_READ_BYTES):
+                    hasher.update(disk.read(copy.id, offset, min(MAX_READ_BYTES, copy.size - offset)))
+                if hasher.digest() == found.sha256:
+                    return True
+    return False
 
 
 def enabled_key_text(number: int) -> str:
