@@ -438,3 +438,15 @@ def test_a_restore_reports_the_keys_that_only_the_data_directory_needs(mixed, st
     shutil.copy(mixed.node.root / "identity.json", backup)
     said = succeeds(start_daemon(SETTINGS, start=False), "restore", str(backup)).stderr
     assert "cannot start yet: this node needs the encryption key 1" in said
+
+
+def test_a_backup_under_another_key_does_not_block_the_verification_of_the_others(mixed, tmp_path):
+    backups = shutil.copytree(mixed.folder / "backups", tmp_path / "backups")
+    foreign = backups / mixed.backups["node"].name / "backup.json"
+    foreign.write_text(foreign.read_text().replace(load_keyring(mixed.keys).fingerprints[1], "0" * 32))
+    done = callfs("backup", "--verify", str(backups), f"--key-file={mixed.keys}")
+    assert (done.returncode, done.stdout.count("is intact"), "damage" in done.stderr) == (2, 2, False)
+    assert f"Skipped: the backup {foreign.parent} needs" in done.stderr
+    flip_bit(backups / mixed.backups["plain"].name / METADATA, 0)
+    done = callfs("backup", "--verify", str(backups), f"--key-file={mixed.keys}")
+    assert (done.returncode, "damage was found in 1 backup" in done.stderr) == (2, True)

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from callfs.backends.localfs.identity import Identity
 from callfs.encryption.keys import Keyring
+from callfs.errors import KeysUnusable
 from callfs.model import BlobRef
 from callfs.offline.backup.schedule import mark_damaged
 from callfs.offline.blob_tree import BlobTree, Digest
@@ -77,21 +78,32 @@ def verify_backups(
     :param on_damaged: called for each of the others.
     :return: whether all of them are intact.
     :raises NoBackup: there is no backup.
-    :raises callfs.errors.KeysUnusable: a key of one of the backups is missing or wrong. None was verified.
+    :raises callfs.errors.KeysUnusable: a key of one of the backups is missing or wrong. The others were verified.
     """
     is_single = (directory / MANIFEST).exists() or (directory / METADATA).exists()
     found = [directory] if is_single else generations(directory)
     if not found:
         raise NoBackup(f"there is no completed backup in {directory}")
+    skipped = []
     for generation in found:
-        with suppress(NoBackup):
-            confirm_backup(keys, generation)
+        try:
+            with suppress(NoBackup):
+                confirm_backup(keys, generation)
+        except KeysUnusable as error:
+            if len(found) == 1:
+                raise
+            report.warn(f"Skipped: {error}")
+            skipped.append(generation)
     for warning in future_date_warnings(directory, now):
         report.warn(warning)
     verifier = _Verifier(report, on_intact, keys)
-    damaged = [generation for generation in found if not verifier.verify(generation)]
+    damaged = [generation for generation in found if generation not in skipped and not verifier.verify(generation)]
     for generation in damaged:
         on_damaged(generation)
+    if skipped:
+        names = ", ".join(each.name for each in skipped)
+        also = f". Also, damage was found in {count_text(len(damaged), 'backup')}" if damaged else ""
+        raise KeysUnusable(f"not verified for lack of the right encryption key: {names}{also}")
     return not damaged
 
 
