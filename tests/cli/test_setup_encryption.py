@@ -2,7 +2,9 @@
 
 import errno
 import os
+import shlex
 import shutil
+import subprocess
 from types import SimpleNamespace
 
 import pytest
@@ -51,3 +53,16 @@ def test_a_failed_copy_is_removed(key_file, tmp_path, monkeypatch):
     with pytest.raises(OSError, match="the disk is full"):
         save_copy(key_file, tmp_path / "copy")
     assert list(tmp_path.iterdir()) == [key_file]
+
+
+def test_a_replacement_machine_is_told_to_install_the_existing_copy(tmp_path):
+    key_file, copy, installation = tmp_path / "keys", tmp_path / "my copy", SimpleNamespace(data_directories=[])
+    copy.write_text("no keys")
+    with pytest.raises(WrongAnswer, match="choose another name"):
+        check_saved_copy(copy, key_file, installation, None)
+    copy.unlink()
+    add_key(copy, os.urandom)
+    with pytest.raises(WrongAnswer, match="already has keys") as refusal:
+        check_saved_copy(copy, key_file, installation, None)
+    subprocess.run(shlex.split(str(refusal.value).rpartition(": ")[2]), check=True)
+    assert check_saved_copy(copy, key_file, installation, None) == copy

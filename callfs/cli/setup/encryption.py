@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import secrets
+import shlex
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -84,7 +85,14 @@ def check_saved_copy(given: Path, key_file: Path, installation: Installation, ba
     if not os.path.lexists(path):
         return path
     with suppress(KeysUnusable):
-        if load_keyring(path).fingerprints == load_keyring(key_file).fingerprints:
+        saved = load_keyring(path)
+        if not os.path.lexists(key_file):
+            install = shlex.join(["install", "-m", "600", str(path), str(key_file)])
+            raise WrongAnswer(
+                f"{path} already has keys, but {key_file} does not exist. To keep using those keys, which existing "
+                f"backups may need, run this as root and repeat the setup: {install}"
+            )
+        if saved.fingerprints == load_keyring(key_file).fingerprints:
             return path
     raise WrongAnswer(f"{path} exists, and is not a copy of {key_file}; choose another name")
 
