@@ -5,14 +5,20 @@ import os
 import shlex
 import shutil
 import subprocess
+from contextlib import closing
 from types import SimpleNamespace
 
 import pytest
 
+from callfs.cli.options import load_configuration
+from callfs.cli.setup import encryption
 from callfs.cli.setup.checks import WrongAnswer
 from callfs.cli.setup.encryption import check_saved_copy, save_copy
+from callfs.cli.setup.plan import Plan
 from callfs.encryption.key_file import add_key
+from tests.support.daemon import Daemon
 from tests.support.disk_calls import DiskCalls
+from tests.support.encryption import enable
 
 
 @pytest.fixture
@@ -66,3 +72,24 @@ def test_a_replacement_machine_is_told_to_install_the_existing_copy(tmp_path):
         check_saved_copy(copy, key_file, installation, None)
     subprocess.run(shlex.split(str(refusal.value).rpartition(": ")[2]), check=True)
     assert check_saved_copy(copy, key_file, installation, None) == copy
+
+
+@pytest.mark.slow
+def test_encryption_is_extended_to_the_disks_only_on_request(tmp_path):
+    (tmp_path / "node").mkdir()
+    with closing(Daemon(tmp_path / "node", {"backend": {"inline_max_size": 0}})) as node:
+        enable(saved := tmp_path / "saved.keys", node.start(), options=["--except-disks"])
+        config = load_configuration(node.config_path, warn=False).config
+
+        def steps(keys):
+            before, answers = SimpleNamespace(config=config), SimpleNamespace(keys=keys)
+            plan = SimpleNamespace(config=config, _before=before, _answers=answers, _convert=None)
+            return list(Plan._encryption_steps(plan))
+
+        assert steps(None) == []
+        assert encryption.is_active(config, on_disks=True) is False
+        enabling, _converting = steps((config.encryption.key_file, saved))
+        enabling[1]()
+        node.client().put("/file", b"content")
+        assert [blob.name[0] for blob in node.blobs()] == ["1"]
+        assert steps((config.encryption.key_file, saved)) == []

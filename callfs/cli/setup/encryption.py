@@ -29,12 +29,17 @@ from callfs.runtime.mounts import missing_mount
 _KEEP_OLD_SECONDS = 30 * 86_400
 
 
-def is_active(config: Config) -> bool | None:
-    """Return whether the node encrypts new content, or ``None`` if it may but does not respond."""
+def is_active(config: Config, on_disks: bool = False) -> bool | None:
+    """
+    Return whether the node encrypts new content, or ``None`` if it may but does not respond.
+
+    :param on_disks: whether that must include the content on the disks.
+    """
     try:
-        return bool(connect(config).get(ROUTES)["active"])
+        state = connect(config).get(ROUTES)
     except DaemonFailure:
         return None if _recorded_fingerprints(config) else False
+    return bool(state["active"]) and not (on_disks and state["except_disks"])
 
 
 def _recorded_fingerprints(config: Config) -> dict[int, str]:
@@ -129,10 +134,9 @@ def save_copy(key_file: Path, copy: Path) -> None:
 
 
 def enable(config: Config, saved_copy: Path) -> None:
-    """Enable encryption unless it is active, in which case enabling it again might rotate the key."""
-    client = connect(config)
-    if not client.get(ROUTES)["active"]:
-        activation.enable(config, client, saved_copy, except_disks=False)
+    """Enable encryption unless it covers the disks, in which case enabling it again might rotate the key."""
+    if not is_active(config, on_disks=True):
+        activation.enable(config, connect(config), saved_copy, except_disks=False)
 
 
 def convert(config: Config) -> dict[str, str]:

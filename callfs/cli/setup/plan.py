@@ -343,7 +343,8 @@ class Plan:
             )
 
     def _encryption_steps(self) -> Iterator[Step]:
-        keys, is_active = self._answers.keys, encryption.is_active(self._before.config)
+        keys = self._answers.keys
+        is_active = encryption.is_active(self._before.config, on_disks=keys is not None)
         if keys is not None and not is_active:
             text = "Enable encryption; from then on, the service needs the key file and cannot be downgraded"
             yield Step(text, partial(encryption.enable, self.config, keys[1]))

@@ -271,7 +271,7 @@ class Interview:
     def _keys(self, backup_directory: Path | None) -> tuple[Path, Path] | None:
         options = self._options
         if options.saved_copy is None:
-            is_active = encryption.is_active(self._config)
+            is_active = encryption.is_active(self._config, on_disks=options.encrypt)
             if options.encrypt:
                 if is_active:
                     return None
