@@ -15,7 +15,9 @@ import pytest
 
 from callfs.backends.localfs.labels import read_label
 from callfs.encryption.key_file import load_keyring
-from callfs.offline.generation import DAMAGE_MARK, METADATA, generations, read_identity
+from callfs.offline.backup.rotation import prune_backups
+from callfs.offline.content import ContentReader
+from callfs.offline.generation import DAMAGE_MARK, METADATA, generations, read_identity, read_manifest
 from tests.acceptance.test_backup import command
 from tests.acceptance.test_cluster_recovery import succeeds
 from tests.acceptance.test_encryption import ERASURE, MARKER, marked
@@ -450,3 +452,28 @@ def test_a_backup_under_another_key_does_not_block_the_verification_of_the_other
     flip_bit(backups / mixed.backups["plain"].name / METADATA, 0)
     done = callfs("backup", "--verify", str(backups), f"--key-file={mixed.keys}")
     assert (done.returncode, "damage was found in 1 backup" in done.stderr) == (2, True)
+
+
+def test_the_rotation_rereads_a_backup_from_before_a_rewrite_only_for_missing_content(
+    mixed, copy, tmp_path, monkeypatch
+):
+    backups, path = tmp_path / "backups", "/secret-name/1/whole"
+    for _ in range(3):
+        succeeds(copy, "backup", str(backups))
+    encryption(copy.start(), "rewrite")
+    eventually(lambda: {blob.name[0] for blob in copy.blobs()} == {"2"}, what="the deletion of the old blobs")
+    succeeds(copy, "backup", str(backups))
+    _, oldest, before, created = generations(backups)
+    read, can_read = [], ContentReader.can_read
+    monkeypatch.setattr(ContentReader, "can_read", lambda self, file: read.append(file) or can_read(self, file))
+
+    def prune(keep):
+        node = read_manifest(created).instance_id
+        return prune_backups(backups, keep, node, created=created, keys=load_keyring(mixed.keys))
+
+    assert (prune(3), read) == (1, [])
+    old_name, new_name = (blob_at(each, mixed.keys, path).name for each in (mixed.node, copy))
+    next(created.glob(f"blobs/*/{new_name}")).unlink()
+    flip_bit(next(before.glob(f"blobs/*/{old_name}")))
+    assert (prune(2), oldest.exists()) == (0, True)
+    assert {file.inode.path for file in read} == {path}

@@ -9,10 +9,12 @@ neither a backup's key nor new blob IDs matter. A backup whose keys are unavaila
 
 from __future__ import annotations
 
+import hmac
 import os
 import shutil
+import sqlite3
 from collections.abc import Callable, Collection, Mapping, Set
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -25,7 +27,7 @@ from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import INLINE
 from callfs.offline.backup.retention import select_kept
 from callfs.offline.backup.verify import check_origin
-from callfs.offline.catalog import Inventory, blobs_needed
+from callfs.offline.catalog import Inventory, blobs_needed, index_error
 from callfs.offline.content import ContentReader
 from callfs.offline.generation import CLUSTER, About, NoBackup, history
 from callfs.offline.keys import BackupKeys, confirm_backup
@@ -64,6 +66,32 @@ Returns a backup's holdings of some digests, or ``None`` if it is unusable.
 If there are no digests, it reports all lacking content instead, except perhaps what it has already reported for a
 newer backup. Memory use therefore depends only on the amount of damage.
 """
+
+
+class _IntactDigests:
+    """
+    The digests of the content that the kept backups are known to have intact, in a temporary database.
+
+    A rewrite changes all blob IDs, so only a digest shows that an older backup need not be read.
+
+    :param is_needed: whether a rewrite is possible. Otherwise nothing is recorded.
+    """
+
+    def __init__(self, is_needed: bool) -> None:
+        self.database = sqlite3.connect("")
+        self.database.execute("CREATE TABLE intact (name PRIMARY KEY) WITHOUT ROWID")
+        self._is_needed = is_needed
+        self._secret = os.urandom(32)  # the file must not reveal the digests of an encrypted backup
+
+    def add(self, digest: bytes) -> None:
+        if self._is_needed:
+            self.database.execute("INSERT OR IGNORE INTO intact VALUES (?)", self._row(digest))
+
+    def __contains__(self, digest: bytes) -> bool:
+        return bool(self.database.execute("SELECT 1 FROM intact WHERE name = ?", self._row(digest)).fetchall())
+
+    def _row(self, digest: bytes) -> tuple[bytes]:
+        return (hmac.digest(self._secret, digest, "sha256")[:16],)
 
 
 def plan_rotation(series: Mapping[Path, About], keep: int, examine: Examine) -> Rotation:
@@ -141,20 +169,34 @@ def prune_backups(
     excludes_s3 = excludes_s3 or not any(each.includes_s3 for each in series.values())
 
     surveyed: list[Path] = []
+    digests = _IntactDigests(any(each.fingerprints for each in series.values()))
 
     def examine(generation: Path, wanted: Collection[bytes]) -> Holdings | None:
         # A blob is read only in the newest backup that has it.
         known = [generation] if generation == created else [] if wanted else surveyed[-1:]
         try:
             reader = ContentReader(known, keys=keys)
-            holdings = _holdings(generation, found[generation], keys_of[generation], wanted, reader, excludes_s3)
+            with digests.database:  # a backup that proves to be unusable vouches for nothing
+                holdings = _holdings(
+                    generation,
+                    found[generation],
+                    keys_of[generation],
+                    wanted,
+                    reader,
+                    excludes_s3,
+                    digests,
+                    generation == created,
+                )
+        except sqlite3.Error as error:
+            raise index_error(error) from error
         except NoBackup as error:
             report.warn(f"Warning: {generation} does not count as a backup: {error}")
             return None
         surveyed.append(generation)
         return holdings
 
-    plan = plan_rotation(series, keep, examine)
+    with closing(digests.database):
+        plan = plan_rotation(series, keep, examine)
     for generation, paths in plan.held.items():
         files = count_text(len(paths), "file")
         report.warn(f"Kept {generation}, because newer backups lack the content of {files}, such as {paths[0]}")
@@ -174,8 +216,15 @@ def _holdings(
     wanted: Collection[bytes],
     known: ContentReader,
     excludes_s3: bool,
+    digests: _IntactDigests,
+    is_verified: bool,
 ) -> Holdings:
-    """See :data:`Examine`. Content that ``known`` has is not read."""
+    """
+    See :data:`Examine`. Content that ``known`` has is not read.
+
+    :param digests: is used and extended only if nothing is wanted, which means that the backup is kept.
+    :param is_verified: whether ``known`` is this backup itself.
+    """
     inventory = Inventory(generation, about.instance_id, keys)
     reader = ContentReader([generation], keys=keys.keyring)
     intact, lacking = set(), {}
@@ -193,11 +242,16 @@ def _holdings(
         for content in [file.content] if has_whole else own:
             if wanted and content.sha256 not in wanted:
                 continue
-            if (is_inline or not known.has_pieces(content)) and not reader.can_read(
+            is_known = not is_inline and known.has_pieces(content)
+            if not (wanted or is_known) and content.sha256 in digests:
+                continue
+            if not is_known and not reader.can_read(
                 InodeRecord(inode=replace(file.inode, blob=content), content=file.data)
             ):
                 lacking[content.sha256] = file.path
             elif wanted:
                 intact.add(content.sha256)
+            elif is_verified or not is_known:
+                digests.add(content.sha256)
     check_origin(generation, about, inventory)
     return Holdings(intact, lacking)
