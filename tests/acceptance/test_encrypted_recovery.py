@@ -21,7 +21,7 @@ from tests.acceptance.test_encrypted_backups import (
     with_key_file,
 )
 from tests.acceptance.test_salvage import Snapshot, overwrite
-from tests.support.daemon import callfs_begun
+from tests.support.daemon import callfs, callfs_begun
 from tests.support.encryption import enable, encryption, files_with, flip_bit, keygen
 from tests.support.waiting import eventually
 
@@ -179,3 +179,20 @@ def test_a_salvage_warns_that_it_has_written_plaintext_back(mixed, copy):
     lose_database_after_rewrite(copy)
     said = command(copy, "fsck", "--salvage", f"--backup={mixed.backups['node']}").stderr
     assert "some content is not encrypted yet" in said
+
+
+def test_a_salvage_keeps_the_metadata_of_an_encrypted_backup_out_of_tmpdir(start_daemon, tmp_path):
+    node, backups = start_daemon({"backend": {"inline_max_size": 16384}}), tmp_path / "backups"
+    enable(tmp_path / "saved.keys", node)
+    client = node.client()
+    for number in range(200):  # more than SQLite's cache holds
+        client.put(f"/{number}", os.urandom(16000))
+    succeeds(node, "backup", str(backups))
+    node.terminate()
+    for file in node.folder.glob("callfs.sqlite3*"):
+        file.unlink()
+    (temporary := tmp_path / "temporary").mkdir()
+    os.utime(temporary, (0, 0))
+    arguments = ("fsck", "--salvage", f"--backup={backups}", "-c", str(node.config_path))
+    done = callfs(*arguments, environment={"TMPDIR": str(temporary)})
+    assert ("Salvaged 200 files" in done.stdout, temporary.stat().st_mtime) == (True, 0)

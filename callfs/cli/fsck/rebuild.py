@@ -31,6 +31,7 @@ from callfs.offline.generation import read_identity
 from callfs.offline.keys import confirm_directory, confirm_store
 from callfs.offline.reporting import CommandFailed, Environment
 from callfs.offline.salvage.recovered_tree import RECOVERED, RecoveredTree
+from callfs.offline.salvage.remains import keep_scratch_beside
 from callfs.offline.salvage.run import Salvage
 from callfs.offline.salvage.survey import LocalDisk, NodeDisk, locked_disk
 from callfs.offline.salvage.unclaimed import adopt_unclaimed
@@ -127,9 +128,17 @@ async def _disks(
         _check_distinct([own, *others])
         for disk in others:
             keys.confirm(await environment.in_thread(disk.fingerprints), f"the disk of {disk.instance.id}")
+        # The index has the names and digests from encrypted labels and backups in the clear, as the database does.
+        beside = config.metadata_path if keys.path or config.encryption.key_file else None
         try:
+            if beside is not None:
+                keep_scratch_beside(beside)
             yield own, others
         except sqlite3.OperationalError as error:
+            if beside is not None:
+                raise OSError(
+                    f"cannot write a temporary index beside {beside} ({error}); check its disk and permissions"
+                ) from error
             raise index_error(error) from error
         for disk in others:
             # The node needs nothing more, so its operator can simply interrupt the server.

@@ -187,6 +187,20 @@ def scratch_database(tables: str) -> sqlite3.Connection:
     return database
 
 
+def keep_scratch_beside(metadata_path: Path) -> None:
+    """
+    Make this process put SQLite's temporary files, including those for sorting, where the metadata is.
+
+    No other thread may be using SQLite.
+
+    :raises sqlite3.OperationalError: the directory is not writable.
+    """
+    directory = next(each for each in (metadata_path, *metadata_path.absolute().parents) if each.is_dir())
+    quoted = str(directory).replace("'", "''")
+    with closing(sqlite3.connect(":memory:")) as database:
+        database.execute(f"PRAGMA temp_store_directory = '{quoted}'")
+
+
 def is_exported(first: str, last: str) -> bool:
     """Return whether an export would have any of the records from one key to another."""
     return any(start <= last and first < end for start, end in EXPORTED_RANGES)
