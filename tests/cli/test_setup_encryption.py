@@ -89,7 +89,7 @@ def test_encryption_is_extended_to_the_disks_only_on_request(tmp_path):
         assert steps(None) == []
         assert encryption.is_active(config, on_disks=True) is False
         enabling, _converting = steps((config.encryption.key_file, saved))
-        enabling[1]()
+        enabling.run()
         node.client().put("/file", b"content")
         assert [blob.name[0] for blob in node.blobs()] == ["1"]
         assert steps((config.encryption.key_file, saved)) == []

@@ -101,7 +101,7 @@ def test_setup_refuses_a_bad_place_for_the_copy(node):
         ("--saved-copy /var/lib/callfs/keys", "beside the content that it protects"),
         ("--saved-copy /mnt/link/keys", "is in /srv/backups"),
         ("--saved-copy /mnt/usb", "is a directory"),
-        ("--saved-copy /mnt/usb/other.keys", "is not a copy of"),
+        ("--saved-copy /mnt/usb/other.keys", "already has keys"),
         ("--saved-copy /mnt/absent/keys", "is not mounted"),
         ("--saved-copy /mnt/typo/keys", "/mnt/typo does not exist"),
     ):
