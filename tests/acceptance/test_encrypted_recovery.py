@@ -16,7 +16,6 @@ from tests.acceptance.test_encrypted_backups import (
     blob_at,
     copy,  # noqa: F401
     mixed,  # noqa: F401
-    served,
     tree_of,
     with_key_file,
 )
@@ -158,7 +157,7 @@ def lose_database_after_rewrite(node, newer=()):
         file.unlink()
 
 
-def test_an_adoption_after_a_rewrite_skips_the_duplicates_of_intact_files(mixed, copy):
+def test_an_adoption_after_a_rewrite_skips_the_duplicates_of_intact_files(mixed, copy, tmp_path):
     lose_database_after_rewrite(copy, newer := ["/secret-name/2/whole"])
     succeeds(copy, "restore", str(mixed.backups["node"]))
     said = succeeds(copy, "fsck", "--adopt-unclaimed").stdout
@@ -170,7 +169,7 @@ def test_an_adoption_after_a_rewrite_skips_the_duplicates_of_intact_files(mixed,
     said = succeeds(copy, "fsck", "--adopt-unclaimed").stdout
     assert "Skipped 2 duplicates" in said
     adopted = {line.split()[1] for line in said.splitlines() if line.startswith("adopted: ")}
-    assert set(served(copy.start(), adopted).values()) == {
+    assert set(map(exported(copy, tmp_path / "tree").get, adopted)) == {
         mixed.files[f"/secret-name/0/{name}"] for name in ("whole", "coded")
     }
 

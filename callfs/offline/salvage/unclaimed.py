@@ -8,6 +8,8 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
+from msgspec.structs import replace
+
 from callfs import paths
 from callfs.errors import (
     BadRequest,
@@ -17,7 +19,7 @@ from callfs.errors import (
     ParentNotADirectory,
     PermissionDenied,
 )
-from callfs.ids import new_content_id, new_inode_ids
+from callfs.ids import new_blob_id, new_content_id, new_inode_ids
 from callfs.jobs.maintenance.fsck_hold import held_blobs
 from callfs.metadata.commands import CreateDirectory, CreateFile, SetEncryption
 from callfs.metadata.export_format import InodeRecord
@@ -25,7 +27,7 @@ from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import ROOT_INODE_ID, ROOT_USER, BlobRef, LocalPlacement, Principal
 from callfs.offline.generation import name_for
 from callfs.offline.keys import read_encryption
-from callfs.offline.reporting import Environment
+from callfs.offline.reporting import CommandFailed, Environment
 from callfs.offline.salvage.reassembly import reassemble
 from callfs.offline.salvage.recovered_tree import RECOVERED, RecoveredTree
 from callfs.offline.salvage.survey import MAX_READ_BYTES, NodeDisk
@@ -92,7 +94,7 @@ def _is_duplicate(found: BlobRef, existing: BlobRef | None, disks: Mapping[str, 
         return reassemble(existing, disks) is not None
     for copy in existing.stored_blobs():
         if isinstance(copy.placement, LocalPlacement) and (disk := disks.get(copy.placement.instance_id)):
-            with suppress(OSError):
+            with suppress(OSError, CommandFailed):
                 hasher = hashlib.sha256()
                 for offset in range(0, copy.size or 1, MAX_READ_BYTES):
                     hasher.update(disk.read(copy.id, offset, min(MAX_READ_BYTES, copy.size - offset)))
@@ -132,8 +134,11 @@ async def _create_directory(store: IMetadataStore, path: str, owner: str, now: i
 
 
 async def _create_file(store: IMetadataStore, record: InodeRecord, path: str, now: int) -> None:
-    inode = record.inode
-    assert inode.blob is not None
+    inode, blob = record.inode, record.inode.blob
+    assert blob is not None
+    if blob.shards and await store.get_by_blob(blob.id):
+        # A rewrite replaces the shards but keeps the ID of their coding, so the restored file still has it.
+        blob = replace(blob, id=new_blob_id(now, secrets.token_bytes))
     own, *parents = new_inode_ids(now, secrets.token_bytes, paths.depth(path) + 1)
     await store.apply(
         CreateFile(
@@ -142,7 +147,7 @@ async def _create_file(store: IMetadataStore, record: InodeRecord, path: str, no
             path=paths.canonical(path),
             inode_id=own,
             content_id=new_content_id(secrets.token_bytes),
-            blob=inode.blob,
+            blob=blob,
             content_type=None,
             parent_ids=tuple(parents),
             content=record.content,
