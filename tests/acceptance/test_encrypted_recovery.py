@@ -150,7 +150,7 @@ def test_a_cluster_is_restored_and_then_rebuilt(tmp_path, kind):
 def lose_database_after_rewrite(node, newer=()):
     encryption(node.start(), "rewrite")
     for path in newer:
-        node.client().put(path, b"newer" * 1000)
+        node.client().put(path, b"newer" * 20_000, "erasure=true" if path.endswith("coded") else "")
     eventually(lambda: {blob.name[0] for blob in node.blobs()} == {"2"}, what="the deletion of the old blobs")
     node.terminate()
     for file in node.folder.glob("callfs.sqlite3*"):
@@ -158,10 +158,10 @@ def lose_database_after_rewrite(node, newer=()):
 
 
 def test_an_adoption_after_a_rewrite_skips_the_duplicates_of_intact_files(mixed, copy, tmp_path):
-    lose_database_after_rewrite(copy, newer := ["/secret-name/2/whole"])
+    lose_database_after_rewrite(copy, newer := ["/secret-name/2/whole", "/secret-name/2/coded"])
     succeeds(copy, "restore", str(mixed.backups["node"]))
     said = succeeds(copy, "fsck", "--adopt-unclaimed").stdout
-    assert ("Skipped 4 duplicates" in said, "Adopted 1 file" in said, newer[0] in said) == (True, True, True)
+    assert ("Skipped 4 duplicates" in said, [path for path in newer if path in said]) == (True, newer)
 
     for blob in copy.blobs():
         if blob.name[0] == "0":
