@@ -15,7 +15,9 @@ import pytest
 
 from callfs.backends.localfs.labels import read_label
 from callfs.encryption.key_file import load_keyring
-from callfs.offline.generation import DAMAGE_MARK, METADATA, generations, read_identity
+from callfs.offline.backup.rotation import prune_backups
+from callfs.offline.content import ContentReader
+from callfs.offline.generation import DAMAGE_MARK, METADATA, generations, read_identity, read_manifest
 from tests.acceptance.test_backup import command
 from tests.acceptance.test_cluster_recovery import succeeds
 from tests.acceptance.test_encryption import ERASURE, MARKER, marked
@@ -398,3 +400,80 @@ def test_content_in_the_bucket_with_unencrypted_disks(start_daemon, tmp_path, re
         new = start_daemon(with_key_file(saved), start=False)
         succeeds(new, "restore", str(tmp_path / name), "--deep")
         assert served(new.start(), files) == files
+
+
+@pytest.mark.moto
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_restore_reports_the_objects_that_a_rewrite_has_deleted(start_daemon, tmp_path, request, kind):
+    request.addfinalizer(end_shared_servers)
+    bucket, saved, backups = Bucket(f"rewritten-{kind}/"), tmp_path / "saved.keys", str(tmp_path / "backups")
+    node, files = start_daemon(merged(SETTINGS, bucket.settings())), {"/in-s3": marked(5000)}
+    node.client().put("/in-s3", files["/in-s3"])
+    succeeds(node, "backup", *KINDS[kind], "--include-s3", backups)
+    intact = start_daemon(merged(SETTINGS, bucket.settings()), start=False)
+    assert "S3" not in succeeds(intact, "restore", backups).stderr
+    (old,) = bucket.keys()
+    enable(saved, node)
+    encryption(node, "rewrite", "--keep-old", "0")
+    eventually(lambda: old not in bucket.keys(), what="the deletion of the old object")  # noqa: SIM118
+    node.terminate()
+
+    new = start_daemon(merged(with_key_file(saved), bucket.settings()), start=False)
+    done = command(new, "restore", backups)
+    assert (done.returncode, "in S3: /in-s3" in done.stderr, "--bucket-lost" in done.stderr) == (1, True, True)
+    for file in new.folder.glob("callfs.sqlite3*"):
+        file.unlink()
+    succeeds(new, "restore", backups, "--bucket-lost")
+    assert served(new.start(), files) == files
+
+
+def test_a_restore_warns_that_it_undoes_a_key_rotation(mixed, start_daemon, tmp_path):
+    shutil.copy(mixed.keys, newer := tmp_path / "newer.keys")
+    for key_file in (mixed.keys, keygen(newer)):
+        node = start_daemon(with_key_file(key_file), start=False)
+        said = succeeds(node, "restore", str(mixed.backups["node"])).stderr
+        assert ("newer key" in said, "callfs encryption enable" in said) == (key_file == newer,) * 2
+
+
+def test_a_restore_reports_the_keys_that_only_the_data_directory_needs(mixed, start_daemon, tmp_path):
+    backup = shutil.copytree(mixed.backups["plain"], tmp_path / "backup")
+    shutil.copy(mixed.node.root / "identity.json", backup)
+    said = succeeds(start_daemon(SETTINGS, start=False), "restore", str(backup)).stderr
+    assert "cannot start yet: this node needs the encryption key 1" in said
+
+
+def test_a_backup_under_another_key_does_not_block_the_verification_of_the_others(mixed, tmp_path):
+    backups = shutil.copytree(mixed.folder / "backups", tmp_path / "backups")
+    foreign = backups / mixed.backups["node"].name / "backup.json"
+    foreign.write_text(foreign.read_text().replace(load_keyring(mixed.keys).fingerprints[1], "0" * 32))
+    done = callfs("backup", "--verify", str(backups), f"--key-file={mixed.keys}")
+    assert (done.returncode, done.stdout.count("is intact"), "damage" in done.stderr) == (2, 2, False)
+    assert f"Skipped: the backup {foreign.parent} needs" in done.stderr
+    flip_bit(backups / mixed.backups["plain"].name / METADATA, 0)
+    done = callfs("backup", "--verify", str(backups), f"--key-file={mixed.keys}")
+    assert (done.returncode, "damage was found in 1 backup" in done.stderr) == (2, True)
+
+
+def test_the_rotation_rereads_a_backup_from_before_a_rewrite_only_for_missing_content(
+    mixed, copy, tmp_path, monkeypatch
+):
+    backups, path = tmp_path / "backups", "/secret-name/1/whole"
+    for _ in range(3):
+        succeeds(copy, "backup", str(backups))
+    encryption(copy.start(), "rewrite")
+    eventually(lambda: {blob.name[0] for blob in copy.blobs()} == {"2"}, what="the deletion of the old blobs")
+    succeeds(copy, "backup", str(backups))
+    _, oldest, before, created = generations(backups)
+    read, can_read = [], ContentReader.can_read
+    monkeypatch.setattr(ContentReader, "can_read", lambda self, file: read.append(file) or can_read(self, file))
+
+    def prune(keep):
+        node = read_manifest(created).instance_id
+        return prune_backups(backups, keep, node, created=created, keys=load_keyring(mixed.keys))
+
+    assert (prune(3), read) == (1, [])
+    old_name, new_name = (blob_at(each, mixed.keys, path).name for each in (mixed.node, copy))
+    next(created.glob(f"blobs/*/{new_name}")).unlink()
+    flip_bit(next(before.glob(f"blobs/*/{old_name}")))
+    assert (prune(2), oldest.exists()) == (0, True)
+    assert {file.inode.path for file in read} == {path}

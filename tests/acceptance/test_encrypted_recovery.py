@@ -20,7 +20,7 @@ from tests.acceptance.test_encrypted_backups import (
     with_key_file,
 )
 from tests.acceptance.test_salvage import Snapshot, overwrite
-from tests.support.daemon import callfs_begun
+from tests.support.daemon import callfs, callfs_begun
 from tests.support.encryption import enable, encryption, files_with, flip_bit, keygen
 from tests.support.waiting import eventually
 
@@ -145,3 +145,53 @@ def test_a_cluster_is_restored_and_then_rebuilt(tmp_path, kind):
             eventually(lambda: node.health() is None, what="the end of the server")  # noqa: B023
         site.start()
         site.check(CODED | PLAIN)
+
+
+def lose_database_after_rewrite(node, newer=()):
+    encryption(node.start(), "rewrite")
+    for path in newer:
+        node.client().put(path, b"newer" * 20_000, "erasure=true" if path.endswith("coded") else "")
+    eventually(lambda: {blob.name[0] for blob in node.blobs()} == {"2"}, what="the deletion of the old blobs")
+    node.terminate()
+    for file in node.folder.glob("callfs.sqlite3*"):
+        file.unlink()
+
+
+def test_an_adoption_after_a_rewrite_skips_the_duplicates_of_intact_files(mixed, copy, tmp_path):
+    lose_database_after_rewrite(copy, newer := ["/secret-name/2/whole", "/secret-name/2/coded"])
+    succeeds(copy, "restore", str(mixed.backups["node"]))
+    said = succeeds(copy, "fsck", "--adopt-unclaimed").stdout
+    assert ("Skipped 4 duplicates" in said, [path for path in newer if path in said]) == (True, newer)
+
+    for blob in copy.blobs():
+        if blob.name[0] == "0":
+            flip_bit(blob)
+    said = succeeds(copy, "fsck", "--adopt-unclaimed").stdout
+    assert "Skipped 2 duplicates" in said
+    adopted = {line.split()[1] for line in said.splitlines() if line.startswith("adopted: ")}
+    assert set(map(exported(copy, tmp_path / "tree").get, adopted)) == {
+        mixed.files[f"/secret-name/0/{name}"] for name in ("whole", "coded")
+    }
+
+
+def test_a_salvage_warns_that_it_has_written_plaintext_back(mixed, copy):
+    lose_database_after_rewrite(copy)
+    said = command(copy, "fsck", "--salvage", f"--backup={mixed.backups['node']}").stderr
+    assert "some content is not encrypted yet" in said
+
+
+def test_a_salvage_keeps_the_metadata_of_an_encrypted_backup_out_of_tmpdir(start_daemon, tmp_path):
+    node, backups = start_daemon({"backend": {"inline_max_size": 16384}}), tmp_path / "backups"
+    enable(tmp_path / "saved.keys", node)
+    client = node.client()
+    for number in range(200):  # more than SQLite's cache holds
+        client.put(f"/{number}", os.urandom(16000))
+    succeeds(node, "backup", str(backups))
+    node.terminate()
+    for file in node.folder.glob("callfs.sqlite3*"):
+        file.unlink()
+    (temporary := tmp_path / "temporary").mkdir()
+    os.utime(temporary, (0, 0))
+    arguments = ("fsck", "--salvage", f"--backup={backups}", "-c", str(node.config_path))
+    done = callfs(*arguments, environment={"TMPDIR": str(temporary)})
+    assert ("Salvaged 200 files" in done.stdout, temporary.stat().st_mtime) == (True, 0)

@@ -15,7 +15,7 @@ from callfs.cli.cluster.failure import SetupFailed
 from callfs.cli.cluster.unused_store import is_unstarted_cluster, remove_unused
 from callfs.cli.exporting.command import data_dir_option, path_option
 from callfs.cli.exporting.from_backup import restore_path
-from callfs.cli.fsck.command import Options, check_all, list_unclaimed, select_storage
+from callfs.cli.fsck.command import Options, Storage, check_all, list_unclaimed, select_storage
 from callfs.cli.json_report import json_report, record
 from callfs.cli.keys import command_keys, has_key_file_option, key_file_option
 from callfs.cli.options import config_option, config_path, load_configuration
@@ -24,13 +24,11 @@ from callfs.cli.store_job import TERMINAL, job_environment, run_with_store
 from callfs.config.schema import Config
 from callfs.daemon.process import wall_clock
 from callfs.encryption.key_file import load_keyring
-from callfs.encryption.keys import Fingerprints, Keyring
-from callfs.errors import KeysUnusable
-from callfs.ids import key_number
+from callfs.encryption.keys import Keyring
+from callfs.errors import CallFSError, KeysUnusable
+from callfs.jobs.maintenance.fsck import ConsistencyCheck, Finding, FindingKind
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.offline.blob_tree import BlobTree
 from callfs.offline.generation import (
-    BLOBS,
     CLUSTER,
     About,
     NoBackup,
@@ -40,7 +38,7 @@ from callfs.offline.generation import (
     read_manifest,
     select_backup,
 )
-from callfs.offline.keys import confirm_directory
+from callfs.offline.keys import confirm_directory, warn_of_plaintext
 from callfs.offline.reporting import CommandFailed
 from callfs.offline.restore.base import Restore, RestoreOptions
 from callfs.offline.restore.cluster import ClusterRestore
@@ -49,6 +47,8 @@ from callfs.offline.salvage.survey import locked_disk
 from callfs.offline.saved_secrets import add_secrets, read_secrets, secret_problems
 from callfs.offline.store_files import has_not_joined, is_made_by_init
 from callfs.paths import ROOT
+from callfs.runtime.quantities import count_text
+from callfs.storage.placement.rules import S3_BACKEND
 
 _CHECK_ONLY = Options(deep=False, repair=False, remove_lost=False, adopt_root=False, force=False, backend="localfs")
 
@@ -162,7 +162,7 @@ def restore(
             config = add_secrets(loaded, generation, TERMINAL, operation.backup_keys)
         _remove_unused_store(config, manifest.store_id)
         await operation.run()
-        _report_encryption(config, operation, {number: key.fingerprint for number, key in keys.confirmed.items()})
+        _report_encryption(config, operation, keys)
         problems = operation.problems
         if config.backend.localfs_root_path is not None and not has_not_joined(config):
             storage = select_storage(reactor, pool, config, _CHECK_ONLY, keys)
@@ -171,12 +171,55 @@ def restore(
                     problems.append("the final check found the problems listed above")
             else:
                 await list_unclaimed(store, storage, config)
+        if operation.left_in_s3 and config.backend.s3_bucket_name is not None and not has_not_joined(config):
+            storage = select_storage(reactor, pool, config, replace(_CHECK_ONLY, backend=S3_BACKEND), keys)
+            if lost := await _count_lost_in_bucket(store, storage, config):
+                problems.append(_bucket_problem(lost, manifest.includes_s3, operation.has_imported))
         if operation.has_imported and with_secrets is not False:
             problems += await secret_problems(store, config, generation, operation.backup_keys, wall_clock())
         if problems:
             raise CommandFailed(". Also, ".join(problems))
 
     run_with_store("restore", job, read_only=False)
+
+
+async def _count_lost_in_bucket(store: IMetadataStore, storage: Storage, config: Config) -> int:
+    """List and count the files that need an object which the bucket lacks. An unreachable bucket is no failure."""
+    assert storage.bucket is not None
+    storage.bucket.gate.open_gate()  # the bucket is only read, and one of another store lacks all objects
+    check = ConsistencyCheck(
+        metadata=store,
+        backends=storage.backends(),
+        instance_id=config.instance_discovery.instance_id,
+        now=wall_clock,
+        keys=storage.keys,
+    )
+    paths = set()
+    try:
+        async for step in check.check_files():
+            if not isinstance(step, Finding) or step.backend != S3_BACKEND or step.is_replaceable:
+                continue
+            if step.kind is not FindingKind.SET_ASIDE_BLOB:
+                paths.add(step.path)
+                TERMINAL.warn(f"{step.kind.value} in S3: {step.path}")
+    except CallFSError as error:
+        TERMINAL.warn(f"Warning: the content that is only in S3 was not checked ({error}). Run 'callfs fsck'.")
+    finally:
+        await storage.bucket.blobs.close()
+    return len(paths)
+
+
+def _bucket_problem(lost: int, is_in_backup: bool, has_imported: bool) -> str:
+    if not is_in_backup:
+        advice = "This backup does not have it; use a newer backup, or one that was made with --include-s3"
+    elif has_imported:
+        advice = "To take it from the backup, empty the metadata store and run the command again with --bucket-lost"
+    else:
+        advice = "To take it from the backup, start the node and use --path"
+    return (
+        f"the bucket lacks the content of {count_text(lost, 'file')}, as listed above. It may have been deleted or "
+        f"rewritten since the backup. {advice}"
+    )
 
 
 def _confirm_target(config: Config, backup: About, keys: Keyring) -> None:
@@ -195,19 +238,26 @@ def _confirm_target(config: Config, backup: About, keys: Keyring) -> None:
         ) from None
 
 
-def _report_encryption(config: Config, operation: Restore, needed: Fingerprints) -> None:
+def _report_encryption(config: Config, operation: Restore, keys: Keyring) -> None:
     """Report what the restored node needs before it can start, and whether it encrypts."""
     key_file, root = config.encryption.key_file, config.backend.localfs_root_path
+    needed = {number: key.fingerprint for number, key in keys.confirmed.items()}
+    with suppress(NoBackup):
+        needed |= {} if root is None else read_identity(root).fingerprints
+    if operation.has_imported and 0 < (active := operation.encryption.active) < (
+        newest := max(keys.loaded, default=0)
+    ):
+        TERMINAL.warn(
+            f"Warning: the restored store encrypts new content with key {active}, but the key file has the newer "
+            f"key {newest}. To use that one, start the node and run 'callfs encryption enable'."
+        )
     expects_encryption = needed or key_file is not None or has_key_file_option()
     if operation.has_imported and not operation.encryption.active and expects_encryption:
         TERMINAL.warn(
             "Warning: encryption was not enabled when this backup was made, so the restored store is not "
             "encrypted. Start the node, and run 'callfs encryption enable' and 'callfs encryption rewrite'."
         )
-    elif operation.encryption.on_disks and root and not all(map(key_number, BlobTree(root / BLOBS).ids())):
-        TERMINAL.warn(
-            "Warning: some content is not encrypted yet. Run 'callfs encryption rewrite' when the node is up."
-        )
+    warn_of_plaintext(operation.encryption, root, TERMINAL)
     try:
         load_keyring(key_file).check(needed, "this node")
     except KeysUnusable as error:
