@@ -170,7 +170,7 @@ class StorageContext:
         cache = self.cache
         if self.keys.path is None:
             return NO_ENCRYPTION  # a node without a key file cannot run if the store has a key
-        if (seconds := self.clock.seconds()) - cache.encryption_seconds >= ENCRYPTION_CACHE_SECONDS:
+        if (seconds := self.clock.seconds()) >= cache.encryption_seconds + ENCRYPTION_CACHE_SECONDS:
             root = await self.metadata.get(ROOT)
             assert root is not None
             if seconds >= cache.encryption_seconds:  # a later read may have finished first
