@@ -80,7 +80,8 @@ def _read(path: Path) -> bytes:
             os.set_blocking(file.fileno(), True)  # only opening a named pipe without a writer must not wait
             data = file.read(_MAX_BYTES + 1)
     except OSError as error:
-        raise KeysUnusable(f"the key file {path} cannot be read: {error.strerror}") from error
+        advice = "check its path and permissions, or restore it from its saved copy"
+        raise KeysUnusable(f"the key file {path} cannot be read ({error.strerror}); {advice}") from error
     if len(data) > _MAX_BYTES:
         raise KeysUnusable(f"{path} is not a key file: it is larger than {_MAX_BYTES // 1024} KiB")
     return data

@@ -268,7 +268,7 @@ def test_a_backup_from_before_encryption_needs_no_key_and_says_so(mixed, copy, s
     assert served(new.start(), mixed.before) == mixed.before
     said = succeeds(start_daemon(with_key_file(tmp_path / "lost"), start=False), "restore", plain).stderr
     assert warning in said
-    assert "or remove that setting" in said
+    assert "also remove encryption.key_file" in said
 
     copy.database.unlink()
     assert warning in succeeds(copy, "restore", plain).stderr

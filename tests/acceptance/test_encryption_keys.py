@@ -79,7 +79,12 @@ def test_a_running_node_keeps_its_keys_and_reports_their_loss(node, saved, tmp_p
     assert "every user may read" in callfs("doctor", "-c", str(node.config_path)).stdout
     shutil.copy(keygen(tmp_path / "other.keys"), key_file)
     assert [(each["severity"], each["alarm"]) for each in findings(node)] == [("critical", "encryption_key")]
-    assert "a different key 1" in encryption(node, "enable", "--saved-copy", str(tmp_path / "other.keys"), status=1)
+    assert "a different key 1" in encryption(node, "enable", "--saved-copy", str(tmp_path / "other.keys"), status=2)
+    assert "a different key 1" in encryption(node, "status", status=1)
+    assert "a different key 1" in encryption(node, "keygen", str(key_file), status=2)
+    key_file.unlink()
+    assert "needs the encryption key 1" in encryption(node, "keygen", str(key_file), status=2)
+    assert not key_file.exists()
 
     node.write_config({"encryption": {"key_file": ""}})
     reload(node, "reload_failed")
@@ -100,10 +105,13 @@ def test_enable_changes_nothing_without_a_complete_saved_copy(start_daemon, save
     reload(node, "reloaded")
     (tmp_path / "link").symlink_to(key_file)
     shutil.copy(keygen(key_file), tmp_path / "newer")
+    (tmp_path / "backups" / "2026-01-01T000000Z").mkdir(parents=True)
     for copy, cause in (
         (tmp_path / "link", "the key file itself"),
         (tmp_path / "none", "cannot be read"),
-        (saved, "does not have it"),
+        (saved, "lacks key 2"),
+        (shutil.copy(key_file, node.root / "copy"), "beside the content"),
+        (shutil.copy(key_file, tmp_path / "backups"), "beside the content"),
         (keygen(tmp_path / "other"), "a different key 1"),
         (keygen(tmp_path / "newer"), "newer keys than the nodes"),
     ):
@@ -119,8 +127,16 @@ def test_a_key_number_of_the_directory_is_not_reused(start_daemon, saved):
     (node.root / "identity.json").write_text(
         json.dumps(identity(node) | {"version": 2, "fingerprints": {"1": "a"}})
     )
-    assert "a different key 1" in encryption(node, "enable", "--saved-copy", str(saved), status=1)
+    assert "a different key 1" in encryption(node, "enable", "--saved-copy", str(saved), status=2)
     assert "Encryption is off" in encryption(node, "status")
+
+
+def test_a_change_of_the_scope_and_an_unused_key_are_reported(node, saved):
+    arguments = ("enable", "--saved-copy", str(saved))
+    assert "now decrypts the disks" in encryption(node, *arguments, "--except-disks")
+    assert "now also encrypts the disks" in encryption(node, *arguments)
+    assert "Added key 2" in encryption(node, "keygen", str(node.folder / "encryption.keys"))
+    assert "has the newer key 2" in encryption(node, "rewrite")
 
 
 def schema_version(node):
@@ -185,7 +201,7 @@ def test_the_bucket_is_marked_and_converted(start_daemon, bucket, saved, tmp_pat
         )
     install_keys(keygen(saved), node)
     assert "the bucket has objects under a different key 2" in encryption(
-        node, "enable", "--saved-copy", str(saved), status=1
+        node, "enable", "--saved-copy", str(saved), status=2
     )
     node.restart()
     assert json.loads(objects(bucket)["callfs-store"])["fingerprints"].keys() == {"1", "2"}

@@ -261,9 +261,8 @@ def _report_encryption(config: Config, operation: Restore, keys: Keyring) -> Non
     try:
         load_keyring(key_file).check(needed, "this node")
     except KeysUnusable as error:
-        advice = "Copy the key file to this machine, and set encryption.key_file to it"
-        advice += "" if needed else ", or remove that setting"
-        TERMINAL.warn(f"Warning: the daemon cannot start yet: {error}. {advice}.")
+        advice = "" if needed else " The restored store needs no key, so you can also remove encryption.key_file."
+        TERMINAL.warn(f"Warning: the daemon cannot start yet: {error}.{advice}")
 
 
 def _remove_unused_store(config: Config, store_id: str) -> None:

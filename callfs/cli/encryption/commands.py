@@ -2,25 +2,30 @@
 
 from __future__ import annotations
 
+import os
 import secrets
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 import click
 
 from callfs.cli.connect import connect, run_or_exit, url_option
 from callfs.cli.encryption import activation, report
-from callfs.cli.encryption.nodes import ROUTES
+from callfs.cli.encryption.nodes import ROUTES, ask_nodes
 from callfs.cli.encryption.rewriting import Rewrite
 from callfs.cli.json_report import json_report, record
 from callfs.cli.node import BATCH_TIMEOUT_SECONDS
-from callfs.cli.options import USAGE_STATUS, config_option, config_path, load_configuration
+from callfs.cli.options import USAGE_STATUS, config_option, config_path, exit_if_invalid, load_configuration
 from callfs.cli.output import size_text, table
 from callfs.cli.quantities import Duration
 from callfs.cli.verbs import VerbGroup
 from callfs.client.daemon import DaemonClient, DaemonFailure
+from callfs.config.loader import load
 from callfs.config.schema import Config
+from callfs.config.sources import ConfigurationError
 from callfs.encryption.key_file import add_key
 from callfs.errors import KeysUnusable
 from callfs.runtime.quantities import count_text
@@ -47,19 +52,25 @@ def _run(name: str, job: Callable[[], None]) -> None:
 
 @encryption.command()
 @click.argument("file", type=click.Path(path_type=Path))
+@config_option
 @json_report()
 def keygen(file: Path) -> None:
     """
     Create the key file FILE, or add a key to it. Existing keys are never changed.
 
-    Exit status: 0 on success, 2 if FILE cannot be written or is not a key file.
+    Exit status: 0 on success, 2 if FILE cannot be written, is not a key file, or is this node's key file and lacks
+    a key that the store needs.
     """
 
     def job() -> None:
+        with exit_if_invalid() if config_path() else suppress(ConfigurationError):  # it needs no configuration
+            activation.require_all_keys(load(config_path(), os.environ, Path.cwd()).config, file)
         key = add_key(file, secrets.token_bytes)
         record(key=key.number, fingerprint=key.fingerprint)
-        click.echo(f"Added key {key.number} (fingerprint {key.fingerprint}) to {file}. It is not in use yet.")
-        click.echo("1. Save a copy of the file on another disk or machine. Content cannot be recovered without it.")
+        named = f"key {key.number} (fingerprint {key.fingerprint})"
+        done = f"Added {named} to {file}" if key.number > 1 else f"Created the new key file {file}, with {named}"
+        click.echo(f"{done}. It is not in use yet.")
+        click.echo("1. Save a new copy on another disk or machine. Content cannot be recovered without the file.")
         click.echo(
             "2. Give every node this file. If encryption.key_file is not set yet, set it and reload the node."
         )
@@ -78,7 +89,11 @@ def keygen(file: Path) -> None:
     required=True,
     help="A separate copy of the key file, which must have every key.",
 )
-@click.option("--except-disks", is_flag=True, help="Encrypt only the bucket and backups, as for disks under LUKS.")
+@click.option(
+    "--except-disks",
+    is_flag=True,
+    help="Encrypt only the bucket and backups, as for disks under LUKS. Repeat it when you rotate the key.",
+)
 @json_report()
 def enable(url: str | None, saved_copy: Path, except_disks: bool) -> None:
     """
@@ -93,8 +108,13 @@ def enable(url: str | None, saved_copy: Path, except_disks: bool) -> None:
 
     def job() -> None:
         client = connect(config, url)
+        before = client.get(ROUTES)
         record(key=activation.enable(config, client, saved_copy, except_disks))
         click.echo(report.state_line(client.get(ROUTES)))
+        if before["active"] and before["except_disks"] != except_disks:
+            effect, undo = ("decrypts", "without") if except_disks else ("also encrypts", "with")
+            advice = f"If you did not intend that, repeat this command {undo} --except-disks"
+            click.echo(f"Warning: a rewrite now {effect} the disks. {advice}.", err=True)
         click.echo("To convert existing content, run: callfs encryption rewrite")
 
     _run("enable", job)
@@ -121,6 +141,7 @@ def disable(url: str | None) -> None:
         click.echo(report.state_line(state := client.get(ROUTES)))
         if state["fingerprints"]:
             click.echo("Keep the key file. To decrypt existing content, run: callfs encryption rewrite")
+            click.echo("An S3 bucket with default encryption now refuses writes, until that setting is deleted.")
 
     _run("disable", job)
 
@@ -158,7 +179,8 @@ def rewrite(url: str | None, keep_old: int) -> None:
         try:
             run.run()
         except DaemonFailure as failure:
-            raise DaemonFailure(f"{str(failure).rstrip('.')}. Run the rewrite again to resume") from failure
+            advice = "The last batch is not counted. Run the rewrite again to resume"
+            raise DaemonFailure(f"{str(failure).rstrip('.')}. {advice}") from failure
         finally:
             failed = [{"path": path, "reason": reason} for path, reason in run.failed.items()]
             record(files=run.files, bytes=run.bytes, failed=failed)
@@ -167,7 +189,9 @@ def rewrite(url: str | None, keep_old: int) -> None:
                 click.echo(line)
         if run.files:
             click.echo("Make a new backup, which takes the full size. Earlier backups are unchanged.")
-        _report_remainder(config, client, "fix the problems listed above, and run the rewrite again")
+            if not keep_old and config.backend.s3_bucket_name is not None:
+                click.echo("Earlier backups without --include-s3 can no longer restore files from the bucket.")
+        _report_remainder(config, client, state, "fix the problems listed above, and run the rewrite again")
 
     _run("rewrite", job)
 
@@ -189,16 +213,21 @@ def status(url: str | None) -> None:
         state = client.get(ROUTES)
         record(**{name: state[name] for name in ("active", "except_disks", "fingerprints")})
         click.echo(report.state_line(state))
-        _report_remainder(config, client, "run callfs encryption rewrite")
+        _report_remainder(config, client, state, "run callfs encryption rewrite")
 
     _run("status", job)
 
 
-def _report_remainder(config: Config, client: DaemonClient, next_step: str) -> None:
+def _report_remainder(config: Config, client: DaemonClient, state: dict[str, Any], next_step: str) -> None:
     """Print the content under each key, and fail if any of it needs rewriting or could not be checked."""
     usage = report.count_usage(client)
     leftovers, unchecked = report.count_leftovers(config, client)
+    key_files, errors = ask_nodes(config, client, "keys", {}) if state["fingerprints"] else ({}, {})
+    unchecked |= {f"node {name}": str(error) for name, error in errors.items()}
     record(usage=usage, leftovers=leftovers, unchecked=unchecked)
+    newest = max((int(number) for each in key_files.values() for number in each["fingerprints"]), default=0)
+    if 0 < state["active"] < newest:
+        click.echo(f"The key file has the newer key {newest}. To use it, run: callfs encryption enable")
     for line in (*report.usage_lines(usage), *report.leftover_lines(leftovers)):
         click.echo(line)
     for location, error in unchecked.items():

@@ -18,14 +18,14 @@ Post = Callable[[str, Mapping[str, Any]], Any]
 
 def ask_nodes(
     config: Config, client: DaemonClient, route: str, body: Mapping[str, Any], skipped: Collection[str] = ()
-) -> tuple[dict[str, Any], dict[str, str]]:
+) -> tuple[dict[str, Any], dict[str, DaemonFailure]]:
     """Post to a route below :data:`ROUTES` on every node. Return the responses and the errors, by node."""
     return visit_nodes(config, client, lambda post: post(f"{ROUTES}/{route}", body), skipped)
 
 
 def visit_nodes(
     config: Config, client: DaemonClient, visit: Callable[[Post], Any], skipped: Collection[str] = ()
-) -> tuple[dict[str, Any], dict[str, str]]:
+) -> tuple[dict[str, Any], dict[str, DaemonFailure]]:
     """Call ``visit`` with a function that posts to each node. Return the results and the errors, by node."""
     nodes, responses, errors = client.get("/v1/internal/nodes")["nodes"], {}, {}
     for node in nodes:
@@ -36,7 +36,8 @@ def visit_nodes(
             responses[name] = visit(partial(_post, config, node, own))
         except DaemonFailure as failure:
             is_old = failure.code == "NOT_FOUND"
-            errors[name] = "it runs an older version; upgrade it" if is_old else str(failure).rstrip(".")
+            text = "it runs an older version; upgrade it" if is_old else str(failure).rstrip(".")
+            errors[name] = DaemonFailure(text, failure.code)
     return responses, errors
 
 
@@ -44,6 +45,6 @@ def _post(config: Config, node: Any, own: DaemonClient | None, path: str, body: 
     return post_to_node(config, node, path, body, own, _TIMEOUT_SECONDS)
 
 
-def describe(errors: Mapping[str, str]) -> str:
+def describe(errors: Mapping[str, object]) -> str:
     """Return one line for each node, to append to a message."""
     return "".join(f"\n  node {name}: {error}" for name, error in errors.items())

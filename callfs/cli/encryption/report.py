@@ -34,7 +34,7 @@ def count_leftovers(config: Config, client: DaemonClient) -> tuple[list[dict[str
     """Return the outdated content that belongs to no file, and the error for each location that was not checked."""
     responses, errors = visit_nodes(config, client, lambda post: _leftovers_in("localfs", post))
     found = {f"on node {name}": each for name, each in responses.items()}
-    unchecked = {f"node {name}": error for name, error in errors.items()}
+    unchecked = {f"node {name}": str(error) for name, error in errors.items()}
     try:
         found["in the bucket"] = _leftovers_in("s3", client.post)
     except DaemonFailure as failure:
@@ -43,7 +43,8 @@ def count_leftovers(config: Config, client: DaemonClient) -> tuple[list[dict[str
 
 
 def _leftovers_in(backend: str, post: Post) -> dict[str, Any]:
-    response, orphans, after = post(f"{ROUTES}/leftovers", {"backend": backend}), 0, ""
+    response, orphans = post(f"{ROUTES}/leftovers", {"backend": backend}), 0
+    after: str | None = ""
     while after is not None:
         page = post(f"{ROUTES}/orphans", {"backend": backend, "after": after})
         orphans, after = orphans + page["count"], page["after"]

@@ -22,7 +22,6 @@ from callfs.config.schema import Config
 from callfs.encryption.key_file import add_key, load_keyring
 from callfs.errors import KeysUnusable
 from callfs.jobs.health.arrays import is_on_other_disk
-from callfs.offline.generation import NoBackup, read_identity
 from callfs.runtime.durable_files import sync_directory
 from callfs.runtime.mounts import missing_mount
 
@@ -38,15 +37,8 @@ def is_active(config: Config, on_disks: bool = False) -> bool | None:
     try:
         state = connect(config).get(ROUTES)
     except DaemonFailure:
-        return None if _recorded_fingerprints(config) else False
+        return None if activation.recorded_fingerprints(config) else False
     return bool(state["active"]) and not (on_disks and state["except_disks"])
-
-
-def _recorded_fingerprints(config: Config) -> dict[int, str]:
-    if config.backend.localfs_root_path is not None:
-        with suppress(NoBackup, OSError):
-            return read_identity(config.backend.localfs_root_path).fingerprints
-    return {}
 
 
 def has_plaintext(config: Config) -> bool:
@@ -67,7 +59,7 @@ def choose_key_file(installation: Installation) -> Path:
     for data in installation.data_directories:
         if path.resolve().is_relative_to(data.resolve()):
             raise WrongAnswer(f"the key file {path} is in the data directory; set encryption.key_file to another")
-    recorded = _recorded_fingerprints(installation.config)
+    recorded = activation.recorded_fingerprints(installation.config)
     if configured or recorded or os.path.lexists(path):
         load_keyring(path).check(recorded, "the data directory")
     return path

@@ -21,7 +21,7 @@ def check_encryption(config: Config, state: Encryption) -> list[Finding]:
     try:
         load_keyring(path).check(state.fingerprints)
     except KeysUnusable as error:
-        step = "the node cannot start again until this is corrected"
+        step = "correct this before you stop the node, because it could not start again"
         if not state.fingerprints:
             return [warning(_SUBJECT, str(error), step)]
         return [Finding(_SUBJECT, str(error), step, Verdict.AT_RISK, alarm="encryption_key")]
