@@ -94,6 +94,8 @@ class ClusterCache:
     cluster_inputs: object = None
     encryption: Encryption = NO_ENCRYPTION
     encryption_seconds: float = -math.inf
+    plaintext_buckets: set[str] = field(default_factory=set)
+    """The top-level directories that were found to have no default encryption, since ``encryption`` was read."""
 
 
 @dataclass
@@ -175,6 +177,7 @@ class StorageContext:
             assert root is not None
             if seconds >= cache.encryption_seconds:  # a later read may have finished first
                 cache.encryption, cache.encryption_seconds = encryption_of(root), seconds
+                cache.plaintext_buckets = set()
         return cache.encryption
 
     async def disk_key(self) -> Key | None:

@@ -28,7 +28,9 @@ async def refuse_plaintext(context: StorageContext, path: str, is_demanded: bool
         raise encryption_unavailable()
     # Only a store that has had a key can have such a bucket.
     if (await context.encryption()).fingerprints and paths.depth(path) > 1:
-        name = path.split("/", 2)[1]
+        name, checked = path.split("/", 2)[1], context.cache.plaintext_buckets
+        if name in checked:
+            return
         bucket = await context.metadata.get(paths.join(paths.ROOT, name))
         if bucket is not None and has_default_encryption(bucket):
             raise Conflict(
@@ -36,3 +38,4 @@ async def refuse_plaintext(context: StorageContext, path: str, is_demanded: bool
                 f"delete that setting with DeleteBucketEncryption, or {_REMEDY}",
                 s3_code="InvalidBucketState",
             )
+        checked.add(name)

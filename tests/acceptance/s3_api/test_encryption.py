@@ -257,3 +257,16 @@ def test_mc(daemon, s3, bucket, mc):
     mc("encrypt", "clear", f"new/{bucket}")
     with refused(*NOT_SET):
         s3.get_bucket_encryption(Bucket=bucket)
+
+
+def test_a_bucket_that_took_plaintext_refuses_it_once_it_has_the_default(start_s3, tmp_path):
+    node, saved = start_s3(SETTINGS), tmp_path / "saved.keys"
+    enable(saved, node)
+    bucket = new_bucket(s3 := s3_client(node))
+    encryption(node, "disable")
+    s3.put_object(Bucket=bucket, Key="key", Body=MARKER)
+    encryption(node, "enable", "--saved-copy", str(saved))
+    set_default(s3, bucket)
+    encryption(node, "disable")
+    with refused(409, "InvalidBucketState"):
+        s3.put_object(Bucket=bucket, Key="key", Body=MARKER)
