@@ -14,6 +14,7 @@ from zope.interface import implementer
 
 from callfs.backends.blob_batch import BATCH_READS_HEADER
 from callfs.backends.interfaces import (
+    IMPOSSIBLE_SIZE,
     BlobDamaged,
     BlobMissing,
     BlobStat,
@@ -33,6 +34,7 @@ from callfs.backends.peer.responses import header
 from callfs.backends.peer.small_blobs import SmallBlobs, SmallReads
 from callfs.backends.peer.upload import PeerStagedBlob, upload_whole
 from callfs.errors import InsufficientStorage
+from callfs.ids import key_number
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.http.request_body import RequestBody
 from callfs.runtime.threads import ThreadRunner
@@ -154,7 +156,8 @@ class PeerBackend:
         response = await self._request("stat", "HEAD", blob_id)
         self._peer.discard_body(response)
         size, modified_at = header(response, "X-CallFS-Size"), _parse_mtime(header(response, "X-CallFS-MTime"))
-        if size is None or _SIZE.fullmatch(size) is None or modified_at is None:
+        is_truncated = key_number(blob_id) and size == str(IMPOSSIBLE_SIZE)
+        if size is None or not (is_truncated or _SIZE.fullmatch(size)) or modified_at is None:
             raise self._peer.report_bad_response("the size or modification time of the blob is missing or invalid")
         return BlobStat(id=blob_id, size=int(size), modified_at=modified_at)
 

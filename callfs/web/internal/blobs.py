@@ -24,7 +24,6 @@ from callfs.backends.blob_batch import (
     BatchedBlob,
 )
 from callfs.backends.interfaces import (
-    IMPOSSIBLE_SIZE,
     BlobDamaged,
     BlobMissing,
     CommittedBlob,
@@ -214,9 +213,7 @@ def _blob_id(request: Request) -> str:
 
 async def _head(backend: IBlobBackend, blob_id: str, request: Request) -> Response:
     found = await backend.stat(blob_id)
-    if found.size == IMPOSSIBLE_SIZE:
-        raise BlobDamaged
-    return Response(headers=_headers(found.size, found.modified_at), content_length=found.size)
+    return Response(headers=_headers(found.size, found.modified_at), content_length=max(found.size, 0))
 
 
 def _content(reader: IBlobReader, headers: dict[str, str], request: Request) -> Response:

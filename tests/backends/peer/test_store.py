@@ -7,15 +7,19 @@ import os
 from twisted.internet.defer import CancelledError, Deferred, gatherResults
 from twisted.trial.unittest import TestCase
 
-from callfs.backends.interfaces import BlobMissing
+from callfs.backends.encrypted.backend import encrypted_backend
+from callfs.backends.interfaces import IMPOSSIBLE_SIZE, BlobMissing
 from callfs.backends.peer import small_blobs
 from callfs.errors import InsufficientStorage, PeerUnavailable
+from callfs.ids import with_key_number
 from callfs.runtime.http.short_requests import MAX_RESPONSE_BYTES
+from callfs.runtime.threads import SynchronousRunner
 from callfs.runtime.written_file import current_file, set_written_path
 from tests.backends.peer.support import THERE, Holder, Observed, ScriptedPeer, make_peers
 from tests.backends.support import make_local, new_folder
 from tests.contract.backends import get, new_id
 from tests.support.damage import blob_path
+from tests.support.encryption import confirmed_keyring
 from tests.support.engine import settled
 
 REPORT = json.dumps({"size": 4, "sha256": hashlib.sha256(b"data").hexdigest()}).encode()
@@ -45,6 +49,13 @@ class StoreTests(TestCase):
         self.patch(os, "fsync", lambda fd: synced.append(os.fstat(fd).st_ino))
         await blobs.store(blob_id, b"data")
         assert synced[-2:] == [path.stat().st_ino, path.parent.stat().st_ino]
+
+    async def test_a_truncated_encrypted_blob_has_the_wrong_size_and_is_no_outage(self):
+        disk, blob_id = make_local(self), with_key_number(new_id(), 1)
+        await disk.store(blob_id, b"shorter than a header")
+        backend = encrypted_backend(disk, confirmed_keyring(), SynchronousRunner())
+        blobs = await make_peers(self, {THERE: Holder(self, backend).url}).blobs(THERE)
+        assert (await blobs.stat(blob_id)).size == IMPOSSIBLE_SIZE
 
     async def batching(self):
         self.backend = make_local(self)
