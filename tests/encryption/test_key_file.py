@@ -9,6 +9,7 @@ import pytest
 from callfs.encryption.key_file import add_key, load_keyring
 from callfs.encryption.keys import Key, Keyring
 from callfs.errors import KeysUnusable, KeyUnavailable, PeerUnavailable
+from tests.support.disk_calls import DiskCalls
 from tests.support.encryption import KEYS
 
 
@@ -25,6 +26,13 @@ def test_keys_are_only_appended(path):
     key = add_key(path, secrets.token_bytes)
     assert path.read_bytes().startswith(before)
     assert (key.number, load_keyring(path).loaded[2].secret, path.stat().st_mode & 0o777) == (2, key.secret, 0o640)
+
+
+def test_a_new_key_is_durable(path):
+    with DiskCalls(path.parent) as calls:
+        add_key(path, secrets.token_bytes)
+    assert "keys.new" in {call.path for call in calls.of("fsync")}
+    assert [call for call in calls.lost_names() if call.kind == "rename"] == []
 
 
 def test_concurrent_additions_lose_no_key_and_stop_at_the_limit(path):

@@ -1,6 +1,7 @@
 """The rewrite, and the jobs that meet encrypted content, on three nodes and a bucket."""
 
 from msgspec.structs import replace
+from twisted.internet.defer import succeed
 
 from callfs.backends.encrypted import backend as wrapper
 from callfs.backends.encrypted.backend import encrypted_backend
@@ -250,6 +251,11 @@ class DamageTests(EncryptedCase):
             await self.flip(piece, -1)
         changed, shard = FindingKind.WRONG_CHECKSUM, FindingKind.DAMAGED_SHARD
         assert dict(await self.fsck()) == {"/small": changed, "/large": changed, "/coded": shard}
+
+    async def test_fsck_reports_inline_content_that_fails_to_decrypt(self):
+        stored = await self.store.get_content((await self.blob_of("/inline")).id)
+        self.patch(self.store.inner, "get_content", lambda _blob_id: succeed(stored[::-1]))
+        assert await self.fsck() == [("/inline", FindingKind.WRONG_CHECKSUM)]
 
     async def test_a_missing_key_is_never_damage(self):
         await self.store.apply(SetEncryption(at=1, key_number=2, fingerprint=KEYS[1].fingerprint))
