@@ -127,6 +127,8 @@ def import_command(file: str, again: bool) -> None:
                 stream = await deferToThreadPool(reactor, pool, spool, stream)
             is_seekable = file != STDIO or not supports_all
             prescanned = await deferToThreadPool(reactor, pool, validate_export, stream) if is_seekable else None
+            if not is_seekable:  # a store that is in use must be reported before the command waits for input
+                await store.open(importing=True)
             reader, finder, environment = ExportReader(), FileFinder(keys), job_environment(reactor, pool)
 
             def checked(record: Record) -> Record:
@@ -138,7 +140,8 @@ def import_command(file: str, again: bool) -> None:
             batches = batch_records(map(checked, read_records(stream, reader)))
             # Read the first batch before starting, so that input that is not an export leaves the store untouched.
             first = await environment.in_thread(next, batches, ())
-            await store.open(importing=True)
+            if is_seekable:
+                await store.open(importing=True)
             new = NewStore(store, environment, "callfs metadata import --again")
             await new.begin(again, Feature.FORMAT_1 if prescanned is None else prescanned.required_feature)
             total = None if prescanned is None else prescanned.counts.all
