@@ -4,7 +4,6 @@ import errno
 import os
 import shlex
 import shutil
-import subprocess
 from contextlib import closing
 from types import SimpleNamespace
 
@@ -70,7 +69,8 @@ def test_a_replacement_machine_is_told_to_install_the_existing_copy(tmp_path):
     add_key(copy, os.urandom)
     with pytest.raises(WrongAnswer, match="already has keys") as refusal:
         check_saved_copy(copy, key_file, installation, None)
-    subprocess.run(shlex.split(str(refusal.value).rpartition(": ")[2]), check=True)
+    assert shlex.split(str(refusal.value).rpartition(": ")[2]) == ["install", "-m", "600", str(copy), str(key_file)]
+    key_file.write_bytes(copy.read_bytes())
     assert check_saved_copy(copy, key_file, installation, None) == copy
 
 

@@ -2,7 +2,7 @@
 
 from msgspec.structs import replace
 
-from callfs.errors import Conflict
+from callfs.errors import BadRequest, Conflict
 from callfs.ids import with_key_number
 from callfs.metadata.commands import RepairInline, SetEncryption
 from callfs.metadata.storage.encryption import NO_ENCRYPTION, Encryption, encryption_of
@@ -21,7 +21,7 @@ class EncryptionContract(StoreTests):
         await self.apply(SetEncryption(at=1, key_number=1, fingerprint="a"))
         await self.apply(SetEncryption(at=1, key_number=2, fingerprint="b", except_disks=True))
         await self.refused(SetEncryption(at=1, key_number=1, fingerprint="c"), Conflict)
-        await self.apply(self.make.change("/", headers={":encryption": "{}", "x": "y"}))
+        await self.refused(self.make.change("/", headers={":encryption": "{}"}), BadRequest)
         assert await self.encryption() == Encryption({1: "a", 2: "b"}, 2, True)
         await self.apply(SetEncryption(at=1, key_number=0))
         assert await self.encryption() == Encryption({1: "a", 2: "b"})

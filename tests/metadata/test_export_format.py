@@ -312,8 +312,8 @@ class TestForeign:
 
     def test_another_version(self) -> None:
         """A newer version's export is refused, whatever is in it."""
-        line = b'{"record":"header","format":"callfs-metadata","version":6,"new":1}\n'
-        assert "version 6" in refusal([line])
+        line = b'{"record":"header","format":"callfs-metadata","version":7,"new":1}\n'
+        assert "version 7" in refusal([line])
 
     def test_table_records(self):
         """Their keys are valid, exportable and in ascending order."""

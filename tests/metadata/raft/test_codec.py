@@ -46,7 +46,7 @@ from callfs.model import (
 )
 from tests.support.commands import Commands
 
-WIRE_FORMAT = "fe9fc0322571c895f0781d979105117085f77bd68ec97ebbd98a745dc82cb258"
+WIRE_FORMAT = "f752ec7856eeebe04e2a23fe0504e383a6e2180397cb98155d2945057700c0c9"
 """
 Of all kinds and their fields. When it changes, commands in the logs of older nodes mean something else, or can't be
 read. A new command declares ``since``. A new field is omitted while it is unused, and is otherwise reported by
