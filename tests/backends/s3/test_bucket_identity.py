@@ -76,7 +76,7 @@ class RecognitionTests(FaultyServer, TestCase):
         """A mark that can't be understood is refused, and one of a newer version."""
         for data, word in (
             (b"{", "damaged"),
-            (json.dumps({"store_id": STORE, "version": 2}).encode(), "upgrade CallFS"),
+            (json.dumps({"store_id": STORE, "version": 3}).encode(), "upgrade CallFS"),
         ):
             await self.begin()
             self.server.client().put_object(Bucket=self.server.bucket, Key=f"{self.prefix}callfs-store", Body=data)
