@@ -4,12 +4,14 @@ import hashlib
 import os
 from pathlib import Path
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 from twisted.internet import reactor
 from twisted.trial.unittest import TestCase
 
 from callfs.backends.encrypted.backend import encrypted_backend
+from callfs.backends.encrypted.reader import open_message
 from callfs.backends.interfaces import IMPOSSIBLE_SIZE, BlobDamaged, IStagedFile, prepare_read
 from callfs.backends.localfs.labels import Label, read_label
 from callfs.encryption.keys import Keyring
@@ -23,7 +25,7 @@ from tests.backends.support import make_local, new_folder, start_pool
 from tests.contract import backends
 from tests.contract.backends import MIB, BlobBackendContract, Instant, content, get, new_id, put
 from tests.support.damage import flip
-from tests.support.encryption import confirmed_keyring, files_with
+from tests.support.encryption import KEYS, confirmed_keyring, files_with
 from tests.support.memory_backend import MemoryBackend
 
 CHUNK = 16384
@@ -138,6 +140,11 @@ class DiskTests(TestCase):
         os.truncate(path, path.stat().st_size - 3)
         assert [each.size for each in await self.backend.list_blobs()] == [IMPOSSIBLE_SIZE]
         assert (await self.backend.stat(blob_id)).size == IMPOSSIBLE_SIZE
+
+    async def test_a_blob_of_an_impossible_size_is_not_read_into_memory(self):
+        unreadable = SimpleNamespace(size=56 + 100_000 * (16384 + 16) + 1)
+        with pytest.raises(BlobDamaged):
+            await open_message(unreadable, KEYS[0], b"context", SynchronousRunner())
 
     async def test_without_the_key_nothing_is_read_or_written(self):
         blob_id, _ = await self.put(b"data")

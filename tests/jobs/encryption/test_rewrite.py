@@ -257,6 +257,15 @@ class DamageTests(EncryptedCase):
         self.patch(self.store.inner, "get_content", lambda _blob_id: succeed(stored[::-1]))
         assert await self.fsck() == [("/inline", FindingKind.WRONG_CHECKSUM)]
 
+    async def test_a_lost_inline_file_stays_marked_until_its_content_decrypts(self):
+        inode, scrub = await self.store.get("/inline"), self.make_scrubber().inline
+        stored = await self.store.get_content(inode.blob.id)
+        await self.store.apply(RepairInline(at=1, inode_id=inode.id, blob_id=inode.blob.id, content=None))
+        for found, marks in ((stored[::-1], {inode.blob.id}), (stored, set())):
+            self.patch(self.store.inner, "get_content", lambda _blob_id, found=found: succeed(found))
+            await scrub.recheck(inode.blob)
+            assert await self.marks_of("/inline") == marks
+
     async def test_a_missing_key_is_never_damage(self):
         await self.store.apply(SetEncryption(at=1, key_number=2, fingerprint=KEYS[1].fingerprint))
         before = [await self.store.get(path) for path in FILES]
