@@ -72,9 +72,9 @@ def test_content_follows_the_key_through_enabling_rotating_and_disabling(
     assert {read_label(str(blob), keys).user for blob in node.blobs()} == {"alice"}
     (orphan := node.root / "blobs" / "00" / ("0" * 26)).parent.mkdir(exist_ok=True)
     orphan.write_bytes(MARKER)
-    assert ": 1 unreferenced blob; run callfs fsck" in encryption(node, "status", status=1)
+    assert "Rewrote 14 files" in encryption(node, "rewrite", status=1)
+    assert "1 unreferenced blob could not be converted" in encryption(node, "status", status=1)
     orphan.unlink()
-    assert "Rewrote 14 files" in encryption(node, "rewrite")
     usage = json.loads(encryption(node, "status", "--json"))["usage"]
     assert [(each["key"], each["blobs"], each["is_outdated"]) for each in usage] == [(2, 18, False)]
     assert node.fsck("--deep").returncode == 0

@@ -165,8 +165,8 @@ def rewrite(url: str | None, keep_old: int) -> None:
     Files remain readable and writable throughout. If the command is interrupted, run it again to resume. It skips
     files that are damaged, and those whose second copy would not fit without purging the history.
 
-    Exit status: 0 if no file needs rewriting any more, 1 on failure or if some do (they are listed), 2 on a usage
-    or configuration error.
+    Exit status: 0 if no file needs rewriting any more, 1 on failure or if some do (they are listed) or unreferenced
+    blobs remain unconverted, 2 on a usage or configuration error.
     """
     config: Config = load_configuration(config_path()).config
 
@@ -204,7 +204,8 @@ def status(url: str | None) -> None:
     """
     Show the key for new content, and how much content each key encrypts.
 
-    Exit status: 0 if no file needs rewriting, 1 on failure or if some do, 2 on a usage or configuration error.
+    Exit status: 0 if no file needs rewriting, 1 on failure or if some do or unreferenced blobs remain unconverted,
+    2 on a usage or configuration error.
     """
     config: Config = load_configuration(config_path()).config
 
@@ -236,4 +237,8 @@ def _report_remainder(config: Config, client: DaemonClient, state: dict[str, Any
         raise DaemonFailure(f"{count_text(count, 'blob')} still to rewrite; {next_step}")
     if unchecked:
         raise DaemonFailure(f"no file needs rewriting, but {' and '.join(unchecked)} could not be checked")
+    # The other leftovers expire, but the orphan sweep may keep these indefinitely.
+    if state["active"] and (count := sum(each["orphans"] for each in leftovers)):
+        blobs = count_text(count, "unreferenced blob")
+        raise DaemonFailure(f"no file needs rewriting, but {blobs} could not be converted; run callfs fsck")
     click.echo("No file needs rewriting.")
