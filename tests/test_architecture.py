@@ -29,6 +29,7 @@ VALUES = (
     "callfs.grants",
     "callfs.publishing",
     "callfs.ids",
+    "callfs.ssh_keys",
 )
 ADAPTERS = ("metadata", "backends", "locks", "cluster")
 """The packages behind an interface; another part of the program knows one by its interface and its values."""
@@ -98,6 +99,7 @@ KNOW_THE_UPGRADE_LEVEL = {
     ),
     "a request must be refused although its commands would succeed, or before it has any effect": (
         "cli.metadata.commands",
+        "fs.accounts.keys",
         "fs.imports.service",
         "fs.links.shared",
         "fs.publishing",

@@ -1,5 +1,5 @@
 """
-Authentication: mapping keys, session cookies and S3 access keys to principals.
+Authentication: mapping keys, session cookies, S3 access keys and SSH public keys to principals.
 
 The keys in the configuration are held in one dictionary as BLAKE2b digests, keyed with a random per-process pepper.
 A lookup takes constant time regardless of the number of keys, and its timing leaks nothing. The timing depends only
@@ -27,6 +27,7 @@ from callfs.fs.accounts.s3_keys import stored_key_id
 from callfs.fs.users import Users
 from callfs.metadata.accounts import digest_of, key_id_of
 from callfs.model import INTERNAL_USER, ROOT_USER, Principal
+from callfs.ssh_keys import fingerprint
 
 ANONYMOUS = Principal("")
 INTERNAL = Principal(INTERNAL_USER, is_admin=True)
@@ -225,6 +226,18 @@ class Authenticator:
         if credential is None or not (secrets := signing.of_key(key_id, credential.key)):
             return None
         return credential.principal, secrets
+
+    async def find_ssh_key(self, user: str, blob: bytes, client_address: str) -> Principal | None:
+        """
+        Return the principal of a user's SSH public key, or ``None`` if the user has no such valid key.
+
+        The caller verifies the signature, and reports a failure to :meth:`count_failure`.
+
+        :param user: any text.
+        :param blob: the public key in the SSH wire format.
+        """
+        credential = await self._lookups.find_ssh(user, fingerprint(blob), client_key(client_address))
+        return None if credential is None else credential.principal
 
     def is_open_to(self, user: str, client_address: str) -> bool:
         """

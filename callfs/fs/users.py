@@ -84,6 +84,7 @@ class Users:
         # New objects, so that a lookup that is still in flight stores its result in the old ones.
         self._principals: dict[str, Principal] = {}
         self._credentials: dict[str, Credential] = {}
+        self._ssh_key_ids: dict[tuple[str, str], str] = {}
 
     def configured(self, user: str) -> Principal | None:
         """Return a user as the configuration defines them, without groups or a quota."""
@@ -185,6 +186,22 @@ class Users:
                 cache.clear()
             cache[key_id] = found
         return None if found is None or found.key.is_expired(self._now()) else found
+
+    async def seen_ssh_credential(self, user: str, fingerprint: str) -> Credential | None:
+        """Return a user's SSH key if :meth:`ssh_credential` found it earlier and it is still valid."""
+        key_id = self._ssh_key_ids.get((user, fingerprint))
+        return None if key_id is None else await self.credential(key_id)
+
+    async def ssh_credential(self, user: str, fingerprint: str) -> Credential | None:
+        """Return a user's SSH key, or ``None`` if it is not valid. An unknown key costs at most one read."""
+        record = await self.record(user)
+        key_id = None if record is None else record.ssh_keys.get(fingerprint)
+        found = None if key_id is None else await self.credential(key_id)
+        if key_id is not None and found is not None:
+            if len(self._ssh_key_ids) >= MAX_CACHED:
+                self._ssh_key_ids.clear()
+            self._ssh_key_ids[user, fingerprint] = key_id
+        return found
 
     async def current(self, principal: Principal) -> Principal:
         """

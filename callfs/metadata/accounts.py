@@ -50,6 +50,7 @@ class User(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     :param groups: sorted.
     :param joined_at: when the user joined each group. Memberships from before format 4 have no entry.
     :param keys: the IDs of exactly the user's records in :data:`KEYS`, oldest first.
+    :param ssh_keys: the ID of the newest key with each :attr:`Key.ssh_fingerprint`, to find it at sign-in.
     :param password: the password hash.
     :param session_epoch: incremented to end all sessions.
     """
@@ -67,6 +68,7 @@ class User(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     identity: Identity | None = None
     session_epoch: int = 0
     joined_at: dict[str, int] = {}
+    ssh_keys: dict[str, str] = {}
 
     def without_sessions(self) -> User:
         """Return the record that ends all of the user's sessions."""
@@ -86,16 +88,19 @@ class Group(msgspec.Struct, frozen=True):
 
 class Key(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """
-    An API key or a session. The name of the record is its ID.
+    An API key, S3 key, SSH key or session. The name of the record is its ID.
 
     :param user_id: the :attr:`User.id` of its user.
-    :param digests: the SHA-256 of the key, followed by that of the key before the last rotation.
+    :param digests: the SHA-256 of the key, followed by that of the key before the last rotation. An SSH key
+        has none, so no token, cookie or S3 signature matches it.
     :param session_epoch: for a session, the :attr:`User.session_epoch` in which it is valid.
     :param is_first: whether this is the key that adding the user created, or that a rotation put in its place.
     :param is_s3: whether the key signs S3 requests instead of being a bearer token. ``digests`` then holds the
         SHA-256 of its secret; see :mod:`callfs.fs.accounts.s3_keys`.
     :param root_tag: for a session that the root password opened, a keyed hash of that password. The session is
         valid only on nodes that have the same password. It needs format 4.
+    :param ssh_fingerprint: for an SSH key, the :func:`callfs.ssh_keys.fingerprint` of the public key. The key
+        itself is not stored, because the client sends it. It needs format 4.
     """
 
     user: str
@@ -110,6 +115,7 @@ class Key(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     is_first: bool = False
     is_s3: bool = False
     root_tag: bytes | None = None
+    ssh_fingerprint: str | None = None
 
     def is_expired(self, now: int) -> bool:
         """Return whether the key has expired."""

@@ -133,6 +133,8 @@ def feature_of(record: Record) -> Feature:
     if isinstance(record, InodeRecord):
         return _feature_of_inode(record.inode)
     match record:
+        case TableRecord() if _is_ssh_key(record):
+            return Feature.FORMAT_4
         case TableRecord():
             return Feature.FORMAT_3
         case LinkRecord() if record.link.terms.closed is not None:
@@ -142,6 +144,15 @@ def feature_of(record: Record) -> Feature:
         case ReplicationRecord() if isinstance(record.replication.order.target, DamagedShards):
             return Feature.FORMAT_2
     return Feature.FORMAT_1
+
+
+def _is_ssh_key(record: TableRecord) -> bool:
+    try:
+        return record.key.startswith("key/") and "ssh_fingerprint" in msgspec.msgpack.decode(
+            record.value, type=dict
+        )
+    except ValueError:
+        return False  # the record is damaged, which no format changes
 
 
 def _feature_of_inode(inode: Inode) -> Feature:

@@ -26,11 +26,15 @@ from callfs.errors import (
 from callfs.fs import users
 from callfs.fs.accounts import groups, keys
 from callfs.fs.accounts.lookups import MAX_WAITING, MISS_SECONDS, SUSPECT_SECONDS, KeyLookups
+from callfs.fs.accounts.s3_keys import access_key_id
 from callfs.fs.uploads.plan import UploadPlan
 from callfs.metadata.accounts import KEYS, SESSIONS, Identity, User
 from callfs.metadata.commands import LockPath
 from callfs.metadata.decisions.tree.lock_records import read_locks_of_user
+from callfs.metadata.export_format import TableRecord, feature_of
+from callfs.metadata.features import Feature
 from callfs.model import Level, Principal
+from callfs.ssh_keys import parse_public_key
 from callfs.telemetry.metrics import Metrics
 from callfs.web.credentials import RequestAuthenticator, cookie_name
 from callfs.web.routing import Access
@@ -38,6 +42,7 @@ from callfs.web.server.http.request_head import RequestHead
 from tests.backends.support import make_local
 from tests.support.engine import ADMIN, ALICE, BOB, USERS, EngineCase, Feed, outcome, settled, started
 from tests.support.routes import MemoryBody
+from tests.support.ssh_keys import public_line
 
 ALICES_KEY = "the-configured-key-of-alice"
 UNKNOWN_KEY = f"cfs_{'0' * 16}_{'0' * 40}"
@@ -325,6 +330,93 @@ class TestCache(AccountCase):
             assert list(await self.accounts.all()) == sorted(each.user for each in USERS)
             await self.refused(ServiceUnavailable, self.sign_in(UNKNOWN_KEY))
             await self.refused(ServiceUnavailable, self.accounts.add("dora"))
+
+
+class TestSshKeys(AccountCase):
+    PUBLIC = parse_public_key(public_line("laptop"))
+    UNKNOWN = parse_public_key(public_line())
+
+    def register(self, name, *limits, **options):
+        return self.accounts.keys.create(name, *limits, ssh=self.PUBLIC, **options)
+
+    def find(self, name, key=PUBLIC, address="192.0.2.1"):
+        return self.authenticator.find_ssh_key(name, key.blob, address)
+
+    async def test_a_key_works_at_once_with_its_limits_and_only_for_its_user(self):
+        assert await self.find("root") is None
+        new = await self.register("root", Level.APPEND, "/in")
+        found = await self.find("root")
+        assert (found.user, found.key_id, found.level, found.scope) == ("root", new.id, Level.APPEND, "/in")
+        assert (found.is_admin, new.key.label, new.token) == (False, "laptop", "")
+        assert await self.find("root", self.UNKNOWN) is None
+        for name in ("bob", "Root", "nobody", "internal-proxy", "", "root\0", "\udc80", "x" * 5000):
+            assert await self.find(name) is None
+
+    async def test_a_key_is_no_credential_for_http(self):
+        self.keys.signing.replace({}, [b"master"])
+        new = await self.register("alice")
+        for token in (new.token, f"cfs_{new.id}_{'0' * 40}", self.PUBLIC.line):
+            assert not await self.is_accepted(token)
+            cookie = self.keys.sessions.cookie(await self.find("alice"), token, self.now())
+            assert await self.authenticator.verify_session([cookie], "192.0.2.1") is None
+        assert await self.authenticator.find_signer(access_key_id(new.id), "192.0.2.1") is None
+
+    async def test_a_key_ends_with_its_revocation_or_its_user(self):
+        await self.accounts.add("dora")
+        old = await self.register("dora")
+        await self.done(self.accounts.keys.rotate("dora", True))
+        for is_disabled in (False, True, False):
+            await self.set("dora", is_disabled=is_disabled)
+            assert (await self.find("dora") is None) == is_disabled
+        await self.done(self.accounts.keys.revoke(old.id))
+        assert await self.find("dora") is None
+        assert (await self.accounts.get("dora")).ssh_keys == {}
+        new = await self.register("dora")
+        assert (await self.find("dora")).key_id == new.id != old.id
+        await self.done(self.accounts.remove("dora"))
+        await self.accounts.add("dora")
+        assert await self.find("dora") is None
+
+    async def test_a_user_has_a_public_key_once_until_it_expires(self):
+        old = await self.register("alice", seconds=60)
+        assert old.id in str(await self.refused(Conflict, self.register("alice")))
+        bobs = await self.register("bob")
+        assert [(await self.find(name)).key_id for name in ("alice", "bob")] == [old.id, bobs.id]
+        await self.advance(60)
+        assert await self.find("alice") is None
+        new = await self.register("alice")
+        assert (await self.find("alice")).key_id == new.id
+        await self.done(self.accounts.keys.revoke(old.id))
+        assert (await self.find("alice")).key_id == new.id
+
+    async def test_an_unknown_key_costs_one_read_and_counts_as_no_failure(self):
+        for _ in range(5):
+            await self.accounts.keys.create("alice", ssh=parse_public_key(public_line()))
+        with mock.patch.object(self.store, "records", create=True, wraps=self.store.inner.records) as reads:
+            assert [await self.find("alice") for _ in range(20)] == [None] * 20
+        assert reads.call_count == 20
+        await self.refused(AuthenticationFailed, self.sign_in(UNKNOWN_KEY))
+
+    async def test_a_suspected_address_queues_only_for_keys_that_were_not_seen(self):
+        await self.register("alice")
+        principal = await self.find("alice")
+        for _ in range(11):
+            await outcome(self.sign_in(UNKNOWN_KEY))
+        for _ in range(MAX_WAITING + 1):
+            started(self.find("alice", self.UNKNOWN))
+        await self.refused(RateLimited, self.find("alice", self.UNKNOWN))
+        assert await self.find("alice", self.UNKNOWN, "192.0.2.2") is None
+        assert await self.find("alice") == principal
+        await self.clock.advance_stepwise((MAX_WAITING + 2) * MISS_SECONDS)
+
+    async def test_only_ssh_keys_need_format_4(self):
+        with mock.patch.object(self.store, "supports", lambda feature: feature < Feature.FORMAT_4, create=True):
+            await self.refused(ServiceUnavailable, self.register("alice"))
+            await self.accounts.keys.create("alice", label="ssh_fingerprint")
+        assert not any(b"ssh_keys" in value for _, value in await self.store.records("user/", "user0"))
+        await self.register("alice")
+        records = [TableRecord(key=each.key, value=each.data) for each in await self.accounts.keys.of_user("alice")]
+        assert [feature_of(each) for each in records] == [Feature.FORMAT_3, Feature.FORMAT_4]
 
 
 class TestNames(AccountCase):

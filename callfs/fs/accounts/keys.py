@@ -12,8 +12,10 @@ from callfs.fs.accounts.s3_keys import derive_secret
 from callfs.fs.accounts.writer import Account, Change, Write, commit, drop, read_account, require_support
 from callfs.fs.context import FileContext
 from callfs.metadata.accounts import KEY_ID_PATTERN, KEYS, MAX_KEYS, SESSIONS, Key, User, digest_of, is_session
+from callfs.metadata.features import Feature, require
 from callfs.metadata.records import DropRecords, Stored
 from callfs.model import Level, Principal
+from callfs.ssh_keys import SshPublicKey, fingerprint
 from callfs.storage.context import MICROSECONDS
 
 SESSION_SECONDS = 12 * 3600
@@ -28,7 +30,7 @@ class NewKey:
     """
     A key or session that was just created.
 
-    :param token: the key itself, or the secret of an S3 key. It is not stored.
+    :param token: the key itself, or the secret of an S3 key. It is not stored. An SSH key has none, so it is empty.
     """
 
     id: str
@@ -76,14 +78,19 @@ class Keys:
         seconds: int | None = None,
         label: str = "",
         s3_master: bytes | None = None,
+        ssh: SshPublicKey | None = None,
     ) -> NewKey:
         """
         Create a key.
 
         :param seconds: the key's lifetime, or ``None`` if it does not expire.
         :param s3_master: for an S3 key, the entry of ``auth.key_secret`` from which its secret is derived.
-        :raises Conflict: the user has too many keys.
+        :param ssh: for an SSH key, the public key. Its comment is the default label.
+        :raises Conflict: the user has too many keys, or already has this public key.
         """
+        if ssh is not None:
+            require(self._context.metadata, Feature.FORMAT_4, "registering an SSH key")
+            label = label or ssh.comment[:MAX_LABEL_LENGTH]
 
         async def plan() -> Change[NewKey]:
             account = await read_account(self._context, name)
@@ -94,7 +101,13 @@ class Keys:
             expires_at = None if seconds is None else new.key.created_at + seconds * MICROSECONDS
             key = replace(new.key, level=level, path=path, expires_at=expires_at, label=label)
             user = replace(account.user, keys=(*await self._with_room(account), new.id))
-            return Change(NewKey(new.id, key, new.token), (*account.replace(user), KEYS.create(new.id, key)), False)
+            token = new.token
+            if ssh is not None:
+                ssh_fingerprint = fingerprint(ssh.blob)
+                await self._check_unregistered(account, ssh_fingerprint)
+                key, token = replace(key, digests=(), ssh_fingerprint=ssh_fingerprint), ""
+                user = replace(user, ssh_keys=user.ssh_keys | {ssh_fingerprint: new.id})
+            return Change(NewKey(new.id, key, token), (*account.replace(user), KEYS.create(new.id, key)), False)
 
         return await commit(self._context, plan)
 
@@ -202,6 +215,15 @@ class Keys:
     async def _read(self, user: User) -> list[Stored[Key]]:
         found = [await KEYS.read(self._context.metadata, key_id) for key_id in user.keys]
         return [each for each in found if each is not None]
+
+    async def _check_unregistered(self, account: Account, ssh_fingerprint: str) -> None:
+        key_id = account.user.ssh_keys.get(ssh_fingerprint)
+        existing = None if key_id is None else await KEYS.read(self._context.metadata, key_id)
+        if existing is not None and not existing.value.is_expired(self._context.now()):
+            raise Conflict(
+                f"{account.name} already has this SSH public key, as key {key_id}; to change its limits, revoke "
+                "that key first"
+            )
 
     async def _with_room(self, account: Account) -> tuple[str, ...]:
         """Return the IDs of a user's keys, without the expired ones if another key needs their place."""

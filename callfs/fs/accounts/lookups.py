@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
 from twisted.internet.defer import DeferredLock
@@ -56,9 +57,23 @@ class KeyLookups:
 
         :raises RateLimited: the client's queue is full.
         """
-        suspect, clock = self._suspects.get(client), self._clock
-        if suspect is None or clock is None or suspect.until <= clock.seconds() or self._users.has_seen(key_id):
+        if self._users.has_seen(key_id):
             return await self._users.credential(key_id)
+        return await self._paced(client, lambda: self._users.credential(key_id))
+
+    async def find_ssh(self, user: str, fingerprint: str, client: str) -> Credential | None:
+        """
+        Return the result of :meth:`callfs.fs.users.Users.ssh_credential`.
+
+        :raises RateLimited: the client's queue is full.
+        """
+        seen = await self._users.seen_ssh_credential(user, fingerprint)
+        return seen or await self._paced(client, lambda: self._users.ssh_credential(user, fingerprint))
+
+    async def _paced(self, client: str, look_up: Callable[[], Awaitable[Credential | None]]) -> Credential | None:
+        suspect, clock = self._suspects.get(client), self._clock
+        if suspect is None or clock is None or suspect.until <= clock.seconds():
+            return await look_up()
         if len(suspect.queue.waiting) >= MAX_WAITING:
             raise RateLimited(
                 "too many invalid API keys from this address; try again later",
@@ -67,7 +82,7 @@ class KeyLookups:
         await suspect.queue.acquire()
         found = None
         try:
-            found = await self._users.credential(key_id)
+            found = await look_up()
         finally:
             # A timer also keeps a long queue from being released recursively.
             clock.callLater(0 if found else MISS_SECONDS, suspect.queue.release)

@@ -61,6 +61,9 @@ class Account:
             new = msgspec.structs.replace(
                 new, joined_at={each: joined_at[each] for each in new.groups if each in joined_at}
             )
+        if new is not None and new.ssh_keys:
+            ssh_keys = {fingerprint: key_id for fingerprint, key_id in new.ssh_keys.items() if key_id in new.keys}
+            new = msgspec.structs.replace(new, ssh_keys=ssh_keys)
         yield SetRecord(USERS.prefix + self.name, self.data, None if new is None else msgspec.msgpack.encode(new))
         identity, keys = (None, ()) if new is None else (new.identity, new.keys)
         if identity != self.user.identity:

@@ -18,6 +18,7 @@ from callfs.grants import parse_level
 from callfs.metadata.accounts import Key
 from callfs.model import INTERNAL_USER
 from callfs.paths import ROOT, canonical
+from callfs.ssh_keys import parse_public_key
 from callfs.web.bodies import JsonBody, reject_body
 from callfs.web.messages import Request
 from callfs.web.query import Parameter
@@ -36,6 +37,8 @@ class KeyOrder(JsonBody, frozen=True):
     :param path: the path to which the key is limited.
     :param user: the key's user, for administrators. Defaults to the caller.
     :param s3: whether to create a key for the S3 API instead. The node needs auth.key_secret.
+    :param ssh_public_key: an SSH public key to register for SFTP instead, in the OpenSSH or RFC 4716 form. Its
+        comment is the default label.
     """
 
     level: LevelName = "write"
@@ -44,10 +47,14 @@ class KeyOrder(JsonBody, frozen=True):
     label: Annotated[str, Meta(max_length=MAX_LABEL_LENGTH)] = ""
     user: str | None = None
     s3: bool = False
+    ssh_public_key: str | None = None
 
 
 class _Key(Struct):
-    """:param access_key_id: the access key ID of an S3 key, or null for an API key."""
+    """
+    :param access_key_id: the access key ID of an S3 key, or null for any other key.
+    :param ssh_fingerprint: the SHA256 fingerprint of an SSH key, or null for any other key.
+    """
 
     id: str
     user: str
@@ -57,13 +64,15 @@ class _Key(Struct):
     created_at: DateTime
     expires_at: DateTime | None
     access_key_id: str | None
+    ssh_fingerprint: str | None
 
 
 class NewKey(_Key):
     """
     The key with its secret.
 
-    :param key: the API key, or the secret access key of an S3 key. It is shown only once.
+    :param key: the API key, or the secret access key of an S3 key. It is shown only once. It is empty for an
+        SSH key.
     """
 
     key: str
@@ -99,10 +108,13 @@ class KeyResource:
         """
         if "\0" in body.label:
             raise BadRequest("a label must not contain NUL")
+        if body.s3 and body.ssh_public_key is not None:
+            raise BadRequest("a key is either an S3 key or an SSH key; omit s3 or ssh_public_key")
+        ssh = None if body.ssh_public_key is None else parse_public_key(body.ssh_public_key)
         level, path = parse_level(body.level), canonical(body.path)
         await self._keys.check_lifetime(request.principal, body.expiry_seconds)
         owner, master = _owner(request, body.user), self._s3_master() if body.s3 else None
-        new = await self._keys.create(owner, level, path, body.expiry_seconds, body.label, master)
+        new = await self._keys.create(owner, level, path, body.expiry_seconds, body.label, master, ssh)
         record_subject(request, "key", new.id)
         return describe_new_key(new)
 
@@ -156,4 +168,5 @@ def _describe(key_id: str, key: Key) -> _Key:
         created_at=rfc3339(key.created_at),
         expires_at=None if key.expires_at is None else rfc3339(key.expires_at),
         access_key_id=access_key_id(key_id) if key.is_s3 else None,
+        ssh_fingerprint=key.ssh_fingerprint,
     )
