@@ -92,7 +92,7 @@ servers:
 	@etc/dev/require postgresql:initdb pgbouncer redis-server $(NGINX) caddy chromium npm \
 	  curl ngtcp2-client:gtlsclient litmus cadaver rclone restic s3cmd rsync sqlite3 jq openssl $(ISAL) \
 	  exfatprogs:mkfs.exfat exfat-fuse:mount.exfat-fuse xfsprogs:mkfs.xfs btrfs-progs:mkfs.btrfs e2fsprogs:mkfs.ext4 iproute2:ip \
-	  tini zsh fish man-db:man pebble systemd:systemd-analyze
+	  openssh-client:sftp sshfs tini zsh fish man-db:man pebble systemd:systemd-analyze
 	@etc/dev/require-promtool
 
 bench: $(VENV)/.dev-installed ## run the benchmarks, which print ratios; installs nginx and wrk if missing

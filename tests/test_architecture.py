@@ -42,7 +42,7 @@ LEVELS = (
     ("jobs",),
     ("offline",),
     ("auth",),
-    ("web", "cli"),
+    ("web", "sftp", "cli"),
     ("daemon", "callfs.tap", "callfs.__main__"),
 )
 """A module imports from its own level and from those above it in this table."""
@@ -67,7 +67,7 @@ READS_FILES = ("callfs.config.files", "callfs.config.references")
 USES_TWISTED = ("callfs.web.klein_adapter", "callfs.auth.attempts", "callfs.auth.passwords")
 """Modules in pure folders that need Deferreds or a logger, and are pure otherwise."""
 
-FRONT_END_IMPORTS = {"Filesystem", "Session", "OpenFile", "Listing", "LinkUse"}
+FRONT_END_IMPORTS = {"Filesystem", "Session", "OpenFile", "Listing", "LinkUse", "Handle"}
 """All that front ends import besides values: the entry point, the session, and the handles that they return."""
 
 COMMANDS_THAT_BUILD_A_NODE = (
@@ -221,7 +221,7 @@ def test_adapters_are_known_by_their_interfaces() -> None:
     assert not [
         (module, name)
         for module, name in edges()
-        if package(module) in (*ADAPTERS, "storage", "fs", "jobs", "auth", "web")
+        if package(module) in (*ADAPTERS, "storage", "fs", "jobs", "auth", "web", "sftp")
         and package(name) in set(ADAPTERS) - {package(module)}
         if not name.endswith(".interfaces") and impurities(name)
     ]
@@ -320,7 +320,7 @@ def test_front_ends_import_only_the_session_and_values() -> None:
     """The API between nodes is not a front end: it serves storage and jobs to other nodes."""
     found = set()
     for module, path in MODULES.items():
-        if package(module) == "web" and folder(module) != "web/internal":
+        if package(module) in ("web", "sftp") and folder(module) != "web/internal":
             assert "filesystem.context" not in path.read_text(), module
             for node in read(path)[1]:
                 origin = getattr(node, "module", "")

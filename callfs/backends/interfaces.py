@@ -492,6 +492,37 @@ class IPartialUploadStore(Interface):
         """Delete the results that are older than ``before_at``, and return their number."""
 
 
+class IScratchFile(Interface):
+    """Numbered blocks that do not survive the process. Only one call may be in flight at a time."""
+
+    def write_block(index: int, data: bytes) -> Deferred[None]:
+        """
+        Store or replace a block.
+
+        :raises callfs.errors.InsufficientStorage: the disk is full or would fall below its minimum free space.
+        """
+
+    def read_block(index: int) -> Deferred[bytes]:
+        """
+        Return a block that was written.
+
+        :raises callfs.errors.PeerUnavailable: the block is unreadable or damaged.
+        """
+
+    def close() -> Deferred[None]:
+        """Delete the file. This never fails."""
+
+
+class IScratchSpace(Interface):
+    """Storage for scratch files."""
+
+    def create(block_bytes: int) -> IScratchFile:
+        """Return an empty file for blocks of at most ``block_bytes``."""
+
+    def check_space(size: int) -> Deferred[None]:
+        """Raise :class:`callfs.errors.InsufficientStorage` unless ``size`` bytes fit on the disk."""
+
+
 class IPeers(Interface):
     """Access to the blobs on other nodes."""
 

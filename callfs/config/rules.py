@@ -14,7 +14,13 @@ from callfs.config.secret import MIN_SECRET_LENGTH, Secret
 from callfs.config.sources import Problem
 from callfs.model import INTERNAL_USER, MAX_INLINE_BYTES, MAX_LINK_SECONDS, MAX_SHARDS, ROOT_USER
 
-_LISTEN_KEYS = ("server.listen_addr", "metrics.listen_addr", "s3.listen_addr", "server.acme_listen_addr")
+_LISTEN_KEYS = (
+    "server.listen_addr",
+    "metrics.listen_addr",
+    "s3.listen_addr",
+    "sftp.listen_addr",
+    "server.acme_listen_addr",
+)
 EXAMPLE_API_KEYS = frozenset(("default-api-key",))
 EXAMPLE_INTERNAL_SECRETS = frozenset(("change-me-internal-secret",))
 EXAMPLE_LINK_SECRETS = frozenset(("change-me-link-secret",))
@@ -50,6 +56,7 @@ _USED_WHEN: Mapping[str, tuple[str, Callable[[Config], bool]]] = {
     "integrity.strict": ("integrity.verify_reads is true", lambda config: config.integrity.verify_reads),
     "erasure.min_file_size": ("erasure.automatic is true", lambda config: config.erasure.automatic),
     "s3.": ("s3.listen_addr is set", lambda config: config.s3.listen_addr is not None),
+    "sftp.": ("sftp.listen_addr is set", lambda config: config.sftp.listen_addr is not None),
     # The other erasure settings also apply to replicas, or to the shards that a policy asks for.
     "erasure.data_shards": ("erasure.enabled is true", lambda config: config.erasure.enabled),
     "erasure.parity_shards": ("erasure.enabled is true", lambda config: config.erasure.enabled),

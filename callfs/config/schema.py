@@ -364,6 +364,14 @@ class S3Config:
 
 
 @dataclass(frozen=True, kw_only=True)
+class SftpConfig:
+    """The ``sftp`` section: the SFTP server. Without a listen address, it is not served."""
+
+    listen_addr: Annotated[str | None, Optional(ListenAddress())] = None
+    host_key_files: Annotated[tuple[Path, ...], ListOf(FilePath())] = ()
+
+
+@dataclass(frozen=True, kw_only=True)
 class ThumbnailsConfig:
     """The ``thumbnails`` section: thumbnails of images, and the size of the node's cache for them."""
 
@@ -390,6 +398,7 @@ class Config:
     limits: LimitsConfig = field(default_factory=LimitsConfig)
     webhooks: WebhooksConfig = field(default_factory=WebhooksConfig)
     s3: S3Config = field(default_factory=S3Config)
+    sftp: SftpConfig = field(default_factory=SftpConfig)
     thumbnails: ThumbnailsConfig = field(default_factory=ThumbnailsConfig)
     encryption: EncryptionConfig = field(default_factory=EncryptionConfig)
 

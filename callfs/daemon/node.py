@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import secrets
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -43,6 +43,7 @@ from callfs.daemon.storage import (
     SharedBucket,
     build_local_disk,
     build_peer_clients,
+    build_scratch_space,
     build_shared_bucket,
 )
 from callfs.daemon.tls.acme_challenges import ChallengeFrontEnd
@@ -52,6 +53,7 @@ from callfs.encryption.keys import Keyring
 from callfs.fs.accounts.lookups import KeyLookups
 from callfs.fs.context import FileContext
 from callfs.fs.filesystem import Filesystem
+from callfs.fs.handles.table import Handles
 from callfs.fs.thumbnails.cache import Cache
 from callfs.fs.thumbnails.decoder import Decoder
 from callfs.fs.thumbnails.generator import Generator
@@ -243,6 +245,7 @@ class Node:
     :param raw_store: ``store`` without metrics instrumentation.
     :param jobs: all background jobs. Only the main process starts them.
     :param s3_api: ``None`` unless ``s3.listen_addr`` is set.
+    :param sftp_listener: ``None`` unless ``sftp.listen_addr`` is set.
     :param challenge_listener: ``None`` unless ``server.acme_domains`` is set.
     """
 
@@ -278,6 +281,7 @@ class Node:
     site: CallFSSite
     metrics_site: CallFSSite
     s3_api: S3Api | None
+    sftp_listener: Factory | None
     challenge_listener: Factory | None
 
 
@@ -513,6 +517,12 @@ def build(
     if config.thumbnails.enabled:
         filesystem.thumbnails = Thumbnails(thumbnail_generator, processes.procedure)
     filesystem.webhooks = Webhooks(store, feed, sender, wall_clock, secrets.token_bytes, dispatcher.kick)
+    filesystem.handles = Handles(file_context, build_scratch_space(config, disk, file_context.jobs))
+    host_keys = None
+    if config.sftp.listen_addr:
+        from callfs.daemon.sftp import add_sftp_listener, build_host_keys
+
+        host_keys = build_host_keys(config, filesystem)
     resources = _resources(
         config,
         filesystem,
@@ -527,6 +537,7 @@ def build(
         credentials,
         sign_in,
         inspector,
+        None if host_keys is None else host_keys.public_keys,
     )
     resources.append(NodeResource(filesystem, store, partial(read_cluster, storage), reconciler.retry_now))
     resources.append(EncryptionResource(filesystem, node_keys))
@@ -568,6 +579,11 @@ def build(
 
         check = in_main_process(readiness, processes)
         s3_api = S3Api(config, reactor, filesystem, storage.jobs, authenticator, api, certificates.server, check)
+    sftp_listener = None
+    if host_keys is not None:
+        sftp_listener = add_sftp_listener(
+            config, filesystem, authenticator, host_keys, api, partial(_space_on, disk)
+        )
     challenge_listener = None
     if renewal is not None:
         answer = processes.procedure("acme_challenge", renewal.answer)
@@ -605,6 +621,7 @@ def build(
         site=api,
         metrics_site=site([PublicMetricsResource(render)], []),
         s3_api=s3_api,
+        sftp_listener=sftp_listener,
         challenge_listener=challenge_listener,
     )
 
@@ -623,6 +640,7 @@ def _resources(
     credentials: RequestAuthenticator,
     sign_in: SignIn,
     inspector: Inspector,
+    host_keys: Callable[[], Awaitable[list[str]]] | None,
 ) -> list[object]:
     instance_id = config.instance_discovery.instance_id
     base_path = urlsplit(config.external_url).path
@@ -655,7 +673,7 @@ def _resources(
         HistoryResource(filesystem, instance_id),
         PolicyResource(filesystem),
         GrantResource(filesystem),
-        EndpointResource(config),
+        EndpointResource(config, host_keys),
         PublicResource(filesystem, link_limits, base_path),
         UsageResource(filesystem),
         ImportResource(filesystem.imports),
@@ -674,12 +692,16 @@ def _resources(
             files,
             max_bytes,
             wall_clock,
-            lambda: None if disk is None else disk.watch.usage_without_history(),
+            partial(_space_on, disk),
             config.external_url,
         ),
         LockResource(filesystem, wall_clock, config.external_url),
     )
     return [*resources, OpenAPIResource(route_table(resources), config.external_url), web_ui, *webdav]
+
+
+def _space_on(disk: LocalDisk | None) -> tuple[int, int] | None:
+    return None if disk is None else disk.watch.usage_without_history()
 
 
 def site_settings(config: Config, certificates: Certificates) -> SiteSettings:

@@ -17,11 +17,13 @@ from twisted.python.threadpool import ThreadPool
 from callfs.backends.encrypted.backend import encrypted_backend
 from callfs.backends.encrypted.partial_uploads import EncryptedPartialUploadStore
 from callfs.backends.instrumented import instrumented_backend
-from callfs.backends.interfaces import IBlobBackend, IPartialUploadStore
+from callfs.backends.interfaces import IBlobBackend, IPartialUploadStore, IScratchSpace
 from callfs.backends.localfs.backend import LocalBackend
+from callfs.backends.localfs.disk import FreeSpace
 from callfs.backends.localfs.disk_watch import DiskWatch
 from callfs.backends.localfs.identity import Identity
 from callfs.backends.localfs.root import DataDirectory, RootUnusable
+from callfs.backends.localfs.scratch import ScratchSpace
 from callfs.backends.peer.client import PeerClient
 from callfs.backends.peer.metrics import PeerMetrics
 from callfs.backends.peer.registry import Peers
@@ -34,7 +36,7 @@ from callfs.encryption.keys import Keyring
 from callfs.model import Instance
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.failpoints import Failpoint
-from callfs.runtime.threads import ThreadRunner
+from callfs.runtime.threads import JobRunner, ThreadRunner
 from callfs.telemetry.metrics import Metrics
 
 if TYPE_CHECKING:
@@ -158,6 +160,13 @@ def build_local_disk(
             store_file=_reserve_file(config),
         ),
     )
+
+
+def build_scratch_space(config: Config, disk: LocalDisk | None, jobs: JobRunner) -> IScratchSpace:
+    """Build the scratch space in the data directory, or in the temporary directory if the node has no disk."""
+    if disk is not None:
+        return ScratchSpace(disk.raw_backend.space, jobs)
+    return ScratchSpace(FreeSpace(os.environ.get("TMPDIR") or "/var/tmp", config.server.min_free_bytes), jobs)  # noqa: S108 # nosec B108
 
 
 def build_command_disk(

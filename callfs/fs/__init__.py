@@ -5,6 +5,8 @@ The users' file operations, built on :mod:`callfs.storage`, the metadata store a
 - ``session``: the file operations of one principal
 - ``types``, ``context``: their arguments and results, and their dependencies
 - ``read``, ``write/``: open a file, and write one
+- ``handles/``: files that stay open and are changed in place
+- ``host_keys``: the SSH host keys in the metadata store
 - ``namespace``, ``replace``, ``relocation``: directories, removal, moves, editors' saves, and moves of content
 - ``listing``, ``search``, ``actions``, ``tree_reader``: list, filter and read directories
 - ``access``, ``entry_points``, ``grants``: permission checks, the paths of a user's grants, and changes to grants

@@ -11,6 +11,7 @@ from callfs.fs.buckets.service import Buckets
 from callfs.fs.changes.feed import ChangeFeed
 from callfs.fs.context import FileContext
 from callfs.fs.grants import Grants
+from callfs.fs.handles.table import Handles
 from callfs.fs.history.service import History
 from callfs.fs.imports.service import Imports
 from callfs.fs.links import links
@@ -52,10 +53,12 @@ class Filesystem:
     :ivar changes: the change feed.
     :ivar sync_targets: the progress of the directories that ``callfs sync`` keeps up to date.
     :ivar webhooks: the registry of webhooks. The daemon sets it, because it depends on the delivery job.
+    :ivar handles: the sessions that have open files. The daemon sets it, because it depends on a disk.
     :ivar thumbnails: the thumbnails of images. The daemon sets it if they are enabled.
     """
 
     webhooks: Webhooks
+    handles: Handles
     thumbnails: Thumbnails | None = None
 
     def __init__(

@@ -49,15 +49,22 @@ class Replacements:
         self, principal: Principal, path: str, spec: WriteSpec, source: Source, recheck: Recheck | None
     ) -> Written:
         """Write a file. If the previous file at the path has just become a backup, succeed it."""
-        backup = await self._find_backup(principal, path, search_all=False)
+        backup = await self.find_backup(principal, path)
         if backup is not None:
             mode = backup.mode if spec.mode is None else restricted(spec.mode, backup)
             spec = replace(spec, mode=mode, succeeds=backup.id)
         written = await Write(self._context, principal, path, spec, recheck).store(source)
-        if backup is None or written.inode.owner == backup.owner or not owns(principal, backup.owner):
+        if backup is None:
             return written
-        # An administrator saved another user's file. A write cannot set the owner.
-        unchanged = Preconditions(if_match=(written.inode.etag or "",), lock_tokens=spec.preconditions.lock_tokens)
+        return await self.return_to_owner(principal, written, backup, spec.preconditions.lock_tokens)
+
+    async def return_to_owner(
+        self, principal: Principal, written: Written, backup: Inode, lock_tokens: tuple[str, ...] = ()
+    ) -> Written:
+        """Give a file that an administrator has saved the owner of its backup. A write cannot set the owner."""
+        if written.inode.owner == backup.owner or not owns(principal, backup.owner):
+            return written
+        path, unchanged = written.inode.path, Preconditions((written.inode.etag or "",), lock_tokens=lock_tokens)
         changes = AttributeChanges(owner=backup.owner)
         request = MoveRequest(
             source=path, destination=path, attributes=changes, preconditions=unchanged, succeeds=backup.id
@@ -90,7 +97,7 @@ class Replacements:
             # A file that replaces its previous backup has its own mode, owner and links to pass on.
             return None if _is_backup_name(path, source.path) else request.replaced
         is_temporary = _TEMPORARY_NAME.search(paths.name(source.path)) is not None
-        backup = await self._find_backup(principal, path, search_all=is_temporary)
+        backup = await self.find_backup(principal, path, search_all=is_temporary)
         return None if backup is None or backup.id == source.id else backup
 
     def _backup_marker(self, principal: Principal, source: Inode, path: str) -> dict[str, str] | None:
@@ -102,7 +109,7 @@ class Replacements:
             }
         return {RENAMED_FROM: ""} if RENAMED_FROM in (source.headers or {}) else None
 
-    async def _find_backup(self, principal: Principal, path: str, search_all: bool) -> Inode | None:
+    async def find_backup(self, principal: Principal, path: str, search_all: bool = False) -> Inode | None:
         """
         Return the file that the principal has just renamed from ``path``, if the path is still free.
 

@@ -15,6 +15,7 @@ Key                              Exported  Value
 ``copy/<inode ID>``              yes       The lease of a directory copy in progress
 ``history/<path>``, ``expiry/``  rebuilt   The indexes of the history
 ``hook/<ID>``                    yes       A webhook
+``host-key/ssh``                 yes       The private host keys of the SFTP server
 ``job/<name>``                   no        A background job's cursor or lease, or a stop reservation
 ``layout/<goal>/<layout>/<ID>``  rebuilt   A file's entry in the layout index
 ``lock/<path>``, ``locks-of/``   yes       A WebDAV lock, by path and by user

@@ -37,7 +37,7 @@ _FIELDS = (
     "origin_user",
     "origin_request_id",
 )
-_READ_METHODS = frozenset({"GET", "HEAD", "OPTIONS", "PROPFIND", "OTHER"})
+_READ_METHODS = frozenset({"GET", "HEAD", "OPTIONS", "PROPFIND", "READ", "LIST", "OTHER"})
 _UNAUDITED_ROUTES = ("/v1/internal", "(none)")
 _FLAGS = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC
 _MODE = 0o640

@@ -78,6 +78,10 @@ class Metrics(MetricRegistry):
             "callfs_unfinished_uploads", "Unfinished resumable uploads on this node."
         )
         self._open_websockets = self._gauge("callfs_open_websockets", "Open WebSocket transfers.")
+        self._sftp_sessions = self._gauge("callfs_sftp_sessions", "Open SFTP sessions.")
+        self._sftp_operations = self._counters(
+            "callfs_sftp_operations_total", "Completed SFTP operations.", "method", "status_code"
+        )
         self._link_generations = self._counter(
             "callfs_single_use_link_generations_total", "Single-use links issued."
         )
@@ -318,6 +322,14 @@ class Metrics(MetricRegistry):
     def websocket_closed(self) -> None:
         """Record the end of a WebSocket transfer."""
         self._open_websockets.dec()
+
+    def sftp_sessions(self, change: int) -> None:
+        """Record the start or the end of an SFTP session."""
+        self._sftp_sessions.inc(change)
+
+    def sftp_operation(self, method: str, status: int) -> None:
+        """Count a completed SFTP operation, with the HTTP status of its outcome."""
+        self._sftp_operations[method, str(status)].inc()
 
     # Files, backends, metadata, locks, links
 

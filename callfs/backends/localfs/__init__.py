@@ -3,6 +3,7 @@ The backend that stores blobs on the local disk.
 
 ======================  ================================================================
 ``backend.py``          The blob backend, which is the entry point of this package
+``scratch.py``          Scratch files for the changes to open files
 ``upload.py``           Staged blobs: buffering of writes on the reactor thread
 ``staged_file.py``      The blocking file operations of a staged blob
 ``kernel_copy.py``      Appends a blob to a staged file in the kernel

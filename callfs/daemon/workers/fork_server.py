@@ -177,6 +177,7 @@ def extra_modules(config: Config) -> Sequence[str]:
         *(["callfs.backends.s3.backend"] if config.backend.s3_bucket_name is not None else []),
         *(["callfs.web.server.http3.endpoint"] if config.server.enable_quic else []),
         *(["callfs.daemon.s3_api"] if config.s3.listen_addr else []),
+        *(["callfs.daemon.sftp"] if config.sftp.listen_addr else []),
     ]
 
 

@@ -7,12 +7,11 @@ from collections.abc import Collection
 from msgspec.structs import replace
 
 from callfs.backends.interfaces import IPartialUpload
-from callfs.errors import ResourceLocked
 from callfs.fs.context import FileContext
 from callfs.fs.uploads.plan import UploadPlan
 from callfs.fs.write.pipeline import Write
 from callfs.fs.write.spec import ExpectedDigest, Source, WriteSpec
-from callfs.fs.write_locks import locks_at
+from callfs.fs.write_locks import check_unlocked
 from callfs.metadata.commands import Written
 from callfs.model import BlobRef, LocalPlacement, Principal
 from callfs.storage.content.copy_blob import NewContent, begin_blob, iter_chunks
@@ -27,12 +26,7 @@ async def check_upload(context: FileContext, principal: Principal, plan: UploadP
     """
     write = Write(context, principal, plan.path, replace(plan, size=None if plan.deferred else plan.length))
     await write.check()
-    locks = await locks_at(context, plan.path)
-    tokens = plan.preconditions.lock_tokens
-    held_paths = {lock.path for lock in locks if lock.token in tokens and lock.user == principal.user}
-    for lock in locks:
-        if lock.path not in held_paths:
-            raise ResourceLocked(f"{lock.path} is locked by {lock.user}")
+    await check_unlocked(context, principal, plan.path, plan.preconditions.lock_tokens)
     return replace(plan, preconditions=write.spec.preconditions)
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from callfs import paths
-from callfs.errors import FileAlreadyExists
+from callfs.errors import CallFSError, FileAlreadyExists
 from callfs.fs.context import FileContext
 from callfs.fs.write.pipeline import Admission, Recheck, Write
 from callfs.fs.write.spec import WriteSpec
@@ -23,35 +23,39 @@ class FreeNameWrite(Write):
     The specification must have ``create_only``.
     """
 
+    conflicts: tuple[type[CallFSError], ...] = (FileAlreadyExists,)
+    """The errors after which the write takes the next name."""
+
     def __init__(
         self, context: FileContext, principal: Principal, path: str, spec: WriteSpec, recheck: Recheck | None
     ) -> None:
         super().__init__(context, principal, path, spec, recheck)
-        self._other_paths = _numbered(path)
+        self._other_paths = numbered(path)
 
     async def admit(self) -> Admission:
         """Admit the write under the first free name."""
         while True:
             try:
                 return await super().admit()
-            except FileAlreadyExists as error:
+            except self.conflicts as error:
                 self._take_next_name(error)
 
     async def _apply(self, blob: BlobRef, content: bytes, goal: Goal | None, is_guess: bool) -> Written:
         while True:
             try:
                 return await super()._apply(blob, content, goal, is_guess)
-            except FileAlreadyExists as error:
+            except self.conflicts as error:
                 self._take_next_name(error)
             await self.admit()
 
-    def _take_next_name(self, error: FileAlreadyExists) -> None:
+    def _take_next_name(self, error: CallFSError) -> None:
         if (path := next(self._other_paths, None)) is None:
             raise error
         self.path = paths.canonical(path)
 
 
-def _numbered(path: str) -> Iterator[str]:
+def numbered(path: str) -> Iterator[str]:
+    """Return the alternatives to a path, in order."""
     parent, _, name = path.rpartition("/")
     stem, dot, extension = name.rpartition(".")
     if not stem:

@@ -24,7 +24,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import CancelledError
 from twisted.logger import Logger
 
-from callfs.backends.interfaces import ContentReader, Hasher, prepare_read
+from callfs.backends.interfaces import ContentReader, Hasher, IBlobReader, prepare_read
 from callfs.errors import (
     BadRequest,
     CallFSError,
@@ -465,18 +465,19 @@ class Write:
         except (ContentMoved, PeerUnavailable):
             return None  # streaming can use other locations, and reports what remains wrong
 
+    async def _open(self, content: NewContent) -> IBlobReader:
+        """Open content that is committed but not published."""
+        if content.blob.shards:
+            return await open_coded(self.context, self.path, content.blob, content.checksums)
+        return await open_blob(self.context, self.path, content.blob, is_whole=True)
+
     async def _rewrite(self, content: NewContent) -> Written:
         """Store committed content again, because a node dropped out, or the policy or the file has changed."""
-        context, blob = self.context, content.blob
-        opening = (
-            open_coded(context, self.path, blob, content.checksums)
-            if blob.shards
-            else open_blob(context, self.path, blob, is_whole=True)
-        )
+        blob = content.blob
         self.size = blob.size
         self.spec = replace(self.spec, digests=(*self.spec.digests, ExpectedDigest("sha256", blob.sha256)))
         try:
-            with closing(await opening) as reader:
+            with closing(await self._open(content)) as reader:
                 return await self._store_again(read_source(reader), may_code=not blob.shards)
         except (Unreadable, ChecksumMismatch):
             raise PeerUnavailable(f"the new content of {self.path} cannot be read back at the moment") from None

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Annotated, Any, Literal
 from urllib.parse import urlsplit
 
@@ -51,17 +51,24 @@ class _S3Endpoint(Struct):
     region: str
 
 
+class _SftpEndpoint(Struct):
+    url: str | None
+    host_keys: list[str]
+
+
 class Endpoints(Struct):
     """
     The URLs of a node.
 
     :param url: the base URL of the REST API.
     :param s3: the S3 listener's own address, or null if the S3 API is disabled.
+    :param sftp: the SFTP listener's own address and its public host keys, or null if SFTP is disabled.
     """
 
     url: str
     webdav: str
     s3: _S3Endpoint | None
+    sftp: _SftpEndpoint | None
 
 
 class HealthResource:
@@ -144,19 +151,30 @@ class PublicMetricsResource:
 
 
 class EndpointResource:
-    """The route that tells users how to configure their clients."""
+    """
+    The route that tells users how to configure their clients.
+
+    :param host_keys: returns the public host keys, if SFTP is enabled.
+    """
 
     router = Klein()
 
-    def __init__(self, config: Config) -> None:
-        s3 = None if config.s3.listen_addr is None else _S3Endpoint(_s3_url(config), config.s3.region)
-        self._endpoints = Endpoints(config.external_url, f"{config.external_url}/dav/", s3)
+    def __init__(self, config: Config, host_keys: Callable[[], Awaitable[list[str]]] | None = None) -> None:
+        self._config = config
+        self._host_keys = host_keys
 
     @route(router, "/v1/endpoints", headers={})
     @Operation("getEndpoints", "system")
     async def read(self, request: Request) -> Endpoints:
-        """Get the URLs of this node's REST API, WebDAV and S3 API."""
-        return self._endpoints
+        """Get the URLs of this node's REST API, WebDAV, S3 API and SFTP server."""
+        config, s3, sftp = self._config, None, None
+        if config.s3.listen_addr is not None:
+            s3 = _S3Endpoint(
+                _url(config, "https" if config.tls else "http", config.s3.listen_addr), config.s3.region
+            )
+        if config.sftp.listen_addr is not None and self._host_keys is not None:
+            sftp = _SftpEndpoint(_url(config, "sftp", config.sftp.listen_addr), await self._host_keys())
+        return Endpoints(config.external_url, f"{config.external_url}/dav/", s3, sftp)
 
 
 async def _exposition(request: Request, render: Render) -> Response:
@@ -165,10 +183,10 @@ async def _exposition(request: Request, render: Render) -> Response:
     return small_response(request, text, content_type, headers=NO_STORE)
 
 
-def _s3_url(config: Config) -> str | None:
-    """Return the S3 listener's own address, with the host of the external URL in place of a wildcard."""
-    address = tcp_address(config.s3.listen_addr or "")
+def _url(config: Config, scheme: str, listen_address: str) -> str | None:
+    """Return a listener's own address, with the host of the external URL in place of a wildcard."""
+    address = tcp_address(listen_address)
     if address is None:
         return None
     host = urlsplit(config.external_url).hostname or "" if address.host in _WILDCARDS else address.host
-    return f"{'https' if config.tls else 'http'}://{HostPort(host, address.port)}"
+    return f"{scheme}://{HostPort(host, address.port)}"

@@ -46,6 +46,10 @@ to serve the connection locally (given a close callback), and the callback to ca
 """
 
 
+BuildConnection = Callable[[bool, Callable[[Any], object]], Any]
+"""A factory for a listener's connections. It takes whether to refuse the client, and the close callback."""
+
+
 def _ignore_close(_connection: object) -> None:
     """Do nothing. The :class:`TLSNegotiator` reports when its connection closes."""
 
@@ -121,6 +125,7 @@ class CallFSSite(Factory):
             log=log or Logger(namespace="callfs.access"),
         )
         self._listeners = [_Listener(self._context, tls)]
+        self._builders: list[BuildConnection] = [partial(_build_local_connection, self._listeners[0])]
         self._open: dict[SiteConnection, str] = {}
         self._by_client: Counter[str] = Counter()
         self._refused: set[SiteConnection] = set()
@@ -139,7 +144,12 @@ class CallFSSite(Factory):
         context = replace(self._context, front_ends=FrontEnds((), front_end))
         self._listeners.append(_Listener(context, tls))
         self.settings = self._context.settings
-        return _ListenerFactory(self, len(self._listeners) - 1)
+        return self.add_protocol(partial(_build_local_connection, self._listeners[-1]))
+
+    def add_protocol(self, build: BuildConnection) -> Factory:
+        """Like :meth:`add_listener`, for any protocol whose connections are a :class:`SiteConnection`."""
+        self._builders.append(build)
+        return _ListenerFactory(self, len(self._builders) - 1)
 
     @property
     def settings(self) -> SiteSettings:
@@ -225,7 +235,7 @@ class CallFSSite(Factory):
         return bool(client) and not settings.trusted_proxies.is_trusted(client)
 
     def _build_connection(self, listener: int, refuse: bool) -> Any:
-        build_local = partial(_build_local_connection, self._listeners[listener], refuse)
+        build_local = partial(self._builders[listener], refuse)
         if refuse or self.handoff is None:
             return build_local(self._connection_ended)
         return self.handoff(listener, build_local, self._connection_ended)

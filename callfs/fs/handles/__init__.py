@@ -1,0 +1,11 @@
+"""
+File handles, for protocols that open a file, read and write at offsets, and close it.
+
+Content is immutable, so the changes to an open file are private to its session until they are *published* as one
+ordinary write.
+
+- ``table``: a session's open files, and the operations on paths that take them into account
+- ``file``: one open file, which all handles for its path share
+- ``staged``: the content of an open file: changed blocks on top of a stored version
+- ``write``: the write that publishes an open file, and the stream that feeds it
+"""

@@ -1,0 +1,313 @@
+"""
+One open file.
+
+Writes that start at offset 0 and follow each other stream through the write pipeline. Any other access first moves
+the streamed content into the staged copy, from which the file is then published.
+
+A change that fails makes the file unusable, so that closing it cannot publish content with a piece missing.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Awaitable, Callable, Collection
+from dataclasses import dataclass, field
+
+import msgspec
+from msgspec.structs import replace
+from twisted.internet.defer import CancelledError
+
+from callfs.backends.interfaces import IScratchSpace
+from callfs.errors import Conflict, PayloadTooLarge
+from callfs.fs.context import FileContext
+from callfs.fs.handles.staged import MEMORY_BYTES, StagedCopy, Version
+from callfs.fs.handles.write import HandleWrite, Stream
+from callfs.fs.quotas import check_size
+from callfs.fs.replace import Replacements
+from callfs.fs.write.pipeline import Write
+from callfs.fs.write.spec import CHECKSUMS_HEADER, Source, WriteSpec
+from callfs.fs.write_locks import check_unlocked
+from callfs.metadata import user_attributes
+from callfs.metadata.commands import Written
+from callfs.metadata.system_attributes import RENAMED_FROM
+from callfs.model import FILE_MODE, MAX_INLINE_BYTES, Inode, Preconditions, Principal
+from callfs.storage.content.new_content import CopiesPlan
+
+MAX_STREAMS = 4
+"""Maximum number of a session's files that stream at once. Each stream has buffers of several MiB."""
+
+_QUOTA_STEP_BYTES = 4 * 1024 * 1024
+"""The growth after which a file under a quota is checked again, because other files grow too."""
+
+OnResult = Callable[[str, int, Exception | None], None]
+"""
+A function that is told the path and size of each file that was published, or the error for which it was not.
+
+The error is a ``CancelledError`` if the session ended while the file was open.
+"""
+
+
+class Entry(msgspec.Struct, frozen=True):
+    """The attributes of a file or directory, as one session sees them."""
+
+    path: str
+    is_directory: bool
+    size: int
+    mode: int
+    mtime: int
+    owner: str
+
+    @classmethod
+    def of(cls, inode: Inode) -> Entry:
+        """Return the attributes of a stored inode."""
+        return cls(inode.path, inode.is_directory, inode.size, inode.mode, inode.mtime, inode.owner)
+
+
+@dataclass
+class SessionState:
+    """
+    The state that the open files of a session share.
+
+    :param principal: the session's user, with their current permissions.
+    :param max_size: the maximum size of a written file.
+    :param files_of_user: returns the open files of all the user's sessions in this process.
+    """
+
+    context: FileContext
+    scratch: IScratchSpace
+    principal: Principal
+    max_size: int
+    on_result: OnResult
+    files_of_user: Callable[[], Collection[File]]
+    files: set[File] = field(default_factory=set)
+
+
+class File:
+    """
+    An open file. Only one coroutine may use it at a time.
+
+    :param base: the stored file, or ``None`` for a new one.
+    :ivar inode: the stored file that this one was opened from or last published as.
+    :ivar parent_id: the directory that must contain the file when it is published.
+    :ivar mode: the mode that the file gets if publishing creates it.
+    :ivar is_dirty: whether the file has unpublished changes.
+    :ivar is_removed: whether the session has removed or replaced the file. It is then never published.
+    :ivar is_exclusive: whether publishing must not replace a file that another client has created meanwhile.
+    :ivar backup: the file that an editor has renamed to make way for this one; see :mod:`callfs.fs.replace`.
+    :ivar error: the error that made the file unusable.
+    """
+
+    def __init__(self, state: SessionState, path: str, parent_id: str, base: Version | None) -> None:
+        self.path = path
+        self.parent_id = parent_id
+        self.inode = None if base is None else base.inode
+        self.mode = FILE_MODE if self.inode is None else self.inode.mode
+        self.is_dirty = self.is_removed = self.is_exclusive = False
+        self.backup: Inode | None = None
+        self.error: Exception | None = None
+        self.readers = self.writers = 0
+        self._state = state
+        self._staged = StagedCopy(state.scratch, base)
+        self._stream: Stream | None = None
+        self._sequential_bytes: int | None = 0
+        """The length of the prefix that was written in order, or ``None`` after any other write."""
+        self._is_edit = base is not None
+        """Whether the content derives from ``inode``, which must then still be current when it is replaced."""
+        self._mtime: int | None = None
+        self._changed_at = 0
+        self._allowed_bytes = -1
+
+    @property
+    def size(self) -> int:
+        """The current size."""
+        return self._staged.size
+
+    def entry(self) -> Entry:
+        """Return the file's current attributes."""
+        if self.inode is not None and not self.is_dirty:
+            return replace(Entry.of(self.inode), path=self.path)
+        owner = self._state.principal.user if self.inode is None else self.inode.owner
+        mtime = self._changed_at if self._mtime is None else self._mtime
+        return Entry(self.path, False, self.size, self.mode, mtime, owner)
+
+    def update(self, inode: Inode) -> None:
+        """Adopt the current attributes of the stored file, unless it has other content by now."""
+        if self.inode is not None and self.inode.content_id == inode.content_id:
+            self.inode, self.mode = inode, inode.mode
+
+    def set_mtime(self, mtime: int) -> None:
+        """Set the modification time with which the changes are published. A later change resets it."""
+        self._mtime = mtime
+
+    async def check_writable(self) -> None:
+        """Raise the error that publishing would raise now, as far as that is known without content."""
+        context, principal = self._state.context, self._state.principal
+        spec = WriteSpec(preconditions=Preconditions(inside=self.parent_id))
+        plan = await Write(context, principal, self.path, spec).check()
+        await check_unlocked(context, principal, self.path)
+        if isinstance(plan, CopiesPlan) and plan.copies and list(plan.nodes) == [context.settings.instance_id]:
+            await self._state.scratch.check_space(MEMORY_BYTES)
+
+    async def pin(self) -> None:
+        """Keep the stored content readable even if another client replaces it."""
+        if self._staged.base is not None and self._staged.base_bytes:
+            await self._staged.base.pin()
+
+    async def read(self, offset: int, length: int) -> bytes:
+        """Return a range, or fewer bytes if the file ends first."""
+        if self._stream is not None or self.error is not None:
+            await self._guarded(self._stop_streaming)
+        return await self._staged.read(offset, length)
+
+    async def write(self, offset: int, data: bytes) -> None:
+        """Write at any offset. A gap is filled with zeros."""
+        if data:
+            await self._guarded(lambda: self._write(offset, data))
+
+    async def resize(self, size: int) -> None:
+        """Truncate the file, or extend it with zeros."""
+        await self._guarded(lambda: self._resize(size))
+
+    async def publish(self) -> None:
+        """
+        Store the changes atomically and durably. The file stays open.
+
+        :raises callfs.errors.Conflict: another client has changed the file. The message names the file that holds
+            this session's content instead.
+        """
+        await self._guarded(self._publish)
+
+    async def close(self) -> None:
+        """Release the file, and discard its unpublished changes."""
+        if self.is_dirty and not self.is_removed:
+            self._state.on_result(self.path, self.size, CancelledError())
+        self.is_dirty = False
+        stream, self._stream = self._stream, None
+        if stream is not None:
+            await stream.abort()
+        await self._staged.close()
+
+    async def _guarded(self, change: Callable[[], Awaitable[None]]) -> None:
+        if self.error is not None:
+            raise self.error.with_traceback(None)
+        try:
+            await change()
+        except Exception as error:
+            self.error, self.is_dirty = error, False
+            self._state.on_result(self.path, self.size, error)
+            await self.close()
+            raise
+
+    async def _write(self, offset: int, data: bytes) -> None:
+        state, end = self._state, offset + len(data)
+        size = max(self.size, end)
+        await self._begin_change(size)
+        is_next = offset == self._sequential_bytes
+        self._sequential_bytes = end if is_next else None
+        if is_next and self._stream is None and offset <= MEMORY_BYTES < end and self._may_stream():
+            data = await self._staged.read(0, offset) + data
+            spec = self._spec()
+            self._stream = Stream(state.context, state.principal, self.path, spec, self._staged, state.max_size)
+        if is_next and self._stream is not None and self._stream.is_open:
+            self._staged.resize(size)
+            await self._stream.send(data)
+        else:
+            await self._stop_streaming()
+            await self._staged.write(end - len(data), data)
+
+    async def _resize(self, size: int) -> None:
+        if size == self.size and self.inode is not None and size:
+            return
+        await self._begin_change(size)
+        if self._stream is not None and size < self._stream.position:
+            await self._stop_streaming()
+        self._staged.resize(size)
+        if self._sequential_bytes is not None:
+            self._sequential_bytes = min(self._sequential_bytes, size)
+        if not size:
+            self._is_edit = False
+
+    def _may_stream(self) -> bool:
+        return sum(each._stream is not None for each in self._state.files) < MAX_STREAMS
+
+    async def _stop_streaming(self) -> None:
+        if self._stream is not None:
+            await self._stream.stage()
+            self._stream = self._sequential_bytes = None
+
+    async def _begin_change(self, size: int) -> None:
+        """Check that the file may have a size, and mark it as changed."""
+        state = self._state
+        if size > state.max_size:
+            raise PayloadTooLarge(f"{self.path} would exceed the limit of {state.max_size} bytes for a file")
+        on_disk = self._staged.disk_bytes
+        needed = max(size, on_disk and on_disk + self._stored_bytes)
+        if needed > self._allowed_bytes:
+            limit = await self._check_quotas(needed)
+            self._allowed_bytes = sys.maxsize if limit is None else min(limit, needed + _QUOTA_STEP_BYTES)
+        self.is_dirty, self._mtime, self._changed_at = True, None, state.context.now()
+
+    @property
+    def _stored_bytes(self) -> int:
+        return 0 if self.inode is None else self.inode.size
+
+    async def _check_quotas(self, size: int) -> int | None:
+        """Check a size together with the growth and the staged copies of the user's other open files."""
+        context, principal = self._state.context, self._state.principal
+        chain = await context.metadata.get_chain(self.path)
+        existing = chain[-1] if chain[-1].path == self.path else None
+        others = [
+            (each.path, max(each.size - each._stored_bytes, each._staged.disk_bytes))
+            for each in self._state.files_of_user()
+            if each.is_dirty and each is not self
+        ]
+        return await check_size(context, principal, chain, existing, size, others, self.path)
+
+    def _spec(self) -> WriteSpec:
+        edited = self.inode if self._is_edit else None
+        if_match = None if edited is None else (edited.etag or "",)
+        return WriteSpec(
+            create_only=self.is_exclusive and self.inode is None,
+            preconditions=Preconditions(if_match=if_match, inside=self.parent_id),
+            content_type=None if edited is None else edited.content_type,
+            headers=None if edited is None else _headers_after_edit(edited),
+            mode=None if self.mode == FILE_MODE else self.mode,
+            mtime=self._mtime,
+            succeeds=None if self.backup is None else self.backup.id,
+        )
+
+    async def _publish(self) -> None:
+        if not self.is_dirty or self.is_removed:
+            return
+        state = self._state
+        write, written = await self._store()
+        state.on_result(write.path, self.size, None)
+        if write.conflict is not None:
+            raise Conflict(
+                f"another client has changed or locked {self.path} while it was open; your version was saved as "
+                f"{write.path}"
+            )
+        self.is_dirty, self._stream, self._sequential_bytes, self._is_edit = False, None, 0, True
+        self._allowed_bytes = -1
+        if self.backup is not None:
+            written = await Replacements(state.context).return_to_owner(state.principal, written, self.backup)
+        self.inode, self.mode, self.backup = written.inode, written.inode.mode, None
+        await self._staged.close()
+        self._staged = StagedCopy(state.scratch, Version(state.context, written.inode))
+
+    async def _store(self) -> tuple[HandleWrite, Written]:
+        state, staged = self._state, self._staged
+        if self._stream is not None and self._stream.is_open:
+            return self._stream, await self._stream.finish(self.path, self._spec())
+        await self._stop_streaming()
+        write = HandleWrite(state.context, state.principal, self.path, self._spec(), None)
+        body = staged.chunks() if staged.size > MAX_INLINE_BYTES else b"".join([c async for c in staged.chunks()])
+        return write, await write.store(Source(body, state.max_size, staged.size))
+
+
+def _headers_after_edit(inode: Inode) -> dict[str, str] | None:
+    """Return a file's tags, user metadata and response headers, without those that describe its old bytes."""
+    headers = inode.headers or {}
+    kept = {name: value for name, value in headers.items() if not name.startswith((":", "{"))}
+    kept |= user_attributes.to_headers(user_attributes.tags_in(headers), user_attributes.metadata_in(headers))
+    return {name: value for name, value in kept.items() if name not in (CHECKSUMS_HEADER, RENAMED_FROM)} or None

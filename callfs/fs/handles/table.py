@@ -1,0 +1,375 @@
+"""A session's open files, and the operations on paths with the semantics that POSIX clients expect."""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import AsyncIterator, Iterator
+from contextlib import suppress
+
+from callfs import paths
+from callfs.backends.interfaces import IScratchSpace
+from callfs.errors import (
+    BadRequest,
+    CallFSError,
+    DirectoryNotEmpty,
+    FileAlreadyExists,
+    FileNotFound,
+    NotADirectory,
+    NotAFile,
+    PermissionDenied,
+    PreconditionFailed,
+)
+from callfs.fs.context import FileContext
+from callfs.fs.handles.file import Entry, File, OnResult, SessionState
+from callfs.fs.handles.staged import Version
+from callfs.fs.replace import Replacements, restricted
+from callfs.fs.session import Session
+from callfs.fs.types import MoveRequest, Replacement
+from callfs.metadata.commands import AttributeChanges
+from callfs.model import FILE_MODE, Inode, Preconditions, Principal
+from callfs.permissions import OTHERS_MAY_READ
+
+_OWNER_MAY_EXECUTE = 0o100
+_EXECUTABLE_MODE = 0o755
+_MAX_RENAME_ATTEMPTS = 8
+
+
+class OpenMode(enum.Flag):
+    """The flags of ``open``."""
+
+    READ = enum.auto()
+    WRITE = enum.auto()
+    APPEND = enum.auto()
+    CREATE = enum.auto()
+    TRUNCATE = enum.auto()
+    EXCLUSIVE = enum.auto()
+
+
+class Handle:
+    """One use of an open file."""
+
+    def __init__(self, file: File, mode: OpenMode) -> None:
+        self.file = file
+        self.is_readable = OpenMode.READ in mode
+        self.is_writable = OpenMode.WRITE in mode
+        self._appends = OpenMode.APPEND in mode
+
+    async def read(self, offset: int, length: int) -> bytes:
+        """See :meth:`File.read`."""
+        if not self.is_readable:
+            raise PermissionDenied(f"{self.file.path} was not opened for reading")
+        return await self.file.read(offset, length)
+
+    async def write(self, offset: int, data: bytes) -> None:
+        """See :meth:`File.write`. A handle that appends ignores the offset."""
+        self._check_writable()
+        await self.file.write(self.file.size if self._appends else offset, data)
+
+    async def resize(self, size: int) -> None:
+        """See :meth:`File.resize`."""
+        self._check_writable()
+        await self.file.resize(size)
+
+    def _check_writable(self) -> None:
+        if not self.is_writable:
+            raise PermissionDenied(f"{self.file.path} was not opened for writing")
+
+
+class Handles:
+    """The sessions of this process that have file handles."""
+
+    def __init__(self, context: FileContext, scratch: IScratchSpace) -> None:
+        self._context = context
+        self._scratch = scratch
+        self._by_user: dict[str, list[SessionState]] = {}
+
+    def begin(self, principal: Principal, max_size: int, on_result: OnResult) -> HandleTable:
+        """Return the empty table of a new session. The caller must pass it to :meth:`end`."""
+        sessions = self._by_user.setdefault(principal.user, [])
+
+        def files_of_user() -> list[File]:
+            return [file for each in sessions for file in each.files]
+
+        state = SessionState(self._context, self._scratch, principal, max_size, on_result, files_of_user)
+        sessions.append(state)
+        return HandleTable(state)
+
+    async def end(self, table: HandleTable) -> None:
+        """Discard the unpublished changes of a session."""
+        state = table.state
+        while state.files:
+            await state.files.pop().close()
+        sessions = self._by_user[state.principal.user]
+        sessions[:] = [each for each in sessions if each is not state]
+        if not sessions:
+            del self._by_user[state.principal.user]
+
+
+class HandleTable:
+    """
+    The tree as a session sees it: the stored entries, and its own unpublished changes.
+
+    Only one coroutine may use it at a time, and it must not be cancelled. Missing parent directories are never
+    created. The methods raise the errors of :class:`callfs.fs.session.Session`.
+
+    :ivar state: the front end keeps its ``principal`` current.
+    """
+
+    def __init__(self, state: SessionState) -> None:
+        self.state = state
+
+    @property
+    def _session(self) -> Session:
+        return Session(self.state.context, self.state.principal)
+
+    @property
+    def has_changes(self) -> bool:
+        """Whether any file has unpublished changes."""
+        return any(file.is_dirty for file in self.state.files)
+
+    def _files_within(self, path: str) -> Iterator[File]:
+        return (file for file in self._usable_files() if paths.is_within(file.path, path))
+
+    def _usable_files(self) -> Iterator[File]:
+        return (file for file in self.state.files if not file.is_removed and file.error is None)
+
+    def _changed_file(self, path: str) -> File | None:
+        return next((file for file in self._usable_files() if file.is_dirty and file.path == path), None)
+
+    async def _find(self, path: str, for_removal: bool = False) -> Inode | None:
+        with suppress(FileNotFound):
+            return await (self._session.stat_for_removal if for_removal else self._session.stat)(path)
+        return None
+
+    async def _parent_id(self, path: str) -> str:
+        parent = await self._session.stat(paths.parent(path))
+        if not parent.is_directory:
+            raise NotADirectory(f"{parent.path} is a file, not a directory")
+        return parent.id
+
+    # Files.
+
+    async def open(self, path: str, mode: OpenMode, permissions: int | None = None) -> Handle:
+        """
+        Open a file. The caller must pass the handle to :meth:`close`.
+
+        :param permissions: the mode that the client requests for a new file; see :meth:`_mode_of_new_file`.
+        """
+        if OpenMode.WRITE in mode:
+            file = await self._open_for_writing(path, mode, permissions)
+        elif OpenMode.TRUNCATE in mode:
+            raise BadRequest("a file can be truncated only if it is opened for writing")
+        elif OpenMode.CREATE in mode and (OpenMode.EXCLUSIVE in mode or not await self._exists(path)):
+            await self.close(await self.open(path, mode | OpenMode.WRITE, permissions))
+            file = await self._open_for_reading(path)
+        else:
+            file = self._changed_file(path) or await self._open_for_reading(path)
+        handle = Handle(file, mode)
+        file.writers += handle.is_writable
+        file.readers += not handle.is_writable
+        self.state.files.add(file)
+        return handle
+
+    async def _exists(self, path: str) -> bool:
+        return self._changed_file(path) is not None or await self._find(path) is not None
+
+    def _file_of(self, inode: Inode) -> File | None:
+        """Return the open file that holds the current content of a stored one."""
+        for file in self._usable_files():
+            if file.path == inode.path and file.inode is not None and file.inode.content_id == inode.content_id:
+                file.update(inode)
+                file.parent_id = inode.parent_id
+                return file
+        return None
+
+    async def _open_for_reading(self, path: str) -> File:
+        opened = await self._session.open(path)
+        if (file := self._file_of(opened.inode)) is not None:
+            opened.reader.close()
+            return file
+        version = Version(self.state.context, opened.inode, opened.reader)
+        return File(self.state, path, opened.inode.parent_id, version)
+
+    async def _open_for_writing(self, path: str, mode: OpenMode, permissions: int | None) -> File:
+        state, file = self.state, self._changed_file(path)
+        inode = None if file is not None else await self._find(path)
+        if (file or inode) is not None and OpenMode.CREATE | OpenMode.EXCLUSIVE in mode:
+            raise FileAlreadyExists(f"{path} already exists")
+        if inode is not None:
+            file = self._file_of(inode) or File(state, path, inode.parent_id, Version(state.context, inode))
+        is_new = file is None
+        if file is None:
+            if OpenMode.CREATE not in mode:
+                raise FileNotFound(f"{path} does not exist")
+            file = File(state, path, await self._parent_id(path), None)
+            file.is_exclusive = OpenMode.EXCLUSIVE in mode or OpenMode.TRUNCATE not in mode
+            file.backup = await Replacements(state.context).find_backup(state.principal, path)
+            file.mode = self._mode_of_new_file(permissions) if file.backup is None else file.backup.mode
+        await file.check_writable()
+        if is_new or OpenMode.TRUNCATE in mode:
+            await file.resize(0)
+        await file.pin()
+        return file
+
+    def _mode_of_new_file(self, requested: int | None) -> int:
+        """
+        Return the default mode, or its executable form.
+
+        A requested mode reflects the client's umask, which says nothing about who should read the file here. It
+        counts only while the session reads a private file, of which the new one may be a copy.
+        """
+        if requested is None:
+            return FILE_MODE
+        may_be_copy = any(file.readers and not file.mode & OTHERS_MAY_READ for file in self.state.files)
+        if may_be_copy and not requested & OTHERS_MAY_READ:
+            return requested
+        return _EXECUTABLE_MODE if requested & _OWNER_MAY_EXECUTE else FILE_MODE
+
+    async def close(self, handle: Handle) -> None:
+        """Publish the file if the handle is writable, and release the handle in any case."""
+        try:
+            if handle.is_writable:
+                await handle.file.publish()
+        finally:
+            await self._release(handle)
+
+    async def _release(self, handle: Handle) -> None:
+        file = handle.file
+        file.writers -= handle.is_writable
+        file.readers -= not handle.is_writable
+        if not file.writers and not file.readers:
+            self.state.files.discard(file)
+            await file.close()
+
+    async def truncate(self, path: str, size: int) -> None:
+        """Set the size of a file. If the session is writing it, that is published with the other changes."""
+        handle = await self.open(path, OpenMode.WRITE)
+        try:
+            await handle.resize(size)
+            if handle.file.writers == 1:
+                await handle.file.publish()
+        finally:
+            await self._release(handle)
+
+    # Attributes.
+
+    async def stat(self, path: str) -> Entry:
+        """Return the attributes of a file or directory."""
+        file = self._changed_file(path)
+        return Entry.of(await self._session.stat(path)) if file is None else file.entry()
+
+    async def list(self, path: str, page_size: int) -> AsyncIterator[list[Entry]]:
+        """Yield the entries of a directory in pages, at least one. Pages may be empty."""
+        page = await self._session.list_page(path, limit=page_size)
+        files = (file for file in self._usable_files() if file.is_dirty and paths.parent(file.path) == path)
+        changed = {file.path: file.entry() for file in files}
+        own = list(changed.values())
+        for start in range(0, len(own), page_size):
+            yield own[start : start + page_size]
+        while True:
+            yield [Entry.of(inode) for inode in page.entries if inode.path not in changed]
+            if page.after is None:
+                return
+            page = await self._session.list_page(path, after=page.after, limit=page_size)
+
+    async def set_attributes(self, target: str | Handle, mode: int | None, mtime: int | None) -> None:
+        """Set the mode and the modification time. Those of unpublished content are published with it."""
+        file = self._changed_file(target) if isinstance(target, str) else target.file
+        path = target if isinstance(target, str) else target.file.path
+        if file is not None and file.error is not None:
+            raise file.error
+        is_pending = file is not None and (file.is_dirty or file.is_removed)
+        is_stored = file is None or (file.inode is not None and not file.is_removed)
+        changes = AttributeChanges(mode=mode, mtime=None if is_pending else mtime)
+        if is_stored and changes.any():
+            inode = await self._session.set_attributes(path, changes)
+            for each in self._files_within(path):
+                if each.path == path:
+                    each.update(inode)
+        if file is not None and is_pending:
+            file.mode = file.mode if mode is None else mode
+            if mtime is not None:
+                file.set_mtime(mtime)
+
+    # Names.
+
+    async def create_directory(self, path: str) -> None:
+        """Create a directory with the default mode; see :meth:`_mode_of_new_file`."""
+        if await self._exists(path):
+            raise FileAlreadyExists(f"{path} already exists")
+        conditions = Preconditions(inside=await self._parent_id(path))
+        if not (await self._session.create_directory(path, conditions)).created:
+            raise FileAlreadyExists(f"{path} already exists")
+
+    async def remove_directory(self, path: str) -> None:
+        """Remove an empty directory."""
+        self._check_no_changes_below(path)
+        await self._session.remove(path, directory_expected=True)
+
+    def _check_no_changes_below(self, path: str) -> None:
+        if any(file.is_dirty and file.path != path for file in self._files_within(path)):
+            raise DirectoryNotEmpty(f"{path} isn't empty")
+
+    async def remove_file(self, path: str) -> None:
+        """Remove a file. Its open handles stay usable."""
+        file = self._changed_file(path)
+        if file is None or file.inode is not None:
+            if (await self._session.stat_for_removal(path)).is_directory:
+                raise NotAFile(f"{path} is a directory")
+            await self._session.remove(path)
+        self._forget(path)
+
+    def _forget(self, path: str) -> None:
+        for file in list(self._files_within(path)):
+            file.is_removed = True
+
+    async def rename(self, source: str, destination: str, overwrite: bool) -> None:
+        """
+        Move a file or directory. An open file is published first, and its handles follow it.
+
+        :param overwrite: whether to replace a file with a file, or an empty directory with a directory.
+        """
+        if source == destination:
+            await self.stat(source)
+            return
+        self._check_no_changes_below(destination)
+        if not overwrite and self._changed_file(destination) is not None:
+            raise FileAlreadyExists(f"{destination} already exists")
+        parent_id = await self._parent_id(destination)
+        if (changed := self._changed_file(source)) is not None:
+            await changed.publish()
+        for attempt in range(1, _MAX_RENAME_ATTEMPTS + 1):
+            try:
+                await self._move(source, destination, overwrite)
+                break
+            except (PreconditionFailed, FileAlreadyExists):  # another client has changed the destination
+                if not overwrite or attempt == _MAX_RENAME_ATTEMPTS:
+                    raise
+        self._forget(destination)
+        for file in list(self._files_within(source)):
+            file.path = destination + file.path[len(source) :]
+            if file.path == destination:
+                file.parent_id = parent_id
+                with suppress(CallFSError):  # the file may have inherited the mode of the one that it replaced
+                    file.update(await self._session.stat(destination))
+
+    async def _move(self, source: str, destination: str, overwrite: bool) -> None:
+        session = self._session
+        inode = await session.stat_for_removal(source)
+        replaced = await self._find(destination, for_removal=True) if overwrite else None
+        if replaced is None:
+            await session.replace(Replacement(inode, destination))
+        elif replaced.is_directory != inode.is_directory:
+            raise (NotAFile if replaced.is_directory else NotADirectory)(
+                f"a file and a directory cannot replace each other; remove {destination} first"
+            )
+        elif replaced.is_directory:
+            mode = restricted(inode.mode, replaced)
+            changes = AttributeChanges(mode=None if mode == inode.mode else mode)
+            await session.move(
+                MoveRequest(source=source, destination=destination, overwrite=True, attributes=changes)
+            )
+        else:
+            # A replacement would otherwise also remove a directory that has just taken the file's place.
+            unchanged = Preconditions(if_match=(replaced.etag or "",))
+            await session.replace(Replacement(inode, destination, replaced, of_destination=unchanged))

@@ -1,0 +1,15 @@
+"""
+The SFTP server. It translates requests to the operations of :mod:`callfs.fs.handles`.
+
+Conch provides the key exchange, the ciphers and the channel messages. Its sign-in and SFTP servers are not used:
+they handle pipelined requests concurrently, and buffer without limit.
+
+- ``server``: the dependencies and the limits that all connections share
+- ``transport``: one SSH connection: algorithms, bounds and shutdown
+- ``host_keys``: the server's own keys
+- ``sign_in``: authentication with a public key or an API key
+- ``channels``: sessions and their flow control; refuses everything but SFTP
+- ``requests``: the SFTP requests of one session
+- ``packets``: their encoding
+- ``access_log``: their log events and metrics
+"""
