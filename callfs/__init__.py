@@ -10,6 +10,7 @@ Each subpackage describes its contents in its own ``__init__``. The top-level mo
 - ``publishing``: the policy, ACL and public access block that a bucket stores
 - ``errors``: client-facing and operator-facing errors, and their codes
 - ``ids``: random identifiers
+- ``ssh_keys``: the parsing and fingerprints of SSH public keys
 - ``quick_healthcheck``: the shortcut that ``callfs healthcheck`` takes before it imports the command line
 - ``tap``: the ``twistd`` entry point of the daemon
 """

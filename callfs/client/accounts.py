@@ -78,13 +78,14 @@ class NewUser:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Key:
     """
-    A stored API key or S3 key.
+    A stored API key, S3 key or SSH key.
 
     :ivar level: ``read``, ``append``, ``write`` or ``manage``.
     :ivar path: the path to which the key is limited.
     :ivar key: the key itself, or the secret access key of an S3 key. It is known only for a key that was just
-        created or rotated.
-    :ivar access_key_id: the access key ID of an S3 key, or ``None`` for an API key.
+        created or rotated. An SSH key has none.
+    :ivar access_key_id: the access key ID of an S3 key, or ``None`` for any other key.
+    :ivar ssh_fingerprint: the ``SHA256:`` fingerprint of an SSH key, or ``None`` for any other key.
     """
 
     id: str
@@ -96,6 +97,7 @@ class Key:
     expires_at: datetime | None
     key: str | None = field(default=None, repr=False)
     access_key_id: str | None = None
+    ssh_fingerprint: str | None = None
 
 
 class AccountMethods(BaseClient):
@@ -196,6 +198,7 @@ class AccountMethods(BaseClient):
         label: str = "",
         user: str | None = None,
         s3: bool = False,
+        ssh_public_key: str | None = None,
     ) -> Key:
         """
         Create an API key. Managing keys requires a key with the level ``manage`` and no path.
@@ -205,9 +208,12 @@ class AccountMethods(BaseClient):
         :param expiry_seconds: the key's lifetime, or ``None`` if it does not expire.
         :param user: the key's user, if an administrator creates it for someone else.
         :param s3: whether to create an access key ID and secret for the S3 API instead. They work only there.
+        :param ssh_public_key: the text of an SSH public key to register for SFTP instead. Its comment is the
+            default label.
         """
         limits = {"level": level, "path": path_text(path), "expiry_seconds": expiry_seconds, "s3": s3 or None}
-        return _parse(Key, self._json(_send("POST", "/v1/keys", False, label=label, user=user, **limits)))
+        request = _send("POST", "/v1/keys", False, label=label, user=user, ssh_public_key=ssh_public_key, **limits)
+        return _parse(Key, self._json(request))
 
     def keys(self, user: str | None = None) -> Sequence[Key]:
         """Return your stored keys, or as an administrator those of ``user``."""

@@ -22,6 +22,7 @@ from tests.support import http, tus
 from tests.support.daemon import callfs
 from tests.support.forking import child_environment
 from tests.support.raftcluster import running_raft_cluster
+from tests.support.ssh_keys import private_text, public_line
 from tests.support.waiting import eventually
 from tests.support.websocket import WebSocket, websocket_target
 
@@ -82,6 +83,76 @@ def test_commands_from_another_machine(node, tmp_path):
     assert "A-Z a-z 0-9" in remote("user add a/b", status=1).stderr
     assert "such as 90m" in remote("key create --expires soon", status=2).stderr
     assert dora[-40:] not in node.log_text()
+
+
+def test_ssh_keys(node, admin, tmp_path):
+    environment = {"CALLFS_CLIENT_URL": node.origin, "CALLFS_CLIENT_KEY": admin.add_user("sven").key}
+
+    def remote(line, text="", status=0):
+        done = CliRunner().invoke(main, line.split(), env=environment, input=text, catch_exceptions=False)
+        assert done.exit_code == status, done.stderr
+        return done
+
+    def keygen(*arguments):
+        return subprocess.check_output(["ssh-keygen", *arguments], text=True)
+
+    with chdir(tmp_path):
+        keygen("-q", "-t", "ecdsa", "-N", "", "-C", "sven@laptop", "-f", "id")
+        fingerprint = keygen("-lf", "id.pub").split()[1]
+        assert "SSH" not in remote("key list").stdout
+        assert remote("key create --ssh id.pub --path /in --level append --for 1d").stdout == f"{fingerprint}\n"
+        key = admin.keys("sven")[1]
+        assert (key.ssh_fingerprint, key.label, key.path, key.level) == (
+            fingerprint,
+            "sven@laptop",
+            "/in",
+            "append",
+        )
+        assert key.expires_at is not None
+        assert re.search(rf"SSH KEY\n.*\n{key.id} .* {re.escape(fingerprint)}\n", remote("key list").stdout)
+        exported = keygen("-ef", "id.pub")
+        assert key.id in remote("key create --ssh -", exported, status=5).stderr
+        remote("key create --ssh id.pub --user alice", status=4)
+        remote(f"key revoke {key.id}")
+        again = json.loads(remote("key create --ssh - --label scanner --json", exported).stdout)
+        assert (again["ssh_fingerprint"], again["label"], "key" in again) == (fingerprint, "scanner", False)
+
+
+def test_the_command_sends_no_private_key(tmp_path):
+    """No server is configured, so each error comes from before the connection."""
+    secret = private_text()
+    (tmp_path / "id").write_text(secret)
+    for arguments, status, message in (
+        (["id"], 1, "id: this is a private key"),
+        (["-"], 1, "standard input: this is a private key"),
+        ([secret], 2, "not the key itself"),
+        (["id.pub"], 3, "id.pub: No such file"),
+        (["id", "--s3"], 2, "either --s3 or --ssh"),
+    ):
+        with chdir(tmp_path):
+            done = CliRunner().invoke(main, ["key", "create", "--ssh", *arguments], input=secret)
+        assert (done.exit_code, message in done.stderr) == (status, True), done.stderr
+        assert secret.splitlines()[2] not in done.output
+
+
+def test_the_server_refuses_bad_ssh_keys(node, admin):
+    secret = private_text()
+    for options, message in (
+        ({"ssh_public_key": secret}, "private key"),
+        ({"ssh_public_key": ""}, "not an SSH public key"),
+        ({"ssh_public_key": public_line(), "s3": True}, "either an S3 key or an SSH key"),
+    ):
+        with pytest.raises(BadRequest, match=message):
+            admin.create_key(**options)
+    with Client(node.origin, admin.create_key(level="write").key) as limited, pytest.raises(PermissionDenied):
+        limited.create_key(ssh_public_key=public_line())
+    with (
+        Client(node.origin, admin.create_key(level="manage", expiry_seconds=3600).key) as expiring,
+        pytest.raises(PermissionDenied, match="your key expires"),
+    ):
+        expiring.create_key(ssh_public_key=public_line())
+    assert not any(each.ssh_fingerprint for each in admin.keys("carol"))
+    assert secret.splitlines()[2] not in node.log_text()
 
 
 def test_new_users_are_restricted_by_the_setting(start_daemon):

@@ -12,12 +12,14 @@ import pytest
 from playwright.sync_api import expect
 
 from callfs.client import Client
+from callfs.ssh_keys import fingerprint
 from tests.acceptance.conftest import ROOMY_LIMITS
 from tests.support.accessibility import assert_accessible
 from tests.support.browser import PHONE, button, dialog, entry, sign_in, wait_for
 from tests.support.daemon import Daemon
 from tests.support.http import Client as HttpClient
 from tests.support.ports import free_port
+from tests.support.ssh_keys import blob_of, private_text, public_line
 
 
 @pytest.fixture(scope="module")
@@ -252,6 +254,47 @@ def test_s3_key(page, node, admin, tmp_path):
     assert exported == [
         parser["callfs"][name] for name in ("endpoint", "region", "access_key_id", "secret_access_key")
     ]
+
+
+def test_ssh_key(page, node, admin):
+    """A key is pasted or read from a file, and nothing that may be a secret is sent."""
+    pasted, saved, sent = public_line("<b>laptop</b>"), public_line("Jörg"), []
+    sign_in(page, node.origin, admin.add_user("hana").key, "account")
+    page.on("request", lambda request: request.url.endswith("/v1/keys") and sent.append(request.post_data_json))
+
+    def choose(content):
+        page.get_by_label("choose its").set_input_files({"name": "id", "mimeType": "text/plain", "buffer": content})
+
+    button(page, "Add SSH key").click()
+    for text, problem in (
+        (private_text(), "This is a private key"),
+        ("a password", "This is not an SSH public key"),
+        ("PuTTY-User-Key-File-3: ssh-ed25519\nPublic-Lines: 2\nAAAA", "This is a private key"),
+    ):
+        page.get_by_label("Public key").fill(text)
+        button(dialog(page), "Add").click()
+        expect(page.get_by_role("alert")).to_contain_text(problem)
+    page.get_by_label("Public key").fill(pasted)
+    page.get_by_label("Access level").select_option("read")
+    page.get_by_label("Folder").fill("/scans")
+    page.get_by_label("Expires").select_option(label="in 1 day")
+    assert_accessible(page)
+    button(dialog(page), "Add").click()
+    row = page.get_by_role("row").filter(has_text=f"SSH key {fingerprint(blob_of(pasted))}")
+    expect(row).to_contain_text("<b>laptop</b>")
+    expect(row).to_contain_text("Can view in /scans")
+
+    button(page, "Add SSH key").click()
+    choose(private_text().encode())
+    expect(page.get_by_role("alert")).to_contain_text("This is a private key")
+    expect(page.get_by_label("Public key")).to_have_value("")
+    page.get_by_label("Public key").fill("ssh-")
+    expect(page.get_by_role("alert")).to_have_count(0)
+    choose(saved.encode("utf-16"))
+    expect(page.get_by_label("Public key")).to_have_value(saved)
+    button(dialog(page), "Add").click()
+    page.get_by_role("row").filter(has_text="Jörg").wait_for()
+    assert [(each["ssh_public_key"], each["expiry_seconds"]) for each in sent] == [(pasted, 86_400), (saved, None)]
 
 
 def test_limited_key(page, node, admin):

@@ -51,6 +51,7 @@ def test_users(node):
     assert "admin bob" in node.run(block("users", "callfs group add"))
     assert "CI job" in node.run(block("users", "callfs key list"))
     assert "AWS_SECRET_ACCESS_KEY=" in node.run(block("users", "callfs key create --s3"))
+    assert "SHA256:" in node.run(block("users", "callfs key create --ssh"))
 
 
 def test_self_signed_certificate(machine):

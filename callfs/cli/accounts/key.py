@@ -1,4 +1,4 @@
-"""``callfs key``: creates, lists and revokes stored API keys and S3 keys."""
+"""``callfs key``: creates, lists and revokes stored API keys, S3 keys and SSH keys."""
 
 from __future__ import annotations
 
@@ -9,13 +9,15 @@ import click
 
 from callfs.cli.administrator import connected, server_options
 from callfs.cli.files.common import json_option, local_time, print_json, printable, utc_time
-from callfs.cli.files.failures import STATUS_HELP
+from callfs.cli.files.failures import STATUS_HELP, UsageFailure, report_failures
 from callfs.cli.options import config_option
 from callfs.cli.output import table
 from callfs.cli.quantities import Duration
 from callfs.cli.verbs import VerbGroup
 from callfs.client import Key
+from callfs.errors import BadRequest
 from callfs.fs.accounts.s3_keys import stored_key_id
+from callfs.ssh_keys import MAX_LENGTH, parse_public_key
 
 _ADVICE = "log in with another key"
 _user_option = click.option("--user", metavar="NAME", help="Act for this user. For administrators.")
@@ -46,6 +48,19 @@ def _print(found: Key) -> None:
     print_json(**fields)
 
 
+def _read_public_key(name: str) -> str:
+    """Return the SSH public key in a file. It is parsed here, so that a private key never leaves this machine."""
+    if "\n" in name or "PRIVATE KEY" in name or " AAAA" in name:
+        # The error for a missing file would print the key.
+        raise UsageFailure("--ssh takes the name of a .pub file, or - for standard input, and not the key itself")
+    with click.open_file(name, "rb") as file:
+        content = file.read(MAX_LENGTH + 1)
+    try:
+        return parse_public_key(content).line
+    except BadRequest as error:
+        raise ValueError(f"{'standard input' if name == '-' else name}: {error}") from None
+
+
 @key.command(epilog=STATUS_HELP)
 @click.option("--path", default="/", show_default=True, help="Limit the key to this path and everything below it.")
 @click.option(
@@ -66,23 +81,51 @@ def _print(found: Key) -> None:
 )
 @click.option("--label", metavar="TEXT", default="", help="A note on what the key is for.")
 @click.option("--s3", is_flag=True, help="Create an access key ID and secret for the S3 API instead.")
+@click.option(
+    "--ssh",
+    metavar="FILE.pub",
+    type=click.Path(readable=False, allow_dash=True),
+    help="Register this SSH public key for SFTP instead, and print its fingerprint. Use - for standard input. The "
+    "default label is the key's comment.",
+)
 @_user_option
 @server_options
 @json_option
 def create(
-    path: str, level: str, seconds: int, label: str, s3: bool, user: str | None, server: str, as_json: bool
+    path: str,
+    level: str,
+    seconds: int,
+    label: str,
+    s3: bool,
+    ssh: str | None,
+    user: str | None,
+    server: str,
+    as_json: bool,
 ) -> None:
     """Create an API key and print it. It is shown only once, and never allows more than its user may do."""
+    with report_failures("key create"):
+        if s3 and ssh is not None:
+            raise UsageFailure("specify either --s3 or --ssh, not both")
+        public_key = None if ssh is None else _read_public_key(ssh)
     with connected("key create", server, _ADVICE) as client:
         new = client.create_key(
-            level=level, path=path, expiry_seconds=seconds or None, label=label, user=user, s3=s3
+            level=level,
+            path=path,
+            expiry_seconds=seconds or None,
+            label=label,
+            user=user,
+            s3=s3,
+            ssh_public_key=public_key,
         )
         if as_json:
             _print(new)
             return
         note = f"Created key {new.id} for {new.user}: {new.level} on {new.path}, expires {_expiry(new)}."
         click.echo(printable(note), err=True)
-        click.echo(f"AWS_ACCESS_KEY_ID={new.access_key_id}\nAWS_SECRET_ACCESS_KEY={new.key}" if s3 else new.key)
+        if s3:
+            click.echo(f"AWS_ACCESS_KEY_ID={new.access_key_id}\nAWS_SECRET_ACCESS_KEY={new.key}")
+        else:
+            click.echo(new.ssh_fingerprint or new.key)
 
 
 @key.command("list", epilog=STATUS_HELP)
@@ -97,8 +140,12 @@ def list_command(user: str | None, server: str, as_json: bool) -> None:
             for each in keys:
                 _print(each)
             return
-        rows = [(each.access_key_id or each.id, each.level, each.path, _expiry(each), each.label) for each in keys]
-        click.echo("\n".join(table(("ID", "LEVEL", "PATH", "EXPIRES", "LABEL"), rows)))
+        headers = ["ID", "LEVEL", "PATH", "EXPIRES", "LABEL"]
+        rows = [[each.access_key_id or each.id, each.level, each.path, _expiry(each), each.label] for each in keys]
+        if any(each.ssh_fingerprint for each in keys):
+            headers.append("SSH KEY")
+            rows = [[*row, each.ssh_fingerprint or ""] for row, each in zip(rows, keys, strict=True)]
+        click.echo("\n".join(table(headers, rows)))
 
 
 @key.command(epilog=STATUS_HELP)

@@ -71,11 +71,11 @@ class NewKey(_Key):
     """
     The key with its secret.
 
-    :param key: the API key, or the secret access key of an S3 key. It is shown only once. It is empty for an
+    :param key: the API key, or the secret access key of an S3 key. It is shown only once. It is null for an
         SSH key.
     """
 
-    key: str
+    key: str | None
 
 
 class Keys(Struct):
@@ -155,7 +155,7 @@ def _owner(request: Request, user: str | None) -> str:
 
 def describe_new_key(new: IssuedKey) -> NewKey:
     """Return the JSON form of a key, including the key itself."""
-    return NewKey(**asdict(_describe(new.id, new.key)), key=new.token)
+    return NewKey(**asdict(_describe(new.id, new.key)), key=new.token or None)
 
 
 def _describe(key_id: str, key: Key) -> _Key:

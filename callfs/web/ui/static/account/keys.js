@@ -1,16 +1,17 @@
-// Creates and revokes API keys and S3 keys, and shows the settings for their clients.
+// Creates and revokes API keys, S3 keys and SSH keys, and shows the settings for their clients.
 
 import { call, get, urlOf } from "../common/api.js";
 import { confirm, showDialog, showForm } from "../common/dialogs.js";
 import { dateText } from "../common/format.js";
 import { useLoad } from "../common/hooks.js";
 import { encodePath } from "../common/paths.js";
-import { html } from "../common/preact.js";
-import { Action, Copyable, Field, Loaded, Table } from "../common/widgets.js";
+import { html, useId, useRef } from "../common/preact.js";
+import { Action, Copyable, Field, Loaded, Problem, Table, useJob } from "../common/widgets.js";
 import { LEVELS } from "../sharing/access.js";
 
 const DAY = 86_400;
 const LIFETIMES = [["", "never"], [DAY, "in 1 day"], [30 * DAY, "in 30 days"], [365 * DAY, "in 1 year"]];
+const MAX_KEY_FILE_BYTES = 16_384;
 
 const shellQuote = (text) => (/^[\w@%+=:,./-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`);
 const exportsOf = (variables) => Object.entries(variables).map(([name, value]) => `export ${name}=${shellQuote(value)}`).join("\n");
@@ -35,15 +36,66 @@ function settingsOf({ key, user, path, access_key_id: id }, { url, s3, webdav })
   ];
 }
 
-async function createKey(user, isS3, endpoints, onCreated) {
-  const fields = html`
-    <${Field} label="Label" name="label" placeholder="For example: laptop backup" autocomplete="off" />
-    <${Field} label="Access level" name="level" options=${Object.entries(LEVELS).slice(1)} initial="write" />
-    <${Field} label="Folder" name="path" initial="/" required hint="The key works only in this folder and its subfolders." />
-    <${Field} label="Expires" name="lifetime" options=${LIFETIMES} />
+const limitFields = (labelPlaceholder) => html`
+  <${Field} label="Label" name="label" placeholder=${labelPlaceholder} autocomplete="off" />
+  <${Field} label="Access level" name="level" options=${Object.entries(LEVELS).slice(1)} initial="write" />
+  <${Field} label="Folder" name="path" initial="/" required hint="The key works only in this folder and its subfolders." />
+  <${Field} label="Expires" name="lifetime" options=${LIFETIMES} />
+`;
+
+const postKey = ({ lifetime, ...fields }) => call("POST", "keys", { ...fields, expiry_seconds: Number(lifetime) || null });
+
+/** Throw unless a text looks like an SSH public key, so that no secret is sent by mistake. The server checks the rest. */
+function checkPublicKey(text) {
+  if (/BEGIN [A-Z0-9 ]*PRIVATE KEY|PuTTY-User-Key-File-|b3BlbnNzaC1rZXktdjE/.test(text)) {
+    throw new Error("This is a private key, which must stay secret. Use its public key, usually in a file that ends in .pub.");
+  }
+  if (text.length > MAX_KEY_FILE_BYTES) throw new Error("This is too large for an SSH public key. Use the .pub file.");
+  if (!/(ssh|ecdsa)-\S+\s+AAAA|BEGIN SSH2 PUBLIC KEY/.test(text)) {
+    throw new Error('This is not an SSH public key, which starts like "ssh-ed25519 AAAA". Use the .pub file.');
+  }
+}
+
+/** The text of an SSH public key, which is pasted or read from a file. */
+function PublicKeyField() {
+  const area = useRef();
+  const id = useId();
+  const [load, , error] = useJob(async (file) => {
+    if (!file) return; // this only clears the error
+    area.current.value = "";
+    const bytes = new Uint8Array(await file.slice(0, 2 * MAX_KEY_FILE_BYTES).arrayBuffer());
+    const encoding = { 0xff: "utf-16le", 0xfe: "utf-16be" }[bytes[0]] ?? "utf-8";
+    const text = new TextDecoder(encoding).decode(bytes).replaceAll("\0", "");
+    checkPublicKey(text);
+    area.current.value = text;
+  });
+  return html`
+    <div class="field">
+      <label for=${id}>Public key</label>
+      <textarea id=${id} ref=${area} name="ssh_public_key" rows="4" required onInput=${() => load()} placeholder="ssh-ed25519 AAAA…" spellcheck=${false} autocapitalize="none" autocomplete="off" />
+    </div>
+    <${Field} label="Or choose its .pub file" type="file" onChange=${({ target }) => load(target.files[0])} />
+    <${Problem} error=${error} />
   `;
-  const submit = ({ label, level, path, lifetime }) =>
-    call("POST", "keys", { user, label, level, path, s3: isS3, expiry_seconds: Number(lifetime) || null });
+}
+
+async function addSshKey(user, onCreated) {
+  const fields = html`<${PublicKeyField} />${limitFields("By default, the key's comment")}`;
+  function submit(values) {
+    checkPublicKey(values.ssh_public_key);
+    return postKey({ ...values, user });
+  }
+  if (await showForm("Add SSH key", fields, { label: "Add", submit })) onCreated();
+}
+
+function identityOf({ id, access_key_id: accessKey, ssh_fingerprint: fingerprint }) {
+  if (fingerprint) return `SSH key ${fingerprint}`;
+  return accessKey ? `S3 key ${accessKey}` : `API key ${id}`;
+}
+
+async function createKey(user, isS3, endpoints, onCreated) {
+  const fields = limitFields("For example: laptop backup");
+  const submit = (values) => postKey({ ...values, user, s3: isS3 });
   const created = await showForm(`New ${isS3 ? "S3" : "API"} key`, fields, { label: "Create", submit });
   if (!created) return;
   onCreated();
@@ -62,6 +114,7 @@ export function Keys({ me, user = me.user, heading = "h2" }) {
     <div class="buttons">
       <button onClick=${() => createKey(user, false, urls, result.reload)}>New API key</button>
       ${urls.s3 && html`<button onClick=${() => createKey(user, true, urls, result.reload)}>New S3 key</button>`}
+      <button onClick=${() => addSshKey(user, result.reload)}>Add SSH key</button>
     </div>
   `;
   async function revoke({ id, label }) {
@@ -70,7 +123,7 @@ export function Keys({ me, user = me.user, heading = "h2" }) {
     if (await confirm(`Revoke ${label || "this key"}?`, details, "Revoke", () => call("DELETE", `keys/${id}`))) result.reload();
   }
   const columns = [
-    ["Key", (key) => html`${key.label || "No label"}<small>${key.access_key_id ? `S3 key ${key.access_key_id}` : `API key ${key.id}`}</small>`],
+    ["Key", (key) => html`${key.label || "No label"}<small>${identityOf(key)}</small>`],
     ["Access", (key) => `${LEVELS[key.level]} in ${key.path}`],
     ["Created", (key) => dateText(key.created_at)],
     ["Expires", (key) => (key.expires_at ? dateText(key.expires_at) : "Never")],
