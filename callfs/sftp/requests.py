@@ -353,7 +353,7 @@ class Requests:
         Set attributes.
 
         Even without ``-p``, ``put -r`` and ``scp -r`` end a directory by repeating the mode of their ``mkdir``,
-        which reflects the client's umask. Unlike a user's ``chmod``, that follows no lookup of the directory's mode.
+        which reflects the client's umask. Unlike a user's ``chmod``, that follows no lookup of the mode.
         """
         path = target if isinstance(target, str) else target.file.path
         requested, _ = self._uploaded_directories.pop(path, (None, False))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import socket
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 
 import paramiko
 from paramiko.sftp import CMD_EXTENDED
@@ -95,7 +95,7 @@ def connect(daemon, user="alice", credential=None):
 def openssh_options(daemon, directory, identity):
     """Return the options with which ``sftp``, ``scp``, ``ssh`` and ``sshfs`` trust the daemon and use one key."""
     host, port = sftp_address(daemon)
-    with daemon.client() as client:
+    with closing(daemon.client()) as client:
         keys = client.request("GET", "/v1/endpoints").json()["sftp"]["host_keys"]
     known_hosts = directory / "known_hosts"
     known_hosts.write_text("".join(f"[{host}]:{port} {key}\n" for key in keys))

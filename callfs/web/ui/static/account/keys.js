@@ -114,7 +114,7 @@ export function Keys({ me, user = me.user, heading = "h2" }) {
     <div class="buttons">
       <button onClick=${() => createKey(user, false, urls, result.reload)}>New API key</button>
       ${urls.s3 && html`<button onClick=${() => createKey(user, true, urls, result.reload)}>New S3 key</button>`}
-      <button onClick=${() => addSshKey(user, result.reload)}>Add SSH key</button>
+      ${urls.sftp && html`<button onClick=${() => addSshKey(user, result.reload)}>Add SSH key</button>`}
     </div>
   `;
   async function revoke({ id, label }) {
