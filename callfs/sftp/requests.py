@@ -212,6 +212,7 @@ class Requests:
         mode = OpenMode(sum(flag.value for bit, flag in enumerate(_OPEN_FLAGS) if flags >> bit & 1))
         mode |= OpenMode.WRITE if OpenMode.APPEND in mode else OpenMode(0)
         try:
+            _check_supported(attributes)
             self._check_room()
             handle = await self._table.open(path, mode, attributes.mode)
         except CallFSError as error:
@@ -278,14 +279,15 @@ class Requests:
         return packets.listing(entries, int(self._server.clock.seconds() * packets.MICROSECONDS))
 
     async def _create_directory(self, request: Reader) -> Reply:
-        path, mode = self._path(request), request.attributes().mode
+        path, given = self._path(request), request.attributes()
         with self._log.operation("MKDIR", path):
+            _check_supported(given)
             try:
                 await self._table.create_directory(path)
             except FileAlreadyExists:
-                self._note_upload(path, mode, is_new=False)
+                self._note_upload(path, given.mode, is_new=False)
                 raise
-        self._note_upload(path, mode, is_new=True)
+        self._note_upload(path, given.mode, is_new=True)
         return OK
 
     def _note_upload(self, path: str, mode: int | None, is_new: bool) -> None:
@@ -360,10 +362,7 @@ class Requests:
         if given.mode is not None and given == Attributes(mode=given.mode) and requested == given.mode | 0o300:
             return OK
         with self._log.operation("SETSTAT", path):
-            if given.owner not in (None, (OWNER_ID, OWNER_ID)):
-                raise PermissionDenied("SFTP cannot change an owner or group; use 'callfs chown'")
-            if given.has_extensions:
-                raise BadRequest("extended attributes are not supported")
+            _check_supported(given)
             if given.size is not None:
                 await (
                     self._table.truncate(path, given.size) if isinstance(target, str) else target.resize(given.size)
@@ -392,6 +391,13 @@ class Requests:
     async def _limits(self, _request: Reader) -> Reply:
         limits = packets.MAX_PACKET_BYTES, packets.MAX_DATA_BYTES, packets.MAX_DATA_BYTES, MAX_HANDLES
         return Type.EXTENDED_REPLY, struct.pack(">4Q", *limits)
+
+
+def _check_supported(given: Attributes) -> None:
+    if given.owner not in (None, (OWNER_ID, OWNER_ID)):
+        raise PermissionDenied("SFTP cannot change an owner or group; use 'callfs chown'")
+    if given.has_extensions:
+        raise BadRequest("extended attributes are not supported")
 
 
 def _named(entries: list[Entry]) -> list[tuple[str, Entry]]:
