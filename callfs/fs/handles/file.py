@@ -23,7 +23,7 @@ from callfs.fs.context import FileContext
 from callfs.fs.handles.staged import MEMORY_BYTES, StagedCopy, Version
 from callfs.fs.handles.write import HandleWrite, Stream
 from callfs.fs.quotas import check_size
-from callfs.fs.replace import Replacements
+from callfs.fs.replace import Replacements, restricted
 from callfs.fs.write.pipeline import Write
 from callfs.fs.write.spec import CHECKSUMS_HEADER, Source, WriteSpec
 from callfs.fs.write_locks import check_unlocked
@@ -280,6 +280,8 @@ class File:
         if not self.is_dirty or self.is_removed:
             return
         state = self._state
+        if self.inode is not None:  # the file may have become private, and a conflict would store a copy of it
+            self.mode = restricted(self.mode, await state.context.metadata.get(self.path))
         write, written = await self._store()
         state.on_result(write.path, self.size, None)
         if write.conflict is not None:
