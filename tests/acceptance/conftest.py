@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 from tests import tiers
+from tests.support.caller import Caller
 from tests.support.daemon import Daemon
 from tests.support.http import Client
 from tests.support.postgres import shared_server as postgres_server
@@ -197,7 +198,7 @@ def small_files(request: pytest.FixtureRequest) -> dict[str, Any]:
 
 
 def _client(daemon: Daemon, user: str | None) -> Iterator[Client]:
-    client = daemon.client(user)
+    client = Caller(daemon, user)
     yield client
     client.close()
 

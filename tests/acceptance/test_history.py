@@ -8,8 +8,8 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from callfs import client as api
+from tests.acceptance import test_permission_matrix as matrix
 from tests.acceptance.test_permission_matrix import (
-    CHANGE_ANY,
     CHANGE_FILE,
     EVERYTHING,
     http,
@@ -21,6 +21,8 @@ from tests.support.daemon import complete_lines
 from tests.support.waiting import eventually
 
 DAY = 86_400
+
+daemon_share, worker_share = matrix.daemon_share, matrix.worker_share
 
 
 @pytest.fixture
@@ -43,14 +45,15 @@ def contents(client, path):
 
 
 def test_every_front_end_retains(alice, files, home):
-    deletions = {name: CHANGE_ANY[name] for name in ("DELETE", "WebDAV DELETE")}
+    deletions = {name: EVERYTHING[name] for name in ("DELETE", "WebDAV DELETE", "SFTP remove")}
     for number, (name, operation) in enumerate((CHANGE_FILE | deletions).items()):
         path = alice.stored(f"{home}/{number}", b"original")
         answer = operation(alice, path, own_directory(alice, f"{home}/own{number}"))
         assert succeeded(answer), name
         [item] = files.history(path)
         assert (item.retained_by, item.expires_at - item.retained_at) == ("alice", timedelta(days=1))
-        assert (item.kind == "deleted") == (name in deletions) == (answer.get("X-CallFS-Version") == item.version)
+        assert (item.kind == "deleted") == (name in deletions)
+        assert name.startswith("SFTP") or (name in deletions) == (answer.get("X-CallFS-Version") == item.version)
         files.restore(path, overwrite=True)
         assert files.read(path) == b"original", name
 
@@ -247,7 +250,8 @@ class TestFirmRetention:
         own = own_directory(carol, f"{home}/own")
         for name in ("rename", "move out", "DELETE", "WebDAV MOVE out", "WebDAV DELETE", "WebDAV MOVE over"):
             assert EVERYTHING[name](carol, vault, own).status == 409, name
-        assert EVERYTHING["WebDAV COPY over"](carol, vault, own).status == 409
+        for name in ("WebDAV COPY over", "SFTP rename", "SFTP posix-rename out"):
+            assert EVERYTHING[name](carol, vault, own).status == 409, name
         result = admin.purge(vault, recursive=True)
         assert (result.purged, result.protected > 10) == (0, True)
 

@@ -113,8 +113,10 @@ def test_a_private_item_stays_private(connect, alice, shared):
 def test_the_live_routes_do_not_reveal_the_history(connect, alice, carol, shared):
     operations = with_history(alice, shared)
     own = own_directory(carol, f"{shared}-own")
-    for name in ("list", "page", "search", "ZIP", "allprop", "link listing", "ZIP link"):
+    for name in ("list", "page", "search", "ZIP", "allprop", "link listing", "ZIP link", "SFTP list"):
         assert_reveals_nothing(EVERYTHING[name](carol, shared, own), shared, name)
     for name in ("list", "page", "search", "history", "allprop", "DELETE", "purge", "PUT"):
         assert EVERYTHING[name](carol, "/%01history", own).status == 400, name
+    for name in ("SFTP list", "SFTP stat", "SFTP rmdir", "SFTP create"):
+        assert b"control" in EVERYTHING[name](carol, "/\x01history", own).body, name
     assert operations.read[2](alice, shared, "").body == PRIVATE_CONTENT

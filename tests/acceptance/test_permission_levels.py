@@ -11,6 +11,7 @@ from tests.acceptance.test_permission_matrix import (
     ALWAYS_SUCCEED,
     CHANGE_ANY,
     CHANGE_FILE,
+    CHANGE_OPEN_FILE,
     CREATE_IN_DIRECTORY,
     EVERYTHING,
     LOCK,
@@ -19,13 +20,16 @@ from tests.acceptance.test_permission_matrix import (
     PROBES,
     READ_DIRECTORY,
     READ_FILE,
+    REMOVE_EMPTY_DIRECTORY,
+    REMOVE_FILE,
     SYNC_INTO_DIRECTORY,
     assert_reveals_nothing,
     make_private,
     own_directory,
     succeeded,
 )
-from tests.support.http import Client
+from tests.support.caller import Caller, register_ssh_key
+from tests.support.sftp import sftp_settings
 
 _, READ, APPEND, WRITE, MANAGE = Level
 NEVER = MANAGE + 1
@@ -34,15 +38,17 @@ GROUPS = (
     (READ_FILE, "file", READ),
     (READ_DIRECTORY, "directory", READ),
     (CREATE_IN_DIRECTORY, "directory", APPEND),
-    (CHANGE_FILE | CHANGE_ANY, "file", WRITE),
+    (CHANGE_FILE | CHANGE_ANY | CHANGE_OPEN_FILE | REMOVE_FILE, "file", WRITE),
+    (REMOVE_EMPTY_DIRECTORY, "empty", WRITE),
     (CHANGE_ANY | SYNC_INTO_DIRECTORY, "directory", WRITE),
     (MANAGE_DIRECTORY, "directory", MANAGE),
     (ADMINISTER, "directory", NEVER),
 )
-UNDER_A_GRANT = {"chmod": MANAGE, "LOCK of a new file": WRITE}
+UNDER_A_GRANT = {**dict.fromkeys(("chmod", "SFTP chmod", "SFTP fchmod"), MANAGE), "LOCK of a new file": WRITE}
 """The exceptions for a user who does not own the target."""
 WITH_A_KEY = {
     "LOCK of a new file": WRITE,
+    "SFTP rename in": WRITE,
     "copy_from": APPEND,
     "WebDAV COPY": APPEND,
     **dict.fromkeys(("copy_from over a file", "WebDAV COPY of a tree", "move in", "WebDAV MOVE in"), WRITE),
@@ -59,7 +65,7 @@ def call(client, method, target, **fields):
 @pytest.fixture(scope="module")
 def team(tmp_path_factory):
     """Return a daemon with the restricted user Rita, who is in the group ``team``."""
-    share = DaemonShare(lambda: tmp_path_factory.mktemp("team"), workers=WORKERS)
+    share = DaemonShare(lambda: tmp_path_factory.mktemp("team"), sftp_settings(), workers=WORKERS)
     daemon = share.daemon()
     admin = daemon.client("carol")
     daemon.keys["rita"] = call(admin, "POST", "/v1/users", user="rita", is_restricted=True)["key"]
@@ -78,13 +84,19 @@ def daemon(team, request):
 
 @pytest.fixture
 def connect(daemon):
-    """Return a function that returns a client with a user's own key, or with a new limited one."""
+    """
+    Return a function that returns a client with a user's own key, or with a new limited one.
+
+    With ``ssh``, its SFTP session signs in with a public key that has the same limits.
+    """
     clients = []
 
-    def connect(user, **limits):
-        clients.append(daemon.client(user))
+    def connect(user, ssh=False, **limits):
+        clients.append(unlimited := Caller(daemon, user))
         if limits:
-            clients.append(Client(daemon.address, call(clients[-1], "POST", "/v1/keys", **limits)["key"]))
+            clients.append(Caller(daemon, user, call(unlimited, "POST", "/v1/keys", **limits)["key"]))
+        if ssh:
+            clients[-1].ssh_key, _ = register_ssh_key(unlimited, **limits)
         return clients[-1]
 
     yield connect
@@ -117,21 +129,28 @@ def is_denied(answer):
     return answer.status == 403 or answer.body[2:].startswith(b"PERMISSION_DENIED")
 
 
+def usable(client, operations):
+    """Return the names and operations that test a client's key. An SSH key works only in SFTP."""
+    return [(name, each) for name, each in operations.items() if client.ssh_key is None or name.startswith("SFTP")]
+
+
 def check_level(client, level, exceptions, alice, carol, shared, make_own):
     """Run every operation. Those above the level must change nothing, and the others must succeed."""
     allowed, count = [], 0
 
-    def fresh():
+    def fresh(has_empty_directory):
         nonlocal count
         count += 1
         alice.stored(f"{shared}/{count}/file")
         alice.stored(f"{shared}/{count}/directory/file")
+        if has_empty_directory:
+            alice.made(f"{shared}/{count}/empty")
         return f"{shared}/{count}", make_own(count)
 
-    top, own = fresh()
+    top, own = fresh(True)
     before = state(carol, top), state(carol, own)
     for operations, target, needed in GROUPS:
-        for name, operation in operations.items():
+        for name, operation in usable(client, operations):
             if level >= exceptions.get(name, needed):
                 allowed.append((name, operation, target, needed == WRITE))
             else:
@@ -139,7 +158,7 @@ def check_level(client, level, exceptions, alice, carol, shared, make_own):
                 assert is_denied(answer), (name, target, answer, answer.body)
     assert (state(carol, top), state(carol, own)) == before
     for name, operation, target, is_destructive in allowed:
-        here, mine = fresh() if is_destructive else (top, own)
+        here, mine = fresh(target == "empty") if is_destructive else (top, own)
         answer = operation(client, f"{here}/{target}", mine)
         assert succeeded(answer), (name, target, answer, answer.body)
         assert_reveals_nothing(answer, here, name)
@@ -165,12 +184,29 @@ class TestLevels:
             client, level, exceptions, alice, carol, shared, lambda n: own_directory(alice, f"{shared}/own{n}")
         )
 
+    @pytest.mark.parametrize("user", ["alice", "carol"])
+    def test_ssh_key(self, connect, alice, carol, shared, level, user):
+        client = connect(user, ssh=True, level=level.label, path=shared)
+        check_level(
+            client, level, WITH_A_KEY, alice, carol, shared, lambda n: own_directory(alice, f"{shared}/own{n}")
+        )
 
-@pytest.fixture(params=["restricted", "unrestricted", "owner's key", "administrator's key"])
+
+@pytest.fixture(
+    params=[
+        "restricted",
+        "unrestricted",
+        "owner's key",
+        "administrator's key",
+        "owner's SSH key",
+        "administrator's SSH key",
+    ]
+)
 def confined(request, connect, alice, shared):
     """Return a client that manages ``shared`` and nothing else around it."""
     if request.param.endswith("key"):
-        return connect("alice" if request.param.startswith("owner") else "carol", level="manage", path=shared)
+        user = "alice" if request.param.startswith("owner") else "carol"
+        return connect(user, ssh="SSH" in request.param, level="manage", path=shared)
     user = "rita" if request.param == "restricted" else "bob"
     grant(alice, shared, f"user:{user}", MANAGE)
     return connect(user)
@@ -180,7 +216,7 @@ def test_nothing_outside_is_reachable(confined, carol, home, shared):
     own = own_directory(confined, f"{shared}/own")
     before = carol.directory(f"{home}/SECRET-directory", recursive="true").json()
     for hidden in ("SECRET-directory", "SECRET-directory/SECRET-file"):
-        for name, operation in EVERYTHING.items():
+        for name, operation in usable(confined, EVERYTHING):
             answer = operation(confined, f"{home}/{hidden}", own)
             control = operation(confined, f"{home}/{hidden.swapcase()}", own)
             assert not succeeded(answer) or name in ALWAYS_SUCCEED, name
@@ -192,14 +228,16 @@ def test_an_ancestor_shows_only_the_way(confined, carol, home, shared):
     own = own_directory(confined, f"{shared}/own")
     assert confined.names(home) == ["shared"]
     assert home[1:] in confined.names("/")
-    for name, operation in (READ_DIRECTORY | PROBES).items():
+    assert confined.sftp.listdir(home) == ["shared"]
+    assert home[1:] in confined.sftp.listdir("/")
+    for name, operation in usable(confined, READ_DIRECTORY | PROBES):
         assert_reveals_nothing(operation(confined, home, own), home, name)
     for name in ("policy", "access", "usage", "ZIP link"):
         assert EVERYTHING[name](confined, home, own).status in (403, 404), name
     before = carol.directory(home, recursive="true").json()
-    for name, operation in (CREATE_IN_DIRECTORY | CHANGE_ANY | MANAGE_DIRECTORY | ADMINISTER).items():
+    for name, operation in usable(confined, CREATE_IN_DIRECTORY | CHANGE_ANY | MANAGE_DIRECTORY | ADMINISTER):
         assert not succeeded(operation(confined, home, own)), name
-    for name in ("rename", "DELETE", "WebDAV DELETE"):
+    for name in ("rename", "DELETE", "WebDAV DELETE", "SFTP rename", "SFTP rmdir"):
         assert is_denied(EVERYTHING[name](confined, shared, own)), name
     assert carol.directory(home, recursive="true").json() == before
 
@@ -217,10 +255,10 @@ def test_a_private_entry_blocks_a_grant_but_can_be_removed(connect, alice, share
         return file, f"{shared}/{number}/directory"
 
     file, directory = private_entries("kept")
-    changes = {name: EVERYTHING[name] for name in ("chmod", "PROPPATCH", "LOCK")}
+    changes = {name: EVERYTHING[name] for name in ("chmod", "PROPPATCH", "LOCK", "SFTP chmod", "SFTP set times")}
     writes = {name: each for name, each in CHANGE_FILE.items() if "move" not in name.lower()}
     for path, operations in (
-        (file, READ_FILE | writes | changes),
+        (file, READ_FILE | writes | changes | CHANGE_OPEN_FILE),
         (directory, READ_DIRECTORY | CREATE_IN_DIRECTORY | MANAGE_DIRECTORY | changes),
     ):
         for name, operation in operations.items():
@@ -233,6 +271,9 @@ def test_a_private_entry_blocks_a_grant_but_can_be_removed(connect, alice, share
             assert rita.get(f"{own}/taken").status in (403, 404)
             rita.delete(f"{own}/taken", "recursive=true")
             rita.delete(f"{shared}/{number}/renamed", "recursive=true")
+    assert alice.delete(f"{directory}/SECRET-file").status == 204
+    assert succeeded(EVERYTHING["SFTP remove"](rita, file, own))
+    assert succeeded(EVERYTHING["SFTP rmdir"](rita, directory, own))
 
 
 def test_a_listed_ancestor_shows_no_properties(connect, alice, home, shared):

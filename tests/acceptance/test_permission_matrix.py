@@ -8,14 +8,18 @@ Everything private contains the word ``SECRET``. No response to another user may
 import hashlib
 import json
 from base64 import b64encode
+from contextlib import closing
 from urllib.parse import quote
 
 import pytest
 
 from callfs.web.routing import Access
+from tests.acceptance.conftest import WORKERS, DaemonShare
 from tests.acceptance.test_access import table  # noqa: F401 (a fixture)
 from tests.support import tus
+from tests.support.caller import Caller
 from tests.support.http import Answer
+from tests.support.sftp import sftp_settings
 from tests.support.websocket import WebSocket, websocket_target
 
 PRIVATE_CONTENT = b"SECRET content"
@@ -83,6 +87,30 @@ def link(kind, method, suffix="", **headers):
     return run
 
 
+def sftp(method, *arguments):
+    """Return an operation that calls a method of the SFTP client. The placeholders are those of :func:`http`."""
+
+    def run(client, path, own):
+        filled = [each.format(path=path, own=own) if isinstance(each, str) else each for each in arguments]
+        return client.try_sftp(lambda session: getattr(session, method)(*filled))
+
+    return run
+
+
+def sftp_handle(mode, method, *arguments):
+    """Return an operation that opens its target, calls a method of the file, and closes it."""
+
+    def use(session, path):
+        with session.opened(path, mode) as file:
+            return getattr(file, method)(*arguments)
+
+    return lambda client, path, _own: client.try_sftp(lambda session: use(session, path))
+
+
+def sftp_statvfs(client, path, _own):
+    return client.try_sftp(lambda session: len(session.extended("statvfs", path).get_remainder()))
+
+
 FILES, DAV = "/v1/files{path}", "/dav{path}"
 HTML = {"Accept": "text/html"}
 
@@ -102,6 +130,10 @@ READ_FILE = {
     "link": link("download", "GET"),
     "link HEAD": link("download", "HEAD"),
     "link page": link("download", "GET", **HTML),
+    "SFTP read": sftp("read_file", "{path}"),
+    "SFTP stat": sftp("stat", "{path}"),
+    "SFTP fstat": sftp_handle("rb", "stat"),
+    "SFTP statvfs": sftp_statvfs,
 }
 READ_DIRECTORY = {
     "changes": http("GET", "/v1/changes{path}"),
@@ -123,6 +155,9 @@ READ_DIRECTORY = {
     "ZIP link": link("download", "GET"),
     "link listing": link("download", "GET", "/"),
     "ZIP link page": link("download", "GET", **HTML),
+    "SFTP list": sftp("listdir_attr", "{path}"),
+    "SFTP lstat of a directory": sftp("lstat", "{path}"),
+    "SFTP statvfs of a directory": sftp_statvfs,
 }
 CREATE_IN_DIRECTORY = {
     "POST": http("POST", FILES + "/post", b"x"),
@@ -136,6 +171,11 @@ CREATE_IN_DIRECTORY = {
     "WebDAV COPY in": http("COPY", "/dav{own}/file", Destination=DAV + "/dav-copied"),
     "LOCK of a new file": http("LOCK", DAV + "/locked", LOCK % b"me"),
     "upload link": link("upload", "PUT", "/by-link"),
+    "SFTP create": sftp("write_file", "{path}/sftp-created", b"x"),
+    "SFTP exclusive create": sftp("write_file", "{path}/sftp-exclusive", b"x", "wxb"),
+    "SFTP append to a new file": sftp("write_file", "{path}/sftp-appended", b"x", "ab"),
+    "SFTP mkdir": sftp("mkdir", "{path}/sftp-mkdir"),
+    "SFTP rename in": sftp("rename", "{own}/sftp", "{path}/sftp-moved"),
 }
 CHANGE_FILE = {
     "overwrite": http("PUT", FILES, b"x"),
@@ -146,6 +186,12 @@ CHANGE_FILE = {
     "WebDAV overwrite": http("PUT", DAV, b"x"),
     "WebDAV MOVE over": http("MOVE", "/dav{own}/dav", Destination=DAV),
     "WebDAV COPY over": http("COPY", "/dav{own}/file", Destination=DAV),
+    "SFTP overwrite": sftp("write_file", "{path}", b"x"),
+    "SFTP change in place": sftp("write_file", "{path}", b"x", "r+b"),
+    "SFTP append": sftp("write_file", "{path}", b"x", "ab"),
+    "SFTP truncate": sftp("truncate", "{path}", 1),
+    "SFTP ftruncate": sftp_handle("r+b", "truncate", 1),
+    "SFTP move over with posix-rename": sftp("posix_rename", "{own}/sftp", "{path}"),
 }
 CHANGE_ANY = {
     "chmod": http("PATCH", FILES, {"mode": "0777"}),
@@ -156,7 +202,17 @@ CHANGE_ANY = {
     "WebDAV MOVE out": http("MOVE", DAV, Destination="/dav{own}/taken"),
     "WebDAV DELETE": http("DELETE", DAV),
     "LOCK": http("LOCK", DAV, LOCK % b"me"),
+    "SFTP chmod": sftp("chmod", "{path}", 0o777),
+    "SFTP set times": sftp("utime", "{path}", (1, 1)),
+    "SFTP rename": sftp("rename", "{path}", "{path}.renamed"),
+    "SFTP posix-rename out": sftp("posix_rename", "{path}", "{own}/taken"),
 }
+CHANGE_OPEN_FILE = {
+    "SFTP fchmod": sftp_handle("rb", "chmod", 0o777),
+    "SFTP set times of a handle": sftp_handle("rb", "utime", (1, 1)),
+}
+REMOVE_FILE = {"SFTP remove": sftp("remove", "{path}")}
+REMOVE_EMPTY_DIRECTORY = {"SFTP rmdir": sftp("rmdir", "{path}")}
 SYNC_STATE = {"session": "1", "source": "elsewhere", "store_id": None, "cursor": "0"}
 SYNC_INTO_DIRECTORY = {
     "sync state": http("GET", "/v1/sync{path}"),
@@ -175,6 +231,7 @@ ADMINISTER = {
     "set a quota": http("PATCH", "/v1/policy{path}", {"quota": {"files": 5}}),
     "set firm": http("PATCH", "/v1/policy{path}", {"history": {"keep": 1, "firm": True}}),
     "chown": http("PATCH", FILES, {"owner": "bob"}),
+    "SFTP chown": sftp("chown", "{path}", 12345, 12345),
     "set a policy": http("PATCH", "/v1/policy{path}", {"storage": {"survive": 0}}),
     "preview a policy": http("PATCH", "/v1/policy{path}?dry_run=true", {"storage": {"survive": 0}}),
 }
@@ -202,9 +259,15 @@ PROBES = {
     "lock refresh": http("LOCK", DAV, b"", If="(<urn:uuid:00000000-0000-4000-8000-000000000000>)"),
     "tagged condition": http("PUT", "/dav{own}/file", b"x", If='</dav{path}> (Not ["other"])'),
     "plain link": http("POST", "/v1/links/generate", {"path": "{path}", "expiry_seconds": 60}),
+    "SFTP readlink": sftp("readlink", "{path}"),
+    "SFTP exclusive create over": sftp("write_file", "{path}", b"x", "wxb"),
+    "SFTP create below": sftp("write_file", "{path}/below/file", b"x"),
+    "SFTP mkdir over": sftp("mkdir", "{path}"),
+    "SFTP rename over": sftp("rename", "{own}/file", "{path}"),
 }
 """Requests that have no general outcome, but must not reveal anything either."""
 EVERYTHING = READ_FILE | READ_DIRECTORY | CREATE_IN_DIRECTORY | CHANGE_FILE | CHANGE_ANY
+EVERYTHING |= CHANGE_OPEN_FILE | REMOVE_FILE | REMOVE_EMPTY_DIRECTORY
 EVERYTHING |= SYNC_INTO_DIRECTORY | MANAGE_DIRECTORY | ADMINISTER | DESTROY | LIST_HISTORY | PROBES
 ALWAYS_SUCCEED = ("tagged condition", *LIST_HISTORY)
 
@@ -218,7 +281,7 @@ def text_of(answer):
 
 
 def own_directory(client, path):
-    for name in ("file", "rest", "dav"):
+    for name in ("file", "rest", "dav", "sftp"):
         client.stored(f"{path}/{name}")
     return path
 
@@ -236,12 +299,26 @@ def make_private(client, path, mode):
     assert client.request("LOCK", url, LOCK % b"SECRET owner", {"Depth": "0", "Timeout": "Second-60"}).status == 200
 
 
+@pytest.fixture(scope="module")
+def daemon_share(tmp_path_factory):
+    """Replace the shared daemon with one that also serves SFTP."""
+    with closing(DaemonShare(lambda: tmp_path_factory.mktemp("matrix"), sftp_settings())) as share:
+        yield share
+
+
+@pytest.fixture(scope="module")
+def worker_share(tmp_path_factory):
+    with closing(DaemonShare(lambda: tmp_path_factory.mktemp("matrix"), sftp_settings(), workers=WORKERS)) as share:
+        yield share
+
+
 @pytest.fixture
 def tree(alice, bob, carol, home):
     """Return a directory of Bob's that contains Alice's public and private entries."""
     top = bob.made(f"{home}/top")
     alice.stored(f"{top}/public")
     alice.stored(f"{top}/public-directory/file")
+    alice.made(f"{top}/empty")
     alice.made(f"{top}/vault/SECRET-directory")
     for path in ("private", "vault/SECRET-directory/SECRET-file", "vault/SECRET-too"):
         headers = {"Content-Language": "SECRET", "OC-Checksum": f"SHA1:{SHA1}"}
@@ -269,10 +346,11 @@ def assert_reveals_nothing(answer, path, name):
 @pytest.mark.parametrize(
     ("target", "allowed", "denied"),
     [
-        ("public", READ_FILE, CHANGE_FILE | CHANGE_ANY | DESTROY),
+        ("public", READ_FILE, CHANGE_FILE | CHANGE_ANY | CHANGE_OPEN_FILE | REMOVE_FILE | DESTROY),
         ("public-directory", READ_DIRECTORY | CREATE_IN_DIRECTORY, CHANGE_ANY | MANAGE_DIRECTORY | ADMINISTER),
-        ("private", {}, READ_FILE | CHANGE_FILE | CHANGE_ANY),
-        ("vault", {}, READ_DIRECTORY | CREATE_IN_DIRECTORY | CHANGE_ANY),
+        ("private", {}, READ_FILE | CHANGE_FILE | CHANGE_ANY | CHANGE_OPEN_FILE | REMOVE_FILE),
+        ("vault", {}, READ_DIRECTORY | CREATE_IN_DIRECTORY | CHANGE_ANY | REMOVE_EMPTY_DIRECTORY),
+        ("empty", {}, REMOVE_EMPTY_DIRECTORY),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
@@ -326,17 +404,19 @@ def test_without_credentials(nobody, carol, tree, own):
 @pytest.mark.parametrize("user", ["alice", "carol"])
 def test_owner_and_administrator(daemon, alice, home, user):
     """Both may do everything, except that an upload link never has administrator permissions."""
-    client, path = daemon.client(user), f"{home}/vault/entry"
+    client, path = Caller(daemon, user), f"{home}/vault/entry"
     alice.made(f"{home}/vault")
     assert alice.patch(f"{home}/vault", mode="0700").status == 200
     groups = [(READ_FILE, path), (READ_DIRECTORY | CREATE_IN_DIRECTORY, f"{path}/file")]
-    groups += [({name: operation}, path) for name, operation in (CHANGE_FILE | CHANGE_ANY).items()]
+    changes = CHANGE_FILE | CHANGE_ANY | CHANGE_OPEN_FILE | REMOVE_FILE
+    groups += [({name: operation}, path) for name, operation in changes.items()]
     for number, (operations, file) in enumerate(groups):
         own, target = own_directory(client, f"{home}/own-{number}"), f"{path}-{number}"
         alice.stored(file.replace(path, target))
         for name, operation in operations.items():
             answer = operation(client, target, own)
             assert succeeded(answer) == ((user, name) != ("carol", "upload link")), (name, answer, answer.body)
+    assert succeeded(EVERYTHING["SFTP rmdir"](client, alice.made(path), ""))
     client.close()
 
 
@@ -362,7 +442,7 @@ def test_every_route_with_a_path_is_covered(table):  # noqa: F811
 
     sent = set()
     for name, operation in EVERYTHING.items():
-        if not name.startswith("WebSocket"):
+        if not name.startswith(("WebSocket", "SFTP")):
             operation(Recorder(), "/PATH", "/own")
     routes = {
         (method, entry.pattern.partition("{path}")[0])

@@ -15,11 +15,15 @@ from typing import Any, Protocol, TypeVar
 
 from tests.support.daemon import Daemon, merged
 from tests.support.http import Answer, Body, Client
+from tests.support.ports import free_port
 from tests.support.postgres import PASSWORD as POSTGRES_PASSWORD
 from tests.support.postgres import PostgresServer
 from tests.support.redis import DURABLE, RedisServer
 
 T = TypeVar("T")
+
+WITH_SFTP: Mapping[str, Any] = {"sftp": {}}
+"""The settings with which each node serves SFTP on its own address."""
 
 KINDS = ("postgres", "redis")
 REDIS_PASSWORD = "nine-lives-of-a-cat"
@@ -150,6 +154,8 @@ class Cluster:
         own = merged({"instance_discovery": {"instance_id": f"node-{number}"}}, settings or {})
         wanted = merged(merged(self.server.settings(), self._settings), own)
         node = self._daemon(number, folder, wanted)
+        if wanted.get("sftp") == {}:
+            node.write_config({"sftp": {"listen_addr": f"{node.host}:{free_port(node.host)}"}})
         if self.nodes:
             first = self.nodes[0]
             node.keys, node.internal_secret, node.link_secret = first.keys, first.internal_secret, first.link_secret
