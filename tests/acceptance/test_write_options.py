@@ -8,11 +8,14 @@ from dataclasses import dataclass, field
 from xml.etree import ElementTree
 
 import pytest
+from paramiko.sftp import CMD_FSETSTAT, CMD_MKDIR, CMD_OPEN, CMD_SETSTAT, SFTP_FLAG_EXCL, SFTP_FLAG_WRITE
 
 from callfs.web import write_options
 from tests.acceptance.conftest import DaemonShare, shown_on_failure
 from tests.support import tus
+from tests.support.caller import REPLACE, Caller, attributes, open_file, write_file
 from tests.support.s3_api import RawS3, form_request, s3_client, s3_settings
+from tests.support.sftp import sftp_settings
 from tests.support.websocket import WebSocket, websocket_target
 
 CONTENT, OLD = b"0123456789", b"old"
@@ -169,7 +172,7 @@ HEADERS = [pytest.param(option, id=option.name) for option in write_options.ALL 
 
 @pytest.fixture(scope="module")
 def share(tmp_path_factory):
-    settings = s3_settings({"erasure": {"enabled": True}, "backend": {"inline_max_size": 1000}})
+    settings = s3_settings({"erasure": {"enabled": True}, "backend": {"inline_max_size": 1000}, **sftp_settings()})
     with closing(DaemonShare(lambda: tmp_path_factory.mktemp("options"), settings, workers=2)) as share:
         yield share
 
@@ -178,7 +181,7 @@ def share(tmp_path_factory):
 def requests(share, request):
     daemon = share.daemon()
     shown_on_failure(request, daemon)
-    with closing(daemon.client("alice")) as client:
+    with closing(Caller(daemon, "alice")) as client:
         yield Requests(daemon, client)
 
 
@@ -277,3 +280,208 @@ def test_an_option_must_be_classified_once():
         write_options.WriteOptions(honors=tuple(set(write_options.ALL) - set(write_options.RANGE)))
     with pytest.raises(ValueError, match=r"exactly once: Content-MD5$"):
         write_options.WriteOptions(honors=write_options.ALL, ignores={"a reason": write_options.MD5})
+
+
+SFTP_SIZES = {"in memory": len(CONTENT), "streamed": 600_000, "staged": 600_000}
+NOT_IN_SFTP = {
+    "version 3 has no checksums and no expected size": write_options.CHECKS,
+    "its attributes have no names": write_options.TYPE + write_options.STORED + write_options.TAGS,
+    "the directory's policy decides": write_options.PLACEMENT,
+}
+"""The options that an SFTP client cannot express, by the reason."""
+IN_SFTP = {
+    "test_exclusive_creation": write_options.ETAGS[1:],
+    "test_an_edit_needs_an_unchanged_file": write_options.ETAGS[:1] + write_options.DATE,
+    "test_a_locked_directory": write_options.LOCK_TOKENS,
+    "test_a_private_directory_that_moves": write_options.IF_PRIVATE,
+    "test_a_write_at_an_offset": write_options.RANGE,
+    "test_a_requested_mode_is_a_umask": write_options.MODE,
+    "test_the_modification_time": write_options.MTIME + write_options.OC_MTIME,
+}
+"""The other options, by the test of their equivalent."""
+
+
+class TestSftp:
+    """SFTP has no headers. It has open flags and attributes, and some conditions always apply."""
+
+    @pytest.fixture
+    def sftp(self, requests):
+        return requests.client.sftp
+
+    @pytest.fixture(params=SFTP_SIZES)
+    def way(self, request):
+        """Return how the content reaches the server. Each way has its own code for publishing."""
+        return request.param
+
+    @pytest.fixture
+    def content(self, way):
+        return secrets.token_bytes(SFTP_SIZES[way])
+
+    @pytest.fixture
+    def begin(self, sftp, way, content):
+        """Return a function that opens a file and writes the content, without closing it."""
+
+        def begin(path, flags=REPLACE, **fields):
+            file = open_file(sftp, path, flags, **fields)
+            for start, end in ((5, None), (0, 5)) if way == "staged" else ((0, None),):
+                file.seek(start)
+                file.write(content[start:end])
+            return file
+
+        return begin
+
+    def test_every_option_is_classified_once(self):
+        classified = [option.name for group in (NOT_IN_SFTP | IN_SFTP).values() for option in group]
+        assert sorted(classified) == sorted(PROBES)
+        assert all(hasattr(self, name) for name in IN_SFTP)
+
+    def test_exclusive_creation(self, requests, sftp, begin, content):
+        client, path, flags = requests.client, requests.path, REPLACE | SFTP_FLAG_EXCL
+        with pytest.raises(OSError, match="exists"):
+            begin(requests.source, flags)
+        assert client.content(requests.source) == CONTENT
+        file = begin(path, flags)
+        client.stored(path, OLD)
+        with pytest.raises(OSError, match="saved as") as refusal:
+            sftp.close_file(file)
+        assert (client.content(path), client.content(saved_as(refusal))) == (OLD, content)
+        sftp.close_file(begin(f"{path}-free", flags))
+        assert client.content(f"{path}-free") == content
+
+    def test_an_edit_needs_an_unchanged_file(self, requests, sftp, begin, content):
+        client = requests.client
+        file = begin(client.stored(requests.path, OLD), SFTP_FLAG_WRITE)
+        assert client.put(requests.path, b"newer").status == 200
+        with pytest.raises(OSError, match="saved as") as refusal:
+            sftp.close_file(file)
+        assert (client.content(requests.path), client.content(saved_as(refusal))) == (b"newer", content)
+
+    def test_a_write_at_an_offset(self, requests, sftp):
+        with sftp.opened(requests.source, "r+b") as file:
+            file.seek(5)
+            file.write(b"ab")
+        assert requests.client.content(requests.source) == b"01234ab789"
+
+    def test_a_locked_directory(self, requests, sftp):
+        """A session cannot present a token, so even the lock's owner is refused."""
+        client, path, source = requests.client, requests.path, requests.source
+        outside, empty = client.stored(f"{requests.bucket}/outside"), client.made(f"{requests.directory}/empty")
+        client.request("LOCK", f"/dav{requests.directory}", LOCK_INFO)
+        before = client.directory(requests.bucket, recursive="true").json()
+        for method, *arguments in (
+            ("write_file", path, OLD),
+            *(("write_file", source, OLD, mode) for mode in ("wb", "r+b", "ab")),
+            ("truncate", source, 1),
+            ("chmod", source, 0o600),
+            ("utime", source, (1, 1)),
+            ("mkdir", path),
+            ("rmdir", empty),
+            ("remove", source),
+            ("rename", source, f"{requests.bucket}/moved"),
+            ("rename", outside, path),
+            ("posix_rename", outside, source),
+        ):
+            with pytest.raises(OSError, match="locked"):
+                getattr(sftp, method)(*arguments)
+        assert client.directory(requests.bucket, recursive="true").json() == before
+
+    def test_a_lock_during_a_write(self, requests, sftp, begin, content):
+        client, file = requests.client, begin(requests.source)
+        assert client.request("LOCK", f"/dav{requests.source}", LOCK_INFO).status == 200
+        with pytest.raises(OSError, match="saved as") as refusal:
+            sftp.close_file(file)
+        assert (client.content(requests.source), client.content(saved_as(refusal))) == (CONTENT, content)
+
+    @pytest.mark.parametrize("is_replaced", [False, True])
+    def test_a_private_directory_that_moves(self, requests, sftp, begin, is_replaced):
+        """The file must not appear in a new directory of the same name, which others can read."""
+        client, file = requests.client, begin(requests.path)
+        assert client.patch(requests.directory, name="moved").status == 200
+        if is_replaced:
+            client.made(requests.directory)
+        before = client.directory(requests.bucket, recursive="true").json()
+        with pytest.raises(OSError, match="directory"):
+            sftp.close_file(file)
+        assert client.directory(requests.bucket, recursive="true").json() == before
+
+    def test_a_conflicting_version_is_as_private_as_its_file(self, requests, sftp, begin):
+        client, path = requests.client, requests.client.stored(f"{requests.bucket}/file", OLD)
+        file = begin(path, SFTP_FLAG_WRITE)
+        assert client.patch(path, mode="0600").status == client.put(path, b"newer").status == 200
+        with pytest.raises(OSError, match="saved as") as refusal:
+            sftp.close_file(file)
+        assert client.head(saved_as(refusal))["X-CallFS-Mode"] == "0600"
+
+    @pytest.mark.parametrize("is_by_handle", [False, True])
+    def test_the_modification_time(self, requests, sftp, begin, is_by_handle):
+        file, times = begin(requests.path), (1, 1_000_000_000)
+        file.utime(times) if is_by_handle else sftp.utime(requests.path, times)
+        sftp.close_file(file)
+        for path in (requests.source, requests.directory):
+            sftp.utime(path, times)
+        for path in (requests.path, requests.source, requests.directory):
+            assert requests.client.head(path)["X-CallFS-MTime"] == MODIFIED["X-CallFS-MTime"]
+
+    @pytest.mark.parametrize(("requested", "stored"), [(0o600, "0644"), (0o666, "0644"), (0o700, "0755")])
+    def test_a_requested_mode_is_a_umask(self, requests, sftp, requested, stored):
+        write_file(sftp, requests.path, CONTENT, st_mode=requested)
+        write_file(sftp, requests.source, CONTENT, st_mode=requested)
+        sftp.mkdir(directory := f"{requests.path}-directory", requested)
+        modes = [
+            requests.client.head(path)["X-CallFS-Mode"] for path in (requests.path, requests.source, directory)
+        ]
+        assert modes == [stored, "0644", "0755"]
+
+    def test_a_private_mode_counts_while_a_private_file_is_read(self, requests, sftp, begin):
+        def mode_of_copy(name, requested):
+            with sftp.opened(requests.source, "rb"):
+                file = begin(path := f"{requests.bucket}/{name}", st_mode=requested)
+            sftp.close_file(file)
+            return requests.client.head(path)["X-CallFS-Mode"]
+
+        assert mode_of_copy("of-public", 0o600) == "0644"
+        sftp.chmod(requests.source, 0o600)
+        assert (mode_of_copy("of-private", 0o600), mode_of_copy("shared", 0o644)) == ("0600", "0644")
+
+    @pytest.mark.parametrize("is_by_handle", [False, True])
+    @pytest.mark.parametrize("exists", [False, True])
+    def test_chmod(self, requests, sftp, begin, exists, is_by_handle):
+        file = begin(path := requests.source if exists else requests.path)
+        file.chmod(0o600) if is_by_handle else sftp.chmod(path, 0o600)
+        sftp.close_file(file)
+        assert requests.client.head(path)["X-CallFS-Mode"] == "0600"
+
+    @pytest.mark.parametrize("request_type", ["OPEN", "MKDIR", "SETSTAT", "FSETSTAT"])
+    @pytest.mark.parametrize(
+        ("fields", "reason"),
+        [({"st_uid": 0, "st_gid": 0}, "owner"), ({"attr": {"user.a": "b"}}, "extended attributes")],
+        ids=["owner", "extended"],
+    )
+    def test_refused_attributes(self, requests, sftp, request_type, fields, reason):
+        client, given = requests.client, attributes(st_mode=0o700, **fields)
+        before = client.directory(requests.directory).json()
+        with sftp.opened(requests.source, "rb") as file:
+            arguments = {
+                "OPEN": (CMD_OPEN, requests.path, REPLACE),
+                "MKDIR": (CMD_MKDIR, requests.path),
+                "SETSTAT": (CMD_SETSTAT, requests.source),
+                "FSETSTAT": (CMD_FSETSTAT, file.handle),
+            }
+            with pytest.raises(OSError, match=reason):
+                sftp._request(*arguments[request_type], given)
+        assert client.directory(requests.directory).json() == before
+
+    def test_the_listed_owner_is_accepted(self, requests, sftp):
+        listed = sftp.stat(requests.source)
+        sftp.chown(requests.source, listed.st_uid, listed.st_gid)
+        assert requests.client.head(requests.source)["X-CallFS-Owner"] == "alice"
+
+    def test_an_unknown_open_flag_is_refused(self, requests, sftp):
+        with pytest.raises(OSError, match="unknown flags"):
+            write_file(sftp, requests.source, OLD, REPLACE | 0x40)  # the text mode of later versions
+        assert requests.client.content(requests.source) == CONTENT
+
+
+def saved_as(refusal):
+    """Return the path under which the server has kept a write that met a conflict."""
+    return str(refusal.value).rpartition("saved as ")[2]
